@@ -773,7 +773,7 @@ async fn who_waits_for_a_group_hears_that_the_stream_has_expired() {
         batch.push_write(find(args[0]).expect("the command exists"), Db(0), &args);
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
         let call_off = CallOff::default();
-        let blocked = node.shard.execute_blocking(&mut batch, OPTIONS, Some(deadline), &mut None, &call_off).await;
+        let blocked = node.shard.execute_blocking(&mut batch, OPTIONS, Some(deadline), &mut None, &call_off, 0).await;
         let Blocked::Served(replies) = blocked else { panic!("{engine}: {blocked:?}") };
         assert!(replies.to_vec().starts_with(b"-NOGROUP"), "{engine}");
         node.close().await;

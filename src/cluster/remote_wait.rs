@@ -166,8 +166,9 @@ async fn wait_here(
     let lasts = if remote_wait.is_some() { REMOTE_WAIT_MAX } else { Duration::ZERO };
     let is_last = left.is_some_and(|left| left <= lasts);
     let deadline = clock::instant() + left.unwrap_or(lasts).min(lasts);
+    let max_bytes = node.replies_max_bytes.load(Ordering::Relaxed);
     let outcome = tokio::select! {
-        outcome = shard.execute_blocking(&mut batch, options, Some(deadline), &mut order, &call_off) => outcome,
+        outcome = shard.execute_blocking(&mut batch, options, Some(deadline), &mut order, &call_off, max_bytes) => outcome,
         () = async {
             // Its node would not hear what the client is given, and may ask again for it at once.
             let _ = has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
@@ -177,6 +178,7 @@ async fn wait_here(
     };
     let now = || forward::request(&batch, options);
     Ok(match outcome {
+        Blocked::Served(replies) if replies.is_cut() => refused(errors::REPLIES_OVER_LIMIT),
         Blocked::Served(replies) if replies.len() >= BUS_FRAME_MAX_BYTES => refused(errors::REPLY_TOO_LONG),
         Blocked::Served(replies) => {
             let mut body = Body::from(vec![0]);

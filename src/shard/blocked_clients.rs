@@ -63,7 +63,7 @@ pub enum Unserved {
 /// What became of a request that may wait.
 #[derive(Debug)]
 pub enum Blocked {
-    /// The reply.
+    /// The reply, which may be cut.
     Served(ReplyBuffer),
     /// The answer is this error.
     Refused(&'static str),
@@ -433,7 +433,7 @@ impl Shard {
     }
 
     /// Executes a request that may wait, at the leader, and waits. `order` is the place that it had before, at this
-    /// leader or the one before it.
+    /// leader or the one before it. A reply beyond `reply_max_bytes` is cut; 0 is no limit.
     pub async fn execute_blocking(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -441,9 +441,10 @@ impl Shard {
         deadline: Option<Instant>,
         order: &mut Option<u64>,
         call_off: &CallOff,
+        reply_max_bytes: usize,
     ) -> Blocked {
         loop {
-            if let Some(blocked) = self.wait_once(batch, options, deadline, order, call_off).await {
+            if let Some(blocked) = self.wait_once(batch, options, deadline, order, call_off, reply_max_bytes).await {
                 return blocked;
             }
         }
@@ -457,6 +458,7 @@ impl Shard {
         deadline: Option<Instant>,
         order: &mut Option<u64>,
         call_off: &CallOff,
+        reply_max_bytes: usize,
     ) -> Option<Blocked> {
         let not_leader = || Blocked::Unserved(Unserved::NotLeader(self.leader().filter(|_| !self.is_leader())));
         if self.out_of_service.load(Ordering::Relaxed) || !self.is_leader() || !self.read_barrier().await {
@@ -482,6 +484,7 @@ impl Shard {
         }
         let mut leadership = self.leadership();
         let mailbox = Mailbox::new();
+        mailbox.limit_replies(reply_max_bytes);
         let is_read = batch.is_read_only();
         let wake = Arc::new(Notify::new());
         let group = group_of(&step);

@@ -175,7 +175,7 @@ async fn nothing_is_popped_for_who_has_left() {
                 policy: crate::types::ReadPolicy::Lease,
                 count: true,
             };
-            shard.execute_blocking(&mut write(&[b"BLPOP", b"q", b"0"]), options, None, &mut None, &call_off).await
+            shard.execute_blocking(&mut write(&[b"BLPOP", b"q", b"0"]), options, None, &mut None, &call_off, 0).await
         }
     });
     while shard.waited_keys() == 0 {
@@ -221,7 +221,7 @@ async fn who_waits_for_a_key_hears_that_something_may_have_been_popped() {
                 count: true,
             };
             let mut batch = write(&[b"BLPOP", b"q", b"0"]);
-            shard.execute_blocking(&mut batch, options, None, &mut None, &CallOff::default()).await
+            shard.execute_blocking(&mut batch, options, None, &mut None, &CallOff::default(), 0).await
         }
     });
     while shard.waited_keys() == 0 {

@@ -168,7 +168,8 @@ impl Request<'_> {
             let local = target.local().filter(|shard| shard.is_leader());
             let outcome = match (local, self.server.cluster.as_ref()) {
                 (Some(shard), _) => {
-                    shard.execute_blocking(batch, self.options, self.deadline, &mut order, call_off).await
+                    let max_bytes = self.server.limits.replies_max_bytes.load(Ordering::Relaxed);
+                    shard.execute_blocking(batch, self.options, self.deadline, &mut order, call_off, max_bytes).await
                 }
                 (None, Some(node)) => {
                     match self.borrow(node, target, batch, (&mut order, &mut was_tried), call_off).await {
@@ -180,7 +181,11 @@ impl Request<'_> {
             };
             let led_before = lost_since.is_none();
             match outcome {
-                Blocked::Served(replies) => return End::Served(replies.to_vec()),
+                Blocked::Served(replies) if replies.is_cut() => {
+                    self.server.counters.errors.count(errors::REPLIES_OVER_LIMIT);
+                    return End::Served(LateReply::error(errors::REPLIES_OVER_LIMIT, self.options.protocol).bytes);
+                }
+                Blocked::Served(replies) => return End::Served(replies.into_vec()),
                 Blocked::Refused(text) => return End::Failed(text.to_owned()),
                 Blocked::Unserved(Unserved::TimedOut) => return End::TimedOut,
                 Blocked::Unserved(Unserved::Cancelled) => return End::CalledOff,
