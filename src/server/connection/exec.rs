@@ -11,7 +11,6 @@ use super::socket::End;
 use crate::clock;
 use crate::cluster::merge::{header, next};
 use crate::command::{CommandOutcome, Handler, ServerCommand};
-use crate::limits::{OUTPUT_TURN_BYTES, TURN_MAX_NS};
 use crate::resp::ReplyBuffer;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
 use crate::server::dispatch::gather::execute_run;
@@ -101,8 +100,7 @@ impl Connection {
                     out.close_large();
                 });
             }
-            if self.socket.output.unsent() >= OUTPUT_TURN_BYTES || turn_began.elapsed().as_nanos() >= TURN_MAX_NS.into()
-            {
+            if self.is_turn_over(turn_began) {
                 self.give_turn(audience).await;
                 turn_began = clock::instant();
             }

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use smallvec::SmallVec;
 use tokio::io::AsyncReadExt;
@@ -19,7 +20,7 @@ use crate::clock;
 use crate::cluster::router::Router;
 use crate::limits::{
     COMMANDS_PER_TURN_MAX, INPUT_ROOM_FACTOR, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, READ_CHUNK_BYTES,
-    UNAUTHENTICATED_QUERY_MAX_BYTES,
+    TURN_MAX_NS, UNAUTHENTICATED_QUERY_MAX_BYTES,
 };
 use crate::resp::{ParseLimits, Parsed, Protocol, ProtocolError, Reply, ReplyBuffer, RequestParser};
 use crate::server::Server;
@@ -113,8 +114,13 @@ const PANICKED: &str = "ERR internal error: a defect of the server, which its lo
 
 impl Connection {
     async fn serve(&mut self) -> End {
+        // Since when no step is sure to have let others have a turn.
+        let mut turn_began = None;
         loop {
-            let done = match self.process() {
+            let step =
+                if turn_began.is_some_and(|began| self.is_turn_over(began)) { Step::Yield } else { self.process() };
+            turn_began = self.may_keep_turn(&step).then(|| turn_began.unwrap_or_else(clock::instant));
+            let done = match step {
                 Step::Drained => match self.flush() {
                     Ok(()) => self.wait().await,
                     gone => gone,
@@ -134,6 +140,21 @@ impl Connection {
                 return end;
             }
         }
+    }
+
+    /// Is true if a step may be over without having waited, and more requests follow it. A write always waits for the log.
+    fn may_keep_turn(&self, step: &Step) -> bool {
+        !self.input.is_empty()
+            && match step {
+                Step::Wait(_) | Step::Exec(_) => true,
+                Step::Submit => self.batches.are_read_only(),
+                Step::Drained | Step::Paused | Step::Yield | Step::Close => false,
+            }
+    }
+
+    /// Is true if others should have a turn, or the client its replies.
+    pub(super) fn is_turn_over(&self, began: Instant) -> bool {
+        self.socket.output.unsent() >= OUTPUT_TURN_BYTES || began.elapsed().as_nanos() >= TURN_MAX_NS.into()
     }
 
     /// Takes care of complete requests in the input, as far as that goes without waiting.

@@ -185,6 +185,12 @@ impl PendingBatches {
         self.active == 0
     }
 
+    /// Is true if no command is a write.
+    #[inline]
+    pub fn are_read_only(&self) -> bool {
+        self.parts[..self.active].iter().all(|part| part.batch.is_read_only())
+    }
+
     /// Number of commands on their way to shards.
     #[inline]
     pub fn len(&self) -> usize {
