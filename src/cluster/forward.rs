@@ -4,14 +4,17 @@
 //! endian, varints as `codec::reader` has them; the frame's group is the shard:
 //!
 //! ```text
-//! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted | read policy u8
-//!          commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
+//! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood
+//!          read policy u8 | commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
 //!          length varint, records of the writes | length varint, records of the reads
 //! answer   version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
 //!          code 1 not leader  leader u64, 0 if unknown
 //!          code 2 refused     the error's text, UTF-8
+//!          code 3 took long   nanoseconds of work: varint | then as code 0
 //! ```
+//!
+//! A build ignores flags that it does not know, so code 3 needs no feature level.
 //!
 //! # What is executed how often
 //! A batch that surely was not executed (the request was not sent, or its receiver does not lead) goes to whoever
@@ -36,7 +39,7 @@ use crate::bus::{Answer, Body, Bus, BusError, Class, Urgency};
 use crate::cluster::router::Target;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_varint};
 use crate::command::{CommandError, CommandOutcome};
-use crate::limits::{BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::limits::{BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT, RUN_WORK_MAX_NS};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies, Shard};
 use crate::types::{NodeId, ReadPolicy, ShardId};
@@ -45,8 +48,12 @@ const VERSION: u8 = 1;
 const DONE: u8 = 0;
 const NOT_LEADER: u8 = 1;
 const REFUSED: u8 = 2;
+const TOOK_LONG: u8 = 3;
+/// Where a request has its flags.
+const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
+const FLAG_WORK: u8 = 4;
 
 /// Most bytes of commands that are read where the connections between nodes are served.
 const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
@@ -80,12 +87,13 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
                 let mailbox = Mailbox::new();
                 mailbox.limit_replies(node.replies_max_bytes.load(Ordering::Relaxed));
+                let wants_work = incoming.payload[FLAGS_AT] & FLAG_WORK != 0;
                 let executing = async move {
                     let executed = match shard.execute(&mut batch, &mailbox, options).await {
                         Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
                         executed => executed,
                     };
-                    Ok(answer(executed))
+                    Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }))
                 };
                 if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }
             })
@@ -109,7 +117,7 @@ fn or_unknown(answered: Answer, writes: bool) -> Answer {
 pub(crate) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
     let protocol = if options.protocol == Protocol::Resp3 { 3 } else { 2 };
     let flag = |is_set, flag| if is_set { flag } else { 0 };
-    let flags = flag(options.touch, FLAG_TOUCH) | flag(options.count, FLAG_COUNT);
+    let flags = flag(options.touch, FLAG_TOUCH) | flag(options.count, FLAG_COUNT) | FLAG_WORK;
     let mut out = Vec::with_capacity(batch.bytes() + batch.len() * 4 + 32);
     out.extend_from_slice(&[VERSION, protocol, flags, options.policy as u8]);
     batch.encode(&mut out);
@@ -136,11 +144,21 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
 }
 
 fn answer(executed: Executed) -> Body {
+    answer_with_work(executed, 0)
+}
+
+/// A connection that hears of much work makes its next batches shorter.
+fn answer_with_work(executed: Executed, work_ns: u64) -> Body {
     let mut head = vec![VERSION];
     match executed {
         Executed::Done(Replies { bytes, ends, .. }) => {
-            let (replies, ends) = fit(bytes, ends, BUS_FRAME_MAX_BYTES);
-            head.push(DONE);
+            let (replies, ends) = fit(bytes, ends, BUS_FRAME_MAX_BYTES - VARINT_MAX_BYTES);
+            if work_ns < RUN_WORK_MAX_NS {
+                head.push(DONE);
+            } else {
+                head.push(TOOK_LONG);
+                push_varint(&mut head, work_ns);
+            }
             push_varint(&mut head, ends.len() as u64);
             let mut before = 0;
             for end in ends {
@@ -204,7 +222,8 @@ fn take_bytes(pieces: &mut VecDeque<Bytes>, mut count: usize, mut take: impl FnM
 
 /// What came back.
 enum Answered {
-    Done(Replies),
+    /// The replies, and their work if it was much.
+    Done(Replies, Duration),
     NotLeader(Option<NodeId>),
     Refused(String),
 }
@@ -215,7 +234,8 @@ fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> 
         return Err(reader.error("an unknown version"));
     }
     match reader.u8()? {
-        DONE => {
+        code @ (DONE | TOOK_LONG) => {
+            let work = Duration::from_nanos(if code == TOOK_LONG { reader.varint()? } else { 0 });
             if reader.varint()? != commands as u64 {
                 return Err(reader.error("another number of replies than of commands"));
             }
@@ -233,7 +253,7 @@ fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> 
             let outcome = outcome_of(&replies[last..]);
             let mut bytes = ReplyBuffer::default();
             bytes.push(replies);
-            Ok(Answered::Done(Replies { bytes, ends, outcome }))
+            Ok(Answered::Done(Replies { bytes, ends, outcome }, work))
         }
         NOT_LEADER => {
             let leader = reader.u64()?;
@@ -288,7 +308,8 @@ pub async fn execute(
             let sent = Instant::now();
             match call(&node.bus, target, leader, payload, only_reads).await {
                 Ok(bytes) => match read_answer(&bytes, commands) {
-                    Ok(Answered::Done(replies)) => {
+                    Ok(Answered::Done(replies, work)) => {
+                        mailbox.note_work(work);
                         target.heard().note(leader);
                         return replies;
                     }
@@ -421,7 +442,7 @@ mod tests {
         let flat = |body: Body| Bytes::from(body.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<u8>>());
         let replies = Replies { bytes: replies, ends: ends.clone(), outcome: CommandOutcome::Done };
         let bytes = flat(answer(Executed::Done(replies)));
-        let Ok(Answered::Done(back)) = read_answer(&bytes, 2) else { panic!("it is done") };
+        let Ok(Answered::Done(back, _)) = read_answer(&bytes, 2) else { panic!("it is done") };
         assert!(matches!(back.outcome, CommandOutcome::Done));
         assert_eq!((back.bytes.to_vec(), back.ends), (b"+OK\r\n:7\r\n".to_vec(), ends));
         assert!(read_answer(&bytes, 1).is_err());

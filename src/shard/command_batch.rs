@@ -442,7 +442,7 @@ impl Mailbox {
         self.replies_max_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// How long the execution of the last batch took, in nanoseconds; 0 if it was not executed here.
+    /// How long the execution of the last batch took, in nanoseconds. Another node tells it only if it was long.
     pub fn take_work_ns(&self) -> u64 {
         self.worked_ns.swap(0, Ordering::Relaxed)
     }

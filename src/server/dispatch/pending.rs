@@ -8,6 +8,7 @@
 //! held until its turn comes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
@@ -324,7 +325,8 @@ impl PendingBatches {
         self.active - 1
     }
 
-    /// Submits all batches and appends their replies, in the order of the requests, to `out`.
+    /// Submits all batches and appends their replies, in the order of the requests, to `out`. The client's mailbox then
+    /// has the work of the batch that took longest.
     pub async fn execute(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
         let ordered = !self.order.is_empty();
         let parts = &mut self.parts[..self.active];
@@ -358,6 +360,9 @@ impl PendingBatches {
             part.finish(how, &mailbox).await;
         });
         futures_util::future::join_all(finishing).await;
+        let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
+        let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
+        how.mailbox.note_work(Duration::from_nanos(work_ns));
         // Where cut replies end is not known. The connection ends.
         if self.held.is_cut() {
             out.append(&mut self.held);
