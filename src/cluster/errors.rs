@@ -22,7 +22,7 @@ pub const REPLIES_OVER_LIMIT: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
 
 /// Whether an error stands in the place of a reply to what was executed.
-pub(super) fn says_executed(error: &str) -> bool {
+pub fn says_executed(error: &str) -> bool {
     [REPLY_TOO_LONG, REPLIES_OVER_LIMIT].iter().any(|text| error.starts_with(text))
 }
 

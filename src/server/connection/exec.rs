@@ -9,6 +9,7 @@ use super::serve::Connection;
 use super::session::ReplyMode;
 use super::socket::End;
 use crate::clock;
+use crate::cluster::errors::says_executed;
 use crate::cluster::merge::{header, next};
 use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::ReplyBuffer;
@@ -53,6 +54,23 @@ impl BlockReplies {
     }
 }
 
+/// Is true if nobody can tell that the block was executed before the commands in front of it. Then a block that is refused
+/// leaves the whole transaction unexecuted.
+fn may_begin_with_block(commands: &[Queued]) -> bool {
+    use ServerCommand::{Echo, Ping, Select};
+    let first = commands.iter().find(|queued| !matches!(queued.spec.handler, Handler::Server(Echo | Ping | Select)));
+    first.is_none_or(|queued| !matches!(queued.spec.handler, Handler::Server(_)))
+}
+
+/// Is true if a block is known to have been executed, though its replies may have been too long.
+fn is_executed(outcome: &CommandOutcome) -> bool {
+    match outcome {
+        CommandOutcome::Done => true,
+        CommandOutcome::Nothing => false,
+        CommandOutcome::Failed(error) => says_executed(&error.to_string()),
+    }
+}
+
 impl Connection {
     /// Executes a transaction.
     pub(super) async fn exec(&mut self, transaction: Exec) -> Result<(), End> {
@@ -75,11 +93,11 @@ impl Connection {
         let Exec { commands, mut block, decides } = transaction;
         let is_block_alone = commands.iter().all(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
         let mut block_replies = BlockReplies::default();
-        if (decides || is_block_alone)
+        if (decides || may_begin_with_block(&commands))
             && let Some(block) = block.take()
         {
             let mut replies = self.execute_block(block, audience).await;
-            if is_block_alone || !matches!(replies.outcome, CommandOutcome::Done) {
+            if is_block_alone || !is_executed(&replies.outcome) {
                 // The reply to EXEC: all replies, nil because a watched key has changed, or an error.
                 return self.answer(audience, |out| out.append(&mut replies.bytes));
             }
