@@ -214,6 +214,7 @@ impl Dispatcher<'_> {
     ) -> Outcome {
         let slot = slot_of(args[1]);
         let error = if self.router.is_empty() {
+            session.watches.lock().lost = true;
             Some(CommandError::Static(NO_SHARDS))
         } else if self.router.len() > 1 && args[2..].iter().any(|key| slot_of(key) != slot) {
             Some(CommandError::Static(CROSS_SLOT))
@@ -245,6 +246,7 @@ impl Dispatcher<'_> {
         let serving = target.serving().cloned();
         match serving.and_then(|shard| shard.watch_now(session.db, &args[1..], known, None)) {
             Some(Watched::TooMany) => {
+                session.watches.lock().lost = true;
                 timed.over(args, true);
                 self.server.counters.errors.count(TOO_MANY_WATCHED);
                 out.reply(session.protocol).error(TOO_MANY_WATCHED);
@@ -272,6 +274,7 @@ impl Dispatcher<'_> {
                         Ok(ask::Reply::Watch(origin, number)) => Some(WatchId { origin, number }),
                         Ok(ask::Reply::WatchIsGone) => None,
                         Ok(_) | Err(_) => {
+                            watches.lock().lost = true;
                             server.counters.errors.count(CANNOT_SERVE_TEXT);
                             return LateReply::error(CANNOT_SERVE_TEXT, Protocol::Resp2);
                         }

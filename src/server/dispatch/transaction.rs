@@ -73,7 +73,7 @@ pub(super) struct OfShard {
 pub(in crate::server) struct WatchList {
     pub(super) shards: Vec<OfShard>,
     pub(super) keys: usize,
-    /// Something that was watched is lost: EXEC answers nil.
+    /// Something that was watched is lost, or could not be watched: EXEC answers nil.
     pub(super) lost: bool,
 }
 
