@@ -208,7 +208,7 @@ impl<'s> Dispatcher<'s> {
                 Outcome::Done
             }
             Err(error) => {
-                session.abort_transaction();
+                let error = self.spoil_transaction(session, args[0], error);
                 self.note_rejection(args);
                 self.refuse(session, &error, out);
                 Outcome::Done

@@ -65,10 +65,25 @@ pub(super) fn is_executed_at_once(spec: &CommandSpec) -> bool {
 
 /// An error that ends a transaction at EXEC, as Redis words it.
 fn abort_because(error: &CommandError) -> CommandError {
-    CommandError::Text(format!("EXECABORT Transaction discarded because of: {error}"))
+    let text = error.to_string();
+    let why = text.strip_prefix("ERR ").unwrap_or(&text);
+    CommandError::Text(format!("EXECABORT Transaction discarded because of: {why}"))
 }
 
 impl Dispatcher<'_> {
+    /// Notes that a request is malformed or not allowed, and answers the error for its client. As in Redis, such an EXEC ends
+    /// the transaction at once.
+    #[cold]
+    pub(super) fn spoil_transaction(&self, session: &mut Session, name: &[u8], error: CommandError) -> CommandError {
+        if !name.eq_ignore_ascii_case(b"exec") {
+            session.abort_transaction();
+            return error;
+        }
+        session.take_transaction();
+        session.unwatch(self.server);
+        abort_because(&error)
+    }
+
     /// Answers in the turn of the command, without waiting for those before it.
     fn answer(
         session: &Session,
