@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 
 use super::command_batch::{Step, Submitted};
 use super::deciding::Header;
-use super::key_events::{ChangedKeys, changed_keys};
+use super::key_events::{ChangedKeys, KeyBefore, changed_keys};
 use super::log_entry::Encoder;
 use super::proposer::clock_seed;
 use super::queue::{Across, Proposal};
@@ -80,8 +80,16 @@ struct Scene<'a> {
     scratch: Store,
     /// The values as they are in the store.
     before: BTreeMap<Key, Value>,
-    /// By how many of its commands each key may have been changed.
-    changes: BTreeMap<Key, usize>,
+    /// The keys that its commands have changed.
+    changed: BTreeSet<Key>,
+}
+
+/// The changes that commands made on a scratch store.
+#[derive(Default)]
+pub(super) struct Changes {
+    count: u64,
+    /// The keys that count as changed, by the rules of [key events](super::key_events).
+    keys: Vec<Key>,
 }
 
 /// Whether a command may read one engine and change another. `databases` is how many there are.
@@ -202,9 +210,8 @@ impl Shard {
         waiting: &[Across],
         asked: &BTreeSet<Key>,
     ) -> Result<Plan, (usize, Stop)> {
-        let databases = self.shared().databases;
         let scratch = Store::scratch(store.encoding());
-        let mut scene = Scene { store, now, scratch, before: BTreeMap::new(), changes: BTreeMap::new() };
+        let mut scene = Scene { store, now, scratch, before: BTreeMap::new(), changed: BTreeSet::new() };
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, Across { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
@@ -217,7 +224,7 @@ impl Shard {
                     plan.replies.push(Replies::single(replies, CommandOutcome::Nothing));
                     continue;
                 }
-                if self.watches.keys(watch).iter().any(|key| scene.changes.contains_key(key)) {
+                if self.watches.keys(watch).iter().any(|key| scene.changed.contains(key)) {
                     // Whether it holds is seen when those before it are applied.
                     break;
                 }
@@ -243,17 +250,15 @@ impl Shard {
                 tracing::error!(shard = self.id().0, command = name, "a command panicked; it was not executed");
                 return Err((position, Stop::Fails(format!("{name} failed: this is a defect of the server"))));
             };
-            let (dirty, outcome) = executed.map_err(|error| stops(fails(error)))?;
+            let (changes, outcome) = executed.map_err(|error| stops(fails(error)))?;
             let more: BTreeSet<Key> = scene.scratch.take_asked();
             let more: BTreeSet<Key> = more.into_iter().filter(|key| !scene.before.contains_key(key)).collect();
             if !more.is_empty() {
                 return Err(stops(Stop::Asks(more)));
             }
-            if dirty > 0 {
-                scene.note_changes(steps, databases);
-            }
+            scene.changed.extend(changes.keys);
             plan.replies.push(Replies::single(replies, outcome));
-            plan.dirty += dirty;
+            plan.dirty += changes.count;
             let waiting_bytes: usize = plan.replies.iter().map(|replies| replies.bytes.len()).sum();
             let value_bytes = scene.scratch.hash_engine().usage().memory_bytes;
             if value_bytes >= ENTRY_TARGET_BYTES as u64 || waiting_bytes >= OUTPUT_TURN_BYTES {
@@ -264,7 +269,7 @@ impl Shard {
         Ok(plan)
     }
 
-    /// Runs commands on a scratch store. Answers how many changes they made, and what became of the last, or of the transaction.
+    /// Runs commands on a scratch store. Answers their changes, and what became of the last, or of the transaction.
     pub(super) fn run_steps(
         &self,
         scratch: &mut Store,
@@ -273,9 +278,9 @@ impl Shard {
         steps: &[Step],
         is_transaction: bool,
         mut reply: Reply<'_>,
-    ) -> StorageResult<(u64, CommandOutcome)> {
+    ) -> StorageResult<(Changes, CommandOutcome)> {
         let shared = self.shared();
-        let (mut dirty, mut outcome) = (0, CommandOutcome::Done);
+        let (mut changes, mut outcome) = (Changes::default(), CommandOutcome::Done);
         if is_transaction {
             reply.array(steps.len());
         }
@@ -284,6 +289,10 @@ impl Shard {
             let start = reply.len();
             let (result, found_nothing) = match step.spec.handler {
                 Handler::Write(handler) => {
+                    let mut before = Vec::new();
+                    if let ChangedKeys::Keys(keys) = changed_keys(step.spec, step.db, shared.databases, &args) {
+                        before.extend(keys.into_iter().map(|(db, key)| KeyBefore::new(scratch, now, db, key.to_vec())));
+                    }
                     let mut rng = Rng::new(seed.wrapping_add(ordinal));
                     let mut context = WriteContext {
                         store: scratch,
@@ -300,8 +309,11 @@ impl Shard {
                         found_nothing: false,
                     };
                     let result = handler(&mut context, &args, &mut reply);
-                    dirty += context.dirty;
-                    (result, context.found_nothing)
+                    let WriteContext { dirty, only_changed, found_nothing, .. } = context;
+                    before.retain(|key| dirty > 0 && key.is_changed(scratch, now, only_changed.as_deref()));
+                    changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
+                    changes.count += dirty;
+                    (result, found_nothing)
                 }
                 Handler::Read(_) if reply.is_cut() => continue,
                 Handler::Read(handler) => {
@@ -318,7 +330,7 @@ impl Shard {
                 outcome = executed;
             }
         }
-        Ok((dirty, outcome))
+        Ok((changes, outcome))
     }
 }
 
@@ -337,26 +349,13 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Notes what commands may have changed, as far as their arguments say it.
-    fn note_changes(&mut self, steps: &[Step], databases: u16) {
-        for step in steps {
-            let ChangedKeys::Keys(keys) = changed_keys(step.spec, step.db, databases, &step.borrowed()) else {
-                continue;
-            };
-            for (db, key) in keys {
-                *self.changes.entry((db, key.to_vec())).or_default() += 1;
-            }
-        }
-    }
-
     /// What makes the store of what it was before into what the scratch store is.
     fn effects(&self) -> StorageResult<Vec<Effect>> {
         let mut effects = Vec::new();
         for (key, before) in &self.before {
             let after = self.scratch.hash_engine().object(Address::new(key.0, &key.1), self.now)?;
-            // A value that was changed and changed back is written all the same: who watches the key is to hear of it.
-            let was_back_and_forth = before.is_some() && self.changes.get(key).is_some_and(|&changes| changes > 1);
-            if is_same(before, &after) && !was_back_and_forth {
+            // A key that was changed and is as before is written all the same: who watches it is to hear of it.
+            if !self.changed.contains(key) && is_same(before, &after) {
                 continue;
             }
             let (db, key) = key.clone();

@@ -50,11 +50,23 @@ pub(super) trait KeySubscriber {
     fn hear(&self, event: KeyEvent<'_>);
 }
 
-/// A key that a write may change and a subscriber wants, as it was before the write.
+/// A key that a write may change, as it was before the write.
 pub(super) struct KeyBefore {
     was_there: bool,
-    db: Db,
-    key: Vec<u8>,
+    pub(super) db: Db,
+    pub(super) key: Vec<u8>,
+}
+
+impl KeyBefore {
+    /// Looks at a key before the write.
+    pub(super) fn new(store: &Store, now: UnixMs, db: Db, key: Vec<u8>) -> Self {
+        Self { was_there: is_there(store, now, db, &key), db, key }
+    }
+
+    /// Is true if a write that did change something counts for this key. `only` is the key that it names as the only one.
+    pub(super) fn is_changed(&self, store: &Store, now: UnixMs, only: Option<&[u8]>) -> bool {
+        only.is_none_or(|only| only == self.key) && (self.was_there || is_there(store, now, self.db, &self.key))
+    }
 }
 
 impl Shard {
@@ -94,8 +106,7 @@ impl Shard {
             ChangedKeys::Databases(databases) => self.wanted_keys(&|db| databases.contains(&db)),
             ChangedKeys::All => self.wanted_keys(&|_| true),
         };
-        let keys = keys.into_iter();
-        keys.map(|(db, key)| KeyBefore { was_there: is_there(store, now, db, &key), db, key }).collect()
+        keys.into_iter().map(|(db, key)| KeyBefore::new(store, now, db, key)).collect()
     }
 
     /// The keys of some databases that any subscriber wants, in order and each once.
@@ -117,11 +128,8 @@ impl Shard {
 
     #[cold]
     fn tell_changed(&self, store: &Store, now: UnixMs, before: &[KeyBefore], only: Option<&[u8]>) {
-        for KeyBefore { was_there, db, key } in before {
-            let is_meant = only.is_none_or(|only| only == key);
-            if is_meant && (*was_there || is_there(store, now, *db, key)) {
-                self.tell(KeyEvent::Changed(*db, key));
-            }
+        for changed in before.iter().filter(|key| key.is_changed(store, now, only)) {
+            self.tell(KeyEvent::Changed(changed.db, &changed.key));
         }
     }
 }
