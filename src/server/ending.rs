@@ -18,6 +18,18 @@ const POLL: Duration = Duration::from_millis(10);
 /// How long the last file waits for writes that were under way when the end began.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 
+/// How much an end depends on its last file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileNeed {
+    /// The process does not end without it (`SHUTDOWN SAVE`).
+    Always,
+    /// The process ends without it if its replicas are not known to be complete. The cluster has the data, and its last nodes
+    /// to end have no majority to ask.
+    IfComplete,
+    /// The process ends whatever becomes of it (`FORCE`).
+    Never,
+}
+
 /// The ends that are under way.
 #[derive(Debug, Default)]
 pub(super) struct Ends {
@@ -139,13 +151,13 @@ impl Server {
         }
     }
 
-    /// Writes the last file, and then asks the process to end; with `force` also if the file cannot be written. Clients'
+    /// Writes the last file, and then asks the process to end; `need` says if also without the file. Clients'
     /// writes are held up from now on; when there is an error, the process goes on, and so do they. (In a cluster other nodes'
     /// clients write on.)
     ///
     /// # Errors
     /// When the file cannot be written, or the end was taken back.
-    pub(super) async fn save_and_end(self: &Arc<Self>, force: bool) -> Result<(), SaveError> {
+    pub(super) async fn save_and_end(self: &Arc<Self>, need: FileNeed) -> Result<(), SaveError> {
         let mut file = LastFile::begin(self);
         if !self.settle().await {
             tracing::warn!("writes are applied while the last file is written; the log has them");
@@ -158,9 +170,12 @@ impl Server {
                 saved => break saved,
             }
         };
-        // A cluster has the data, and the last nodes to end have no majority that could say whether theirs are complete.
-        let keeps_old = matches!(saved, Err(SaveError::Incomplete(_) | SaveError::NoShards));
-        if !file.end(saved.is_ok(), force || keeps_old) {
+        let force = match need {
+            FileNeed::Always => false,
+            FileNeed::IfComplete => matches!(saved, Err(SaveError::Incomplete(_) | SaveError::NoShards)),
+            FileNeed::Never => true,
+        };
+        if !file.end(saved.is_ok(), force) {
             return saved.and(Err(SaveError::Aborted));
         }
         if let Err(error) = saved {

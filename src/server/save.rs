@@ -1,7 +1,8 @@
 //! SAVE and BGSAVE: an RDB file of this node's data, which Redis loads, and snapshots of the shards.
 //!
 //! The file shows each shard as it was at one moment, those of several shards being a little apart. In a cluster it
-//! has what this node has replicas of; as long as one of these is not complete, no file is written. The server itself never reads it: `kvorum import` does, and Redis.
+//! has what this node has replicas of; as long as one of these is not complete, only SAVE writes a file, under another name.
+//! The server itself never reads it: `kvorum import` does, and Redis.
 //!
 //! With save points (`save`), files are also written when enough was changed, and at the end of the process. There are
 //! none by default: what makes writes durable is the log, and a file is for others to read.
@@ -64,6 +65,8 @@ pub struct Saves {
     pub count: AtomicU64,
     /// The last file could not be written.
     pub failed: AtomicBool,
+    /// When the process started.
+    started_ms: i64,
     /// When the last file was begun.
     tried_ms: AtomicI64,
     /// Changes that had been made when the last file that was finished was begun.
@@ -79,6 +82,7 @@ impl Saves {
             began_ms: AtomicI64::new(0),
             count: AtomicU64::new(0),
             failed: AtomicBool::new(false),
+            started_ms: now_ms,
             tried_ms: AtomicI64::new(0),
             changes: AtomicU64::new(changes),
         }
@@ -185,8 +189,27 @@ impl Server {
 
     async fn write_rdb(self: &Arc<Self>) -> Result<(), SaveError> {
         let shards = self.complete_replicas().await?;
+        let name = self.settings.string(Setting::Dbfilename).to_string();
+        self.write_shards(shards, &name).await
+    }
+
+    /// Writes what the replicas here have, complete or not: a node without a majority may have the only copy. Answers the name
+    /// of the file, which nobody takes for that of a backup.
+    ///
+    /// # Errors
+    /// When a file is being written already, or this one cannot be.
+    pub(super) async fn save_incomplete(self: &Arc<Self>) -> Result<String, SaveError> {
+        let _saving = self.begin_saving()?;
+        // After a restart the replicas have applied less, so each process has a file of its own.
+        let name = format!("incomplete-{}-{}", self.saves.started_ms, self.settings.string(Setting::Dbfilename));
+        let shards = self.router().shards().cloned().collect();
+        self.write_shards(shards, &name).await?;
+        Ok(name)
+    }
+
+    async fn write_shards(self: &Arc<Self>, shards: Vec<Arc<Shard>>, name: &str) -> Result<(), SaveError> {
         let dir = self.settings.dir();
-        let path = dir.join(&*self.settings.string(Setting::Dbfilename));
+        let path = dir.join(name);
         let part = dir.join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
         let in_file = |source| SaveError::File { path: path.clone(), source };
         let server = Arc::clone(self);

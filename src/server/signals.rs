@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::ending::FileNeed;
 use super::supervisor::{self, State};
 use super::{Server, logging};
 use crate::settings::Setting;
@@ -72,9 +73,10 @@ impl Signals {
                 server.ask_shutdown();
             } else {
                 // Meanwhile a client or another signal may ask for an end without a file.
-                let (server, force) = (Arc::clone(server), has("force"));
+                let server = Arc::clone(server);
+                let need = if has("force") { FileNeed::Never } else { FileNeed::IfComplete };
                 tokio::spawn(async move {
-                    if let Err(error) = server.save_and_end(force).await {
+                    if let Err(error) = server.save_and_end(need).await {
                         tracing::error!(%error, "{name}, but the process does not end");
                     }
                 });

@@ -11,6 +11,7 @@ use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::raft::SnapshotError;
 use crate::server::dispatch::dispatcher::lossy;
+use crate::server::ending::FileNeed;
 use crate::server::save::SaveError;
 
 type SaveResult = Result<(), SaveError>;
@@ -24,6 +25,13 @@ pub(super) fn save(call: &mut Call<'_>) -> Executed {
         match server.save().await {
             Ok(()) => late_ok(),
             Err(SaveError::Snapshot(SnapshotError::InProgress)) => late_error(&server, protocol, SAVE_IN_PROGRESS),
+            Err(error @ SaveError::Incomplete(_)) => {
+                let rest = match server.save_incomplete().await {
+                    Ok(name) => format!("what this node has applied is in {name}"),
+                    Err(error) => format!("what this node has cannot be written: {error}"),
+                };
+                late_error(&server, protocol, &format!("ERR saving failed: {error}; {rest}"))
+            }
             Err(error) => late_error(&server, protocol, &format!("ERR saving failed: {error}")),
         }
     })))
@@ -117,9 +125,14 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
         call.session.closing = true;
         return DONE;
     }
+    let need = match (force, save) {
+        (true, _) => FileNeed::Never,
+        (false, true) => FileNeed::Always,
+        (false, false) => FileNeed::IfComplete,
+    };
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
-        match server.save_and_end(force).await {
+        match server.save_and_end(need).await {
             Err(error) => tracing::error!(%error, "the process does not end"),
             // Usually nothing is answered: the connection ends with the process.
             Ok(()) => server.shutdown_aborted().await,
