@@ -15,6 +15,7 @@
 //! This module does not know commands, replies, raft or the network.
 
 pub mod address;
+mod collections;
 pub mod digest;
 #[cfg(test)]
 mod engines;
@@ -39,16 +40,16 @@ pub mod value;
 pub mod zsets;
 
 pub use address::{Address, LookUp};
+pub use collections::{HashRead, ListEngine, ListRead, SetEngine, SetRead, ZsetEngine, ZsetRead};
 pub use error::{StorageError, StorageResult};
 pub use field_expiry::ExpiringField;
-pub use lists::{ListEnd, ListRead};
+pub use lists::ListEnd;
 pub use object::Object;
 pub use placement::{KeyspaceLists, Placement};
 pub use rules::{EngineKind, KeyspaceRule, KeyspaceRules};
-pub use sets::SetRead;
 pub use settings::EncodingSettings;
-pub use value::{Expiry, HashRead, KeyMeta, Kind, ScanCursor, StringValue};
-pub use zsets::{ScoreRule, ZaddOutcome, ZsetEdge, ZsetRead};
+pub use value::{Expiry, KeyMeta, Kind, ScanCursor, StringValue, SyncJob};
+pub use zsets::{ScoreRule, ZaddOutcome, ZsetEdge};
 
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
@@ -56,21 +57,12 @@ use crate::types::{Db, UnixMs};
 /// Called with a key and its kind; answers whether to go on.
 pub type VisitKey<'v> = dyn FnMut(&[u8], Kind) -> bool + 'v;
 
-/// The slow part of making an engine durable; see [`Engine::prepare_sync`].
-pub type SyncJob = Box<dyn FnOnce() -> StorageResult<()> + Send>;
-
 /// One storage engine's half of a shard: every typed operation a command can ask for.
 ///
 /// `now` is the time that decides whether a key has expired. Reads take `&self` and may run
 /// concurrently with each other, never with a write.
 pub trait Engine:
-    field_expiry::FieldExpiryEngine
-    + lists::ListEngine
-    + sets::SetEngine
-    + zsets::ZsetEngine
-    + streams::StreamEngine
-    + Send
-    + Sync
+    field_expiry::FieldExpiryEngine + ListEngine + SetEngine + ZsetEngine + streams::StreamEngine + Send + Sync
 {
     // ---- keys: reading ----
 

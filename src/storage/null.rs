@@ -6,10 +6,10 @@ use super::field_expiry::{ExpiringField, FieldExpiryEngine, FieldRemoved};
 use super::hash::MemoryStream;
 use super::streams::{EditStream, StreamObject, StreamView};
 use super::value::EngineUsage;
-use super::zsets::{ScoreRule, ZaddOutcome, ZsetRead};
+use super::zsets::{ScoreRule, ZaddOutcome};
 use super::{
     Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Object, ScanCursor, StorageResult, StringValue,
-    SyncJob, VisitKey,
+    SyncJob, VisitKey, ZsetRead,
 };
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
@@ -158,7 +158,7 @@ impl Engine for NullEngine {
     }
 }
 
-impl super::lists::ListEngine for NullEngine {
+impl super::ListEngine for NullEngine {
     fn put_list(&mut self, _: Address<'_>, _: Vec<Vec<u8>>, _: Option<UnixMs>) -> StorageResult<()> {
         Ok(())
     }
@@ -217,8 +217,8 @@ impl FieldExpiryEngine for NullEngine {
     }
 }
 
-impl super::sets::SetEngine for NullEngine {
-    fn members(&self, _: Address<'_>, _: UnixMs) -> StorageResult<Option<super::sets::SetRead<'_>>> {
+impl super::SetEngine for NullEngine {
+    fn members(&self, _: Address<'_>, _: UnixMs) -> StorageResult<Option<super::SetRead<'_>>> {
         Ok(None)
     }
 
@@ -235,7 +235,7 @@ impl super::sets::SetEngine for NullEngine {
     }
 }
 
-impl super::zsets::ZsetEngine for NullEngine {
+impl super::ZsetEngine for NullEngine {
     fn zset(&self, _: Address<'_>, _: UnixMs) -> StorageResult<Option<ZsetRead<'_>>> {
         Ok(None)
     }

@@ -16,14 +16,12 @@
 
 use std::sync::Arc;
 
+pub use super::rows::Position;
 use super::rows::{POSITION_COUNT, position_of};
 use super::{EngineKind, KeyspaceRules, StorageError, StorageResult};
 use crate::codec::Reader;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot};
-
-/// A slot and a hash: below 2^46.
-pub type Position = u64;
 
 /// How much of all positions is below one, from 0 to 1.
 pub fn share_below(position: Position) -> f64 {

@@ -13,9 +13,8 @@ use crate::command::portions::in_portions;
 use crate::command::table;
 use crate::command::text::reply_len;
 use crate::resp::Reply;
-use crate::storage::sets::SetRead;
 use crate::storage::store::Store;
-use crate::storage::{Address, StorageError, StorageResult, ZsetRead};
+use crate::storage::{Address, SetRead, StorageError, StorageResult, ZsetRead};
 use crate::types::number::{parse_f64, parse_i64};
 use crate::types::{Db, UnixMs};
 

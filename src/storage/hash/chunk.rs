@@ -29,6 +29,7 @@ use super::blob::Blob;
 use super::compact;
 use super::compact_zset;
 use super::database::{Database, Extended};
+use super::dense::prefetched;
 use super::fields::LargeHash;
 use super::quicklist::{FrozenChunk, Quicklist};
 use super::record::{
@@ -39,7 +40,7 @@ use super::set_members::LargeSet;
 use super::slot_table::{Large, SlotTable};
 use super::sorted::LargeZset;
 use super::stream::MemoryStream;
-use super::{Databases, database_mut, lists, packed, prefetch, small_set};
+use super::{Databases, database_mut, list_view, packed, small_set};
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
@@ -160,7 +161,7 @@ impl ChunkWriter {
     /// Writes all keys of a slot and answers how many bytes they took.
     pub(super) fn write_slot(&mut self, db: Db, slot: Slot, table: &SlotTable) -> usize {
         let mut written = 0;
-        let mut entries = prefetch::walk(table.table.entries()).peekable();
+        let mut entries = prefetched(table.table.entries()).peekable();
         while let Some(blob) = entries.peek() {
             if let Some(list) = list_to_freeze(table, blob) {
                 self.close();
@@ -251,7 +252,7 @@ fn write_record(out: &mut Vec<u8>, table: &SlotTable, blob: &Blob) {
         Large::Hash(hash) => {
             out.push(if hash.is_small() { LARGE_SMALL_HASH } else { LARGE_HASH });
             push_varint(out, hash.len() as u64);
-            for field in prefetch::walk(hash.records()) {
+            for field in prefetched(hash.records()) {
                 push_sized(out, field.bytes());
             }
         }
@@ -275,7 +276,7 @@ fn write_record(out: &mut Vec<u8>, table: &SlotTable, blob: &Blob) {
         Large::Set(set) => {
             out.push(LARGE_SET);
             push_varint(out, set.len() as u64);
-            for member in prefetch::walk(set.records()) {
+            for member in prefetched(set.records()) {
                 push_sized(out, member.bytes());
             }
         }
@@ -333,7 +334,7 @@ fn load_record(
             None
         }
         FORM_LIST => {
-            lists::verify(payload)?;
+            list_view::verify(payload)?;
             None
         }
         FORM_ZSET => {

@@ -16,6 +16,8 @@
 //! take 11 bytes a record, where a `HashTable<u32>` and a doubling `Vec` would take 20; and to remove a record
 //! costs no look at the one that takes its place.
 
+use std::hint::black_box;
+
 use hashbrown::HashTable;
 
 use super::blob::Blob;
@@ -324,6 +326,25 @@ impl DenseTable {
 pub(super) fn grown<T>(len: usize) -> usize {
     let wanted = (len + 1 + len / 8).max(ENTRIES_MIN);
     allocated_bytes(wanted * size_of::<T>()) / size_of::<T>()
+}
+
+/// Blobs that are read at once by a walk over many.
+const WALK_AHEAD: usize = 16;
+
+/// All blobs in order, each read before it is asked for, together with its neighbours.
+pub(super) fn prefetched(blobs: &[Blob]) -> impl Iterator<Item = &Blob> {
+    blobs.chunks(WALK_AHEAD).flat_map(|group| {
+        let mut read = 0;
+        for blob in group {
+            read += blob.len();
+        }
+        black_box(read);
+        for blob in group {
+            read += usize::from(blob.bytes().last().copied().unwrap_or_default());
+        }
+        black_box(read);
+        group
+    })
 }
 
 #[cfg(test)]

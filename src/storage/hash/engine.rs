@@ -7,7 +7,7 @@ use super::database::{Database, NewValue};
 use super::dense::hash_of;
 use super::expiry::DUE_BYTES;
 use super::fields::FieldExpiry;
-use super::lists::ListElements;
+use super::list_view::ListElements;
 use super::prefetch;
 use super::record::{Payload, Record};
 use super::slot_table::{Large, SlotTable};
@@ -17,15 +17,12 @@ use super::{
     small_set,
 };
 use crate::storage::field_expiry::FieldExpiryEngine;
-use crate::storage::lists::ListEngine;
-use crate::storage::sets::SetEngine;
 use crate::storage::settings::EMBSTR_MAX_BYTES;
 use crate::storage::streams::{StreamEngine, StreamObject};
 use crate::storage::value::EngineUsage;
-use crate::storage::zsets::ZsetEngine;
 use crate::storage::{
-    Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, LookUp, Object, ScanCursor, StorageError,
-    StorageResult, StringValue, SyncJob, VisitKey,
+    Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, ListEngine, LookUp, Object, ScanCursor,
+    SetEngine, StorageError, StorageResult, StringValue, SyncJob, VisitKey, ZsetEngine,
 };
 use crate::types::rng::Rng;
 use crate::types::{Db, SLOT_COUNT, UnixMs};

@@ -143,3 +143,18 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
         self.hashes.len() * DUE_BYTES + self.others_bytes
     }
 }
+
+/// The expiries of one hash's fields.
+#[derive(Default)]
+pub(super) struct FieldExpiries {
+    pub(super) by_time: ExpiryIndex<FieldDue>,
+    /// The hash reports `listpackex`.
+    pub(super) small: bool,
+}
+
+impl FieldExpiries {
+    /// Approximate bytes it takes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.by_time.bytes()
+    }
+}

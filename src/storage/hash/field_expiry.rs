@@ -6,7 +6,6 @@
 
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
-use super::expiry::{ExpiryIndex, FieldDue};
 use super::fields::{FieldExpiry, LargeHash};
 use super::record::Payload;
 use super::slot_table::Large;
@@ -14,29 +13,6 @@ use super::{HashEngine, clock_of, database_mut, hashes};
 use crate::storage::field_expiry::{ExpiringField, FieldExpiryEngine, FieldRemoved};
 use crate::storage::{Address, EncodingSettings, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
-
-/// The expiries of one hash's fields.
-#[derive(Default)]
-pub(super) struct FieldExpiries {
-    pub(super) by_time: ExpiryIndex<FieldDue>,
-    /// The hash reports `listpackex`.
-    pub(super) small: bool,
-}
-
-impl FieldExpiries {
-    /// Approximate bytes it takes.
-    pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.by_time.bytes()
-    }
-}
-
-/// The earliest expiry of a large value's fields.
-pub(super) fn field_due(large: &Large) -> Option<UnixMs> {
-    match large {
-        Large::Hash(hash) => hash.first_expiry(),
-        _ => None,
-    }
-}
 
 fn is_small(settings: &EncodingSettings, fields: &[ExpiringField]) -> bool {
     let longest = fields.iter().map(|field| field.field.len().max(field.value.len())).max().unwrap_or(0);

@@ -2,10 +2,8 @@
 
 use super::blob::Blob;
 use super::compact;
-use super::dense::{DenseTable, hash_of, record_bytes};
-use super::expiry::FieldDue;
-use super::field_expiry::FieldExpiries;
-use super::prefetch;
+use super::dense::{DenseTable, hash_of, prefetched, record_bytes};
+use super::expiry::{FieldDue, FieldExpiries};
 use super::record::{self, Payload, Record};
 use crate::storage::value::VisitField;
 use crate::storage::{EncodingSettings, ScanCursor};
@@ -276,8 +274,7 @@ impl<'a> HashFields<'a> {
                 compact::iter(bytes).all(|(field, value)| visit(field, value));
             }
             Form::Large(hash) => {
-                let records =
-                    prefetch::walk(hash.records()).map(Record::of).filter(|record| !record.is_expired(self.now));
+                let records = prefetched(hash.records()).map(Record::of).filter(|record| !record.is_expired(self.now));
                 records.into_iter().all(|record| visit(record.key(), record.payload_bytes()));
             }
         }

@@ -1,22 +1,18 @@
 //! Lists: a small one in its key's record, a large one as a quicklist beside it.
-//!
-//! ```text
-//! small list := count: varint | packed elements
-//! ```
 
 use std::ops::Range;
 
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
-use super::packed::{self, Elements};
+use super::list_view::split;
+use super::packed;
 use super::quicklist::{Chunk, ChunkLimits, Quicklist};
 use super::record::Payload;
 use super::slot_table::Large;
 use super::{HashEngine, clock_of, database_mut};
-use crate::codec::{read_varint, varint_bytes, write_varint};
-use crate::storage::lists::{ListEnd, ListEngine, ListRead, VisitElement};
-use crate::storage::object_codec::corrupt;
-use crate::storage::{Address, StorageError, StorageResult};
+use crate::codec::{varint_bytes, write_varint};
+use crate::storage::lists::ListEnd;
+use crate::storage::{Address, ListEngine, ListRead, StorageError, StorageResult};
 use crate::types::UnixMs;
 
 /// Bytes of elements that stand in a record: a change copies them.
@@ -26,84 +22,6 @@ const SMALL_MAX_BYTES: usize = 1024;
 const SCRATCH_ROOM_BYTES: usize = 128;
 /// Memory that is kept between two changes.
 const SCRATCH_KEPT_BYTES: usize = 64 * 1024;
-
-/// A read view of a list in this engine.
-#[derive(Clone, Copy)]
-pub struct ListElements<'a>(Form<'a>);
-
-#[derive(Clone, Copy)]
-enum Form<'a> {
-    Small { packed: &'a [u8], count: usize },
-    Large(&'a Quicklist),
-}
-
-impl<'a> ListElements<'a> {
-    pub(super) fn small(payload: &'a [u8]) -> Self {
-        let (count, packed) = split(payload);
-        Self(Form::Small { packed, count })
-    }
-
-    pub(super) fn large(list: &'a Quicklist) -> Self {
-        Self(Form::Large(list))
-    }
-
-    /// Number of elements.
-    pub fn len(&self) -> u64 {
-        match self.0 {
-            Form::Small { count, .. } => count as u64,
-            Form::Large(list) => list.len(),
-        }
-    }
-
-    /// Never true: empty lists do not exist.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// The element at an index.
-    pub fn get(&self, index: u64) -> Option<&'a [u8]> {
-        match self.0 {
-            Form::Small { count, .. } if index >= count as u64 => None,
-            Form::Small { packed, count } => {
-                Elements::of(&packed[packed::offset_of(packed, index as usize, count)..]).next()
-            }
-            Form::Large(list) => list.get(index),
-        }
-    }
-
-    /// Visits the elements from the one at index `from` on, either way.
-    pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) {
-        match self.0 {
-            Form::Small { count, .. } if from >= count as u64 => {}
-            Form::Small { packed, count } if reverse => {
-                let end = packed::offset_of(packed, from as usize + 1, count);
-                Elements::of(&packed[..end]).rev().all(visit);
-            }
-            Form::Small { packed, count } => {
-                let start = packed::offset_of(packed, from as usize, count);
-                Elements::of(&packed[start..]).all(visit);
-            }
-            Form::Large(list) => list.walk(from, reverse, visit),
-        }
-    }
-}
-
-/// Number of elements of a small list, and the elements.
-fn split(payload: &[u8]) -> (usize, &[u8]) {
-    let (count, used) = read_varint(payload).expect("small lists are verified when they are made");
-    (count as usize, &payload[used..])
-}
-
-/// Verifies a small list from outside.
-pub(super) fn verify(payload: &[u8]) -> StorageResult<()> {
-    let mut reader = crate::codec::Reader::new(payload, "small list");
-    let count = reader.varint()?;
-    let used = payload.len() - reader.remaining();
-    if count == 0 || used != varint_bytes(count) || packed::verify(reader.take_rest())? != count {
-        return Err(corrupt(&reader, format_args!("{count} elements")));
-    }
-    Ok(())
-}
 
 /// Where a list is that is about to be changed.
 struct Place {

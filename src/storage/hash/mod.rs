@@ -20,7 +20,7 @@
 //! | `database` | the slots of a database, its counts, and the gate that all changes pass |
 //! | `engine` | the [`Engine`](super::Engine) interface |
 //! | `hashes` | its writes of hashes |
-//! | `lists` | lists: the small form, the read view and the writes |
+//! | `list_view`, `lists` | lists: the small form and the read view; the writes |
 //! | `packed` | elements of a list as bytes that are read from both ends |
 //! | `quicklist` | a large list |
 //! | `hashes`, `zsets` | its writes of hashes and of sorted sets |
@@ -53,6 +53,7 @@ mod expiry;
 mod field_expiry;
 mod fields;
 mod hashes;
+mod list_view;
 mod lists;
 mod packed;
 mod prefetch;
@@ -78,7 +79,7 @@ use std::sync::Arc;
 
 pub use chunk::snapshot_bytes;
 pub use fields::HashFields;
-pub use lists::ListElements;
+pub use list_view::ListElements;
 pub use set_members::SetMembers;
 pub use slab::idle_bytes;
 pub use snapshot::{HashSnapshot, SlotCursor};

@@ -65,25 +65,6 @@ fn records<'e>(tables: &Of<(&'e DenseTable, u64)>) -> Of<&'e Blob> {
     blobs
 }
 
-/// Blobs that are read at once by a walk over many.
-const WALK_AHEAD: usize = 16;
-
-/// All blobs in order, each read before it is asked for, together with its neighbours.
-pub(super) fn walk(blobs: &[Blob]) -> impl Iterator<Item = &Blob> {
-    blobs.chunks(WALK_AHEAD).flat_map(|group| {
-        let mut read = 0;
-        for blob in group {
-            read += blob.len();
-        }
-        black_box(read);
-        for blob in group {
-            read += usize::from(blob.bytes().last().copied().unwrap_or_default());
-        }
-        black_box(read);
-        group
-    })
-}
-
 impl Large {
     /// The table of fields or members, where the value has one.
     fn members(&self) -> Option<&DenseTable> {

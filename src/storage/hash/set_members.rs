@@ -1,8 +1,7 @@
 //! Sets: the large form, and the read view of both forms.
 
 use super::blob::Blob;
-use super::dense::{DenseTable, hash_of, record_bytes};
-use super::prefetch;
+use super::dense::{DenseTable, hash_of, prefetched, record_bytes};
 use super::record::{self, Payload, Record};
 use super::small_set;
 use crate::storage::ScanCursor;
@@ -148,7 +147,7 @@ impl<'a> SetMembers<'a> {
         match self.0 {
             Form::Small(bytes) => small_set::for_each(bytes, visit),
             Form::Large(set) => {
-                prefetch::walk(set.records()).all(|blob| visit(Record::of(blob).key()));
+                prefetched(set.records()).all(|blob| visit(Record::of(blob).key()));
             }
         }
     }

@@ -7,8 +7,8 @@ use super::record::Payload;
 use super::set_members::{LargeSet, SetMembers};
 use super::slot_table::Large;
 use super::{HashEngine, clock_of, database_mut, small_set};
-use crate::storage::sets::{SetEncoding, SetEngine, SetRead};
-use crate::storage::{Address, EncodingSettings, StorageError, StorageResult};
+use crate::storage::sets::SetEncoding;
+use crate::storage::{Address, EncodingSettings, SetEngine, SetRead, StorageError, StorageResult};
 use crate::types::UnixMs;
 
 /// The set of a key that was found.

@@ -8,6 +8,7 @@ use super::record::{Payload, Record};
 use super::set_members::LargeSet;
 use super::sorted::LargeZset;
 use super::stream::MemoryStream;
+use crate::types::UnixMs;
 
 /// Chunks of a list from which another thread frees it: each is an allocation of some kilobytes.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;
@@ -122,5 +123,13 @@ impl SlotTable {
             _ => 0,
         };
         record_bytes(blob) + large
+    }
+}
+
+/// The earliest expiry of a large value's fields.
+pub(super) fn field_due(large: &Large) -> Option<UnixMs> {
+    match large {
+        Large::Hash(hash) => hash.first_expiry(),
+        _ => None,
     }
 }

@@ -8,8 +8,8 @@ use super::record::Payload;
 use super::slot_table::Large;
 use super::sorted::LargeZset;
 use super::{HashEngine, clock_of, compact_zset, database_mut};
-use crate::storage::zsets::{ScoreRule, ZaddOutcome, ZsetEngine, ZsetRead};
-use crate::storage::{Address, EncodingSettings, StorageError, StorageResult};
+use crate::storage::zsets::{ScoreRule, ZaddOutcome};
+use crate::storage::{Address, EncodingSettings, StorageError, StorageResult, ZsetEngine, ZsetRead};
 use crate::types::UnixMs;
 
 impl ZsetEngine for HashEngine {

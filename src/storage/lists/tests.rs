@@ -7,9 +7,9 @@ use super::*;
 use crate::storage::digest::digest_value;
 use crate::storage::hash::{HashEngine, SlotCursor};
 use crate::storage::rows::RowEngine;
-use crate::storage::{EncodingSettings, Engine, StorageError};
-use crate::types::Db;
+use crate::storage::{Address, EncodingSettings, Engine, ListEngine, Object, StorageError};
 use crate::types::rng::Rng;
+use crate::types::{Db, UnixMs};
 
 const NOW: UnixMs = UnixMs(1_000_000);
 

@@ -21,11 +21,11 @@ use heed::{CommitOrAbort, Database, Env, MdbError, RoTxn, WithoutTls};
 use parking_lot::Mutex;
 
 use super::format::RowRange;
-use super::frozen::{BTreeRows, FrozenRows};
+use super::frozen::BTreeRows;
 use super::lmdb::open_environment;
 use super::options::{LogSync, RowOptions};
 use super::pinned;
-use super::store::{OrderedStore, Rows, StoreView, VisitRow};
+use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 

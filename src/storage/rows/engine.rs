@@ -5,20 +5,17 @@ use std::ops::Bound;
 
 use super::counted::scaled_bytes;
 use super::field_times::FieldTimes;
-use super::fields::RowHash;
 use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested};
-use super::keys::Known;
+use super::hash_view::RowHash;
+use super::known::Known;
 use super::{RowEngine, SWEEP_ROWS_PER_COMMIT};
 use crate::storage::field_expiry::FieldExpiryEngine;
-use crate::storage::lists::ListEngine;
-use crate::storage::sets::SetEngine;
 use crate::storage::settings::EMBSTR_MAX_BYTES;
 use crate::storage::streams::{StreamEngine, StreamObject};
 use crate::storage::value::EngineUsage;
-use crate::storage::zsets::ZsetEngine;
 use crate::storage::{
-    Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, Object, ScanCursor, StorageError,
-    StorageResult, StringValue, SyncJob, VisitKey,
+    Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, ListEngine, Object, ScanCursor, SetEngine,
+    StorageError, StorageResult, StringValue, SyncJob, VisitKey, ZsetEngine,
 };
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};

@@ -5,24 +5,12 @@
 
 use super::RowEngine;
 use super::field_times::{FieldTimes, field_time_row, hash_body, split_field_time};
-use super::format::{Meta, Shape, element_body, element_row, element_value, index_name, index_value, split_expiry};
-use super::keys::Known;
-use super::overlay::Merged;
+use super::format::{Meta, Shape, element_row, element_value, index_name, index_value, split_expiry};
+use super::hash_view::field_time;
+use super::known::Known;
 use crate::storage::field_expiry::{ExpiringField, FieldExpiryEngine, FieldRemoved};
 use crate::storage::{Address, Kind, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
-
-/// The expiry of a field.
-pub(super) fn field_time(reads: &Merged<'_>, times: FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
-    reads.get_with(&element_row(times.expiries, field), |bytes| {
-        let body = element_body(field, bytes)?;
-        let at = body.try_into().map_err(|_| StorageError::Corrupt {
-            what: "expiry of a field",
-            detail: format!("{} bytes", body.len()),
-        })?;
-        Ok(UnixMs(i64::from_be_bytes(at)))
-    })
-}
 
 impl RowEngine {
     /// Removes the rows of a field's expiry, and answers it. The earliest is to be settled afterwards.

@@ -258,7 +258,8 @@ pub(super) fn decode_database(row: &[u8], value: &[u8]) -> StorageResult<(Db, Ph
 
 // ---- positions: the order of SCAN ----
 
-pub(super) use crate::storage::placement::Position;
+/// A slot and a hash: below 2^46.
+pub type Position = u64;
 
 /// Number of positions.
 pub(in crate::storage) const POSITION_COUNT: u64 = 1 << 46;

@@ -11,7 +11,7 @@ use heed::{Env, WithoutTls};
 use rocksdb::DB;
 
 use super::btree::RowTable;
-use super::store::Rows;
+use super::store::{FrozenRows, Rows};
 use crate::codec::{Reader, push_sized};
 use crate::storage::{StorageError, StorageResult};
 
@@ -19,15 +19,6 @@ use crate::storage::{StorageError, StorageResult};
 const CHUNK_BYTES: usize = 1 << 20;
 /// Chunks that are read ahead of whoever takes them.
 const CHUNKS_AHEAD: usize = 2;
-
-/// Rows as of one moment, in chunks.
-pub trait FrozenRows: Send {
-    /// The next chunk; `None` after the last.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
-    fn next(&mut self) -> StorageResult<Option<Vec<u8>>>;
-}
 
 /// The rows of a chunk.
 pub(super) fn rows_of(chunk: &[u8]) -> StorageResult<Rows> {

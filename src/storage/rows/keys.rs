@@ -3,54 +3,10 @@
 use super::RowEngine;
 use super::field_times::{FieldTimes, field_due_row};
 use super::format::{Garbage, Meta, Physical, expiry_row, index_value, key_row, slot_row};
+use super::known::{Known, is_live};
 use super::overlay::Merged;
-use crate::storage::sets::SetEncoding;
-use crate::storage::{Address, Kind, StorageError, StorageResult};
+use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::UnixMs;
-
-/// What is known of a key that is there, expired or not.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
-    pub(super) kind: Kind,
-    pub(super) expires_at: Option<UnixMs>,
-    /// A hash that left the compact encoding.
-    pub(super) big: bool,
-    /// How a set is kept.
-    pub(super) set_encoding: SetEncoding,
-    /// The expiries of a hash's fields.
-    pub(super) times: Option<FieldTimes>,
-    /// Version and length of a collection.
-    pub(super) collection: Option<(u64, u64)>,
-}
-
-impl Known {
-    pub(super) fn of(meta: &Meta<'_>) -> StorageResult<Self> {
-        let collection = if meta.shape.is_collection() { Some(meta.collection()?) } else { None };
-        Ok(Self {
-            kind: meta.shape.kind(),
-            expires_at: meta.expires_at,
-            big: meta.big,
-            set_encoding: meta.set_encoding(),
-            times: FieldTimes::of(meta)?,
-            collection,
-        })
-    }
-
-    /// Whether reads see the key.
-    pub(super) fn is_live(&self, now: UnixMs) -> bool {
-        is_live(self.expires_at, now)
-    }
-
-    /// Fails when the key holds another kind of value.
-    pub(super) fn expect_kind(self, kind: Kind) -> StorageResult<Self> {
-        if self.kind == kind { Ok(self) } else { Err(StorageError::WrongType) }
-    }
-}
-
-/// Whether reads see a key with this expiry.
-pub(super) fn is_live(expires_at: Option<UnixMs>, now: UnixMs) -> bool {
-    expires_at.is_none_or(|at| now <= at)
-}
 
 impl RowEngine {
     /// What `read` makes of a key's row, expired or not.

@@ -7,48 +7,14 @@ use smallvec::SmallVec;
 use super::RowEngine;
 use super::counted::{Counted, Order};
 use super::format::{Meta, Shape};
-use super::keys::Known;
-use super::overlay::Merged;
-use crate::storage::lists::{ListEnd, ListEngine, ListRead, VisitElement};
-use crate::storage::{Address, Kind, StorageError, StorageResult};
+use super::known::Known;
+use super::list_view::RowList;
+use crate::storage::lists::ListEnd;
+use crate::storage::{Address, Kind, ListEngine, ListRead, StorageError, StorageResult};
 use crate::types::UnixMs;
 
 /// Bytes of a collection's body before the head of its tree.
 const COLLECTION_BYTES: usize = 16;
-
-/// A read view of a list kept as rows.
-pub struct RowList<'a> {
-    reads: Merged<'a>,
-    tree: Counted,
-}
-
-impl RowList<'_> {
-    /// Number of elements.
-    pub fn len(&self) -> u64 {
-        self.tree.len()
-    }
-
-    /// Never true: empty lists do not exist.
-    pub fn is_empty(&self) -> bool {
-        self.tree.len() == 0
-    }
-
-    /// The element at an index.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
-    pub fn get(&self, index: u64) -> StorageResult<Option<Vec<u8>>> {
-        self.tree.get(&self.reads, index, <[u8]>::to_vec)
-    }
-
-    /// Visits the elements from the one at index `from` on, either way.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
-    pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) -> StorageResult<()> {
-        self.tree.walk(&self.reads, from, reverse, &mut |element| Ok(visit(element)))
-    }
-}
 
 impl RowEngine {
     /// What is at a key, and its list, if it holds one that has not expired.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::keys::Known;
+use super::known::Known;
 
 /// From this length on rows are long: to read one takes as long as to look up several.
 const LONG_ROW_BYTES: usize = 64 << 10;

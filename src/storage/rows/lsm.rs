@@ -24,10 +24,10 @@ use rocksdb::{
 };
 
 use super::format::RowRange;
-use super::frozen::{FrozenRows, LsmRows};
+use super::frozen::LsmRows;
 use super::options::{LogSync, RowOptions};
 use super::pinned;
-use super::store::{OrderedStore, Rows, StoreView, VisitRow};
+use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 

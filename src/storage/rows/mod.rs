@@ -50,7 +50,10 @@ mod fields;
 mod format;
 mod front;
 mod frozen;
+mod hash_view;
 mod keys;
+mod known;
+mod list_view;
 mod lists;
 mod lmdb;
 mod long_rows;
@@ -61,12 +64,14 @@ mod overlay;
 #[allow(unsafe_code, reason = "a snapshot and the database it borrows, in one struct; see the module")]
 mod pinned;
 mod renewal;
+mod set_view;
 mod sets;
 mod store;
 mod stream;
 mod streams;
 mod sweep;
 mod walks;
+mod zset_view;
 mod zsets;
 
 #[cfg(test)]
@@ -74,13 +79,14 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-pub use fields::RowHash;
+pub use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
-pub use frozen::FrozenRows;
-pub use lists::RowList;
+pub use hash_view::RowHash;
+pub use list_view::RowList;
 pub use options::{LogSync, RowOptions};
-pub use sets::RowSet;
-pub use zsets::RowZset;
+pub use set_view::RowSet;
+pub use store::FrozenRows;
+pub use zset_view::RowZset;
 
 use btree::BTreeStore;
 use databases::Databases;

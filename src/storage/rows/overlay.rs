@@ -8,7 +8,7 @@ use std::cell::OnceCell;
 use std::ops::Bound;
 
 use super::format::{Meta, RowRange};
-use super::keys::Known;
+use super::known::Known;
 use super::long_rows::LongRows;
 use super::store::{OrderedStore, Rows, StoreView, VisitRow};
 use crate::storage::StorageResult;

@@ -11,9 +11,8 @@ use rocksdb::{DB, ReadOptions, SnapshotWithThreadMode};
 
 use super::btree::{RowTable, walk_table};
 use super::format::RowRange;
-use super::frozen::FrozenRows;
 use super::lsm::walk_rows;
-use super::store::{OrderedStore, Rows, StoreView, VisitRow};
+use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::RowEngine;
 use super::format::{Garbage, RowRange, element_prefix};
-use super::keys::Known;
+use super::known::Known;
 use crate::storage::StorageResult;
 
 /// Fewest removed elements for which a collection moves.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::format::RowRange;
-use super::frozen::FrozenRows;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 
@@ -41,4 +40,13 @@ pub(super) trait StoreView: Send {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
     /// Visits the rows from `start` to before `end` in order, or in the opposite one.
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()>;
+}
+
+/// Rows as of one moment, in chunks.
+pub trait FrozenRows: Send {
+    /// The next chunk; `None` after the last.
+    ///
+    /// # Errors
+    /// When the files cannot be read.
+    fn next(&mut self) -> StorageResult<Option<Vec<u8>>>;
 }

@@ -2,7 +2,7 @@
 
 use super::RowEngine;
 use super::format::{Meta, Shape, collection_body};
-use super::keys::Known;
+use super::known::Known;
 use super::stream::{RowStream, RowStreamEdit, State};
 use crate::storage::streams::{EditStream, StreamEngine, StreamObject, StreamView};
 use crate::storage::{Address, StorageError, StorageResult};

@@ -6,7 +6,7 @@ use super::format::{
     Garbage, KeyOrder, Meta, Physical, RowRange, after_row, decode_garbage_len, element_prefix, expiry_prefix,
     expiry_row, garbage_rows, key_part, key_prefix, node_prefix, slot_row,
 };
-use super::keys::Known;
+use super::known::Known;
 use super::stream::group_prefix;
 use crate::storage::StorageResult;
 use crate::types::slot::slot_of;

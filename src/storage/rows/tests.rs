@@ -11,13 +11,12 @@ use super::store::{OrderedStore, Rows, StoreView, VisitRow};
 use super::*;
 use crate::storage::digest::digest_engine;
 use crate::storage::field_expiry::{ExpiringField, FieldExpiryEngine};
-use crate::storage::lists::{ListEnd, ListEngine};
-use crate::storage::sets::SetEngine;
+use crate::storage::lists::ListEnd;
 use crate::storage::streams::object::tests::sample;
 use crate::storage::streams::{EditStream, Pending, StreamEngine};
 use crate::storage::value::EngineUsage;
-use crate::storage::zsets::{ScoreRule, ZsetEngine, compare};
-use crate::storage::{Address, Engine, Expiry, Kind, Object, ScanCursor, SyncJob};
+use crate::storage::zsets::{ScoreRule, compare};
+use crate::storage::{Address, Engine, Expiry, Kind, ListEngine, Object, ScanCursor, SetEngine, SyncJob, ZsetEngine};
 use crate::types::{Db, StreamId, UnixMs};
 
 pub(super) const NOW: UnixMs = UnixMs(1_000);

@@ -7,7 +7,7 @@ use super::format::{
     KeyOrder, Meta, NAME_MAX_BYTES, POSITION_COUNT, Physical, Position, RowRange, after_prefix, after_row, index_name,
     is_digested, key_part, key_prefix, key_row, rows_from_position, split_expiry, split_position,
 };
-use super::keys::is_live;
+use super::known::is_live;
 use super::overlay::Merged;
 use crate::storage::{Address, Kind, ScanCursor, StorageError, StorageResult, VisitKey};
 use crate::types::rng::Rng;

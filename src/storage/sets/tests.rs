@@ -6,8 +6,9 @@ use super::*;
 use crate::storage::digest::digest_value;
 use crate::storage::engines::{each, load_damaged, reload, snapshot};
 use crate::storage::hash::HashEngine;
-use crate::storage::{Engine, StorageError};
-use crate::types::Db;
+use crate::storage::{Address, Engine, Object, ScanCursor, SetEngine, StorageError};
+use crate::types::rng::Rng;
+use crate::types::{Db, UnixMs};
 
 const NOW: UnixMs = UnixMs(1_000_000);
 

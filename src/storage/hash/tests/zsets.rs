@@ -1,9 +1,8 @@
 //! Sorted sets in snapshots.
 
 use super::*;
-use crate::storage::ScoreRule;
 use crate::storage::digest::digest_engine;
-use crate::storage::zsets::ZsetEngine;
+use crate::storage::{ScoreRule, ZsetEngine};
 
 fn whole(engine: &mut HashEngine) -> Vec<Vec<u8>> {
     let snapshot = engine.begin_snapshot();

@@ -6,9 +6,8 @@ use std::ops::Range;
 
 use super::*;
 use crate::storage::rows::format::{RowRange, node_prefix};
-use crate::storage::rows::frozen::FrozenRows;
 use crate::storage::rows::overlay::Overlay;
-use crate::storage::rows::store::{OrderedStore, Rows, StoreView, VisitRow};
+use crate::storage::rows::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 use crate::types::rng::Rng;

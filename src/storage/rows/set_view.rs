@@ -1,0 +1,61 @@
+//! The read view of a set.
+
+use super::hash_view::RowHash;
+use super::overlay::Merged;
+use crate::storage::sets::{SetEncoding, VisitMember};
+use crate::storage::{ScanCursor, StorageResult};
+use crate::types::rng::Rng;
+
+/// A read view of a set kept as rows: that of a hash whose values are empty.
+pub struct RowSet<'a>(RowHash<'a>);
+
+impl<'a> RowSet<'a> {
+    pub(super) fn new(reads: Merged<'a>, collection: (u64, u64), encoding: SetEncoding) -> Self {
+        Self(RowHash::new(reads, collection, encoding == SetEncoding::Hashtable))
+    }
+
+    /// Number of members.
+    pub fn len(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// Never true: empty sets do not exist.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether it has a member.
+    ///
+    /// # Errors
+    /// When the files cannot be read.
+    pub fn contains(&self, member: &[u8]) -> StorageResult<bool> {
+        self.0.contains(member)
+    }
+
+    /// Visits every member, in the order of their hashes.
+    ///
+    /// # Errors
+    /// When the files cannot be read.
+    pub fn for_each(&self, visit: &mut VisitMember<'_>) -> StorageResult<()> {
+        self.0.for_each(&mut |member, _| visit(member))
+    }
+
+    /// One step of `SSCAN`; see [`RowHash::scan`].
+    ///
+    /// # Errors
+    /// When the files cannot be read.
+    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
+        self.0.scan(cursor, count, &mut |member, _| visit(member))
+    }
+
+    /// Visits one member chosen at random.
+    ///
+    /// # Errors
+    /// When the files cannot be read.
+    pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        self.0.random(rng, &mut |member, _| {
+            visit(member);
+            false
+        })
+    }
+}
