@@ -6,13 +6,13 @@
 
 use super::context::WriteContext;
 use super::error::{CommandError, CommandResult};
-use super::lists::parse_lmpop;
+use super::lists::{self, lmove, lmpop, parse_lmpop, rpoplpush};
 use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, TimeoutArg, Waits};
 use super::streams::block_ms;
-use super::table::{find, keys_of};
-use super::zsets::parse_zmpop;
+use super::table::keys_of;
+use super::zsets::{self, parse_zmpop, zmpop};
 use crate::resp::Reply;
-use crate::storage::{Kind, StorageError};
+use crate::storage::{Kind, ListEnd, StorageError};
 use crate::types::number::parse_f64;
 
 const NOT_FLOAT: CommandError = CommandError::Static("ERR timeout is not a float or out of range");
@@ -191,38 +191,32 @@ fn timeout(arg: &[u8]) -> Result<Option<u64>, CommandError> {
     Ok((millis > 0.0).then_some(millis as u64))
 }
 
-/// Runs another write.
-fn run(name: &str, ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    match find(name.as_bytes()).map(|spec| spec.handler) {
-        Some(Handler::Write(handler)) => handler(ctx, args, reply),
-        _ => Err(CommandError::Text(format!("ERR {name} is not available"))),
-    }
+/// The end of a list or a sorted set that a command pops from.
+#[derive(Clone, Copy)]
+enum Pop {
+    List(ListEnd),
+    Zset(zsets::End),
 }
 
-/// Pops from the first key that has a value of the kind, with the key before what was popped.
-fn pop_first(
-    (pop, kind, elements): (&str, Kind, usize),
-    ctx: &mut WriteContext<'_>,
-    args: &[&[u8]],
-    reply: &mut Reply<'_>,
-) -> CommandResult {
+/// Pops from the first key that has a value, and answers the key before the element.
+fn pop_first(pop: Pop, ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (timeout_arg, keys) = args[1..].split_last().expect("the number of arguments was checked");
     timeout(timeout_arg)?;
+    let kind = match pop {
+        Pop::List(_) => Kind::List,
+        Pop::Zset(_) => Kind::Zset,
+    };
     for key in keys {
         match ctx.meta(key)? {
             None => continue,
             Some(meta) if meta.kind != kind => return Err(StorageError::WrongType.into()),
             Some(_) => {}
         }
-        let mut popped = Vec::new();
-        run(pop, ctx, &[pop.as_bytes(), key], &mut Reply::new(&mut popped, reply.protocol()))?;
+        match pop {
+            Pop::List(end) => lists::pop_with_key(ctx, key, end, reply)?,
+            Pop::Zset(end) => zsets::pop_with_key(ctx, key, end, reply)?,
+        }
         ctx.only_changed = (keys.len() > 1).then(|| key.to_vec());
-        reply.array(elements + 1);
-        reply.bulk(key);
-        // Of several elements the reply is an array, whose header is replaced by ours.
-        let skipped =
-            if elements > 1 { popped.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1) } else { 0 };
-        reply.raw(&popped[skipped..]);
         return Ok(());
     }
     ctx.found_nothing = true;
@@ -232,22 +226,22 @@ fn pop_first(
 
 /// `BLPOP key … timeout`
 fn blpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    pop_first(("LPOP", Kind::List, 1), ctx, args, reply)
+    pop_first(Pop::List(ListEnd::Head), ctx, args, reply)
 }
 
 /// `BRPOP key … timeout`
 fn brpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    pop_first(("RPOP", Kind::List, 1), ctx, args, reply)
+    pop_first(Pop::List(ListEnd::Tail), ctx, args, reply)
 }
 
 /// `BZPOPMIN key … timeout`
 fn bzpopmin(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    pop_first(("ZPOPMIN", Kind::Zset, 2), ctx, args, reply)
+    pop_first(Pop::Zset(zsets::End::Min), ctx, args, reply)
 }
 
 /// `BZPOPMAX key … timeout`
 fn bzpopmax(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    pop_first(("ZPOPMAX", Kind::Zset, 2), ctx, args, reply)
+    pop_first(Pop::Zset(zsets::End::Max), ctx, args, reply)
 }
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
@@ -258,32 +252,33 @@ fn blmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
         }
     }
     timeout(args[5])?;
-    run("LMOVE", ctx, &args[..5], reply)
+    lmove(ctx, &args[..5], reply)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 fn brpoplpush(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     timeout(args[3])?;
-    run("RPOPLPUSH", ctx, &args[..3], reply)
+    rpoplpush(ctx, &args[..3], reply)
 }
 
 /// `BLMPOP timeout numkeys key … LEFT|RIGHT [COUNT count]`; the time-out is checked last.
 fn blmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     parse_lmpop(args, 2)?;
     timeout(args[1])?;
-    run("LMPOP", ctx, &args[1..], reply)
+    lmpop(ctx, &args[1..], reply)
 }
 
 /// `BZMPOP timeout numkeys key … MIN|MAX [COUNT count]`; the time-out is checked last.
 fn bzmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     parse_zmpop(args, 2)?;
     timeout(args[1])?;
-    run("ZMPOP", ctx, &args[1..], reply)
+    zmpop(ctx, &args[1..], reply)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::find;
 
     #[test]
     fn timeouts_are_seconds() {

@@ -11,11 +11,11 @@ use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Ha
 use crate::storage::ListEnd;
 use edit::{linsert, lrem, lset, ltrim};
 use find::lpos;
-pub(super) use pop::parse_lmpop;
-use pop::{lmpop, lpop, rpop};
+pub(super) use pop::{lmpop, parse_lmpop, pop_with_key};
+use pop::{lpop, rpop};
 use push::{lpush, lpushx, rpush, rpushx};
 use read::{lindex, llen, lrange};
-use transfer::{lmove, rpoplpush};
+pub(super) use transfer::{lmove, rpoplpush};
 
 /// The end that `LEFT` or `RIGHT` names.
 fn end_of(word: &[u8]) -> Option<ListEnd> {

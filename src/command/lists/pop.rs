@@ -83,7 +83,7 @@ fn pop_some(
 }
 
 /// `LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]`
-pub(super) fn lmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+pub(in crate::command) fn lmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let MultiPop { keys, end, count } = parse_lmpop(args, 1)?;
     if !multi_pop(ctx, keys, end, count, reply)? {
         ctx.found_nothing = true;
@@ -118,4 +118,17 @@ fn multi_pop(
         }
     }
     Ok(false)
+}
+
+/// Pops one element of a list that exists, and replies as BLPOP does.
+pub(in crate::command) fn pop_with_key(
+    ctx: &mut WriteContext<'_>,
+    key: &[u8],
+    end: ListEnd,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    reply.array(2);
+    reply.bulk(key);
+    pop(ctx, key, end, 1, &mut |element| reply.bulk(element))?;
+    Ok(())
 }

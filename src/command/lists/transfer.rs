@@ -7,13 +7,17 @@ use crate::resp::Reply;
 use crate::storage::{ListEnd, StorageResult};
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
-pub(super) fn lmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+pub(in crate::command) fn lmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (from, to) = (end_of(args[3]).ok_or(SYNTAX)?, end_of(args[4]).ok_or(SYNTAX)?);
     move_and_reply(ctx, (args[1], from), (args[2], to), reply)
 }
 
 /// `RPOPLPUSH source destination`
-pub(super) fn rpoplpush(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+pub(in crate::command) fn rpoplpush(
+    ctx: &mut WriteContext<'_>,
+    args: &[&[u8]],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     move_and_reply(ctx, (args[1], ListEnd::Tail), (args[2], ListEnd::Head), reply)
 }
 

@@ -21,12 +21,12 @@ mod read;
 pub(super) use add::{AddOptions, add_all, reply_added};
 pub(super) use algebra_table::COMMANDS as ALGEBRA_COMMANDS;
 pub(super) use out::{reply_whole, store};
-pub(super) use pop::parse_zmpop;
+pub(super) use pop::{End, parse_zmpop, pop_with_key, zmpop};
 pub(super) use range_table::COMMANDS as RANGE_COMMANDS;
 
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
 use add::{zadd, zincrby, zrem};
-use pop::{zmpop, zpopmax, zpopmin};
+use pop::{zpopmax, zpopmin};
 use read::{zcard, zcount, zlexcount, zmscore, zrandmember, zrank, zrevrank, zscan, zscore};
 
 /// The commands of this family that are not about ranges or about several sets.

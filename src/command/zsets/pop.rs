@@ -22,6 +22,8 @@ pub(in crate::command) enum End {
 enum Shape {
     /// ZPOPMIN without a count: member and score.
     Single,
+    /// BZPOPMIN: key, member and score.
+    WithKey,
     /// ZPOPMIN with a count: as ZRANGE with scores.
     Many,
     /// ZMPOP: the key, and pairs of member and score.
@@ -55,7 +57,7 @@ fn pop(ctx: &mut WriteContext<'_>, args: &[&[u8]], end: End, reply: &mut Reply<'
 }
 
 /// `ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]`
-pub(super) fn zmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+pub(in crate::command) fn zmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let MultiPop { keys, end, count } = parse_zmpop(args, 1)?;
     if !pop_first(ctx, keys, end, count, Shape::Nested, reply)? {
         ctx.found_nothing = true;
@@ -100,6 +102,11 @@ fn pop_first(
                 reply.array(2);
                 false
             }
+            Shape::WithKey => {
+                reply.array(3);
+                reply.bulk(key);
+                false
+            }
             Shape::Many => {
                 Pairs { reply, with_companions: true }.begin(length(count));
                 reply.protocol() == Protocol::Resp3
@@ -124,4 +131,15 @@ fn pop_first(
         return Ok(true);
     }
     Ok(false)
+}
+
+/// Pops one member of a sorted set that exists, and replies as BZPOPMIN does.
+pub(in crate::command) fn pop_with_key(
+    ctx: &mut WriteContext<'_>,
+    key: &[u8],
+    end: End,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    pop_first(ctx, &[key], end, 1, Shape::WithKey, reply)?;
+    Ok(())
 }
