@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use smallvec::SmallVec;
 
 use super::merge::Merge;
+use crate::command::key_positions::KeyPositions;
 use crate::command::spec::KeySpec;
-use crate::command::table::KeyPositions;
 use crate::command::{CommandSpec, Shards, keys_of};
 use crate::raft::Role;
 use crate::shard::Shard;

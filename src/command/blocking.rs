@@ -6,10 +6,10 @@
 
 use super::context::WriteContext;
 use super::error::{CommandError, CommandResult};
+use super::key_positions::keys_of;
 use super::lists::{self, lmove, lmpop, parse_lmpop, rpoplpush};
 use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, TimeoutArg, Waits};
 use super::streams::block_ms;
-use super::table::keys_of;
 use super::zsets::{self, parse_zmpop, zmpop};
 use crate::resp::Reply;
 use crate::storage::{Kind, ListEnd, StorageError};

@@ -11,7 +11,8 @@ mod info;
 mod tree;
 
 use super::error::{CommandError, CommandResult, SYNTAX};
-use super::table::{all, keys_of};
+use super::key_positions::keys_of;
+use super::table::all;
 use crate::resp::Reply;
 use crate::types::glob;
 use entry::Entry;

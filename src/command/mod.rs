@@ -15,6 +15,7 @@ pub mod context;
 pub mod cursor;
 pub mod docs;
 pub mod error;
+pub mod key_positions;
 pub mod spec;
 pub mod table;
 
@@ -45,9 +46,10 @@ pub use blocking::Waiting;
 pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
 pub use error::{CommandError, CommandOutcome};
+pub use key_positions::keys_of;
 pub use keys::shard_walk;
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Handler, KeySpec,
-    ServerCommand, Shards, Subcommand,
+    ServerCommand, Shards, Subcommand, find_subcommand,
 };
-pub use table::{find, find_subcommand, keys_of, member_argument};
+pub use table::{find, member_argument};

@@ -574,3 +574,8 @@ impl Arg {
         self
     }
 }
+
+/// The subcommand of a name, in any case.
+pub fn find_subcommand(spec: &CommandSpec, name: &[u8]) -> Option<&'static Subcommand> {
+    spec.subcommands.iter().find(|subcommand| subcommand.name.as_bytes().eq_ignore_ascii_case(name))
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::command::error::{arity_error, unknown_command, unknown_subcommand};
 use crate::command::spec::{Arg, ArgKind, Flags, Handler};
+use crate::command::{Access, KeySpec, find_subcommand, keys_of};
 
 #[test]
 fn whoever_may_wait_says_for_what() {

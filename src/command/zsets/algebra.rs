@@ -10,7 +10,6 @@ use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
 use crate::command::items::{Companion, Pairs};
 use crate::command::portions::in_portions;
-use crate::command::table;
 use crate::command::text::reply_len;
 use crate::resp::Reply;
 use crate::storage::store::Store;
@@ -159,8 +158,7 @@ impl<'a, 'k> Query<'a, 'k> {
         let count = parse_i64(args[count_at]).ok_or(NOT_INTEGER)?;
         let count = usize::try_from(count).unwrap_or(0);
         if count == 0 {
-            let spec = table::find(args[0]).expect("a handler runs for a command of the table");
-            let name = spec.name.to_ascii_lowercase();
+            let name = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
             return Err(CommandError::Text(format!("ERR at least 1 input key is needed for '{name}' command")));
         }
         let keys = &args[count_at + 1..];
