@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::error::CommandError;
+use super::error::{CommandError, STRING_TOO_LONG};
 use crate::level::Level;
 use crate::storage::store::Store;
 use crate::storage::streams::StreamView;
@@ -246,7 +246,7 @@ impl WriteContext<'_> {
     /// Refuses a string that would be longer than a client may send.
     pub fn check_string_length(&self, length: u64) -> Result<(), CommandError> {
         if length > self.shared.bulk_max_bytes.unsigned_abs() {
-            return Err(CommandError::Static("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+            return Err(STRING_TOO_LONG);
         }
         Ok(())
     }

@@ -52,6 +52,11 @@ pub const SYNTAX: CommandError = CommandError::Static("ERR syntax error");
 pub const NOT_INTEGER: CommandError = CommandError::Static("ERR value is not an integer or out of range");
 /// `ERR value is not a valid float`
 pub const NOT_FLOAT: CommandError = CommandError::Static("ERR value is not a valid float");
+/// The error of a count below zero.
+pub const NEGATIVE_COUNT: CommandError = CommandError::Static("ERR value is out of range, must be positive");
+/// The error of a string beyond `proto-max-bulk-len`.
+pub const STRING_TOO_LONG: CommandError =
+    CommandError::Static("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 /// `ERR no such key`
 pub const NO_SUCH_KEY: CommandError = CommandError::Static("ERR no such key");
 
@@ -69,6 +74,11 @@ impl CommandError {
 /// subcommand after its container's and `|`.
 pub fn arity_error(name: &str) -> CommandError {
     CommandError::Text(format!("ERR wrong number of arguments for '{name}' command"))
+}
+
+/// The error of a number outside its bounds. The grammar is Redis's.
+pub fn not_between(min: i64, max: i64) -> CommandError {
+    CommandError::Text(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 
 /// Most bytes of a client's words that an error repeats (Redis's own bound).
@@ -121,4 +131,14 @@ fn quoted(word: &[u8], limit: usize) -> &[u8] {
 /// Errors are lines: a line break in what a client sent becomes a space.
 fn one_line(text: String) -> String {
     text.replace(['\r', '\n'], " ")
+}
+
+/// The error of a subcommand whose arguments are not as they should be.
+pub fn wrong_subcommand(args: &[&[u8]]) -> CommandError {
+    let name = args[1];
+    let shown = String::from_utf8_lossy(&name[..name.len().min(QUOTED_MAX_BYTES)]);
+    let command = String::from_utf8_lossy(args[0]).to_ascii_uppercase();
+    CommandError::Text(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{shown}'. Try {command} HELP."
+    ))
 }

@@ -47,7 +47,7 @@ pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
 pub use error::{CommandError, CommandOutcome};
 pub use key_positions::keys_of;
-pub use keys::shard_walk;
+pub use keys::{database, shard_walk};
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Handler, KeySpec,
     ServerCommand, Shards, Subcommand, find_subcommand,

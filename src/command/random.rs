@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::context::ReadContext;
-use super::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
+use super::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX, not_between};
 use super::gathered::Gathered;
 use super::items::{Companion, Items, Pairs, VisitItem};
 use crate::resp::Reply;
@@ -42,8 +42,7 @@ impl Count {
         }
         let items = parse_i64(count).ok_or(NOT_INTEGER)?;
         if items == i64::MIN {
-            let text = format!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX);
-            return Err(CommandError::Text(text));
+            return Err(not_between(-i64::MAX, i64::MAX));
         }
         let with_companions = match (rest, word) {
             ([], _) => false,

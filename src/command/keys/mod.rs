@@ -11,7 +11,7 @@ pub mod shard_walk;
 mod transfer;
 mod walk;
 
-pub(super) use transfer::database;
+pub use transfer::database;
 
 use super::spec::{
     Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Handler, KeySpec, Shards, Subcommand,

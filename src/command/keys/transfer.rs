@@ -2,7 +2,7 @@
 
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
-use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX};
+use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX, not_between};
 use crate::resp::Reply;
 use crate::storage::{Address, StorageResult};
 use crate::types::Db;
@@ -11,7 +11,7 @@ use crate::types::number::parse_i64;
 const SAME: CommandError = CommandError::Static("ERR source and destination objects are the same");
 
 /// The database of a number, if there is one.
-pub(in crate::command) fn database(number: i64, databases: u16) -> Result<Db, CommandError> {
+pub fn database(number: i64, databases: u16) -> Result<Db, CommandError> {
     const NO_SUCH_DATABASE: CommandError = CommandError::Static("ERR DB index is out of range");
     u16::try_from(number).ok().filter(|&number| number < databases).map(Db).ok_or(NO_SUCH_DATABASE)
 }
@@ -20,8 +20,7 @@ pub(in crate::command) fn database(number: i64, databases: u16) -> Result<Db, Co
 fn int(arg: &[u8]) -> Result<i64, CommandError> {
     let number = parse_i64(arg).ok_or(NOT_INTEGER)?;
     if i32::try_from(number).is_err() {
-        let text = format!("ERR value is out of range, value must between {} and {}", i32::MIN, i32::MAX);
-        return Err(CommandError::Text(text));
+        return Err(not_between(i32::MIN.into(), i32::MAX.into()));
     }
     Ok(number)
 }

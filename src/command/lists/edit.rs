@@ -6,14 +6,12 @@ use super::find::matches;
 use super::pop::list_len;
 use super::read::{absolute, clamp};
 use crate::command::context::WriteContext;
-use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX};
+use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX, not_between};
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 use crate::types::number::parse_i64;
 
 const OUT_OF_RANGE: CommandError = CommandError::Static("ERR index out of range");
-const COUNT_OUT_OF_RANGE: CommandError =
-    CommandError::Static("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");
 
 /// `LSET key index element`
 pub(super) fn lset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
@@ -67,7 +65,7 @@ pub(super) fn linsert(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
 pub(super) fn lrem(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let count = parse_i64(args[2]).ok_or(NOT_INTEGER)?;
     if count == i64::MIN {
-        return Err(COUNT_OUT_OF_RANGE);
+        return Err(not_between(-i64::MAX, i64::MAX));
     }
     let (reverse, most) = (count < 0, if count == 0 { u64::MAX } else { count.unsigned_abs() });
     let mut ranges: Vec<Range<u64>> = Vec::new();

@@ -2,7 +2,7 @@
 
 use crate::command::context::ReadContext;
 use crate::command::cursor::Cursor;
-use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
+use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX, not_between};
 use crate::resp::Reply;
 use crate::storage::{ListRead, StorageResult};
 use crate::types::number::parse_i64;
@@ -11,8 +11,6 @@ const RANK_ZERO: CommandError = CommandError::Static(
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from \
      the end of the list",
 );
-const RANK_OUT_OF_RANGE: CommandError =
-    CommandError::Static("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");
 const COUNT_NEGATIVE: CommandError = CommandError::Static("ERR COUNT can't be negative");
 const MAXLEN_NEGATIVE: CommandError = CommandError::Static("ERR MAXLEN can't be negative");
 
@@ -59,7 +57,7 @@ impl Options {
             if word.eq_ignore_ascii_case(b"rank") {
                 let rank = parse_i64(value).ok_or(NOT_INTEGER)?;
                 match rank {
-                    i64::MIN => return Err(RANK_OUT_OF_RANGE),
+                    i64::MIN => return Err(not_between(-i64::MAX, i64::MAX)),
                     0 => return Err(RANK_ZERO),
                     _ => (options.rank, options.reverse) = (rank.unsigned_abs(), rank < 0),
                 }

@@ -2,14 +2,12 @@
 
 use super::end_of;
 use crate::command::context::WriteContext;
-use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult};
+use crate::command::error::{NEGATIVE_COUNT, arity_error};
 use crate::command::multi_pop::MultiPop;
 use crate::resp::Reply;
 use crate::storage::{ListEnd, StorageResult};
 use crate::types::number::parse_i64;
-
-const COUNT_NEGATIVE: CommandError = CommandError::Static("ERR value is out of range, must be positive");
 
 /// `LPOP key [count]`
 pub(super) fn lpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
@@ -30,7 +28,7 @@ fn pop_command(
 ) -> CommandResult {
     let count = match args {
         [_, _] => None,
-        [_, _, count] => Some(parse_i64(count).and_then(|count| u64::try_from(count).ok()).ok_or(COUNT_NEGATIVE)?),
+        [_, _, count] => Some(parse_i64(count).and_then(|count| u64::try_from(count).ok()).ok_or(NEGATIVE_COUNT)?),
         _ => return Err(arity_error(name)),
     };
     match count {

@@ -3,7 +3,7 @@
 use super::algebra::arrange;
 use super::basic::len;
 use crate::command::context::{ReadContext, WriteContext};
-use crate::command::error::{CommandError, CommandResult, SYNTAX};
+use crate::command::error::{CommandResult, NEGATIVE_COUNT, SYNTAX};
 use crate::command::gathered::Gathered;
 use crate::command::items::Items;
 use crate::command::random::{Count, distinct, reply_random};
@@ -23,11 +23,10 @@ pub(super) fn srandmember(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Rep
 
 /// `SPOP key [count]`
 pub(super) fn spop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    const NEGATIVE: CommandError = CommandError::Static("ERR value is out of range, must be positive");
     match args {
         [_, key] => pop_one(ctx, key, reply),
         [_, key, count] => {
-            let count = parse_i64(count).and_then(|count| usize::try_from(count).ok()).ok_or(NEGATIVE)?;
+            let count = parse_i64(count).and_then(|count| usize::try_from(count).ok()).ok_or(NEGATIVE_COUNT)?;
             pop_many(ctx, key, count, reply)
         }
         _ => Err(SYNTAX),

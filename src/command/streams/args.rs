@@ -62,17 +62,6 @@ pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> CommandError {
     CommandError::Text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
-/// The error of a subcommand whose arguments are not as they should be.
-pub(super) fn wrong_subcommand(args: &[&[u8]]) -> CommandError {
-    const SHOWN_BYTES_MAX: usize = 128;
-    let name = args[1];
-    let shown = String::from_utf8_lossy(&name[..name.len().min(SHOWN_BYTES_MAX)]);
-    let command = String::from_utf8_lossy(args[0]).to_ascii_uppercase();
-    CommandError::Text(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{shown}'. Try {command} HELP."
-    ))
-}
-
 /// The time as ids have it.
 pub(super) fn id_time(now: UnixMs) -> u64 {
     u64::try_from(now.0).unwrap_or(0)

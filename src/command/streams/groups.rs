@@ -1,11 +1,11 @@
 //! XGROUP and XACK.
 
 use super::add::reply_count;
-use super::args::{edit, lenient_id, no_group_of, strict_id, wrong_subcommand};
+use super::args::{edit, lenient_id, no_group_of, strict_id};
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::docs::help;
-use crate::command::error::{CommandError, CommandResult};
+use crate::command::error::{CommandError, CommandResult, wrong_subcommand};
 use crate::resp::Reply;
 use crate::types::StreamId;
 

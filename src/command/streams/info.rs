@@ -1,10 +1,10 @@
 //! XINFO.
 
-use super::args::{Gathered, no_group_of, reply_entry, reply_id, reply_one, wrong_subcommand};
+use super::args::{Gathered, no_group_of, reply_entry, reply_id, reply_one};
 use super::pending::Names;
 use crate::command::context::ReadContext;
 use crate::command::docs::help;
-use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER};
+use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, wrong_subcommand};
 use crate::resp::Reply;
 use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, Owner, StreamHead, StreamView};
 use crate::types::number::parse_i64;

@@ -2,7 +2,7 @@
 
 use super::out::length;
 use crate::command::context::WriteContext;
-use crate::command::error::{CommandError, CommandResult, SYNTAX};
+use crate::command::error::{CommandError, CommandResult, NEGATIVE_COUNT, SYNTAX};
 use crate::command::items::Pairs;
 use crate::command::multi_pop::MultiPop;
 use crate::resp::{Protocol, Reply};
@@ -41,11 +41,10 @@ pub(super) fn zpopmax(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
 }
 
 fn pop(ctx: &mut WriteContext<'_>, args: &[&[u8]], end: End, reply: &mut Reply<'_>) -> CommandResult {
-    const NOT_POSITIVE: CommandError = CommandError::Static("ERR value is out of range, must be positive");
     let (count, shape) = match args[2..] {
         [] => (1, Shape::Single),
         [count] => {
-            let count = parse_i64(count).and_then(|count| u64::try_from(count).ok()).ok_or(NOT_POSITIVE)?;
+            let count = parse_i64(count).and_then(|count| u64::try_from(count).ok()).ok_or(NEGATIVE_COUNT)?;
             (count, Shape::Many)
         }
         _ => return Err(SYNTAX),

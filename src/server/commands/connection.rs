@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use super::{Call, DEFAULT_USER, DONE, Executed, REDIS_VERSION, client};
-use crate::command::CommandError;
 use crate::command::error::arity_error;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
+use crate::command::{CommandError, database};
 use crate::resp::Protocol;
 use crate::server::Server;
-use crate::server::dispatch::dispatcher::{database, lossy};
+use crate::server::dispatch::dispatcher::lossy;
 use crate::settings::Setting;
 use crate::types::number::parse_i64;
 
@@ -169,8 +169,7 @@ pub(super) fn reset(call: &mut Call<'_>) -> Executed {
 /// `SELECT index`
 pub(super) fn select(call: &mut Call<'_>) -> Executed {
     let number = parse_i64(call.args[1]).filter(|&number| i32::try_from(number).is_ok()).ok_or(NOT_INTEGER)?;
-    let db =
-        database(number, call.server.shared().databases).ok_or(CommandError::Static("ERR DB index is out of range"))?;
+    let db = database(number, call.server.shared().databases)?;
     call.session.select(db);
     call.ok()
 }

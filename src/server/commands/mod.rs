@@ -34,7 +34,7 @@ pub use redact::redacted;
 use super::Server;
 use super::connection::session::Session;
 use super::dispatch::dispatcher::{LateReply, Pending, lossy};
-use crate::command::error::NOT_INTEGER;
+use crate::command::error::{NOT_INTEGER, wrong_subcommand};
 use crate::command::{CommandError, ServerCommand, find, find_subcommand};
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::settings::Origin;
@@ -113,13 +113,7 @@ impl<'a> Call<'a> {
 
     /// The answer to a subcommand that is unknown or has too many or too few arguments.
     fn wrong_subcommand(&self) -> CommandError {
-        const SHOWN_BYTES_MAX: usize = 128;
-        let name = self.args[1];
-        let shown = lossy(&name[..name.len().min(SHOWN_BYTES_MAX)]);
-        let command = lossy(self.args[0]).to_ascii_uppercase();
-        CommandError::Text(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{shown}'. Try {command} HELP."
-        ))
+        wrong_subcommand(self.args)
     }
 }
 

@@ -777,8 +777,3 @@ pub fn drops_replies(session: &mut Session) -> bool {
 pub fn lossy(arg: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(arg)
 }
-
-/// The databases are numbered from 0; `None` for anything else.
-pub fn database(number: i64, databases: u16) -> Option<Db> {
-    u16::try_from(number).ok().filter(|&number| number < databases).map(Db)
-}

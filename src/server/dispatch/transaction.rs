@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 
 use crate::cluster::ask;
-use crate::command::CommandSpec;
+use crate::command::{CommandSpec, database};
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::shard::{CommandBatch, WatchId};
@@ -146,5 +146,5 @@ impl Session {
 /// The database that a SELECT among the commands leads to.
 pub(super) fn selected(args: &[Vec<u8>], databases: u16) -> Option<Db> {
     let number = args.get(1).and_then(|arg| crate::types::number::parse_i64(arg))?;
-    super::dispatcher::database(number, databases)
+    database(number, databases).ok()
 }

@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use crate::clock;
 use crate::cluster::router::Router;
-use crate::command::CommandError;
 use crate::command::error::{NO_SUCH_KEY, NOT_INTEGER};
+use crate::command::{CommandError, database};
 use crate::resp::Reply;
 use crate::server::commands::{CANNOT_READ, Call, DONE, Executed, late_error};
-use crate::server::dispatch::dispatcher::database;
 use crate::storage::{Address, Engine, HashRead, Object, StringValue, digest};
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs};
@@ -212,7 +211,7 @@ pub(super) fn listpack(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), Command
 pub(super) fn htstats(call: &mut Call<'_>) -> Executed {
     let number = parse_i64(call.args[2]).ok_or(NOT_INTEGER)?;
     let databases = call.server.shared().databases;
-    let db = database(number, databases).ok_or(CommandError::Static("ERR Out of range database"))?;
+    let db = database(number, databases).map_err(|_| CommandError::Static("ERR Out of range database"))?;
     let count = call.server.count_keys(db).map_err(|_| CANNOT_READ)?;
     call.text(&format!("[Dictionary HT]\n{}[Expires HT]\n{}", table_stats(count.keys), table_stats(count.expires)))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::cluster::router::Router;
 use crate::command::CommandError;
-use crate::command::error::NOT_INTEGER;
+use crate::command::error::{NEGATIVE_COUNT, NOT_INTEGER, STRING_TOO_LONG};
 use crate::command::{CommandSpec, find};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
@@ -25,7 +25,7 @@ pub(super) fn populate(call: &mut Call<'_>) -> Executed {
     let prefix = call.args.get(3).map_or(b"key".as_slice(), |prefix| *prefix).to_vec();
     let size = call.args.get(4).map_or(Ok(0), |size| not_negative(size))?;
     if size > call.server.shared().bulk_max_bytes {
-        return Err(CommandError::Static("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+        return Err(STRING_TOO_LONG);
     }
     let size = usize::try_from(size).map_err(|_| NOT_INTEGER)?;
     let spec = find(b"SETNX").ok_or(CommandError::Static("ERR DEBUG POPULATE needs SETNX"))?;
@@ -61,7 +61,7 @@ pub(super) fn populate(call: &mut Call<'_>) -> Executed {
 fn not_negative(arg: &[u8]) -> Result<i64, CommandError> {
     match parse_i64(arg) {
         None => Err(NOT_INTEGER),
-        Some(..0) => Err(CommandError::Static("ERR value is out of range, must be positive")),
+        Some(..0) => Err(NEGATIVE_COUNT),
         Some(value) => Ok(value),
     }
 }
