@@ -322,6 +322,11 @@ impl Flags {
     pub const PUSHES: Self = Self(1 << 22);
     /// Its arguments may have patterns that name any key. Not shown to clients.
     pub const READS_BY_PATTERN: Self = Self(1 << 23);
+    /// An administrator needs it to find and end a fault, and may send it beyond `maxclients`. Not shown to clients.
+    pub const BEYOND_MAXCLIENTS: Self = Self(1 << 24);
+    /// Later commands of the connection build on it. Were it refused and they executed, half a transaction might be, or a
+    /// write in another database. AUTH is not stateful: without it they are refused too. Not shown to clients.
+    pub const STATEFUL: Self = Self(1 << 25);
 
     /// Both sets.
     pub const fn or(self, other: Self) -> Self {

@@ -16,14 +16,11 @@ use tokio::time::Instant;
 use super::Server;
 use super::connection::accept::{TOO_MANY_CLIENTS, welcome};
 use super::connection::serve;
+use crate::command::{Flags, Handler, ServerCommand, find};
 use crate::limits::{LINGER_MAX, LOADING_REQUEST_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, Protocol, Reply, RequestParser};
 
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";
-/// Commands that change what later ones of the connection do, or how they are answered. Were these refused and the later ones
-/// executed, half a transaction might be, or a write in another database. AUTH is none: without it the later ones are refused too.
-const STATEFUL: [&[u8]; 10] =
-    [b"MULTI", b"WATCH", b"SELECT", b"CLIENT", b"HELLO", b"RESET", b"READONLY", b"READWRITE", b"ASKING", b"MONITOR"];
 /// What INFO says meanwhile.
 const INFO: &[u8] = b"# Persistence\r\nloading:1\r\n";
 /// How long a client may take to take an answer, and to send the rest of a request when the server is there.
@@ -124,8 +121,10 @@ fn replies(input: &mut Vec<u8>, lacks_state: &mut bool) -> (Vec<u8>, bool) {
         match parser.parse(input, &limits) {
             Ok(Parsed::Request) => {
                 let mut reply = Reply::new(&mut out, Protocol::Resp2);
-                *lacks_state |= STATEFUL.iter().any(|name| parser.arg(input, 0).eq_ignore_ascii_case(name));
-                if parser.arg(input, 0).eq_ignore_ascii_case(b"INFO") { reply.bulk(INFO) } else { reply.error(LOADING) }
+                let spec = find(parser.arg(input, 0));
+                *lacks_state |= spec.is_some_and(|spec| spec.flags.has(Flags::STATEFUL));
+                let is_info = spec.is_some_and(|spec| matches!(spec.handler, Handler::Server(ServerCommand::Info)));
+                if is_info { reply.bulk(INFO) } else { reply.error(LOADING) }
             }
             Ok(Parsed::Incomplete) if input.len() - parser.consumed() < bytes_max => break,
             // What it sends is not kept.

@@ -39,7 +39,7 @@ use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use super::{ExecuteOptions, Executed, Shard, wait_done};
 use crate::clock;
 use crate::command::streams::{has_news, stream_wait};
-use crate::command::{CommandOutcome, Handler, ReadContext, Waiting, find};
+use crate::command::{CommandOutcome, Flags, Handler, ReadContext, Waiting, find};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::raft::Role;
 use crate::resp::{Reply, ReplyBuffer};
@@ -623,10 +623,11 @@ fn run_of(step: &Step) -> CommandBatch {
     batch
 }
 
-/// The group of an XREADGROUP.
+/// The consumer group of a write that waits for a stream.
 fn group_of(step: &Step) -> Option<Vec<u8>> {
     let at = step.args.iter().position(|arg| arg.eq_ignore_ascii_case(b"group"));
-    at.filter(|_| step.spec.name == "XREADGROUP").and_then(|at| step.args.get(at + 1)).cloned()
+    let consumes = step.spec.flags.has(Flags::WRITE) && step.spec.waits.is_some_and(|waits| waits.kind == Kind::Stream);
+    at.filter(|_| consumes).and_then(|at| step.args.get(at + 1)).cloned()
 }
 
 /// The kind of a key's value, and how many clients it has something for.

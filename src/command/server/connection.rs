@@ -15,7 +15,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::FAST)
             .or(Flags::NO_AUTH)
             .or(Flags::ALLOW_BUSY)
-            .or(Flags::CONNECTION),
+            .or(Flags::CONNECTION)
+            .or(Flags::BEYOND_MAXCLIENTS),
         summary: "Authenticates the connection.",
         complexity: "O(N)",
         args: &[Arg::string("username").optional(), Arg::string("password")],
@@ -27,6 +28,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.4.0",
         group: Group::Connection,
         arity: Arity::at_least(2),
+        flags: Flags::BEYOND_MAXCLIENTS.or(Flags::STATEFUL),
         summary: "Looks at client connections and changes them.",
         complexity: "O(1)",
         subcommands: &[
@@ -318,7 +320,9 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::FAST)
             .or(Flags::NO_AUTH)
             .or(Flags::ALLOW_BUSY)
-            .or(Flags::CONNECTION),
+            .or(Flags::CONNECTION)
+            .or(Flags::BEYOND_MAXCLIENTS)
+            .or(Flags::STATEFUL),
         summary: "Begins a session: protocol version, authentication and name.",
         complexity: "O(1)",
         args: &[Arg::block(
@@ -357,7 +361,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::STALE)
             .or(Flags::FAST)
             .or(Flags::NO_AUTH)
-            .or(Flags::CONNECTION),
+            .or(Flags::CONNECTION)
+            .or(Flags::BEYOND_MAXCLIENTS),
         summary: "Closes the connection.",
         complexity: "O(1)",
         deprecated: Some(Deprecation { since: "7.2.0", replaced_by: "just closing the connection" }),
@@ -375,7 +380,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::FAST)
             .or(Flags::NO_AUTH)
             .or(Flags::ALLOW_BUSY)
-            .or(Flags::CONNECTION),
+            .or(Flags::CONNECTION)
+            .or(Flags::STATEFUL),
         summary: "Puts the connection back into the state of a new one.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Reset),
@@ -386,7 +392,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Connection,
         arity: Arity::exactly(2),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::CONNECTION),
+        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::CONNECTION).or(Flags::STATEFUL),
         summary: "Selects the database of the connection.",
         complexity: "O(1)",
         args: &[Arg::integer("index")],

@@ -11,6 +11,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.13",
         group: Group::Server,
         arity: Arity::at_least(2),
+        flags: Flags::BEYOND_MAXCLIENTS,
         summary: "Looks at events that took long.",
         complexity: "O(1)",
         subcommands: &[
@@ -96,6 +97,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "4.0.0",
         group: Group::Server,
         arity: Arity::at_least(2),
+        flags: Flags::BEYOND_MAXCLIENTS,
         summary: "Looks at the use of memory.",
         complexity: "O(1)",
         subcommands: &[
@@ -164,7 +166,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Server,
         arity: Arity::exactly(1),
-        flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+        flags: Flags::ADMIN
+            .or(Flags::NOSCRIPT)
+            .or(Flags::LOADING)
+            .or(Flags::STALE)
+            .or(Flags::BEYOND_MAXCLIENTS)
+            .or(Flags::STATEFUL),
         summary: "Shows every command that the server is sent.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Monitor),
@@ -175,6 +182,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.2.12",
         group: Group::Server,
         arity: Arity::at_least(2),
+        flags: Flags::BEYOND_MAXCLIENTS,
         summary: "Looks at the commands that took long.",
         complexity: "O(1)",
         subcommands: &[

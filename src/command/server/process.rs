@@ -32,7 +32,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.13",
         group: Group::Server,
         arity: Arity::at_least(1),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::CONNECTION),
+        flags: Flags::LOADING.or(Flags::STALE).or(Flags::CONNECTION).or(Flags::BEYOND_MAXCLIENTS),
         summary: "Describes all commands.",
         complexity: "O(N)",
         tips: &["nondeterministic_output_order"],
@@ -126,6 +126,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.0.0",
         group: Group::Server,
         arity: Arity::at_least(2),
+        flags: Flags::BEYOND_MAXCLIENTS,
         summary: "Looks at settings and changes them.",
         complexity: "O(1)",
         subcommands: &[
@@ -188,7 +189,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Server,
         arity: Arity::at_least(2),
-        flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+        flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE).or(Flags::BEYOND_MAXCLIENTS),
         summary: "Helps to test and debug the server.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Debug),
@@ -199,7 +200,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Server,
         arity: Arity::at_least(1),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::DANGEROUS),
+        flags: Flags::LOADING.or(Flags::STALE).or(Flags::DANGEROUS).or(Flags::BEYOND_MAXCLIENTS),
         summary: "Returns information and statistics about the server.",
         complexity: "O(1)",
         args: &[Arg::string("section").optional().multiple()],
@@ -292,7 +293,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::LOADING)
             .or(Flags::STALE)
             .or(Flags::NO_MULTI)
-            .or(Flags::ALLOW_BUSY),
+            .or(Flags::ALLOW_BUSY)
+            .or(Flags::BEYOND_MAXCLIENTS),
         summary: "Stops the server, saving what has to be saved.",
         complexity: "O(N)",
         args: &[

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use super::accept::TOO_MANY_CLIENTS;
 use super::clients::Client;
 use super::serve;
-use crate::command::table;
+use crate::command::{Flags, table};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::server::Server;
 
@@ -24,12 +24,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(50);
 /// Bytes in which the name of the first command has to be.
 const FIRST_BYTES: usize = 4096;
-
-/// What one needs to find out what is wrong and to end it.
-const COMMANDS: [&str; 14] = [
-    "AUTH", "CLIENT", "CLUSTER", "COMMAND", "CONFIG", "DEBUG", "HELLO", "INFO", "LATENCY", "MEMORY", "MONITOR", "QUIT",
-    "SHUTDOWN", "SLOWLOG",
-];
 
 /// Serves a connection beyond the limit for as long as it is an administrator's.
 pub(super) async fn serve(server: Arc<Server>, stream: TcpStream, client: Arc<Client>) {
@@ -51,7 +45,8 @@ pub(super) async fn serve(server: Arc<Server>, stream: TcpStream, client: Arc<Cl
             () = &mut serving => return,
             () = tokio::time::sleep(LOOK) => {
                 let last = client.last_command.load(Ordering::Relaxed).checked_sub(1);
-                if last.and_then(|position| table::all().nth(position)).is_some_and(|spec| !COMMANDS.contains(&spec.name)) {
+                let last = last.and_then(|position| table::all().nth(position));
+                if last.is_some_and(|spec| !spec.flags.has(Flags::BEYOND_MAXCLIENTS)) {
                     client.kill();
                 }
             }
@@ -95,7 +90,7 @@ fn is_administrators(request: &[u8]) -> Option<bool> {
     match parser.parse(request, &limits) {
         Ok(Parsed::Request) => {
             let name = parser.arg(request, 0);
-            Some(COMMANDS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes())))
+            Some(table::find(name).is_some_and(|spec| spec.flags.has(Flags::BEYOND_MAXCLIENTS)))
         }
         Ok(Parsed::Incomplete) if request.len() < FIRST_BYTES => None,
         Ok(Parsed::Incomplete) | Err(_) => Some(false),
@@ -114,12 +109,5 @@ mod tests {
         assert_eq!(is_administrators(b"*2\r\n$3\r\nGET\r\n"), None);
         assert_eq!(is_administrators(b"*1\r\nx\r\n"), Some(false));
         assert_eq!(is_administrators(&[b'a'; FIRST_BYTES]), Some(false));
-    }
-
-    #[test]
-    fn the_names_are_those_of_commands() {
-        for name in COMMANDS {
-            assert!(table::find(name.as_bytes()).is_some(), "{name}");
-        }
     }
 }
