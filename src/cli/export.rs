@@ -150,10 +150,10 @@ fn write(
 
 impl<W: Write> Export<W> {
     fn about(&mut self) -> std::io::Result<()> {
-        self.writer.aux(b"redis-ver", crate::server::commands::REDIS_VERSION.as_bytes())?;
+        self.writer.aux(b"redis-ver", crate::server::version::REDIS_VERSION.as_bytes())?;
         self.writer.aux(b"redis-bits", b"64")?;
         self.writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
-        self.writer.aux(b"kvorum-ver", crate::server::commands::KVORUM_VERSION.as_bytes())
+        self.writer.aux(b"kvorum-ver", crate::server::version::KVORUM_VERSION.as_bytes())
     }
 
     fn in_file(&self, error: std::io::Error) -> AdminError {

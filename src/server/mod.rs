@@ -15,12 +15,15 @@ mod loading;
 pub mod logging;
 pub mod memory;
 pub mod process;
+mod redact;
 pub mod repair;
+pub mod replies;
 pub mod run;
 pub mod save;
 mod signals;
 mod supervisor;
 mod threads;
+pub mod version;
 
 pub use process::Server;
 pub use repair::repair;

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use super::Server;
-use super::commands::{KVORUM_VERSION, REDIS_VERSION};
+use super::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::clock;
 use crate::datadir::UNFINISHED_RDB_PREFIX;
 use crate::limits::FORWARD_TIMEOUT;

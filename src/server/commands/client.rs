@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{Call, DONE, Executed, client_kill, client_list, cluster, late_ok};
+use super::call::{Call, DONE, Executed, late_ok};
+use super::{client_kill, client_list, cluster};
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::CLIENT_LABEL_MAX_BYTES;
 use crate::server::connection::session::{ReplyMode, Session};
-use crate::server::dispatch::dispatcher::lossy;
 use crate::server::process::PauseMode;
+use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
 
 /// CACHING is about tracking, which is always off.

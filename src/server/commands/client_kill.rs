@@ -1,12 +1,12 @@
 //! `CLIENT KILL`.
 
+use super::call::{Call, DEFAULT_USER, Executed};
 use super::client_list::Class;
-use super::{Call, DEFAULT_USER, Executed};
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::server::connection::clients::Client;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
 
 /// Whom to kill: those that fit everything given.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Call, Executed};
+use super::call::{Call, Executed};
 use crate::clock;
 use crate::command::error::SYNTAX;
 use crate::command::{CommandError, find_subcommand, table};
 use crate::server::connection::clients::Client;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
 
 /// Output that fits into a client's fixed buffer in Redis, which its fields tell from the rest.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Call, DONE, Executed, late_error};
+use super::call::{Call, DONE, Executed, late_error, late_ok};
 use crate::clock;
 use crate::cluster::join::Plan;
 use crate::cluster::node::ClusterNode;
@@ -19,7 +19,8 @@ use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;
 use crate::runtime::apart;
 use crate::server::Server;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::lossy;
+use crate::server::version::KVORUM_VERSION;
 use crate::settings::Setting;
 use crate::storage::ScanCursor;
 use crate::types::number::parse_i64;
@@ -196,7 +197,7 @@ fn describe(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     let cluster = format!("{:032x}", node.bus.cluster());
     let mut reply = call.reply();
     reply.map(4);
-    for (field, value) in [("id", &node.name), ("cluster", &cluster), ("version", &super::KVORUM_VERSION.to_owned())] {
+    for (field, value) in [("id", &node.name), ("cluster", &cluster), ("version", &KVORUM_VERSION.to_owned())] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }
@@ -229,7 +230,7 @@ fn create(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
         match node.create(plan).await {
-            Ok(_) => super::late_ok(),
+            Ok(_) => late_ok(),
             Err(problem) => late_error(&server, protocol, &format!("ERR {problem}")),
         }
     })))
@@ -508,7 +509,7 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
                 return late_error(&server, protocol, why);
             }
         }
-        super::late_ok()
+        late_ok()
     })))
 }
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Call, DONE, Executed, LateReply, late_error, late_ok};
+use super::call::{Call, DONE, Executed, late_error, late_ok};
 use crate::cluster::ask;
 use crate::cluster::shard_factory::snapshot_log_entries;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::OUTPUT_CHUNK_BYTES;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::{LateReply, lossy};
 use crate::server::{Server, logging, memory};
 use crate::settings::descriptors::Descriptors;
 use crate::settings::{Setting, SettingError};

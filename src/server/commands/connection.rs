@@ -2,13 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Call, DEFAULT_USER, DONE, Executed, REDIS_VERSION, client};
+use super::call::{Call, DEFAULT_USER, DONE, Executed};
+use super::client;
 use crate::command::error::arity_error;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::command::{CommandError, database};
 use crate::resp::Protocol;
 use crate::server::Server;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::lossy;
+use crate::server::version::REDIS_VERSION;
 use crate::settings::Setting;
 use crate::types::number::parse_i64;
 

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use super::{Call, DONE, Executed, late_error};
+use super::call::{Call, DONE, Executed, late_error};
 use crate::clock;
 use crate::command::CommandError;
 use crate::resp::Reply;
 use crate::server::Server;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::lossy;
 use crate::settings::Setting;
 use crate::shard::Shard;
 use crate::storage::value::EngineUsage;

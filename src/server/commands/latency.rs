@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::{Call, DONE, Executed};
+use super::call::{Call, DONE, Executed};
 use crate::command::CommandError;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::lossy;
 use crate::stats::counters::{BUCKETS, bucket_bound};
 use crate::stats::latency::Series;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::call::{CANNOT_READ, Call, DONE, Executed, late_error};
 use super::memory_report::{MemoryReport, human};
-use super::{CANNOT_READ, Call, DONE, Executed, late_error};
 use crate::cluster::ask;
 use crate::cluster::errors::NO_LEADER;
 use crate::command::error::SYNTAX;

@@ -1,6 +1,7 @@
 //! Small commands about the server.
 
-use super::{Call, DONE, Executed, client};
+use super::call::{Call, DONE, Executed};
+use super::client;
 use crate::clock;
 use crate::command::CommandError;
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
-use super::{Call, DONE, Executed, late_error, late_ok};
+use super::call::{Call, DONE, Executed, late_error, late_ok};
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::raft::SnapshotError;
-use crate::server::dispatch::dispatcher::lossy;
 use crate::server::ending::FileNeed;
+use crate::server::replies::lossy;
 use crate::server::save::SaveError;
 
 type SaveResult = Result<(), SaveError>;

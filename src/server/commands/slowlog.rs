@@ -1,6 +1,6 @@
 //! `SLOWLOG`.
 
-use super::{Call, DONE, Executed};
+use super::call::{Call, DONE, Executed};
 use crate::command::CommandError;
 use crate::types::number::parse_i64;
 

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, A
 
 use parking_lot::Mutex;
 
+use super::waiter::Waiter;
 use crate::command::CommandSpec;
 use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
-use crate::server::dispatch::blocking::Waiter;
 use crate::shard::Mailbox;
 
 /// What others may see and change of a connection.

@@ -12,3 +12,4 @@ pub mod monitor;
 pub mod serve;
 pub mod session;
 pub mod socket;
+pub mod waiter;

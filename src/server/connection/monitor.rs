@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::clients::Client;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Handler, find_subcommand};
-use crate::server::commands;
+use crate::server::redact::redacted;
 use crate::types::Db;
 
 /// Most bytes of lines that wait for a monitor's connection.
@@ -61,7 +61,7 @@ impl Monitors {
             return;
         }
         let line = match spec.handler {
-            Handler::Server(command) => match commands::redacted(command, args) {
+            Handler::Server(command) => match redacted(command, args) {
                 Some(shown) => line(&from.peer.to_string(), db, &shown),
                 None => line(&from.peer.to_string(), db, args),
             },

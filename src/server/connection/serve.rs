@@ -24,9 +24,10 @@ use crate::limits::{
 };
 use crate::resp::{ParseLimits, Parsed, Protocol, ProtocolError, Reply, ReplyBuffer, RequestParser};
 use crate::server::Server;
-use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Pending, drops_replies};
+use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, drops_replies};
 use crate::server::dispatch::pending::{How, PendingBatches};
 use crate::server::dispatch::transaction::Exec;
+use crate::server::replies::Pending;
 
 /// What the connection goes on with.
 enum Step {

@@ -12,10 +12,10 @@
 //! knows whether the client was being served, and it is told so.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::dispatcher::{CANNOT_SERVE_TEXT, Dispatcher, LateReply, Outcome, Timed};
+use super::dispatcher::{Dispatcher, Outcome, Timed};
 use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::router::Target;
@@ -26,6 +26,8 @@ use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::connection::clients::Client;
 use crate::server::connection::session::Session;
+use crate::server::connection::waiter::Waiter;
+use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Unserved};
 
 /// A leader at which a client waited for so long did lead.
@@ -37,34 +39,6 @@ const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 /// The answer when the leader was lost while a client waited there.
 const LEADER_LOST: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
-
-/// How CLIENT UNBLOCK ends a wait.
-#[derive(Default)]
-pub struct Waiter {
-    call_off: CallOff,
-    /// The reply is an error.
-    with_error: AtomicBool,
-    /// The client was served.
-    is_served: AtomicBool,
-}
-
-impl Waiter {
-    /// Ends the wait.
-    pub fn end(&self, with_error: bool) {
-        self.with_error.store(with_error, Ordering::Relaxed);
-        self.call_off.call_off();
-    }
-
-    /// Whether somebody has ended the wait.
-    pub fn has_ended(&self) -> bool {
-        self.call_off.is_off()
-    }
-
-    /// Whether the wait has ended because there was something for the client.
-    pub fn is_served(&self) -> bool {
-        self.is_served.load(Ordering::Relaxed)
-    }
-}
 
 /// While it lives the client is shown as blocked.
 struct Shown(Arc<Client>);

@@ -5,10 +5,7 @@
 //! it. Writes join the batch of their shard. Everything else waits for all batches and is executed by
 //! [`crate::server::commands`], or here if several shards are to be read.
 
-use std::borrow::Cow;
 use std::cell::Cell;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -28,11 +25,13 @@ use crate::command::{
     keys_of,
 };
 use crate::limits::{LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, TURN_MAX_NS};
-use crate::resp::{Protocol, Reply, ReplyBuffer};
+use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::commands;
 use crate::server::connection::clients::Client;
 use crate::server::connection::session::{ReplyMode, Session};
+use crate::server::redact::redacted;
+use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, Pending};
 use crate::shard::{CommandBatch, ExecuteOptions, Read, is_heavy};
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
@@ -43,33 +42,6 @@ use crate::types::{Db, ReadPolicy, UnixMs};
 
 /// Bytes of commands at which a batch is submitted although more could join.
 const RUN_TARGET_BYTES: usize = 256 * 1024;
-
-/// The reply to a command that had to wait for something.
-pub struct LateReply {
-    /// As the client is sent it.
-    pub bytes: Vec<u8>,
-    /// Whether it is an error.
-    pub is_error: bool,
-}
-
-impl LateReply {
-    /// An error.
-    pub fn error(text: &str, protocol: Protocol) -> Self {
-        let mut bytes = Vec::new();
-        Reply::new(&mut bytes, protocol).error(text);
-        Self { bytes, is_error: true }
-    }
-}
-
-impl From<Vec<u8>> for LateReply {
-    /// The reply to a command that did what it does.
-    fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, is_error: false }
-    }
-}
-
-/// A reply that is still to come.
-pub type Pending = Pin<Box<dyn Future<Output = LateReply> + Send>>;
 
 /// What became of a command.
 pub enum Outcome {
@@ -604,7 +576,7 @@ impl<'s> Dispatcher<'s> {
         let started = clock::instant();
         let length = out.len();
         let result = commands::execute(self.server, session, command, args, out);
-        let secretless = commands::redacted(command, args);
+        let secretless = redacted(command, args);
         let timed = Timed { spec, started, server: self.server, client: &session.client };
         let shown = secretless.as_deref().unwrap_or(args);
         match result {
@@ -747,9 +719,6 @@ impl Timed<'_> {
 /// The answer to anything a client may not do before AUTH.
 pub const NO_AUTH: CommandError = CommandError::Static("NOAUTH Authentication required.");
 
-/// This node cannot read a shard now.
-pub const CANNOT_SERVE_TEXT: &str = "CLUSTERDOWN this node cannot serve the shard now";
-
 pub(super) fn full(batches: &PendingBatches) -> Outcome {
     if batches.bytes() >= RUN_TARGET_BYTES
         || batches.len() >= crate::limits::COMMANDS_PER_TURN_MAX
@@ -771,9 +740,4 @@ pub fn drops_replies(session: &mut Session) -> bool {
             true
         }
     }
-}
-
-/// Text of an argument for error messages.
-pub fn lossy(arg: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(arg)
 }

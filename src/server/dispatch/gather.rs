@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
-use super::dispatcher::{CANNOT_SERVE_TEXT, LateReply};
 use crate::cluster::merge::{Merge, Part, header, merge, next};
 use crate::cluster::router::{Router, Split, Target};
 use crate::cluster::{errors, forward};
 use crate::command::{CommandOutcome, CommandSpec, shard_walk};
 use crate::resp::Reply;
 use crate::server::Server;
+use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies};
 use crate::types::number::{parse_i64, parse_u64};
 use crate::types::rng::Rng;

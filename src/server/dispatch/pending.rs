@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::dispatcher::CANNOT_SERVE_TEXT;
 use crate::cluster::forward;
 use crate::cluster::merge::{Part, error_of_write, merge};
 use crate::cluster::node::ClusterNode;
@@ -20,6 +19,7 @@ use crate::cluster::router::{Router, Split};
 use crate::command::{CommandSpec, Handler};
 use crate::limits::OUTPUT_CHUNK_BYTES;
 use crate::resp::{Protocol, ReplyBuffer};
+use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Mailbox, Refusal, wait_done};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy};

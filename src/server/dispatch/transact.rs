@@ -16,7 +16,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::dispatcher::{CANNOT_SERVE_TEXT, Dispatcher, LateReply, Outcome, Timed, full};
+use super::dispatcher::{Dispatcher, Outcome, Timed, full};
 use super::pending::PendingBatches;
 use super::transaction::{Block, Exec, OfShard, Queued, Transaction, WatchList, selected};
 use crate::clock;
@@ -26,6 +26,7 @@ use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, f
 use crate::limits::TRANSACTION_MAX_BYTES;
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::server::connection::session::Session;
+use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{CommandBatch, WatchId, Watched};
 use crate::types::ReadPolicy;
 use crate::types::slot::slot_of;

@@ -6,7 +6,7 @@ use crate::clock;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::raft;
-use crate::server::commands::{Call, Executed};
+use crate::server::commands::call::{Call, Executed};
 use crate::shard::{Defect, PanicWhen, PlantedPanic};
 
 /// `DEBUG CLOCK OFFSET ms`: the time of day is wrong by so much from now on. `DEBUG CLOCK SLEPT ms`: the machine has

@@ -1,6 +1,6 @@
 //! `DEBUG HELP`. DEBUG's subcommands are not in the table of commands, so their help is here.
 
-use crate::server::commands::{Call, DONE, Executed};
+use crate::server::commands::call::{Call, DONE, Executed};
 
 /// Subcommands with their arguments, and what they do.
 const HELP: &[(&str, &str)] = &[

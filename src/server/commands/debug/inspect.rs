@@ -8,7 +8,7 @@ use crate::cluster::router::Router;
 use crate::command::error::{NO_SUCH_KEY, NOT_INTEGER};
 use crate::command::{CommandError, database};
 use crate::resp::Reply;
-use crate::server::commands::{CANNOT_READ, Call, DONE, Executed, late_error};
+use crate::server::commands::call::{CANNOT_READ, Call, DONE, Executed, late_error};
 use crate::storage::{Address, Engine, HashRead, Object, StringValue, digest};
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs};

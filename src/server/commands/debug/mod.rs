@@ -14,11 +14,12 @@ mod protocol;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Call, Executed, config, late_error, late_ok};
+use super::call::{Call, Executed, late_error, late_ok};
+use super::config;
 use crate::command::CommandError;
 use crate::command::error::NOT_INTEGER;
 use crate::raft::SnapshotError;
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::replies::lossy;
 use crate::settings::Setting;
 use crate::types::glob;
 use crate::types::number::{parse_f64, parse_i64};

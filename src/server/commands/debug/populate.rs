@@ -8,7 +8,7 @@ use crate::command::error::{NEGATIVE_COUNT, NOT_INTEGER, STRING_TOO_LONG};
 use crate::command::{CommandSpec, find};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
-use crate::server::commands::{Call, Executed, late_error, late_ok};
+use crate::server::commands::call::{Call, Executed, late_error, late_ok};
 use crate::server::dispatch::pending::{How, PendingBatches};
 use crate::shard::{ExecuteOptions, Mailbox};
 use crate::types::number::parse_i64;

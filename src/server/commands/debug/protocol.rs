@@ -2,8 +2,8 @@
 
 use crate::command::CommandError;
 use crate::resp::Protocol;
-use crate::server::commands::{Call, DONE, Executed};
-use crate::server::dispatch::dispatcher::lossy;
+use crate::server::commands::call::{Call, DONE, Executed};
+use crate::server::replies::lossy;
 
 /// `DEBUG PROTOCOL type`
 #[expect(clippy::approx_constant, reason = "the double is Redis's, and not meant to be pi")]

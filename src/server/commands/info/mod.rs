@@ -9,7 +9,7 @@ mod process;
 
 use std::fmt::{Display, Write as _};
 
-use super::{Call, Executed};
+use super::call::{Call, Executed};
 use crate::server::Server;
 
 /// A section: its name in arguments, whether it is shown by default, and what writes it.

@@ -7,7 +7,7 @@ use crate::clock;
 use crate::level::Level;
 use crate::server::Server;
 use crate::server::commands::memory_report::{MemoryReport, human};
-use crate::server::commands::{KVORUM_VERSION, REDIS_VERSION};
+use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::Setting;
 
 /// Bits of the clock that Redis's LRU works with.

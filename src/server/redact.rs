@@ -1,4 +1,4 @@
-//! Secrets in arguments, kept out of the slow log.
+//! Secrets in arguments, kept out of the slow log and of MONITOR.
 
 use crate::command::ServerCommand;
 use crate::settings::Setting;
@@ -8,7 +8,7 @@ const REDACTED: &[u8] = b"(redacted)";
 
 /// The arguments without their secrets, if the command has any: passwords of AUTH and HELLO, and
 /// settings that are secret.
-pub fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+pub(super) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut shown = args.to_vec();
     match command {
         ServerCommand::Auth => shown[1..].fill(REDACTED),
