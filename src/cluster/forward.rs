@@ -40,7 +40,7 @@ use crate::cluster::router::Target;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_varint};
 use crate::command::{CommandError, CommandOutcome};
 use crate::limits::{BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT, RUN_WORK_MAX_NS};
-use crate::resp::{Protocol, ReplyBuffer};
+use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies, Shard};
 use crate::types::{NodeId, ReadPolicy, ShardId};
 
@@ -266,12 +266,13 @@ fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> 
 
 /// What became of a command, by its reply: an answer has nothing else.
 fn outcome_of(reply: &[u8]) -> CommandOutcome {
-    match reply {
-        [b'-', text @ ..] => {
+    let reader = ReplyReader::new(reply);
+    match reader.error() {
+        Some(text) => {
             CommandOutcome::Failed(CommandError::Text(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()))
         }
-        b"*-1\r\n" | b"$-1\r\n" | b"_\r\n" => CommandOutcome::Nothing,
-        _ => CommandOutcome::Done,
+        None if reader.is_nil() => CommandOutcome::Nothing,
+        None => CommandOutcome::Done,
     }
 }
 

@@ -4,8 +4,8 @@ use smallvec::SmallVec;
 
 use super::errors::says_executed;
 use crate::command::Combine;
-use crate::resp::{Protocol, Reply};
-use crate::types::number::{parse_i64, parse_u64};
+use crate::resp::{Protocol, Reply, ReplyReader};
+use crate::types::number::parse_u64;
 
 /// How replies are put together. If one is an error, so is the whole; of writes see [`error_of_write`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,29 +56,29 @@ pub type Part<'a> = (u16, &'a [u8]);
 /// Appends the whole reply; answers whether it is an error. `routes` says by key which part has it.
 pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol, out: &mut Vec<u8>) -> bool {
     let mut reply = Reply::new(out, protocol);
-    let mut errors = parts.iter().filter(|(_, reply)| reply.starts_with(b"-"));
-    if let Some((_, error)) = errors.next() {
+    let mut errors = parts.iter().filter_map(|(_, reply)| ReplyReader::new(reply).error());
+    if let Some(error) = errors.next() {
         let is_whole = errors.count() + 1 == parts.len();
-        let error = String::from_utf8_lossy(&error[1..]);
+        let error = String::from_utf8_lossy(error);
         reply.error(if is_whole { &error } else { cause(&error) });
         return true;
     }
     match how {
         Merge::Ok => reply.ok(),
-        Merge::Sum => reply.integer(parts.iter().map(|(_, part)| number(part)).sum()),
+        Merge::Sum => reply.integer(parts.iter().map(|(_, part)| ReplyReader::new(part).integer()).sum()),
         Merge::Values => {
-            let mut parts: SmallVec<[Part<'_>; 8]> =
-                parts.iter().map(|&(shard, part)| (shard, header(part).1)).collect();
+            let mut parts: SmallVec<[(u16, ReplyReader<'_>); 8]> =
+                parts.iter().map(|&(shard, part)| (shard, elements(part))).collect();
             reply.array(routes.len());
             for route in routes {
                 let part = parts.iter_mut().find(|(shard, _)| shard == route).expect("every key is in a part");
-                reply.raw(next(&mut part.1));
+                reply.raw(part.1.raw());
             }
         }
         Merge::Concatenated => {
-            reply.array(parts.iter().map(|(_, part)| header(part).0).sum());
+            reply.array(parts.iter().map(|(_, part)| ReplyReader::new(part).array()).sum());
             for (_, part) in parts {
-                reply.raw(header(part).1);
+                reply.raw(elements(part).rest());
             }
         }
         Merge::Range { limit, reverse, with_values } => {
@@ -86,18 +86,17 @@ pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol,
             let nested = with_values && protocol == Protocol::Resp3;
             let mut keys: Vec<(&[u8], &[u8])> = Vec::new();
             for (_, part) in parts {
-                let mut rest = header(part).1;
-                while !rest.is_empty() {
-                    let start = rest;
+                let mut reader = elements(part);
+                while !reader.rest().is_empty() {
+                    let start = reader.rest();
                     if nested {
-                        rest = header(rest).1;
+                        reader.array();
                     }
-                    let key = header(next(&mut rest)).1;
-                    let key = &key[..key.len() - LINE_END.len()];
+                    let key = reader.bulk();
                     if with_values {
-                        next(&mut rest);
+                        reader.raw();
                     }
-                    keys.push((key, &start[..start.len() - rest.len()]));
+                    keys.push((key, &start[..start.len() - reader.rest().len()]));
                 }
             }
             keys.sort_unstable_by_key(|&(key, _)| key);
@@ -115,7 +114,7 @@ pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol,
 /// The reply to a write if a part of it is an error. Other parts may have been executed, so it must not be the error of one
 /// part that says what became of that part.
 pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
-    let errors = || parts.iter().filter_map(|(_, reply)| reply.strip_prefix(b"-")).map(String::from_utf8_lossy);
+    let errors = || parts.iter().filter_map(|(_, reply)| ReplyReader::new(reply).error()).map(String::from_utf8_lossy);
     let first = errors().next()?;
     if let Some(unknown) = errors().find(|error| error.contains(OUTCOME)) {
         let cause = cause(&unknown);
@@ -134,48 +133,17 @@ pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
 
 /// An error's code and cause, without what it says behind them of the command, which was a part of one only.
 fn cause(error: &str) -> &str {
-    error.split([';', '\r']).next().unwrap_or_default()
+    error.split(';').next().unwrap_or_default()
 }
 
 /// Stands in the errors of commands that may or may not have been executed, and in no others.
 const OUTCOME: &str = "outcome";
 
-const LINE_END: &[u8] = b"\r\n";
-
-/// The number of a reply's first line, and what comes after the line.
-pub fn header(reply: &[u8]) -> (usize, &[u8]) {
-    let end = line_end(reply);
-    let count = parse_i64(&reply[1..end]).and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-    (count, &reply[end + LINE_END.len()..])
-}
-
-/// The integer of a reply.
-pub fn number(reply: &[u8]) -> i64 {
-    parse_i64(&reply[1..line_end(reply)]).expect("the reply is an integer")
-}
-
-fn line_end(reply: &[u8]) -> usize {
-    reply.windows(2).position(|pair| pair == LINE_END).expect("replies are made of lines")
-}
-
-/// Takes the first element off a list of replies.
-pub fn next<'a>(rest: &mut &'a [u8]) -> &'a [u8] {
-    let (element, behind) = rest.split_at(length(rest));
-    *rest = behind;
-    element
-}
-
-/// Bytes of the first element of a list of replies.
-fn length(replies: &[u8]) -> usize {
-    let line = line_end(replies) + LINE_END.len();
-    let count = || parse_i64(&replies[1..line - LINE_END.len()]).and_then(|count| usize::try_from(count).ok());
-    let elements = match replies[0] {
-        b'$' | b'=' => return line + count().map_or(0, |bytes| bytes + LINE_END.len()),
-        b'*' | b'~' | b'>' => count().unwrap_or(0),
-        b'%' => count().unwrap_or(0) * 2,
-        _ => return line,
-    };
-    (0..elements).fold(line, |end, _| end + length(&replies[end..]))
+/// A reader at the first element of an array.
+fn elements(array: &[u8]) -> ReplyReader<'_> {
+    let mut reader = ReplyReader::new(array);
+    reader.array();
+    reader
 }
 
 #[cfg(test)]

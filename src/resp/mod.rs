@@ -2,12 +2,15 @@
 //!
 //! [`RequestParser`] turns a growing buffer into requests whose arguments are ranges of that
 //! buffer, so that nothing is copied or allocated per argument. [`Reply`] appends RESP2 or RESP3 to
-//! a vector, or to a [`ReplyBuffer`], which grows in chunks. Neither knows commands, sockets or time.
+//! a vector, or to a [`ReplyBuffer`], which grows in chunks. [`ReplyReader`] takes replies apart again.
+//! None of them knows commands, sockets or time.
 
 mod buffer;
 mod parser;
+mod reader;
 mod reply;
 
 pub use buffer::ReplyBuffer;
 pub use parser::{ParseLimits, Parsed, ProtocolError, RequestParser};
+pub use reader::ReplyReader;
 pub use reply::{Protocol, Reply};

@@ -39,14 +39,13 @@ use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use super::{ExecuteOptions, Executed, Shard, wait_done};
 use crate::clock;
 use crate::command::streams::{has_news, stream_wait};
-use crate::command::{CommandOutcome, Flags, Handler, ReadContext, Waiting, find};
+use crate::command::{CommandOutcome, Flags, Handler, ReadContext, Waiting};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::raft::Role;
-use crate::resp::{Reply, ReplyBuffer};
+use crate::resp::ReplyBuffer;
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, Kind};
 use crate::types::ReadPolicy;
-use crate::types::number::parse_u64;
 use crate::types::{Db, NodeId};
 
 /// Why a client stops waiting without having been served.
@@ -633,16 +632,12 @@ fn group_of(step: &Step) -> Option<Vec<u8>> {
 /// The kind of a key's value, and how many clients it has something for.
 fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
     let kind = context.meta(key).ok().flatten().map(|meta| meta.kind);
-    let counter: &[u8] = match kind {
-        Some(Kind::List) => b"LLEN",
-        Some(Kind::Zset) => b"ZCARD",
+    let len = match kind {
+        Some(Kind::List) => context.list(key).map(|list| list.map_or(0, |list| list.len())),
+        Some(Kind::Zset) => context.zset(key).map(|zset| zset.map_or(0, |zset| zset.len())),
         _ => return (kind, usize::MAX),
     };
-    let Some(Handler::Read(count)) = find(counter).map(|spec| spec.handler) else { return (kind, usize::MAX) };
-    let mut reply = Vec::new();
-    let counted = count(context, &[counter, key], &mut Reply::new(&mut reply, crate::resp::Protocol::Resp2));
-    let number = reply.strip_prefix(b":").and_then(|line| parse_u64(line.trim_ascii_end()));
-    (kind, counted.ok().and(number).map_or(usize::MAX, |number| usize::try_from(number).unwrap_or(usize::MAX)))
+    (kind, len.ok().and_then(|len| usize::try_from(len).ok()).unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]

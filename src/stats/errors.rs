@@ -30,12 +30,6 @@ impl ErrorStats {
         }
     }
 
-    /// Counts an error that stands encoded in a reply.
-    #[cold]
-    pub fn count_reply(&self, reply: &[u8]) {
-        self.count(&String::from_utf8_lossy(reply.strip_prefix(b"-").unwrap_or(reply)));
-    }
-
     /// Number of errors answered.
     pub fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
@@ -61,8 +55,8 @@ mod tests {
     fn errors_are_counted_by_code() {
         let errors = ErrorStats::default();
         errors.count("ERR one");
-        errors.count_reply(b"-ERR two\r\n");
-        errors.count_reply(b"-WRONGTYPE\r\n");
+        errors.count("ERR two");
+        errors.count("WRONGTYPE");
         assert_eq!(errors.total(), 3);
         let by_code: Vec<_> = errors.by_code().into_iter().collect();
         assert_eq!(by_code, [("ERR".to_owned(), 2), ("WRONGTYPE".to_owned(), 1)]);

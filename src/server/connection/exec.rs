@@ -10,9 +10,8 @@ use super::session::ReplyMode;
 use super::socket::End;
 use crate::clock;
 use crate::cluster::errors::says_executed;
-use crate::cluster::merge::{header, next};
 use crate::command::{CommandOutcome, Handler, ServerCommand};
-use crate::resp::ReplyBuffer;
+use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
 use crate::server::dispatch::gather::execute_run;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
@@ -39,17 +38,21 @@ impl BlockReplies {
     fn of(replies: Replies) -> Self {
         let is_error = replies.outcome.error().is_some();
         let bytes = replies.bytes.into_vec();
-        let taken = if is_error { 0 } else { bytes.len() - header(&bytes).1.len() };
+        let mut reader = ReplyReader::new(&bytes);
+        if !is_error {
+            reader.array();
+        }
+        let taken = bytes.len() - reader.rest().len();
         Self { bytes, taken, is_error }
     }
 
     fn next(&mut self) -> &[u8] {
-        let mut rest = &self.bytes[self.taken..];
+        let rest = &self.bytes[self.taken..];
         if self.is_error {
             return rest;
         }
-        let reply = next(&mut rest);
-        self.taken = self.bytes.len() - rest.len();
+        let reply = ReplyReader::new(rest).raw();
+        self.taken += reply.len();
         reply
     }
 }

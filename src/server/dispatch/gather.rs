@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
-use crate::cluster::merge::{Merge, Part, header, merge, next};
+use crate::cluster::merge::{Merge, Part, merge};
 use crate::cluster::router::{Router, Split, Target};
 use crate::cluster::{errors, forward};
 use crate::command::{CommandOutcome, CommandSpec, shard_walk};
-use crate::resp::Reply;
+use crate::resp::{Reply, ReplyReader};
 use crate::server::Server;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies};
@@ -203,13 +203,11 @@ impl Whole {
             if let CommandOutcome::Failed(_) = outcome {
                 return LateReply { bytes: reply, is_error: true };
             }
-            let (cursor, (count, elements)) = {
-                let mut rest = header(&reply).1;
-                let cursor = header(next(&mut rest)).1;
-                (parse_u64(cursor.trim_ascii_end()).unwrap_or(0), header(rest))
-            };
-            found += i64::try_from(count).unwrap_or(i64::MAX);
-            keys.extend_from_slice(elements);
+            let mut reader = ReplyReader::new(&reply);
+            reader.array();
+            let cursor = parse_u64(reader.bulk()).unwrap_or(0);
+            found += i64::try_from(reader.array()).unwrap_or(i64::MAX);
+            keys.extend_from_slice(reader.rest());
             if cursor != 0 {
                 break shard_walk::leave(cursor, first);
             }

@@ -6,7 +6,7 @@ use crate::cluster::router::Router;
 use crate::command::CommandError;
 use crate::command::error::{NEGATIVE_COUNT, NOT_INTEGER, STRING_TOO_LONG};
 use crate::command::{CommandSpec, find};
-use crate::resp::{Protocol, ReplyBuffer};
+use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::call::{Call, Executed, late_error, late_ok};
 use crate::server::dispatch::pending::{How, PendingBatches};
@@ -105,9 +105,8 @@ impl Writer<'_> {
         };
         self.batches.execute(&how, &mut replies).await;
         let replies = replies.to_vec();
-        // Replies are integers; a line that is none is the first error.
-        match replies.split(|&byte| byte == b'\n').find(|line| line.starts_with(b"-")) {
-            Some(error) => Err(String::from_utf8_lossy(&error[1..]).trim_end().to_owned()),
+        match ReplyReader::new(&replies).find_map(|reply| ReplyReader::new(reply).error()) {
+            Some(error) => Err(String::from_utf8_lossy(error).into_owned()),
             None => Ok(()),
         }
     }
