@@ -169,7 +169,26 @@ pub struct WriteContext<'a> {
     pub found_nothing: bool,
 }
 
-impl WriteContext<'_> {
+impl<'a> WriteContext<'a> {
+    /// The context of a write that has done nothing yet.
+    #[inline]
+    pub fn new(store: &'a mut Store, db: Db, now: UnixMs, level: Level, shared: &'a Shared, rng: &'a mut Rng) -> Self {
+        Self {
+            store,
+            db,
+            now,
+            level,
+            shared,
+            first_argument: None,
+            rng,
+            only_changed: None,
+            dirty: 0,
+            hits: 0,
+            misses: 0,
+            found_nothing: false,
+        }
+    }
+
     /// The address of `key` in the selected database.
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
         Address::with_known(self.db, key, self.first_argument)

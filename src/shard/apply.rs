@@ -18,11 +18,11 @@ use super::fault_injection::PlantedPanic;
 use super::key_events::{KeyEvent, changed_keys};
 use super::log_entry::{Header, Record, Records, fence_of};
 use super::moving::KEYS_ARE_MOVING;
+use super::outcome::{LEFT_OUT, conclude, fail};
 use super::panics::Part;
 use super::queue::{Proposal, Settings};
 use super::{Replies, Shard, proposer, snapshot};
 use crate::clock;
-use crate::command::error::CommandResult;
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared, WriteContext, table,
 };
@@ -48,10 +48,6 @@ const MEMORY_ENTRY_OVERHEAD_BYTES: u64 = 192;
 
 /// The answer to commands that were in the log when the shard stopped.
 const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped after a storage error";
-
-/// The answer to a command that panicked before it changed anything.
-pub(super) const LEFT_OUT: &str =
-    "ERR the command was not executed: it fails because of a defect of the server, see its log";
 
 /// The raft group's view of the shard.
 pub(super) struct Machine {
@@ -421,20 +417,8 @@ impl<'p> Execution<'_, 'p> {
         let mut rng = Rng::new(self.header.seed.wrapping_add(self.ordinal));
         let changed = || changed_keys(spec, db, self.shared.databases, args);
         let before = self.shard.before_write(self.store, self.header.now, changed);
-        let mut context = WriteContext {
-            store: self.store,
-            db,
-            now: self.header.now,
-            level: self.header.level,
-            shared: &self.shared,
-            first_argument: self.commands.first_argument(),
-            rng: &mut rng,
-            only_changed: None,
-            dirty: 0,
-            hits: 0,
-            misses: 0,
-            found_nothing: false,
-        };
+        let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
+        context.first_argument = self.commands.first_argument();
         context.store.begin_command();
         let planted = self.planted.as_ref();
         let result = catch_unwind(AssertUnwindSafe(|| {
@@ -474,10 +458,7 @@ impl<'p> Execution<'_, 'p> {
             now: self.header.now,
             ..self.shard.read_context(self.store, &self.shared, db, self.header.now)
         };
-        let result = self.shard.execute_read(spec, &context, args, reply);
-        self.tally.hits += context.hits.get();
-        self.tally.misses += context.misses.get();
-        result
+        self.shard.execute_read(spec, &context, args, reply, &mut self.tally)
     }
 
     /// Executes a record that is not a client's command.
@@ -548,28 +529,4 @@ impl<'p> Execution<'_, 'p> {
         self.shard.counters.expired_fields.fetch_add(expired_fields as u64, Ordering::Relaxed);
         Ok(())
     }
-}
-
-/// Turns what a handler returned into what became of its command. Errors of the command go into the reply.
-#[inline]
-pub(super) fn conclude(
-    result: CommandResult,
-    found_nothing: bool,
-    reply: &mut Reply<'_>,
-    start: usize,
-) -> StorageResult<CommandOutcome> {
-    match result {
-        Ok(()) if found_nothing => Ok(CommandOutcome::Nothing),
-        Ok(()) => Ok(CommandOutcome::Done),
-        Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(error),
-        Err(error) => Ok(fail(error, reply, start)),
-    }
-}
-
-/// Answers an error instead of what is in the reply from `start` on.
-#[cold]
-pub(super) fn fail(error: CommandError, reply: &mut Reply<'_>, start: usize) -> CommandOutcome {
-    reply.truncate(start);
-    reply.error(&error.to_string());
-    CommandOutcome::Failed(error)
 }

@@ -27,15 +27,17 @@ use super::command_batch::{Step, Submitted};
 use super::deciding::Header;
 use super::key_events::{ChangedKeys, KeyBefore, changed_keys};
 use super::log_entry::Encoder;
+use super::outcome::conclude;
 use super::proposer::clock_seed;
 use super::queue::{Across, Proposal};
-use super::{Replies, Shard, apply, proposer};
+use super::{Replies, Shard, proposer};
 use crate::command::{
     CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, WriteContext, keys_of,
 };
 use crate::level::Level;
 use crate::limits::{DRY_RUN_MAX_COMMANDS, ENTRY_TARGET_BYTES, OUTPUT_TURN_BYTES};
 use crate::resp::Reply;
+use crate::stats::counters::Tally;
 use crate::storage::placement::EngineSet;
 use crate::storage::store::Store;
 use crate::storage::{Address, Engine, KeyspaceLists, Object, StorageResult};
@@ -287,45 +289,31 @@ impl Shard {
         for (step, ordinal) in steps.iter().zip(1..) {
             let args = step.borrowed();
             let start = reply.len();
-            let (result, found_nothing) = match step.spec.handler {
+            let executed = match step.spec.handler {
                 Handler::Write(handler) => {
                     let mut before = Vec::new();
                     if let ChangedKeys::Keys(keys) = changed_keys(step.spec, step.db, shared.databases, &args) {
                         before.extend(keys.into_iter().map(|(db, key)| KeyBefore::new(scratch, now, db, key.to_vec())));
                     }
                     let mut rng = Rng::new(seed.wrapping_add(ordinal));
-                    let mut context = WriteContext {
-                        store: scratch,
-                        db: step.db,
-                        now,
-                        level: Level::in_force(),
-                        shared: &shared,
-                        first_argument: None,
-                        rng: &mut rng,
-                        only_changed: None,
-                        dirty: 0,
-                        hits: 0,
-                        misses: 0,
-                        found_nothing: false,
-                    };
+                    let mut context = WriteContext::new(scratch, step.db, now, Level::in_force(), &shared, &mut rng);
                     let result = handler(&mut context, &args, &mut reply);
                     let WriteContext { dirty, only_changed, found_nothing, .. } = context;
                     before.retain(|key| dirty > 0 && key.is_changed(scratch, now, only_changed.as_deref()));
                     changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
                     changes.count += dirty;
-                    (result, found_nothing)
+                    conclude(result, found_nothing, &mut reply, start)?
                 }
-                Handler::Read(_) if reply.is_cut() => continue,
-                Handler::Read(handler) => {
+                Handler::Read(_) => {
                     let context = ReadContext {
                         rng: std::cell::Cell::new(Rng::new(seed.wrapping_add(ordinal))),
                         ..self.read_context(scratch, &shared, step.db, now)
                     };
-                    (handler(&context, &args, &mut reply), context.found_nothing.get())
+                    // A dry run may be repeated, so its look-ups do not count.
+                    self.execute_read(step.spec, &context, &args, &mut reply, &mut Tally::default())?
                 }
                 Handler::Server(_) => unreachable!("batches hold reads and writes"),
             };
-            let executed = apply::conclude(result, found_nothing, &mut reply, start)?;
             if !is_transaction {
                 outcome = executed;
             }

@@ -27,6 +27,7 @@ mod image;
 mod key_events;
 pub mod log_entry;
 mod moving;
+mod outcome;
 mod panics;
 mod proposer;
 mod queue;

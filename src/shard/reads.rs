@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::apply::{LEFT_OUT, conclude, fail};
+use super::outcome::{LEFT_OUT, conclude, fail};
 use super::{Mailbox, Shard};
 use crate::clock;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
@@ -60,13 +60,11 @@ impl Shard {
     ) -> (CommandOutcome, Instant) {
         let &Read { spec, args, begun, is_counted } = read;
         let start = reply.len();
-        let outcome = self.execute_read(spec, context, args, reply).unwrap_or_else(|error| {
+        let outcome = self.execute_read(spec, context, args, reply, tally).unwrap_or_else(|error| {
             tracing::error!(%error, command = spec.name, "a read failed");
             fail(CommandError::Text(format!("ERR {error}")), reply, start)
         });
         let ended = clock::instant();
-        tally.hits += context.hits.get();
-        tally.misses += context.misses.get();
         if is_counted {
             let nanos = ended.duration_since(begun).as_nanos() as u64;
             tally.note(&self.counters, (spec, args), nanos, &outcome, || mailbox.origin());
@@ -74,7 +72,9 @@ impl Shard {
         (outcome, ended)
     }
 
-    /// Executes a read. An error of the command is its reply. So is a panic: the commands around it go on.
+    /// Executes a read and counts its hits and misses.
+    ///
+    /// An error of the command is its reply. So is a panic: the commands around it go on.
     #[inline]
     pub(super) fn execute_read(
         &self,
@@ -82,6 +82,7 @@ impl Shard {
         context: &ReadContext<'_>,
         args: &[&[u8]],
         reply: &mut Reply<'_>,
+        tally: &mut Tally,
     ) -> StorageResult<CommandOutcome> {
         let Handler::Read(handler) = spec.handler else {
             let detail = format!("{} is not a read", spec.name);
@@ -101,6 +102,8 @@ impl Shard {
                 handler(context, args, reply)
             }
         }));
+        tally.hits += context.hits.get();
+        tally.misses += context.misses.get();
         match result {
             Ok(result) => conclude(result, context.found_nothing.get(), reply, start),
             Err(_) => {

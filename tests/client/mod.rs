@@ -86,20 +86,9 @@ impl Client {
             }
             Handler::Write(handler) => {
                 self.entry += 1;
-                let mut context = WriteContext {
-                    store: &mut self.store,
-                    db: self.db,
-                    now: self.now,
-                    level: self.level,
-                    shared: &self.shared,
-                    first_argument: None,
-                    rng: &mut Rng::new(self.entry),
-                    only_changed: None,
-                    dirty: 0,
-                    hits: 0,
-                    misses: 0,
-                    found_nothing: false,
-                };
+                let mut rng = Rng::new(self.entry);
+                let mut context =
+                    WriteContext::new(&mut self.store, self.db, self.now, self.level, &self.shared, &mut rng);
                 let result = handler(&mut context, args, &mut reply);
                 assert!(result.is_ok() || context.dirty == 0, "a command that fails changes nothing");
                 self.store.commit(self.entry).expect("the engines commit");
