@@ -134,13 +134,8 @@ impl Connection {
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
-        let executing = Box::pin(async move {
-            let replies = execute_run(&server, router.target(position), &mut batch, &mailbox, options).await;
-            if let Some(error) = replies.outcome.error() {
-                server.counters.errors.count(&error.to_string());
-            }
-            replies
-        });
+        let executing =
+            Box::pin(async move { execute_run(&server, router.target(position), &mut batch, &mailbox, options).await });
         self.see_through(executing, audience).await
     }
 

@@ -605,9 +605,6 @@ impl<'s> Dispatcher<'s> {
         batch.push_write(spec, session.db, args);
         let pending = Box::pin(async move {
             let replies = execute_run(&server, router.target(position), &mut batch, &mailbox, options).await;
-            if let Some(error) = replies.outcome.error() {
-                server.counters.errors.count(&error.to_string());
-            }
             LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
         });
         timed.until_the_end(args, pending)

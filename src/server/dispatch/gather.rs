@@ -56,7 +56,7 @@ impl Parts {
     }
 }
 
-/// Executes a batch wherever its shard is; what went wrong is its reply.
+/// Executes a batch wherever its shard is. An error becomes its reply and is counted.
 pub(in crate::server) async fn execute_run(
     server: &Server,
     target: &Target,
@@ -65,11 +65,17 @@ pub(in crate::server) async fn execute_run(
     options: ExecuteOptions,
 ) -> Replies {
     mailbox.limit_replies(server.limits.replies_max_bytes.load(Ordering::Relaxed));
-    let replies = execute_limited(server, target, batch, mailbox, options).await;
-    if replies.bytes.is_cut() { Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol) } else { replies }
+    let mut replies = execute_limited(server, target, batch, mailbox, options).await;
+    if replies.bytes.is_cut() {
+        replies = Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol);
+    }
+    if let Some(error) = replies.outcome.error() {
+        server.counters.errors.count(&error.to_string());
+    }
+    replies
 }
 
-/// The same for a mailbox with a limit; replies that are longer are cut.
+/// Executes a batch wherever its shard is. Replies beyond the mailbox's limit are cut.
 async fn execute_limited(
     server: &Server,
     target: &Target,
