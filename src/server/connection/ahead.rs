@@ -8,9 +8,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use crate::command::member_argument;
-
-/// Arguments for which a connection keeps memory between requests.
-const RETAINED_MAX: usize = 1024;
+use crate::limits::ARGUMENTS_KEPT_MAX;
 
 /// The parsed requests of a connection, as ranges of its input.
 #[derive(Default)]
@@ -35,7 +33,7 @@ impl Ahead {
 
     /// Forgets all. Memory that only a giant needed is given back.
     pub(super) fn clear(&mut self) {
-        if self.ranges.capacity() > RETAINED_MAX {
+        if self.ranges.capacity() > ARGUMENTS_KEPT_MAX {
             self.ranges = Vec::new();
         }
         self.ranges.clear();

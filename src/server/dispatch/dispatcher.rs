@@ -24,7 +24,7 @@ use crate::command::{
     CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, Waiting, find, find_subcommand,
     keys_of,
 };
-use crate::limits::{LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, TURN_MAX_NS};
+use crate::limits::{LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, RUN_TARGET_BYTES, TURN_MAX_NS};
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::commands;
@@ -39,9 +39,6 @@ use crate::storage::{Address, LookUp};
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, UnixMs};
-
-/// Bytes of commands at which a batch is submitted although more could join.
-const RUN_TARGET_BYTES: usize = 256 * 1024;
 
 /// What became of a command.
 pub enum Outcome {

@@ -17,17 +17,12 @@ use crate::cluster::merge::{Part, error_of_write, merge};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::router::{Router, Split};
 use crate::command::{CommandSpec, Handler};
-use crate::limits::OUTPUT_CHUNK_BYTES;
+use crate::limits::{OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX, RUNS_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Mailbox, Refusal, wait_done};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy};
-
-/// Batches whose buffers a connection keeps between two turns.
-const RUNS_KEPT_MAX: usize = 4;
-/// Notes about the order of replies for which a connection keeps memory between two turns.
-const ITEMS_KEPT_MAX: usize = 1024;
 
 /// What the execution of batches needs.
 pub struct How<'a> {
@@ -425,8 +420,8 @@ impl PendingBatches {
         self.held = ReplyBuffer::default();
         self.order.clear();
         self.routes.clear();
-        self.order.shrink_to(ITEMS_KEPT_MAX);
-        self.routes.shrink_to(ITEMS_KEPT_MAX);
+        self.order.shrink_to(REPLY_ORDER_KEPT_MAX);
+        self.routes.shrink_to(REPLY_ORDER_KEPT_MAX);
         (self.active, self.heavy, self.bytes, self.commands) = (0, 0, 0, 0);
     }
 }

@@ -6,6 +6,7 @@ use crate::cluster::router::Router;
 use crate::command::CommandError;
 use crate::command::error::{NEGATIVE_COUNT, NOT_INTEGER, STRING_TOO_LONG};
 use crate::command::{CommandSpec, find};
+use crate::limits::RUN_TARGET_BYTES;
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::call::{Call, Executed, late_error, late_ok};
@@ -16,8 +17,6 @@ use crate::types::{Db, ReadPolicy};
 
 /// Commands of one batch.
 const RUN_COMMANDS_MAX: usize = 1000;
-/// Bytes at which a batch is submitted.
-const RUN_TARGET_BYTES: usize = 256 * 1024;
 
 /// `DEBUG POPULATE count [prefix] [size]`
 pub(super) fn populate(call: &mut Call<'_>) -> Executed {
