@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::command_batch::{CommandBatch, Mailbox, Push, Step};
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
@@ -41,7 +41,7 @@ use crate::clock;
 use crate::command::streams::{has_news, stream_wait};
 use crate::command::{CommandOutcome, Flags, Handler, ReadContext, Waiting};
 use crate::limits::FORWARD_TIMEOUT;
-use crate::raft::Role;
+use crate::raft::{Leadership, Role};
 use crate::resp::ReplyBuffer;
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, Kind};
@@ -277,6 +277,10 @@ struct Place<'a> {
     shard: &'a Arc<Shard>,
     order: u64,
     keys: Vec<(Db, Vec<u8>)>,
+    mailbox: Arc<Mailbox>,
+    wake: Arc<Notify>,
+    /// False for a reader of streams that had something to read at once: its `$` is not resolved.
+    is_prepared: bool,
 }
 
 impl Drop for Place<'_> {
@@ -459,9 +463,8 @@ impl Shard {
         call_off: &CallOff,
         reply_max_bytes: usize,
     ) -> Option<Blocked> {
-        let not_leader = || Blocked::Unserved(Unserved::NotLeader(self.leader().filter(|_| !self.is_leader())));
         if self.out_of_service.load(Ordering::Relaxed) || !self.is_leader() || !self.read_barrier().await {
-            return Some(not_leader());
+            return Some(self.not_leader());
         }
         // Who comes back to its place was let in before.
         if self.is_full() && !batch.is_read_only() && order.is_none() {
@@ -471,17 +474,51 @@ impl Shard {
         let Some(waiting) = Waiting::of(step.spec, &step.borrowed()) else {
             return Some(Blocked::Refused("ERR this command cannot wait"));
         };
-        if waiting.kind != Kind::Stream {
-            // Where nothing is there, only the arguments can be wrong.
-            let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.read_time(clock::now()));
-            let mut replies = ReplyBuffer::default();
-            let reply = replies.reply(options.protocol);
-            let tried = self.run_steps(&mut nothing, now, 0, std::slice::from_ref(&step), false, reply);
-            if let Ok((_, CommandOutcome::Failed(_))) = tried {
-                return Some(Blocked::Served(replies));
+        if waiting.kind != Kind::Stream
+            && let Some(error) = self.wrong_arguments(&step, options)
+        {
+            return Some(Blocked::Served(error));
+        }
+        let leadership = self.leadership();
+        if call_off.is_off() {
+            // It went while nobody knew whether this replica leads.
+            return Some(Blocked::Unserved(Unserved::Cancelled));
+        }
+        let (place, stage) = self.block(batch, (step, waiting), options, order, reply_max_bytes);
+        // Who is idle was found to have nothing when it entered. For the others, nobody has looked before the command has run.
+        if stage == Stage::New {
+            let timeout = clock::instant() + FORWARD_TIMEOUT;
+            while !self.serve_keys(&place.keys, Some(place.order)) && !call_off.is_off() && clock::instant() < timeout {
+                self.room().await;
             }
         }
-        let mut leadership = self.leadership();
+        self.blocked.settle(place.order);
+        self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await
+    }
+
+    /// Sends a client on to the leader, if one is known.
+    fn not_leader(&self) -> Blocked {
+        Blocked::Unserved(Unserved::NotLeader(self.leader().filter(|_| !self.is_leader())))
+    }
+
+    /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
+    fn wrong_arguments(&self, step: &Step, options: ExecuteOptions) -> Option<ReplyBuffer> {
+        let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.read_time(clock::now()));
+        let mut replies = ReplyBuffer::default();
+        let reply = replies.reply(options.protocol);
+        let tried = self.run_steps(&mut nothing, now, 0, std::slice::from_ref(step), false, reply);
+        matches!(tried, Ok((_, CommandOutcome::Failed(_)))).then_some(replies)
+    }
+
+    /// Enters a client among those who wait for its keys.
+    fn block<'a>(
+        self: &'a Arc<Self>,
+        batch: &mut CommandBatch,
+        (step, waiting): (Step, Waiting),
+        options: ExecuteOptions,
+        order: &mut Option<u64>,
+        reply_max_bytes: usize,
+    ) -> (Place<'a>, Stage) {
         let mailbox = Mailbox::new();
         mailbox.limit_replies(reply_max_bytes);
         let is_read = batch.is_read_only();
@@ -490,58 +527,57 @@ impl Shard {
         let mut is_prepared = true;
         let keys: Vec<(Db, Vec<u8>)> =
             waiting.keys(step.spec, &step.borrowed()).into_iter().map(|key| (step.db, key.to_vec())).collect();
-        if call_off.is_off() {
-            // It went while nobody knew whether this replica leads.
-            return Some(Blocked::Unserved(Unserved::Cancelled));
-        }
-        let (place, stage) = {
-            // No entry is applied between the look at the keys and the entering.
-            let store = self.replica();
-            let (mut stage, mut first, mut later, mut reads) = (Stage::New, None, None, None);
-            if waiting.kind == Kind::Stream {
-                let shared = self.shared();
-                let context = self.read_context(&store, &shared, step.db, clock::now());
-                let wait = stream_wait(&context, &step.borrowed()).ok().flatten();
-                is_prepared = wait.is_some();
-                reads = Some(Step { args: wait.map_or(step.args.clone(), |wait| wait.args), ..step });
-                if let Some(step) = reads.as_ref().filter(|_| is_prepared) {
-                    if batch.is_read_only() {
-                        *batch = run_of(step);
-                        stage = Stage::Idle;
-                    } else if order.is_some() {
-                        (first, stage) = (Some(run_of(step)), Stage::Idle);
-                    } else {
-                        // The consumer is made whether or not there is anything to read, once.
-                        later = Some(run_of(step));
-                    }
+        // No entry is applied between the look at the keys and the entering.
+        let store = self.replica();
+        let (mut stage, mut first, mut later, mut reads) = (Stage::New, None, None, None);
+        if waiting.kind == Kind::Stream {
+            let shared = self.shared();
+            let context = self.read_context(&store, &shared, step.db, clock::now());
+            let wait = stream_wait(&context, &step.borrowed()).ok().flatten();
+            is_prepared = wait.is_some();
+            reads = Some(Step { args: wait.map_or(step.args.clone(), |wait| wait.args), ..step });
+            if let Some(step) = reads.as_ref().filter(|_| is_prepared) {
+                if batch.is_read_only() {
+                    *batch = run_of(step);
+                    stage = Stage::Idle;
+                } else if order.is_some() {
+                    (first, stage) = (Some(run_of(step)), Stage::Idle);
+                } else {
+                    // The consumer is made whether or not there is anything to read, once.
+                    later = Some(run_of(step));
                 }
             }
-            let client = BlockedClient {
-                batch: first.unwrap_or_else(|| batch.clone()),
-                reads,
-                later,
-                keys: keys.clone(),
-                kind: waiting.kind,
-                stage,
-                options,
-                mailbox: Arc::clone(&mailbox),
-                wake: Arc::clone(&wake),
-                is_read,
-                again: false,
-                is_speculative: false,
-                group,
-            };
-            let order = *order.insert(self.blocked.enter(client, *order));
-            (Place { shard: self, order, keys: keys.clone() }, stage)
-        };
-        // Who is idle was found to have nothing when it entered. For the others, nobody has looked before the command has run.
-        if stage == Stage::New {
-            let timeout = clock::instant() + FORWARD_TIMEOUT;
-            while !self.serve_keys(&keys, Some(place.order)) && !call_off.is_off() && clock::instant() < timeout {
-                self.room().await;
-            }
         }
-        self.blocked.settle(place.order);
+        let client = BlockedClient {
+            batch: first.unwrap_or_else(|| batch.clone()),
+            reads,
+            later,
+            keys: keys.clone(),
+            kind: waiting.kind,
+            stage,
+            options,
+            mailbox: Arc::clone(&mailbox),
+            wake: Arc::clone(&wake),
+            is_read,
+            again: false,
+            is_speculative: false,
+            group,
+        };
+        let order = *order.insert(self.blocked.enter(client, *order));
+        (Place { shard: self, order, keys, mailbox, wake, is_prepared }, stage)
+    }
+
+    /// Waits until a client is served or stops waiting. `None` when it has to enter again.
+    async fn wait_until_served(
+        self: &Arc<Self>,
+        place: &Place<'_>,
+        batch: &mut CommandBatch,
+        options: ExecuteOptions,
+        deadline: Option<Instant>,
+        call_off: &CallOff,
+        mut leadership: watch::Receiver<Leadership>,
+    ) -> Option<Blocked> {
+        let options = ExecuteOptions { policy: ReadPolicy::Lease, ..options };
         let mut replies = ReplyBuffer::default();
         let mut end: Option<Unserved> = None;
         loop {
@@ -568,8 +604,8 @@ impl Shard {
             };
             let outcome = tokio::select! {
                 biased;
-                outcome = wait_done(&mailbox, &mut replies) => outcome,
-                () = wake.notified() => match self.execute(batch, &mailbox, ExecuteOptions { policy: ReadPolicy::Lease, ..options }).await {
+                outcome = wait_done(&place.mailbox, &mut replies) => outcome,
+                () = place.wake.notified() => match self.execute(batch, &place.mailbox, options).await {
                     Executed::Done(done) => {
                         replies = done.bytes;
                         Some(done.outcome)
@@ -590,7 +626,7 @@ impl Shard {
                     continue;
                 }
             };
-            let Some(outcome) = outcome else { return Some(not_leader()) };
+            let Some(outcome) = outcome else { return Some(self.not_leader()) };
             // A value of another kind is no answer then, unless it still is one when it is looked at.
             let is_refused = self.blocked.was_speculative(place.order) && outcome.is_wrong_type();
             if !is_refused && !matches!(outcome, CommandOutcome::Nothing) {
@@ -601,12 +637,12 @@ impl Shard {
                 // There was nothing after all. Until it has left, it counts as served, so that nobody serves it again.
                 return Some(Blocked::Unserved(end));
             }
-            if !is_prepared {
+            if !place.is_prepared {
                 // What there was is gone again. What `$` stands for is still to be found out.
                 return None;
             }
             if self.blocked.set_idle(place.order) || is_refused {
-                self.serve_keys(&keys, None);
+                self.serve_keys(&place.keys, None);
             }
         }
     }
