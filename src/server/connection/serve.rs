@@ -212,7 +212,7 @@ impl Connection {
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 self.server.stats.commands.fetch_add(1, Ordering::Relaxed);
                 if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
-                    let keep = matches!(outcome, Outcome::AfterRun | Outcome::Paused);
+                    let keep = matches!(outcome, Outcome::FlushFirst | Outcome::Paused);
                     let kept: Kept = if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
                     drop(args);
                     if let Some(step) = self.after(outcome, || kept) {
@@ -240,7 +240,7 @@ impl Connection {
             Outcome::Done if self.session.skips_next() && !self.batches.is_empty() => Step::Submit,
             Outcome::Done => return None,
             Outcome::Submit => Step::Submit,
-            Outcome::AfterRun => {
+            Outcome::FlushFirst => {
                 self.aside = Some(request());
                 Step::Submit
             }

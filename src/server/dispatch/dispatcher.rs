@@ -47,7 +47,7 @@ pub enum Outcome {
     /// It is in a batch, and the batches are to be submitted now.
     Submit,
     /// It must wait for the batches, which are to be submitted first; then it is to be dispatched again.
-    AfterRun,
+    FlushFirst,
     /// Clients are paused: it is to be dispatched again when they are not.
     Paused,
     /// It has begun, and is to go on when the replies so far were sent and others had a turn.
@@ -167,7 +167,7 @@ impl<'s> Dispatcher<'s> {
                 self.queue(session, batches, spec, args, out)
             }
             Ok(spec) => self.route(session, batches, spec, args, out),
-            Err(_) if !batches.is_empty() => Outcome::AfterRun,
+            Err(_) if !batches.is_empty() => Outcome::FlushFirst,
             Err(_) if is_http(args[0]) => {
                 let client = &session.client;
                 if let Some(unsaid) = self.server.stats.strangers.say(clock::now().0) {
@@ -265,7 +265,7 @@ impl<'s> Dispatcher<'s> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         if self.server.pause_concerns(spec) {
-            return if batches.is_empty() { Outcome::Paused } else { Outcome::AfterRun };
+            return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
         if let Handler::Server(command) = spec.handler {
             if matches!(
@@ -279,7 +279,7 @@ impl<'s> Dispatcher<'s> {
                 return self.transact(session, batches, (spec, command), args, out);
             }
             if !batches.is_empty() {
-                return Outcome::AfterRun;
+                return Outcome::FlushFirst;
             }
             return self.serve(session, spec, command, args, out);
         }
@@ -290,7 +290,7 @@ impl<'s> Dispatcher<'s> {
             let asking = std::mem::take(&mut session.asking);
             if let Some(error) = self.redirection(policy, spec, args, asking) {
                 if !batches.is_empty() {
-                    return Outcome::AfterRun;
+                    return Outcome::FlushFirst;
                 }
                 self.note_rejection(args);
                 self.refuse(session, &error, out);
@@ -309,7 +309,7 @@ impl<'s> Dispatcher<'s> {
                 return self.reject_write(session, batches, spec, &error, out);
             }
             if !batches.is_empty() {
-                return Outcome::AfterRun;
+                return Outcome::FlushFirst;
             }
             return self.wait(session, *position, (spec, waiting), args);
         }
@@ -317,7 +317,7 @@ impl<'s> Dispatcher<'s> {
             Place::One(position) if writes => self.write(session, batches, position, spec, args, out),
             Place::One(position) if batches.concern(position) => {
                 if batches.heavy() >= session.run_heavy_max {
-                    return Outcome::AfterRun;
+                    return Outcome::FlushFirst;
                 }
                 self.begin(session, spec, args);
                 batches.push(position, spec, session.db, args);
@@ -349,7 +349,7 @@ impl<'s> Dispatcher<'s> {
                 Outcome::Done
             }
             // Whatever reads several shards, or none, has its own way to its reply.
-            _ if !batches.is_empty() => Outcome::AfterRun,
+            _ if !batches.is_empty() => Outcome::FlushFirst,
             Place::Split(split) => {
                 let parts = Parts::of(&split);
                 self.whole(session, policy, spec, args, |whole| Box::pin(whole.split(parts)))
@@ -503,7 +503,7 @@ impl<'s> Dispatcher<'s> {
         }
         if self.server.spans_engines(spec, session.db, args) {
             match shard {
-                _ if !batches.is_empty() => return Outcome::AfterRun,
+                _ if !batches.is_empty() => return Outcome::FlushFirst,
                 Some(_) => return self.across(session, position, spec, args),
                 // It goes alone to whoever leads.
                 None => {
@@ -515,7 +515,7 @@ impl<'s> Dispatcher<'s> {
             }
         }
         if batches.heavy() >= session.run_heavy_max && is_heavy(spec, args.len()) {
-            return Outcome::AfterRun;
+            return Outcome::FlushFirst;
         }
         self.begin(session, spec, args);
         self.release();
@@ -552,7 +552,7 @@ impl<'s> Dispatcher<'s> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         if !batches.is_empty() {
-            return Outcome::AfterRun;
+            return Outcome::FlushFirst;
         }
         self.server.counters.of(spec).rejected.fetch_add(1, Ordering::Relaxed);
         self.refuse(session, error, out);

@@ -110,7 +110,7 @@ impl Dispatcher<'_> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         if !batches.is_empty() {
-            return Outcome::AfterRun;
+            return Outcome::FlushFirst;
         }
         self.note_rejection(args);
         self.refuse(session, error, out);
@@ -127,7 +127,7 @@ impl Dispatcher<'_> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         if self.server.pause_concerns(spec) {
-            return if batches.is_empty() { Outcome::Paused } else { Outcome::AfterRun };
+            return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
         let error = self.refusal_in_transaction(session, spec, args);
         let Some(transaction) = &mut session.transaction else { return Outcome::Done };
@@ -202,7 +202,7 @@ impl Dispatcher<'_> {
         }
         match command {
             ServerCommand::Exec => return self.exec(session, batches, spec, args, out),
-            ServerCommand::Watch if !batches.is_empty() => return Outcome::AfterRun,
+            ServerCommand::Watch if !batches.is_empty() => return Outcome::FlushFirst,
             ServerCommand::Watch => return self.watch(session, batches, spec, args, out),
             _ => {}
         }
@@ -380,7 +380,7 @@ impl Dispatcher<'_> {
     ) -> Outcome {
         let Some(transaction) = &session.transaction else { return Outcome::Done };
         if transaction.commands.iter().any(|queued| self.server.pause_concerns(queued.spec)) {
-            return if batches.is_empty() { Outcome::Paused } else { Outcome::AfterRun };
+            return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
         let planned = if transaction.aborted { Err(ABORTED) } else { self.plan(session, transaction) };
         let planned = planned.and_then(|plan| {
@@ -400,7 +400,7 @@ impl Dispatcher<'_> {
         };
         let joins = !plan.mixed && plan.writes && !plan.watches && !self.spans(session, &plan);
         if !batches.is_empty() && (!joins || batches.heavy() >= session.run_heavy_max) {
-            return Outcome::AfterRun;
+            return Outcome::FlushFirst;
         }
         let started = clock::instant();
         let Some(transaction) = session.take_transaction() else { return Outcome::Done };
