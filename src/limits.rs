@@ -74,17 +74,17 @@ pub const OUTPUT_CHUNK_BYTES: usize = 64 * 1024;
 /// Chunks of unsent replies that are given to the socket at a time.
 pub const OUTPUT_CHUNKS_PER_WRITE: usize = 64;
 /// Bytes of commands at which a batch is submitted although more could join.
-pub const RUN_TARGET_BYTES: usize = 256 * 1024;
+pub const BATCH_TARGET_BYTES: usize = 256 * 1024;
 /// Batches whose buffers a connection keeps between two turns.
-pub const RUNS_KEPT_MAX: usize = 4;
+pub const BATCHES_KEPT_MAX: usize = 4;
 /// Notes about the order of replies for which a connection keeps memory between two turns.
 pub const REPLY_ORDER_KEPT_MAX: usize = 1024;
 /// Arguments for which a connection keeps memory between requests.
 pub const ARGUMENTS_KEPT_MAX: usize = 1024;
 /// Commands with long replies or much work that one batch may have before it is known what they come to.
-pub const RUN_HEAVY_AT_FIRST: usize = 16;
+pub const BATCH_HEAVY_AT_FIRST: usize = 16;
 /// Nanoseconds of work that a batch with such commands should have at most: nobody else is served by the shard meanwhile.
-pub const RUN_WORK_MAX_NS: u64 = 10_000_000;
+pub const BATCH_WORK_MAX_NS: u64 = 10_000_000;
 /// Bytes a connection reads from its socket at a time.
 pub const READ_CHUNK_BYTES: usize = 16 * 1024;
 /// How many times what it has sent of a large argument a client is given room for, at most.

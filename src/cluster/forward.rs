@@ -39,7 +39,7 @@ use crate::bus::{Answer, Body, Bus, BusError, Class, Urgency};
 use crate::cluster::router::Target;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_varint};
 use crate::command::{CommandError, CommandOutcome};
-use crate::limits::{BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT, RUN_WORK_MAX_NS};
+use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies, Shard};
 use crate::types::{NodeId, ReadPolicy, ShardId};
@@ -153,7 +153,7 @@ fn answer_with_work(executed: Executed, work_ns: u64) -> Body {
     match executed {
         Executed::Done(Replies { bytes, ends, .. }) => {
             let (replies, ends) = fit(bytes, ends, BUS_FRAME_MAX_BYTES - VARINT_MAX_BYTES);
-            if work_ns < RUN_WORK_MAX_NS {
+            if work_ns < BATCH_WORK_MAX_NS {
                 head.push(DONE);
             } else {
                 head.push(TOOK_LONG);
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_round_trip_and_every_cut_is_an_error() {
+    fn batches_round_trip_and_every_cut_is_an_error() {
         let options =
             ExecuteOptions { protocol: Protocol::Resp3, touch: true, policy: ReadPolicy::Follower, count: false };
         let bytes = request(&sample(), options);

@@ -538,13 +538,13 @@ impl Shard {
             reads = Some(Step { args: wait.map_or(step.args.clone(), |wait| wait.args), ..step });
             if let Some(step) = reads.as_ref().filter(|_| is_prepared) {
                 if batch.is_read_only() {
-                    *batch = run_of(step);
+                    *batch = batch_of(step);
                     stage = Stage::Idle;
                 } else if order.is_some() {
-                    (first, stage) = (Some(run_of(step)), Stage::Idle);
+                    (first, stage) = (Some(batch_of(step)), Stage::Idle);
                 } else {
                     // The consumer is made whether or not there is anything to read, once.
-                    later = Some(run_of(step));
+                    later = Some(batch_of(step));
                 }
             }
         }
@@ -649,7 +649,7 @@ impl Shard {
 }
 
 /// A batch of one command.
-fn run_of(step: &Step) -> CommandBatch {
+fn batch_of(step: &Step) -> CommandBatch {
     let mut batch = CommandBatch::default();
     match step.spec.handler {
         Handler::Read(_) => batch.push_read(step.spec, step.db, &step.borrowed()),

@@ -103,7 +103,7 @@ pub(super) async fn propose_forever(shard: Arc<Shard>) {
                 // Those that have to wait must not hold up all others.
                 sequence += 1;
             }
-            expected = shard.queue.next_runs();
+            expected = shard.queue.next_batches();
             // Not before the commands are taken: none is executed at a time before it was sent.
             let header = || {
                 last_now = choose(sequence, last_now);
@@ -126,7 +126,7 @@ async fn gather(shard: &Shard, expected: usize) {
         shard.queue.changed.notified().await;
     }
     let all_are_back = async {
-        while shard.queue.next_runs() < expected {
+        while shard.queue.next_batches() < expected {
             shard.queue.changed.notified().await;
         }
     };

@@ -531,7 +531,7 @@ impl Queue {
     }
 
     /// Number of batches that the next entry will have as things are.
-    pub(crate) fn next_runs(&self) -> usize {
+    pub(crate) fn next_batches(&self) -> usize {
         self.waiting.lock().front().map_or(0, |entry| entry.proposal.batches.len())
     }
 

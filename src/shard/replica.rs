@@ -214,7 +214,7 @@ impl Shard {
             // Another may lead right after the barrier, and let a key live on.
             let asked_at = clock::now();
             return match self.barrier(policy).await {
-                Ok(told) => self.read_run(batch, (term, asked_at, told), mailbox, options).await,
+                Ok(told) => self.read_batch(batch, (term, asked_at, told), mailbox, options).await,
                 Err(ReadError::NotLeader { leader }) => Executed::NotLeader(leader),
                 Err(ReadError::Leader(_) | ReadError::NoQuorum | ReadError::Stopped) => Executed::NotLeader(None),
             };
@@ -262,7 +262,7 @@ impl Shard {
     }
 
     /// Executes a batch of reads on what this replica has: at the time that the leader has told, or that it was when they were asked.
-    async fn read_run(
+    async fn read_batch(
         self: &Arc<Self>,
         batch: &CommandBatch,
         (term, asked_at, told): (u64, UnixMs, Option<UnixMs>),

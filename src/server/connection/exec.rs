@@ -13,7 +13,7 @@ use crate::cluster::errors::says_executed;
 use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
-use crate::server::dispatch::gather::execute_run;
+use crate::server::dispatch::gather::execute_batch;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
 use crate::shard::{ExecuteOptions, Replies};
 
@@ -135,7 +135,9 @@ impl Connection {
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
         let executing =
-            Box::pin(async move { execute_run(&server, router.target(position), &mut batch, &mailbox, options).await });
+            Box::pin(
+                async move { execute_batch(&server, router.target(position), &mut batch, &mailbox, options).await },
+            );
         self.see_through(executing, audience).await
     }
 

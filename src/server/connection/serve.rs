@@ -126,7 +126,7 @@ impl Connection {
                     Ok(()) => self.wait().await,
                     gone => gone,
                 },
-                Step::Submit => self.finish_run().await,
+                Step::Submit => self.finish_batches().await,
                 Step::Wait(pending) => self.finish_command(pending).await,
                 Step::Exec(transaction) => Box::pin(self.exec(*transaction)).await,
                 Step::Paused => self.wait_unpaused().await,
@@ -298,7 +298,7 @@ impl Connection {
     }
 
     /// Submits the batches and waits for their replies.
-    async fn finish_run(&mut self) -> Result<(), End> {
+    async fn finish_batches(&mut self) -> Result<(), End> {
         // What is ready can go out while the batches are under way.
         if self.socket.output.unsent() > 0 {
             self.flush()?;
@@ -326,7 +326,7 @@ impl Connection {
             self.batches.execute(&how, &mut self.socket.output).await;
             (self.socket.output.len().saturating_sub(before), Ok(()))
         };
-        self.session.note_run(heavy, bytes, mailbox.take_work_ns());
+        self.session.note_batch(heavy, bytes, mailbox.take_work_ns());
         sent
     }
 
@@ -501,7 +501,7 @@ impl Connection {
         self.socket.flush()?;
         if self.socket.output.unsent() >= OUTPUT_TURN_BYTES {
             // Whatever reads are in the next batch, their replies come on top.
-            self.session.run_heavy_max = 1;
+            self.session.batch_heavy_max = 1;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::clients::Client;
-use crate::limits::{COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES, RUN_HEAVY_AT_FIRST, RUN_WORK_MAX_NS};
+use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
 use crate::resp::Protocol;
 use crate::server::dispatch::transaction::{Transaction, Watches};
 use crate::shard::ExecuteOptions;
@@ -35,7 +35,7 @@ pub struct Session {
     pub reply_start: usize,
     /// Most commands of one batch that may be heavy: whose replies may be long, which are all made before any is sent, or
     /// whose work may be, during which the shard does nothing else. Follows what the batches before came to.
-    pub run_heavy_max: usize,
+    pub batch_heavy_max: usize,
     /// How reads make sure that they miss nothing, if the client has chosen.
     pub read_policy: Option<ReadPolicy>,
     /// The next command may be for a slot that is on its way here (`ASKING`).
@@ -58,7 +58,7 @@ impl Session {
             reply_mode: ReplyMode::On,
             authenticated,
             reply_start: usize::MAX,
-            run_heavy_max: RUN_HEAVY_AT_FIRST,
+            batch_heavy_max: BATCH_HEAVY_AT_FIRST,
             read_policy: None,
             asking: false,
             closing: false,
@@ -69,13 +69,13 @@ impl Session {
     }
 
     /// Learns from a batch how many heavy commands the next one may have.
-    pub fn note_run(&mut self, heavy: usize, reply_bytes: usize, work_ns: u64) {
+    pub fn note_batch(&mut self, heavy: usize, reply_bytes: usize, work_ns: u64) {
         // By how many times the batch was more than it should be.
-        let excess = (reply_bytes as u64 / OUTPUT_TURN_BYTES as u64).max(work_ns / RUN_WORK_MAX_NS);
+        let excess = (reply_bytes as u64 / OUTPUT_TURN_BYTES as u64).max(work_ns / BATCH_WORK_MAX_NS);
         if excess > 0 && heavy > 0 {
-            self.run_heavy_max = (heavy / (usize::try_from(excess).unwrap_or(usize::MAX))).max(1);
-        } else if heavy >= self.run_heavy_max {
-            self.run_heavy_max = (self.run_heavy_max * 2).min(COMMANDS_PER_TURN_MAX);
+            self.batch_heavy_max = (heavy / (usize::try_from(excess).unwrap_or(usize::MAX))).max(1);
+        } else if heavy >= self.batch_heavy_max {
+            self.batch_heavy_max = (self.batch_heavy_max * 2).min(COMMANDS_PER_TURN_MAX);
         }
     }
 
@@ -138,14 +138,14 @@ mod tests {
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 5));
         let mut session = Session::new(Client::new(1, address, address, 3, 0, true), true);
         let mut after = |heavy, reply_bytes, work_ns| {
-            session.note_run(heavy, reply_bytes, work_ns);
-            session.run_heavy_max
+            session.note_batch(heavy, reply_bytes, work_ns);
+            session.batch_heavy_max
         };
-        assert_eq!(after(RUN_HEAVY_AT_FIRST, 100, 1000), 2 * RUN_HEAVY_AT_FIRST);
-        assert_eq!(after(3, 100, 1000), 2 * RUN_HEAVY_AT_FIRST, "fewer than allowed say nothing");
+        assert_eq!(after(BATCH_HEAVY_AT_FIRST, 100, 1000), 2 * BATCH_HEAVY_AT_FIRST);
+        assert_eq!(after(3, 100, 1000), 2 * BATCH_HEAVY_AT_FIRST, "fewer than allowed say nothing");
         assert_eq!(after(32, 4 * OUTPUT_TURN_BYTES, 1000), 8);
-        assert_eq!(after(8, 100, 2 * RUN_WORK_MAX_NS), 4);
-        assert_eq!(after(0, 100, 100 * RUN_WORK_MAX_NS), 4, "the others took the time");
+        assert_eq!(after(8, 100, 2 * BATCH_WORK_MAX_NS), 4);
+        assert_eq!(after(0, 100, 100 * BATCH_WORK_MAX_NS), 4, "the others took the time");
         assert_eq!(after(4, 0, u64::MAX), 1);
         assert_eq!((0..20).map(|_| after(COMMANDS_PER_TURN_MAX, 0, 0)).last(), Some(COMMANDS_PER_TURN_MAX));
     }

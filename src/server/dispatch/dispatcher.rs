@@ -13,7 +13,7 @@ use std::time::Instant;
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
-use super::gather::{Parts, Whole, execute_run};
+use super::gather::{Parts, Whole, execute_batch};
 use super::pending::PendingBatches;
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
@@ -24,7 +24,7 @@ use crate::command::{
     CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, Waiting, find, find_subcommand,
     keys_of,
 };
-use crate::limits::{LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, RUN_TARGET_BYTES, TURN_MAX_NS};
+use crate::limits::{BATCH_TARGET_BYTES, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, TURN_MAX_NS};
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::commands;
@@ -316,7 +316,7 @@ impl<'s> Dispatcher<'s> {
         match place {
             Place::One(position) if writes => self.write(session, batches, position, spec, args, out),
             Place::One(position) if batches.concern(position) => {
-                if batches.heavy() >= session.run_heavy_max {
+                if batches.heavy() >= session.batch_heavy_max {
                     return Outcome::FlushFirst;
                 }
                 self.begin(session, spec, args);
@@ -514,7 +514,7 @@ impl<'s> Dispatcher<'s> {
                 }
             }
         }
-        if batches.heavy() >= session.run_heavy_max && is_heavy(spec, args.len()) {
+        if batches.heavy() >= session.batch_heavy_max && is_heavy(spec, args.len()) {
             return Outcome::FlushFirst;
         }
         self.begin(session, spec, args);
@@ -601,7 +601,7 @@ impl<'s> Dispatcher<'s> {
         let mut batch = CommandBatch::default();
         batch.push_write(spec, session.db, args);
         let pending = Box::pin(async move {
-            let replies = execute_run(&server, router.target(position), &mut batch, &mailbox, options).await;
+            let replies = execute_batch(&server, router.target(position), &mut batch, &mailbox, options).await;
             LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
         });
         timed.until_the_end(args, pending)
@@ -714,7 +714,7 @@ impl Timed<'_> {
 pub const NO_AUTH: CommandError = CommandError::Static("NOAUTH Authentication required.");
 
 pub(super) fn full(batches: &PendingBatches) -> Outcome {
-    if batches.bytes() >= RUN_TARGET_BYTES
+    if batches.bytes() >= BATCH_TARGET_BYTES
         || batches.len() >= crate::limits::COMMANDS_PER_TURN_MAX
         || batches.held_bytes() >= OUTPUT_TURN_BYTES
     {

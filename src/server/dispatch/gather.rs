@@ -57,7 +57,7 @@ impl Parts {
 }
 
 /// Executes a batch wherever its shard is. An error becomes its reply and is counted.
-pub(in crate::server) async fn execute_run(
+pub(in crate::server) async fn execute_batch(
     server: &Server,
     target: &Target,
     batch: &mut CommandBatch,

@@ -17,7 +17,7 @@ use crate::cluster::merge::{Part, error_of_write, merge};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::router::{Router, Split};
 use crate::command::{CommandSpec, Handler};
-use crate::limits::{OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX, RUNS_KEPT_MAX};
+use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Mailbox, Refusal, wait_done};
@@ -416,7 +416,7 @@ impl PendingBatches {
             part.policy = ReadPolicy::Stale;
             part.state = State::default();
         }
-        self.parts.truncate(RUNS_KEPT_MAX);
+        self.parts.truncate(BATCHES_KEPT_MAX);
         self.held = ReplyBuffer::default();
         self.order.clear();
         self.routes.clear();

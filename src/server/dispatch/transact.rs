@@ -399,7 +399,7 @@ impl Dispatcher<'_> {
             }
         };
         let joins = !plan.mixed && plan.writes && !plan.watches && !self.spans(session, &plan);
-        if !batches.is_empty() && (!joins || batches.heavy() >= session.run_heavy_max) {
+        if !batches.is_empty() && (!joins || batches.heavy() >= session.batch_heavy_max) {
             return Outcome::FlushFirst;
         }
         let started = clock::instant();

@@ -6,7 +6,7 @@ use crate::cluster::router::Router;
 use crate::command::CommandError;
 use crate::command::error::{NEGATIVE_COUNT, NOT_INTEGER, STRING_TOO_LONG};
 use crate::command::{CommandSpec, find};
-use crate::limits::RUN_TARGET_BYTES;
+use crate::limits::BATCH_TARGET_BYTES;
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::call::{Call, Executed, late_error, late_ok};
@@ -16,7 +16,7 @@ use crate::types::number::parse_i64;
 use crate::types::{Db, ReadPolicy};
 
 /// Commands of one batch.
-const RUN_COMMANDS_MAX: usize = 1000;
+const BATCH_COMMANDS_MAX: usize = 1000;
 
 /// `DEBUG POPULATE count [prefix] [size]`
 pub(super) fn populate(call: &mut Call<'_>) -> Executed {
@@ -77,7 +77,7 @@ struct Writer<'s> {
 impl Writer<'_> {
     async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         self.batches.push(self.router.position_of_key(key), self.spec, self.db, &[b"SETNX", key, value]);
-        if self.batches.len() >= RUN_COMMANDS_MAX || self.batches.bytes() >= RUN_TARGET_BYTES {
+        if self.batches.len() >= BATCH_COMMANDS_MAX || self.batches.bytes() >= BATCH_TARGET_BYTES {
             self.submit().await?;
         }
         Ok(())
