@@ -148,19 +148,19 @@ pub struct Router {
 }
 
 /// Where a command is executed.
-pub enum Place<'a> {
+pub enum Route<'a> {
     /// On one shard.
     One(usize),
     /// On several, each with arguments of its own.
     Split(Box<Split<'a>>),
     /// On one shard after the other, as far as it takes (SCAN).
-    Walk,
+    Scan,
     /// On a shard chosen by its number of keys (RANDOMKEY).
-    Chance,
+    RandomKey,
     /// Nowhere: its keys are in different slots.
-    Apart,
+    CrossSlot,
     /// Nowhere: there are no shards yet.
-    Nowhere,
+    NoShards,
 }
 
 /// A command that is divided over shards.
@@ -260,54 +260,54 @@ impl Router {
 
     /// Where a read or a write is executed. Its number of arguments was checked.
     #[inline]
-    pub fn place<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Place<'a> {
+    pub fn route<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
         if self.targets.len() == 1 {
-            return Place::One(0);
+            return Route::One(0);
         }
         if self.targets.is_empty() {
-            return Place::Nowhere;
+            return Route::NoShards;
         }
         match spec.keys {
-            [KeySpec::Range { first: 1, last: 1, .. }] => Place::One(self.position_of(slot_of(args[1]))),
-            _ => self.place_several(spec, args),
+            [KeySpec::Range { first: 1, last: 1, .. }] => Route::One(self.position_of(slot_of(args[1]))),
+            _ => self.route_several(spec, args),
         }
     }
 
-    fn place_several<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Place<'a> {
+    fn route_several<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
         // What is wrong with the arguments any shard can say.
-        let Ok(keys) = keys_of(spec, args) else { return Place::One(0) };
-        let Some(&(first, _)) = keys.first() else { return self.place_without_keys(spec, args) };
+        let Ok(keys) = keys_of(spec, args) else { return Route::One(0) };
+        let Some(&(first, _)) = keys.first() else { return self.route_without_keys(spec, args) };
         let slot = slot_of(args[first]);
         if keys[1..].iter().all(|&(index, _)| slot_of(args[index]) == slot) {
-            return Place::One(self.position_of(slot));
+            return Route::One(self.position_of(slot));
         }
         match spec.shards {
             // The shards say what is wrong with arguments that cannot be divided.
-            Shards::ByKey { width, .. } if !(args.len() - 1).is_multiple_of(width) => Place::One(0),
+            Shards::ByKey { width, .. } if !(args.len() - 1).is_multiple_of(width) => Route::One(0),
             Shards::ByKey { width, combine } => self.split(&keys, args, width, Merge::of(combine, args)),
-            _ => Place::Apart,
+            _ => Route::CrossSlot,
         }
     }
 
     /// Where a command is executed that names no key.
-    pub fn place_without_keys<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Place<'a> {
+    pub fn route_without_keys<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
         if !spec.subcommands.is_empty() {
             // A subcommand without a key, such as OBJECT HELP.
-            return Place::One(0);
+            return Route::One(0);
         }
         let how = match spec.shards {
-            Shards::InTurn => return Place::Walk,
-            Shards::AnyOne => return Place::Chance,
+            Shards::InTurn => return Route::Scan,
+            Shards::AnyOne => return Route::RandomKey,
             Shards::All(combine) => Merge::of(combine, args),
-            Shards::One | Shards::ByKey { .. } => return Place::One(0),
+            Shards::One | Shards::ByKey { .. } => return Route::One(0),
         };
         let parts = (0..self.len()).map(|position| (position, args.iter().copied().collect())).collect();
         let routes = (0..self.len()).map(|position| position as u16).collect();
-        Place::Split(Box::new(Split { parts, routes, how }))
+        Route::Split(Box::new(Split { parts, routes, how }))
     }
 
     /// Divides a command whose arguments are keys, each with `width - 1` arguments that belong to it.
-    fn split<'a>(&self, keys: &KeyPositions, args: &[&'a [u8]], width: usize, how: Merge) -> Place<'a> {
+    fn split<'a>(&self, keys: &KeyPositions, args: &[&'a [u8]], width: usize, how: Merge) -> Route<'a> {
         let mut split = Split { parts: SmallVec::new(), routes: SmallVec::with_capacity(keys.len()), how };
         for &(index, _) in keys {
             let position = self.position_of(slot_of(args[index]));
@@ -322,8 +322,8 @@ impl Router {
             split.parts[part].1.extend_from_slice(&args[index..index + width]);
         }
         match split.parts.len() {
-            1 => Place::One(split.parts[0].0),
-            _ => Place::Split(Box::new(split)),
+            1 => Route::One(split.parts[0].0),
+            _ => Route::Split(Box::new(split)),
         }
     }
 }

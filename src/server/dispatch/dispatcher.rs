@@ -18,7 +18,7 @@ use super::pending::PendingBatches;
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock;
-use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Place, Router, Split};
+use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
 use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
     CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, Waiting, find, find_subcommand,
@@ -298,12 +298,12 @@ impl<'s> Dispatcher<'s> {
             }
         }
         // Clients that are redirected ask every node about all keys, also where one shard has them.
-        let place = if redirects && !writes && spec.keys.is_empty() && self.router.len() == 1 {
-            self.router.place_without_keys(spec, args)
+        let route = if redirects && !writes && spec.keys.is_empty() && self.router.len() == 1 {
+            self.router.route_without_keys(spec, args)
         } else {
-            self.router.place(spec, args)
+            self.router.route(spec, args)
         };
-        if let (Place::One(position), Some(waiting)) = (&place, Waiting::of(spec, args)) {
+        if let (Route::One(position), Some(waiting)) = (&route, Waiting::of(spec, args)) {
             let refusal = || self.server.write_refusal(spec, Some(self.router.target(*position)));
             if let Some(error) = writes.then(refusal).flatten() {
                 return self.reject_write(session, batches, spec, &error, out);
@@ -313,9 +313,9 @@ impl<'s> Dispatcher<'s> {
             }
             return self.wait(session, *position, (spec, waiting), args);
         }
-        match place {
-            Place::One(position) if writes => self.write(session, batches, position, spec, args, out),
-            Place::One(position) if batches.concern(position) => {
+        match route {
+            Route::One(position) if writes => self.write(session, batches, position, spec, args, out),
+            Route::One(position) if batches.concern(position) => {
                 if batches.heavy() >= session.batch_heavy_max {
                     return Outcome::FlushFirst;
                 }
@@ -324,7 +324,7 @@ impl<'s> Dispatcher<'s> {
                 batches.demand(position, policy);
                 full(batches)
             }
-            Place::One(position) if !self.may_read(policy, position) => {
+            Route::One(position) if !self.may_read(policy, position) => {
                 // It goes to a replica that may, or waits until this one may.
                 self.begin(session, spec, args);
                 self.release();
@@ -332,31 +332,31 @@ impl<'s> Dispatcher<'s> {
                 batches.demand(position, policy);
                 full(batches)
             }
-            Place::One(position) if batches.is_empty() => {
+            Route::One(position) if batches.is_empty() => {
                 self.begin(session, spec, args);
                 self.read(session, position, spec, args, out)
             }
-            Place::One(position) => {
+            Route::One(position) => {
                 self.begin(session, spec, args);
                 // A key whose time has come is removed another time.
                 batches.hold(|held| self.read(session, position, spec, args, held));
                 full(batches)
             }
-            Place::Split(split) if writes => self.write_split(session, batches, &split, spec, args, out),
-            Place::Nowhere => {
+            Route::Split(split) if writes => self.write_split(session, batches, &split, spec, args, out),
+            Route::NoShards => {
                 self.note_rejection(args);
                 self.refuse(session, &CommandError::Static(NO_SHARDS), out);
                 Outcome::Done
             }
             // Whatever reads several shards, or none, has its own way to its reply.
             _ if !batches.is_empty() => Outcome::FlushFirst,
-            Place::Split(split) => {
+            Route::Split(split) => {
                 let parts = Parts::of(&split);
                 self.whole(session, policy, spec, args, |whole| Box::pin(whole.split(parts)))
             }
-            Place::Walk => self.whole(session, policy, spec, args, |whole| Box::pin(whole.walk())),
-            Place::Chance => self.whole(session, policy, spec, args, |whole| Box::pin(whole.chance())),
-            Place::Apart => {
+            Route::Scan => self.whole(session, policy, spec, args, |whole| Box::pin(whole.walk())),
+            Route::RandomKey => self.whole(session, policy, spec, args, |whole| Box::pin(whole.chance())),
+            Route::CrossSlot => {
                 self.note_rejection(args);
                 self.refuse(session, &CommandError::Static(CROSS_SLOT), out);
                 Outcome::Done

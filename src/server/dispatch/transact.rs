@@ -21,7 +21,7 @@ use super::pending::PendingBatches;
 use super::transaction::{Block, Exec, OfShard, Queued, Transaction, WatchList, selected};
 use crate::clock;
 use crate::cluster::ask;
-use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Place};
+use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route};
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find_subcommand, keys_of};
 use crate::limits::TRANSACTION_MAX_BYTES;
 use crate::resp::{Protocol, Reply, ReplyBuffer};
@@ -169,11 +169,11 @@ impl Dispatcher<'_> {
         {
             return Some(error);
         }
-        match self.router.place(spec, args) {
-            Place::One(_) => None,
-            Place::Nowhere => Some(CommandError::Static(NO_SHARDS)),
-            Place::Split(_) | Place::Apart if !spec.keys.is_empty() => Some(CommandError::Static(CROSS_SLOT)),
-            Place::Split(_) | Place::Apart | Place::Walk | Place::Chance => Some(CommandError::Text(format!(
+        match self.router.route(spec, args) {
+            Route::One(_) => None,
+            Route::NoShards => Some(CommandError::Static(NO_SHARDS)),
+            Route::Split(_) | Route::CrossSlot if !spec.keys.is_empty() => Some(CommandError::Static(CROSS_SLOT)),
+            Route::Split(_) | Route::CrossSlot | Route::Scan | Route::RandomKey => Some(CommandError::Text(format!(
                 "ERR {} concerns all shards and cannot be part of a transaction here: a transaction has one shard",
                 spec.name
             ))),
