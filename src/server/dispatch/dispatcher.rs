@@ -13,7 +13,7 @@ use std::time::Instant;
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
-use super::gather::{Parts, Whole, execute_batch};
+use super::gather::{MultiShardRead, Parts, execute_batch};
 use super::pending::PendingBatches;
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
@@ -352,10 +352,10 @@ impl<'s> Dispatcher<'s> {
             _ if !batches.is_empty() => Outcome::FlushFirst,
             Route::Split(split) => {
                 let parts = Parts::of(&split);
-                self.whole(session, policy, spec, args, |whole| Box::pin(whole.split(parts)))
+                self.read_shards(session, policy, spec, args, |read| Box::pin(read.split(parts)))
             }
-            Route::Scan => self.whole(session, policy, spec, args, |whole| Box::pin(whole.walk())),
-            Route::RandomKey => self.whole(session, policy, spec, args, |whole| Box::pin(whole.chance())),
+            Route::Scan => self.read_shards(session, policy, spec, args, |read| Box::pin(read.scan())),
+            Route::RandomKey => self.read_shards(session, policy, spec, args, |read| Box::pin(read.random_key())),
             Route::CrossSlot => {
                 self.note_rejection(args);
                 self.refuse(session, &CommandError::Static(CROSS_SLOT), out);
@@ -461,18 +461,18 @@ impl<'s> Dispatcher<'s> {
     }
 
     /// Executes a read of several shards.
-    fn whole(
+    fn read_shards(
         &mut self,
         session: &Session,
         policy: ReadPolicy,
         spec: &'static CommandSpec,
         args: &[&[u8]],
-        read: impl FnOnce(Whole) -> Pending,
+        start: impl FnOnce(MultiShardRead) -> Pending,
     ) -> Outcome {
         self.begin(session, spec, args);
         self.release();
         let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
-        let whole = Whole {
+        let read = MultiShardRead {
             server: Arc::clone(self.server),
             router: Arc::clone(self.router),
             positions: self.positions(),
@@ -482,7 +482,7 @@ impl<'s> Dispatcher<'s> {
             db: session.db,
             options: ExecuteOptions { policy, ..session.options() },
         };
-        timed.until_the_end(args, read(whole))
+        timed.until_the_end(args, start(read))
     }
 
     /// Adds a write to the batch of its shard.

@@ -26,7 +26,7 @@ const SCAN_COUNT_DEFAULT: i64 = 10;
 type Owned = Vec<Vec<u8>>;
 
 /// A read of several shards that is under way.
-pub(super) struct Whole {
+pub(super) struct MultiShardRead {
     pub(super) server: Arc<Server>,
     pub(super) router: Arc<Router>,
     /// The shards that are read, by position: all, or those that this node leads.
@@ -102,7 +102,7 @@ fn borrowed(args: &Owned) -> SmallVec<[&[u8]; 8]> {
     args.iter().map(Vec::as_slice).collect()
 }
 
-impl Whole {
+impl MultiShardRead {
     /// Most bytes of the whole reply.
     fn reply_max_bytes(&self) -> usize {
         match self.server.limits.replies_max_bytes.load(Ordering::Relaxed) {
@@ -164,7 +164,7 @@ impl Whole {
     }
 
     /// `SCAN`: shard after shard, until there are about as many keys as were asked for.
-    pub(super) async fn walk(mut self) -> LateReply {
+    pub(super) async fn scan(mut self) -> LateReply {
         let cursor = parse_u64(&self.args[1]);
         // What is no number the first shard refuses; what is no cursor of ours is at the end.
         let slot = cursor.map_or(Some(Slot(0)), shard_walk::slot_of);
@@ -178,7 +178,7 @@ impl Whole {
         let whole_args = borrowed(&self.args);
         // From the beginning, or from the shard that the cursor names: later ones have larger positions.
         let Some(mut index) = self.positions.iter().position(|&position| position >= start) else {
-            return empty_walk();
+            return empty_scan();
         };
         let count_at = whole_args.iter().skip(2).step_by(2).position(|arg| arg.eq_ignore_ascii_case(b"count"));
         let count_at = count_at.map(|pair| 2 + 2 * pair + 1).filter(|&index| index < whole_args.len());
@@ -237,7 +237,7 @@ impl Whole {
     }
 
     /// `RANDOMKEY`: a shard is chosen by its share of the keys, then one of its keys.
-    pub(super) async fn chance(self) -> LateReply {
+    pub(super) async fn random_key(self) -> LateReply {
         let counting =
             self.positions.iter().map(|&position| self.server.keys_of_shard(&self.router, position, self.db));
         let counts: Vec<u64> = futures_util::future::join_all(counting)
@@ -272,6 +272,6 @@ impl Whole {
     }
 }
 
-fn empty_walk() -> LateReply {
+fn empty_scan() -> LateReply {
     b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec().into()
 }
