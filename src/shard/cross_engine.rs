@@ -29,7 +29,7 @@ use super::key_events::{ChangedKeys, KeyBefore, changed_keys};
 use super::log_entry::Encoder;
 use super::outcome::conclude;
 use super::proposer::clock_seed;
-use super::queue::{Across, Proposal};
+use super::queue::{CrossEngineWrite, Proposal};
 use super::{Replies, Shard, proposer};
 use crate::command::{
     CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, WriteContext, keys_of,
@@ -156,8 +156,8 @@ impl Shard {
 
     /// Decides commands across engines that wait. Answers the payload of an entry with the effects of as many as one entry
     /// takes, if they have any.
-    pub(super) fn decide_across(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
-        let mut waiting = self.queue.take_across();
+    pub(super) fn decide_cross_engine(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
+        let mut waiting = self.queue.take_cross_engine();
         let Some(term) = term else {
             let batches = waiting.into_iter().map(|commands| commands.submitted).collect();
             proposer::bounce(Proposal { batches, ..Proposal::default() });
@@ -175,14 +175,14 @@ impl Shard {
             }
             let answers = answers.collect();
             self.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
-            self.queue.return_across(waiting);
+            self.queue.return_cross_engine(waiting);
             return self.queue.close_decided(header, term, |encoder| encode(&effects, encoder), (answers, Vec::new()));
         }
         None
     }
 
     /// Executes on scratch values as many of those that wait as one entry takes, and at least the first.
-    fn dry_run(&self, store: &Store, now: UnixMs, seed: u64, term: u64, waiting: &[Across]) -> Plan {
+    fn dry_run(&self, store: &Store, now: UnixMs, seed: u64, term: u64, waiting: &[CrossEngineWrite]) -> Plan {
         let mut waiting = &waiting[..waiting.len().min(DRY_RUN_MAX_COMMANDS)];
         let mut asked = BTreeSet::new();
         let mut why = "a command goes from key to key across engines for too long".to_owned();
@@ -209,14 +209,14 @@ impl Shard {
         now: UnixMs,
         seed: u64,
         term: u64,
-        waiting: &[Across],
+        waiting: &[CrossEngineWrite],
         asked: &BTreeSet<Key>,
     ) -> Result<Plan, (usize, Stop)> {
         let scratch = Store::scratch(store.encoding());
         let mut scene = Scene { store, now, scratch, before: BTreeMap::new(), changed: BTreeSet::new() };
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
-        for (position, Across { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
+        for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
             let stops = |stop| (position, stop);
             // It takes no more than its client may be sent.
             let mut replies = submitted.mailbox.take_buffer();

@@ -29,7 +29,7 @@ impl Shard {
             return None;
         }
         let term = (leadership.role == Role::Leader).then_some(leadership.term);
-        let kinds = [Self::decide_conditional, Self::decide_across, Self::decide_task];
+        let kinds = [Self::decide_conditional, Self::decide_cross_engine, Self::decide_task];
         (0..kinds.len()).find_map(|kind| kinds[(kind + turn) % kinds.len()](self, header, term))
     }
 

@@ -1,7 +1,7 @@
 //! Commands that wait for the shard's next log entry, and the entries that are under way.
 //!
 //! Most commands are decided when they are executed. Some are decided *before* they are in the log, by what is applied:
-//! transactions on a condition ([`Conditional`]), commands across engines ([`Across`]), and what the shard itself has to
+//! transactions on a condition ([`Conditional`]), commands across engines ([`CrossEngineWrite`]), and what the shard itself has to
 //! write ([`Task`]). They wait apart. The proposer alone decides them ([`deciding`](super::deciding)), when nothing is under
 //! way, and what they become is the next entry. So each decision has seen everything that is before it in the log.
 
@@ -73,7 +73,7 @@ impl Proposal {
 }
 
 /// Commands of which one reads one engine and changes another: one command, or a transaction.
-pub(crate) struct Across {
+pub(crate) struct CrossEngineWrite {
     pub(crate) steps: Vec<Step>,
     /// They are a transaction, perhaps on a condition.
     pub(crate) transaction: Option<Option<WatchId>>,
@@ -95,7 +95,7 @@ pub(crate) type Decide = Box<dyn FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send
 #[derive(Default)]
 struct Deciding {
     conditional: VecDeque<Conditional>,
-    across: VecDeque<Across>,
+    cross_engine: VecDeque<CrossEngineWrite>,
     tasks: VecDeque<Task>,
     /// Of all their commands.
     bytes: usize,
@@ -325,7 +325,7 @@ impl Queue {
     }
 
     /// Adds commands across engines, which are all of a batch; takes them if there is room.
-    pub(crate) fn submit_across(
+    pub(crate) fn submit_cross_engine(
         &self,
         batch: &CommandBatch,
         steps: &mut Vec<Step>,
@@ -335,7 +335,12 @@ impl Queue {
         let (bytes, transaction) = (batch.bytes(), batch.is_transaction().then_some(batch.condition));
         self.submit_deciding(bytes, |deciding| {
             let submitted = Submitted::new(batch, mailbox, protocol, true);
-            deciding.across.push_back(Across { steps: std::mem::take(steps), transaction, submitted, bytes });
+            deciding.cross_engine.push_back(CrossEngineWrite {
+                steps: std::mem::take(steps),
+                transaction,
+                submitted,
+                bytes,
+            });
         })
     }
 
@@ -358,7 +363,7 @@ impl Queue {
     /// Whether something waits that is decided with nothing under way.
     pub(crate) fn has_deciding(&self) -> bool {
         let deciding = self.deciding.lock();
-        !deciding.conditional.is_empty() || !deciding.across.is_empty() || !deciding.tasks.is_empty()
+        !deciding.conditional.is_empty() || !deciding.cross_engine.is_empty() || !deciding.tasks.is_empty()
     }
 
     /// Adds records that are made when nothing is under way.
@@ -427,24 +432,24 @@ impl Queue {
         Some(self.close(entry, header, term))
     }
 
-    /// Takes all commands across engines, to be decided; those that are not go [back](Self::return_across).
-    pub(crate) fn take_across(&self) -> VecDeque<Across> {
-        let across = {
+    /// Takes all commands across engines, to be decided; those that are not go [back](Self::return_cross_engine).
+    pub(crate) fn take_cross_engine(&self) -> VecDeque<CrossEngineWrite> {
+        let cross_engine = {
             let mut deciding = self.deciding.lock();
-            let across = std::mem::take(&mut deciding.across);
-            deciding.bytes -= across.iter().map(|commands| commands.bytes).sum::<usize>();
-            across
+            let cross_engine = std::mem::take(&mut deciding.cross_engine);
+            deciding.bytes -= cross_engine.iter().map(|commands| commands.bytes).sum::<usize>();
+            cross_engine
         };
         self.room.notify_waiters();
-        across
+        cross_engine
     }
 
     /// Puts commands across engines back in front of those that came meanwhile.
-    pub(crate) fn return_across(&self, mut across: VecDeque<Across>) {
+    pub(crate) fn return_cross_engine(&self, mut cross_engine: VecDeque<CrossEngineWrite>) {
         let mut deciding = self.deciding.lock();
-        deciding.bytes += across.iter().map(|commands| commands.bytes).sum::<usize>();
-        across.append(&mut deciding.across);
-        deciding.across = across;
+        deciding.bytes += cross_engine.iter().map(|commands| commands.bytes).sum::<usize>();
+        cross_engine.append(&mut deciding.cross_engine);
+        deciding.cross_engine = cross_engine;
     }
 
     /// Closes an entry that was decided as the leader of a term; its payload is to be proposed. `None` when `encode`
@@ -583,10 +588,10 @@ impl Queue {
     /// Everything that waits to be proposed, to be refused.
     pub(crate) fn refuse_waiting(&self) -> Vec<Proposal> {
         let mut refused: Vec<Proposal> = self.waiting.lock().drain(..).map(|entry| entry.proposal).collect();
-        let Deciding { conditional, across, tasks, .. } = std::mem::take(&mut *self.deciding.lock());
-        let across = across.into_iter().map(|commands| commands.submitted);
+        let Deciding { conditional, cross_engine, tasks, .. } = std::mem::take(&mut *self.deciding.lock());
+        let cross_engine = cross_engine.into_iter().map(|commands| commands.submitted);
         let batches: Vec<Submitted> =
-            conditional.into_iter().map(|transaction| transaction.submitted).chain(across).collect();
+            conditional.into_iter().map(|transaction| transaction.submitted).chain(cross_engine).collect();
         let done: Vec<_> = tasks.into_iter().map(|task| task.done).collect();
         if !batches.is_empty() || !done.is_empty() {
             refused.push(Proposal { batches, done, ..Proposal::default() });

@@ -241,7 +241,7 @@ impl Shard {
             let submitted = if self.is_full() {
                 Err(Refusal::DiskFull)
             } else if let Some(steps) = &mut steps {
-                self.queue.submit_across(batch, steps, mailbox, options.protocol)
+                self.queue.submit_cross_engine(batch, steps, mailbox, options.protocol)
             } else if let Some(watch) = batch.condition {
                 self.queue.submit_conditional((batch, watch), mailbox, options.protocol, options.touch)
             } else {

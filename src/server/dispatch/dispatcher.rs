@@ -504,7 +504,7 @@ impl<'s> Dispatcher<'s> {
         if self.server.spans_engines(spec, session.db, args) {
             match shard {
                 _ if !batches.is_empty() => return Outcome::FlushFirst,
-                Some(_) => return self.across(session, position, spec, args),
+                Some(_) => return self.cross_engine(session, position, spec, args),
                 // It goes alone to whoever leads.
                 None => {
                     self.begin(session, spec, args);
@@ -592,7 +592,13 @@ impl<'s> Dispatcher<'s> {
     }
 
     /// A command that reads one engine and changes another.
-    fn across(&mut self, session: &Session, position: usize, spec: &'static CommandSpec, args: &[&[u8]]) -> Outcome {
+    fn cross_engine(
+        &mut self,
+        session: &Session,
+        position: usize,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+    ) -> Outcome {
         self.begin(session, spec, args);
         self.release();
         let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
