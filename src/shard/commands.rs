@@ -11,7 +11,7 @@ use crate::types::{Db, Slot};
 
 /// A command decoded ahead.
 #[derive(Clone, Copy, Default)]
-struct Ahead<'p> {
+struct Prefetched<'p> {
     db: Db,
     /// Where its arguments end.
     end: usize,
@@ -24,7 +24,7 @@ pub(super) struct Commands<'p> {
     records: Records<'p>,
     /// Arguments of the commands decoded ahead, one after the other.
     args: Vec<&'p [u8]>,
-    ahead: [Ahead<'p>; LOOK_AHEAD_COMMANDS_MAX],
+    prefetched: [Prefetched<'p>; LOOK_AHEAD_COMMANDS_MAX],
     decoded: usize,
     taken: usize,
     /// A record of another kind that comes after them.
@@ -34,8 +34,8 @@ pub(super) struct Commands<'p> {
 
 impl<'p> Commands<'p> {
     pub(super) fn new(records: Records<'p>) -> Self {
-        let ahead = [Ahead::default(); LOOK_AHEAD_COMMANDS_MAX];
-        Self { records, args: Vec::new(), ahead, decoded: 0, taken: 0, other: None, scratch: Vec::new() }
+        let prefetched = [Prefetched::default(); LOOK_AHEAD_COMMANDS_MAX];
+        Self { records, args: Vec::new(), prefetched, decoded: 0, taken: 0, other: None, scratch: Vec::new() }
     }
 
     /// The next record; a command's arguments replace the contents of `args`.
@@ -50,8 +50,8 @@ impl<'p> Commands<'p> {
                 return Ok(self.other.take());
             }
         }
-        let start = if self.taken == 0 { 0 } else { self.ahead[self.taken - 1].end };
-        let Ahead { db, end, .. } = self.ahead[self.taken];
+        let start = if self.taken == 0 { 0 } else { self.prefetched[self.taken - 1].end };
+        let Prefetched { db, end, .. } = self.prefetched[self.taken];
         self.taken += 1;
         args.clear();
         args.extend_from_slice(&self.args[start..end]);
@@ -61,7 +61,7 @@ impl<'p> Commands<'p> {
     /// The first argument of the last command, with the slot of that as a key: it was computed to read ahead.
     #[inline]
     pub(super) fn first_argument(&self) -> Option<(&'p [u8], Slot)> {
-        self.ahead[self.taken.checked_sub(1)?].first
+        self.prefetched[self.taken.checked_sub(1)?].first
     }
 
     fn decode(&mut self, store: &Store) -> StorageResult<()> {
@@ -79,7 +79,7 @@ impl<'p> Commands<'p> {
                         look_ups.push(LookUp { at, member });
                     }
                     self.args.append(&mut self.scratch);
-                    self.ahead[self.decoded] = Ahead { db, end: self.args.len(), first };
+                    self.prefetched[self.decoded] = Prefetched { db, end: self.args.len(), first };
                     self.decoded += 1;
                 }
                 other => {

@@ -4,11 +4,11 @@
 
 pub mod accept;
 mod administrators;
-pub mod ahead;
 pub mod buffers;
 pub mod clients;
 mod exec;
 pub mod monitor;
+pub mod read_ahead;
 pub mod serve;
 pub mod session;
 pub mod socket;

@@ -11,9 +11,9 @@ use smallvec::SmallVec;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use super::ahead::Ahead;
 use super::buffers::{fresh_buffer, recycle};
 use super::clients::Client;
+use super::read_ahead::ReadAhead;
 use super::session::{ReplyMode, Session};
 use super::socket::{End, Socket};
 use crate::clock;
@@ -61,7 +61,7 @@ pub(super) struct Connection {
     pub(super) router: Arc<Router>,
     batches: PendingBatches,
     /// Requests that are parsed and not dispatched.
-    ahead: Ahead,
+    read_ahead: ReadAhead,
     /// An inline request that comes after those.
     inline: Option<Kept>,
     /// A command that has to wait for the batches, or for the end of a pause. It comes before all others.
@@ -78,14 +78,14 @@ pub async fn serve(server: Arc<Server>, stream: TcpStream, client: Arc<Client>) 
         input: Vec::new(),
         router: server.router(),
         batches: PendingBatches::default(),
-        ahead: Ahead::default(),
+        read_ahead: ReadAhead::default(),
         inline: None,
         aside: None,
         server,
     };
     let end = connection.serve().await;
     if let End::Closed = end {
-        let expects_input = connection.input.len() > connection.parser.consumed() || !connection.ahead.is_empty();
+        let expects_input = connection.input.len() > connection.parser.consumed() || !connection.read_ahead.is_empty();
         connection.socket.finish(expects_input).await;
     }
 }
@@ -193,7 +193,7 @@ impl Connection {
     fn process_requests(&mut self, dispatcher: &mut Dispatcher<'_>) -> Step {
         let mut budget = COMMANDS_PER_TURN_MAX;
         loop {
-            if self.aside.is_none() && self.ahead.is_empty() && self.inline.is_some() {
+            if self.aside.is_none() && self.read_ahead.is_empty() && self.inline.is_some() {
                 self.aside = self.inline.take();
                 self.server.stats.commands.fetch_add(1, Ordering::Relaxed);
             }
@@ -207,8 +207,8 @@ impl Connection {
                 }
                 budget = if dispatcher.has_done_much(&self.socket.output) { 0 } else { budget - 1 };
             }
-            while budget > 0 && !self.ahead.is_empty() {
-                let args = self.ahead.take(&self.input);
+            while budget > 0 && !self.read_ahead.is_empty() {
+                let args = self.read_ahead.take(&self.input);
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 self.server.stats.commands.fetch_add(1, Ordering::Relaxed);
                 if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
@@ -262,25 +262,29 @@ impl Connection {
             max_bulk_bytes: self.server.limits.bulk_max_bytes.load(Ordering::Relaxed),
             authenticated: self.server.admits(&self.session.client),
         };
-        self.ahead.clear();
+        self.read_ahead.clear();
         // Authentication changes what the parser lets through, so until then requests come one by one.
         let most = if limits.authenticated { LOOK_AHEAD_COMMANDS_MAX } else { 1 };
-        while self.ahead.len() < most {
+        while self.read_ahead.len() < most {
             match self.parser.parse(&self.input, &limits) {
                 Ok(Parsed::Request) if self.parser.is_inline() => {
                     // Its words are in the parser. Nothing is parsed before it is dispatched.
                     self.inline = Some(self.parser.args(&self.input).map(<[u8]>::to_vec).collect());
                     break;
                 }
-                Ok(Parsed::Request) => self.ahead.push(|ranges| self.parser.ranges_into(ranges)),
-                Ok(Parsed::Incomplete) | Err(_) if !self.ahead.is_empty() => break,
+                Ok(Parsed::Request) => self.read_ahead.push(|ranges| self.parser.ranges_into(ranges)),
+                Ok(Parsed::Incomplete) | Err(_) if !self.read_ahead.is_empty() => break,
                 Ok(Parsed::Incomplete) | Err(_) if !self.batches.is_empty() => return Some(Step::Submit),
                 Ok(Parsed::Incomplete) => return Some(Step::Drained),
                 Err(error) => return Some(self.refuse_input(error)),
             }
         }
-        if self.ahead.len() > 1 && self.batches.is_empty() {
-            dispatcher.prefetch(self.session.db, self.ahead.first_name(&self.input), self.ahead.look_ups(&self.input));
+        if self.read_ahead.len() > 1 && self.batches.is_empty() {
+            dispatcher.prefetch(
+                self.session.db,
+                self.read_ahead.first_name(&self.input),
+                self.read_ahead.look_ups(&self.input),
+            );
         }
         None
     }
@@ -455,7 +459,7 @@ impl Connection {
         }
         let consumed = self.parser.consumed();
         // Requests that wait to be dispatched are ranges of the input.
-        if consumed > 0 && self.ahead.is_empty() {
+        if consumed > 0 && self.read_ahead.is_empty() {
             self.input.drain(..consumed);
             self.parser.discard(consumed);
         }
@@ -508,7 +512,7 @@ impl Connection {
 
     /// Gives the input buffer back when nothing is left in it.
     fn release_input(&mut self) {
-        if self.ahead.is_empty() && self.parser.consumed() == self.input.len() {
+        if self.read_ahead.is_empty() && self.parser.consumed() == self.input.len() {
             self.parser.discard(self.input.len());
             self.input.clear();
             recycle(std::mem::take(&mut self.input));

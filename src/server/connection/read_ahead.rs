@@ -12,7 +12,7 @@ use crate::limits::ARGUMENTS_KEPT_MAX;
 
 /// The parsed requests of a connection, as ranges of its input.
 #[derive(Default)]
-pub(super) struct Ahead {
+pub(super) struct ReadAhead {
     ranges: Vec<Range<usize>>,
     /// Where in `ranges` each request ends.
     ends: Vec<usize>,
@@ -20,7 +20,7 @@ pub(super) struct Ahead {
     taken: usize,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Whether all were dispatched.
     pub(super) fn is_empty(&self) -> bool {
         self.taken == self.ends.len()
@@ -79,17 +79,17 @@ mod tests {
     #[test]
     fn requests_come_back_in_order() {
         let input = b"GET a SET b 1 PING";
-        let mut ahead = Ahead::default();
-        ahead.push(|ranges| ranges.extend([0..3, 4..5]));
-        ahead.push(|ranges| ranges.extend([6..9, 10..11, 12..13]));
-        ahead.push(|ranges| ranges.push(14..18));
-        assert_eq!(ahead.first_name(input), Some(&b"GET"[..]));
-        let look_ups: Vec<_> = ahead.look_ups(input).collect();
+        let mut read_ahead = ReadAhead::default();
+        read_ahead.push(|ranges| ranges.extend([0..3, 4..5]));
+        read_ahead.push(|ranges| ranges.extend([6..9, 10..11, 12..13]));
+        read_ahead.push(|ranges| ranges.push(14..18));
+        assert_eq!(read_ahead.first_name(input), Some(&b"GET"[..]));
+        let look_ups: Vec<_> = read_ahead.look_ups(input).collect();
         assert_eq!(look_ups, [(&b"a"[..], None), (b"b", Some(&b"1"[..]))]);
-        assert_eq!(ahead.take(input).as_slice(), [b"GET".as_slice(), b"a"]);
-        assert_eq!(ahead.take(input).as_slice(), [b"SET".as_slice(), b"b", b"1"]);
-        assert!(!ahead.is_empty());
-        assert_eq!(ahead.take(input).as_slice(), [b"PING"]);
-        assert!(ahead.is_empty());
+        assert_eq!(read_ahead.take(input).as_slice(), [b"GET".as_slice(), b"a"]);
+        assert_eq!(read_ahead.take(input).as_slice(), [b"SET".as_slice(), b"b", b"1"]);
+        assert!(!read_ahead.is_empty());
+        assert_eq!(read_ahead.take(input).as_slice(), [b"PING"]);
+        assert!(read_ahead.is_empty());
     }
 }
