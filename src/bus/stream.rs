@@ -16,7 +16,7 @@ use super::greeting::Binding;
 use super::socket::Socket;
 use super::tls::Tls;
 use crate::limits::{BUS_READ_CHUNK_BYTES, BUS_SHORT_FRAME_BYTES};
-use crate::runtime::apart;
+use crate::runtime::block_in_place;
 
 /// A connected stream.
 pub(super) enum BusStream {
@@ -53,7 +53,7 @@ impl BusStream {
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 let mut accepting = pin!(tls.acceptor.accept(stream));
                 // It costs a signature, and whoever comes may ask for many: heartbeats do not wait for them.
-                let stream = poll_fn(|context| apart(|| accepting.as_mut().poll(context))).await?;
+                let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await?;
                 Ok(BusStream::Tls(Box::new(stream.into())))
             }
             #[cfg(test)]

@@ -10,7 +10,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::apart::takes_long;
 use super::command_batch::{Op, Submitted};
 use super::commands::Commands;
 use super::cross_engine::may_span_engines;
@@ -21,6 +20,7 @@ use super::moving::KEYS_ARE_MOVING;
 use super::outcome::{LEFT_OUT, conclude, fail};
 use super::panics::Part;
 use super::queue::{Proposal, Settings};
+use super::store_lock::takes_long;
 use super::{Replies, Shard, proposer, snapshot};
 use crate::clock;
 use crate::command::{
@@ -30,7 +30,7 @@ use crate::level::Level;
 use crate::limits::EXPIRE_SWEEP_MAX_KEYS;
 use crate::raft::{SnapshotJob, StateMachine};
 use crate::resp::{Protocol, Reply, ReplyBuffer};
-use crate::runtime::apart;
+use crate::runtime::block_in_place;
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
@@ -107,7 +107,7 @@ fn apply(shard: &Arc<Shard>, index: LogIndex, term: u64, payload: &Bytes) -> io:
     let is_long = shard.replicated && takes_long(shard, payload, proposal.as_ref());
     let entry = Entry { index, term, header, records, settings: &settings };
     let execute = || execute(shard, entry, proposal.as_mut(), &mut wakers.0);
-    let result = if is_long { apart(execute) } else { execute() };
+    let result = if is_long { block_in_place(execute) } else { execute() };
     shard.note_free();
     let mut done = Vec::new();
     if let Some(mut proposal) = proposal {

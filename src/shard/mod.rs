@@ -13,7 +13,6 @@
 //! - A batch whose entry was lost on the way gets an error that says the outcome is unknown, not that
 //!   it failed.
 
-mod apart;
 mod apply;
 mod blocked_clients;
 mod command_batch;
@@ -35,6 +34,7 @@ mod reads;
 mod remedy;
 mod replica;
 mod snapshot;
+mod store_lock;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -65,7 +65,7 @@ use crate::clock;
 use crate::command::{CommandOutcome, Shared};
 use crate::raft::{ClusterOptions, FsyncPolicy, Group, GroupOptions, GroupStatus, Role, SharedLog, SnapshotError};
 use crate::resp::{Protocol, ReplyBuffer};
-use crate::runtime::apart;
+use crate::runtime::block_in_place;
 use crate::stats::{Counters, ShardStats};
 use crate::storage::rows::{LogSync, RowOptions};
 use crate::storage::settings::EncodingSettings;
@@ -171,7 +171,7 @@ pub struct Shard {
     panics: Panics,
     /// One of the two: it has stopped, or its rows are foreign.
     out_of_service: AtomicBool,
-    /// Reads have found the store taken for long; see `apart`.
+    /// Reads have found the store taken for long; see `store_lock`.
     busy: AtomicBool,
     free_again: tokio::sync::Notify,
     /// A defect that tests plant; see `defects`.
@@ -202,7 +202,7 @@ impl Shard {
         let log = Arc::clone(&options.log);
         let rows = RowOptions { log: LogSync::new(move || log.sync()), ..options.rows };
         // Other tasks answer clients meanwhile.
-        let store = apart(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
+        let store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
         let queue = Queue::new(clock::entropy(), options.cluster.is_some());
         let (Shared { databases, bulk_max_bytes, .. }, encoding) = (options.shared, options.encoding);
         queue.change_settings(|settings| {

@@ -13,7 +13,7 @@ use super::{Mailbox, Shard};
 use crate::clock;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
 use crate::resp::Reply;
-use crate::runtime::apart;
+use crate::runtime::block_in_place;
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{StorageError, StorageResult};
@@ -97,7 +97,7 @@ impl Shard {
             assert!(!self.panics_in_reads.load(Ordering::Relaxed), "DEBUG PLANT: this read was to panic");
             if spec.flags.has(Flags::DANGEROUS) {
                 // It looks at all keys.
-                apart(|| handler(context, args, reply))
+                block_in_place(|| handler(context, args, reply))
             } else {
                 handler(context, args, reply)
             }

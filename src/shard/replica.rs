@@ -11,17 +11,17 @@ use std::time::Duration;
 use parking_lot::RwLockReadGuard;
 use tokio::sync::watch;
 
-use super::apart::READ_TIMEOUT;
 use super::command_batch::{Op, Step};
 use super::log_entry::Records;
 use super::moving::KEYS_ARE_MOVING;
+use super::store_lock::READ_TIMEOUT;
 use super::{CommandBatch, Mailbox, Read, Refusal, Replies, Shard, cross_engine, proposer, wait_done};
 use crate::clock;
 use crate::command::CommandOutcome;
 use crate::limits::TURN_MAX_NS;
 use crate::raft::{Leadership, MembershipError, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
-use crate::runtime::apart;
+use crate::runtime::block_in_place;
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, StorageError, StorageResult, digest};
@@ -110,7 +110,7 @@ impl Shard {
 
     /// What this replica has, up to date or not. Whoever waits for it long, as while a snapshot is restored, holds up no other task.
     pub fn replica(&self) -> RwLockReadGuard<'_, Store> {
-        self.store.try_read_for(READ_TIMEOUT).unwrap_or_else(|| apart(|| self.store.read()))
+        self.store.try_read_for(READ_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.read()))
     }
 
     /// The same, unless somebody is busy with it for longer than most are. Who is told so waits once for all that ask next.

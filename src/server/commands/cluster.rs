@@ -17,7 +17,7 @@ use crate::cluster::status;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;
-use crate::runtime::apart;
+use crate::runtime::block_in_place;
 use crate::server::Server;
 use crate::server::replies::lossy;
 use crate::server::version::KVORUM_VERSION;
@@ -100,7 +100,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "COUNT-FAILURE-REPORTS" => known(call, &node).and_then(|_| call.integer(0)),
         "COUNTKEYSINSLOT" => {
             let slot = slot_at(call, 2)?;
-            let count = apart(|| keys_in_slot(call.server, call.session.db, slot, usize::MAX, &mut |_| {}))?;
+            let count = block_in_place(|| keys_in_slot(call.server, call.session.db, slot, usize::MAX, &mut |_| {}))?;
             call.integer(i64::try_from(count).unwrap_or(i64::MAX))
         }
         "GETKEYSINSLOT" => keys_of_slot(call),
@@ -186,7 +186,7 @@ fn keys_of_slot(call: &mut Call<'_>) -> Executed {
     let most = parse_i64(call.args[3]).ok_or(NOT_INTEGER)?;
     let most = usize::try_from(most).map_err(|_| CommandError::Static("ERR Invalid number of keys"))?;
     let mut keys: Vec<Vec<u8>> = Vec::new();
-    apart(|| keys_in_slot(call.server, call.session.db, slot, most, &mut |key| keys.push(key.to_vec())))?;
+    block_in_place(|| keys_in_slot(call.server, call.session.db, slot, most, &mut |key| keys.push(key.to_vec())))?;
     let mut reply = call.reply();
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(key));

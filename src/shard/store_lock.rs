@@ -1,7 +1,7 @@
-//! What takes long holds up only those who need what it holds.
+//! The store's lock: long work holds up only those who need the same store.
 //!
 //! In a cluster, raft's groups share their threads: a machine that waits for a store, or works long on an entry, would keep
-//! the leaders of all other shards from their followers. So it does both *apart*, which lets another thread go on with the
+//! the leaders of all other shards from their followers. So it does both in `block_in_place`: another thread takes the
 //! runtime's other tasks. Reads do not queue up behind it on the threads that serve connections: while a store is busy
 //! they wait without a thread. A server without peers has nothing of this, but for reads that look at all keys.
 
@@ -15,7 +15,7 @@ use super::command_batch::Op;
 use super::log_entry::Header;
 use super::queue::Proposal;
 use crate::command::table;
-use crate::runtime::apart;
+use crate::runtime::block_in_place;
 use crate::storage::EngineKind;
 use crate::storage::store::Store;
 
@@ -73,7 +73,7 @@ impl Shard {
         if !self.replicated {
             return self.store.write();
         }
-        self.store.try_write_for(MACHINE_TIMEOUT).unwrap_or_else(|| apart(|| self.store.write()))
+        self.store.try_write_for(MACHINE_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.write()))
     }
 
     /// The store for a read, unless that takes too long: then the read has to wait for it without a thread.
