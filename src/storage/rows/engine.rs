@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Bound;
 
-use super::counted::scaled_bytes;
+use super::counted_btree::scaled_bytes;
 use super::field_times::FieldTimes;
 use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested};
 use super::hash_view::RowHash;

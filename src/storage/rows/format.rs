@@ -18,7 +18,7 @@
 //! 'X' physical u32  expires_at i64 with its sign flipped  part   the full name when digested, else empty
 //! 'Y' physical u32  due at i64 with its sign flipped  part       the same, of hashes by their earliest expiry of a field
 //! 'E' version u64   hash u32  part                               an element: [name length u32, name] when digested, then the value
-//! 'N' version u64   node u64                                     a node of a collection's tree, see `counted`
+//! 'N' version u64   node u64                                     a node of a collection's tree, see `counted_btree`
 //! 'G' 0 version u64                                              elements u64: a dead collection
 //! 'G' 1 physical u32                                             row to go on at: a dead database
 //! 'G' 2 version u64  group u64                                   empty: a dead group of a stream

@@ -1,6 +1,6 @@
 //! The read view of a list.
 
-use super::counted::Counted;
+use super::counted_btree::CountedBTree;
 use super::overlay::Merged;
 use crate::storage::StorageResult;
 use crate::storage::lists::VisitElement;
@@ -8,7 +8,7 @@ use crate::storage::lists::VisitElement;
 /// A read view of a list kept as rows.
 pub struct RowList<'a> {
     pub(super) reads: Merged<'a>,
-    pub(super) tree: Counted,
+    pub(super) tree: CountedBTree,
 }
 
 impl RowList<'_> {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use super::RowEngine;
-use super::counted::{Counted, Order};
+use super::counted_btree::{CountedBTree, Order};
 use super::format::{Meta, Shape};
 use super::known::Known;
 use super::list_view::RowList;
@@ -18,7 +18,7 @@ const COLLECTION_BYTES: usize = 16;
 
 impl RowEngine {
     /// What is at a key, and its list, if it holds one that has not expired.
-    fn open_list(&self, at: Address<'_>, now: UnixMs) -> StorageResult<(Option<Known>, Option<Counted>)> {
+    fn open_list(&self, at: Address<'_>, now: UnixMs) -> StorageResult<(Option<Known>, Option<CountedBTree>)> {
         let reads = self.reads();
         let found = self.read_key(&reads, at, |meta| {
             let known = Known::of(meta)?;
@@ -31,7 +31,7 @@ impl RowEngine {
         Ok(found.map_or((None, None), |(known, tree)| (Some(known), tree)))
     }
 
-    /// About how many bytes the elements of a list take; see [`Counted::sampled_bytes`].
+    /// About how many bytes the elements of a list take; see [`CountedBTree::sampled_bytes`].
     pub(super) fn sampled_list_bytes(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<usize> {
         match self.list(at, now)? {
             Some(ListRead::Rows(list)) => list.tree.sampled_bytes(&list.reads, samples),
@@ -44,7 +44,7 @@ impl RowEngine {
         &mut self,
         at: Address<'_>,
         old: Option<Known>,
-        tree: &Counted,
+        tree: &CountedBTree,
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()> {
         if tree.len() == 0 {
@@ -63,7 +63,7 @@ impl RowEngine {
         &mut self,
         at: Address<'_>,
         now: UnixMs,
-        change: impl FnOnce(&mut Self, &mut Counted) -> StorageResult<()>,
+        change: impl FnOnce(&mut Self, &mut CountedBTree) -> StorageResult<()>,
     ) -> StorageResult<()> {
         let (Some(old), Some(mut tree)) = self.open_list(at, now)? else { return Ok(()) };
         change(self, &mut tree)?;
@@ -71,8 +71,8 @@ impl RowEngine {
     }
 }
 
-fn tree_of(meta: &Meta<'_>) -> StorageResult<Counted> {
-    Counted::decode(meta.collection()?, &meta.body[COLLECTION_BYTES..], Order::Position)
+fn tree_of(meta: &Meta<'_>) -> StorageResult<CountedBTree> {
+    CountedBTree::decode(meta.collection()?, &meta.body[COLLECTION_BYTES..], Order::Position)
 }
 
 impl ListEngine for RowEngine {
@@ -81,7 +81,7 @@ impl ListEngine for RowEngine {
         if elements.is_empty() {
             return if old.is_some() { self.replace(at, old, None) } else { Ok(()) };
         }
-        let mut tree = Counted::new(self.new_version(), Order::Position);
+        let mut tree = CountedBTree::new(self.new_version(), Order::Position);
         tree.fill(&mut self.nodes_mut(), elements.iter().map(Vec::as_slice))?;
         self.close_list(at, old, &tree, expires_at)
     }
@@ -98,7 +98,7 @@ impl ListEngine for RowEngine {
     fn list_push(&mut self, at: Address<'_>, end: ListEnd, elements: &[&[u8]], now: UnixMs) -> StorageResult<u64> {
         let (old, live) = self.open_list(at, now)?;
         let expires_at = live.and(old).and_then(|known| known.expires_at);
-        let mut tree = live.unwrap_or_else(|| Counted::new(self.new_version(), Order::Position));
+        let mut tree = live.unwrap_or_else(|| CountedBTree::new(self.new_version(), Order::Position));
         match end {
             ListEnd::Tail => tree.insert_at(&mut self.nodes_mut(), tree.len(), elements)?,
             ListEnd::Head => {

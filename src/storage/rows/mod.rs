@@ -15,7 +15,7 @@
 //!   else changes. The B+ tree orders keys by their bytes, for range commands, and has a slot index beside.
 //! - An expiry index per physical database is ordered by time, so that a sweep costs what it removes, and
 //!   it dies with its database.
-//! - Lists, and the order of sorted sets, are `counted` trees, whose nodes are rows under the version: an index or a
+//! - Lists, and the order of sorted sets, are each a `counted_btree`, whose nodes are rows under the version: an index or a
 //!   rank is a few look-ups away, and a queue never iterates over the rows that it removed.
 //!
 //! # Writing
@@ -41,7 +41,7 @@
 //! - The engine keeps no access times: `OBJECT IDLETIME` is 0.
 
 mod btree;
-mod counted;
+mod counted_btree;
 mod databases;
 mod engine;
 mod field_expiry;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::counted::{Counted, HEAD_BYTES, Order};
+use super::counted_btree::{CountedBTree, HEAD_BYTES, Order};
 use super::format::{Meta, Shape, decode_element, element_body, element_row, elements_from};
 use super::overlay::Merged;
 use crate::storage::zsets::{VisitMember, ZsetEdge, partition_rank};
@@ -46,7 +46,7 @@ pub(super) fn corrupt(detail: &str) -> StorageError {
 /// What the row of a sorted set says.
 #[derive(Clone, Copy)]
 pub(super) struct Head {
-    pub(super) tree: Counted,
+    pub(super) tree: CountedBTree,
     /// It left the compact encoding.
     pub(super) big: bool,
     /// Whether a score may be a negative zero.
@@ -59,13 +59,13 @@ impl Head {
             return Err(StorageError::WrongType);
         }
         let collection = meta.collection()?;
-        let tree = Counted::decode(collection, &meta.body[16..], Order::Bytes)?;
+        let tree = CountedBTree::decode(collection, &meta.body[16..], Order::Bytes)?;
         let negative_zeros = meta.body.get(16 + HEAD_BYTES) == Some(&1);
         Ok(Self { tree, big: meta.big, negative_zeros })
     }
 
     pub(super) fn new(version: u64) -> Self {
-        Self { tree: Counted::new(version, Order::Bytes), big: false, negative_zeros: false }
+        Self { tree: CountedBTree::new(version, Order::Bytes), big: false, negative_zeros: false }
     }
 
     pub(super) fn body(&self) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Finding and visiting items.
 
 use super::node::{self, Entries, Items};
-use super::{Counted, NodeRows, corrupt};
+use super::{CountedBTree, NodeRows, corrupt};
 use crate::storage::StorageResult;
 
 /// Bytes of the key of a node's row, of its entry in its parent, and of what a file adds.
@@ -23,7 +23,7 @@ pub(in crate::storage::rows) fn scaled_bytes(bytes: usize, sampled: u64, items: 
     usize::try_from(scaled).unwrap_or(usize::MAX)
 }
 
-impl Counted {
+impl CountedBTree {
     /// What `read` makes of the item at an index, `None` behind the end.
     pub(in crate::storage::rows) fn get<T>(
         &self,

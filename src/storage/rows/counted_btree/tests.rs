@@ -60,7 +60,7 @@ struct CountedReads<'a> {
 impl NodeRows for CountedReads<'_> {
     fn with_node<T>(
         &self,
-        tree: &Counted,
+        tree: &CountedBTree,
         node: u64,
         read: impl FnOnce(&[u8]) -> StorageResult<T>,
     ) -> StorageResult<T> {
@@ -72,23 +72,23 @@ impl NodeRows for CountedReads<'_> {
 /// A tree with its rows.
 struct Fixture {
     overlay: Overlay,
-    tree: Counted,
+    tree: CountedBTree,
 }
 
 impl Fixture {
     fn new(order: Order) -> Self {
-        Self { overlay: Overlay::default(), tree: Counted::new(7, order) }
+        Self { overlay: Overlay::default(), tree: CountedBTree::new(7, order) }
     }
 
     fn reads(&self) -> CountedReads<'_> {
         CountedReads { rows: Merged::new(&self.overlay, &Nothing), read: Cell::new(0) }
     }
 
-    fn change<T>(&mut self, change: impl FnOnce(&mut Counted, &mut NodeWriter<'_>) -> StorageResult<T>) -> T {
+    fn change<T>(&mut self, change: impl FnOnce(&mut CountedBTree, &mut NodeWriter<'_>) -> StorageResult<T>) -> T {
         let result = change(&mut self.tree, &mut NodeWriter::new(&mut self.overlay, &Nothing)).unwrap();
         if self.tree.len > 0 {
             let body = self.tree.body();
-            let back = Counted::decode((self.tree.version, self.tree.len), &body[16..], self.tree.order).unwrap();
+            let back = CountedBTree::decode((self.tree.version, self.tree.len), &body[16..], self.tree.order).unwrap();
             assert_eq!(back, self.tree);
         }
         result
@@ -368,8 +368,8 @@ fn a_queue_keeps_few_rows() {
 
 #[test]
 fn damaged_rows_are_errors() {
-    assert!(Counted::decode((1, 1), &[0; 5], Order::Position).is_err());
-    assert!(Counted::decode((1, 1), &[0; 17], Order::Position).is_err(), "no node was made");
+    assert!(CountedBTree::decode((1, 1), &[0; 5], Order::Position).is_err());
+    assert!(CountedBTree::decode((1, 1), &[0; 17], Order::Position).is_err(), "no node was made");
     let mut fixture = Fixture::new(Order::Position);
     fixture.change(|tree, rows| tree.insert_at(rows, 0, &[b"a", b"b"]));
     let root = node_row(7, fixture.tree.root);

@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 
 use super::node::{self, Entry, Growth, INNER_PART, Items, LEAF_PART};
-use super::{Counted, LazyView, NODE_MAX_BYTES, NodeRows, Order, corrupt, missing};
+use super::{CountedBTree, LazyView, NODE_MAX_BYTES, NodeRows, Order, corrupt, missing};
 use crate::storage::StorageResult;
 use crate::storage::rows::RowEngine;
 use crate::storage::rows::format::node_row;
 use crate::storage::rows::overlay::Overlay;
 use crate::storage::rows::store::OrderedStore;
 
-/// Bytes of items that [`Counted::fill`] gathers before it writes them.
+/// Bytes of items that [`CountedBTree::fill`] gathers before it writes them.
 const FILL_BYTES: usize = 256 * 1024;
 
 /// The nodes of trees, to be changed.
@@ -27,17 +27,17 @@ impl<'e> NodeWriter<'e> {
     }
 
     /// Writes a node.
-    pub(super) fn put(&mut self, tree: &Counted, node: u64, bytes: Vec<u8>) {
+    pub(super) fn put(&mut self, tree: &CountedBTree, node: u64, bytes: Vec<u8>) {
         self.overlay.put(node_row(tree.version, node), bytes);
     }
 
     /// Removes a node.
-    pub(super) fn remove(&mut self, tree: &Counted, node: u64) {
+    pub(super) fn remove(&mut self, tree: &CountedBTree, node: u64) {
         self.overlay.remove(node_row(tree.version, node));
     }
 
     /// A copy of a node, to be changed.
-    pub(super) fn load(&self, tree: &Counted, node: u64) -> StorageResult<Vec<u8>> {
+    pub(super) fn load(&self, tree: &CountedBTree, node: u64) -> StorageResult<Vec<u8>> {
         self.with_node(tree, node, |bytes| Ok(bytes.to_vec()))
     }
 }
@@ -52,7 +52,7 @@ impl RowEngine {
 impl NodeRows for NodeWriter<'_> {
     fn with_node<T>(
         &self,
-        tree: &Counted,
+        tree: &CountedBTree,
         node: u64,
         read: impl FnOnce(&[u8]) -> StorageResult<T>,
     ) -> StorageResult<T> {
@@ -95,7 +95,7 @@ struct Splice<'s> {
     growth: Growth,
 }
 
-impl Counted {
+impl CountedBTree {
     /// Puts items before the one at `index`, in their order. Of a tree by position.
     pub(in crate::storage::rows) fn insert_at(
         &mut self,

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::node::{self, Entry, Items};
-use super::{Counted, JOINED_MAX_BYTES, JOINED_MAX_ITEMS, NODE_SMALL_BYTES, NodeRows, NodeWriter};
+use super::{CountedBTree, JOINED_MAX_BYTES, JOINED_MAX_ITEMS, NODE_SMALL_BYTES, NodeRows, NodeWriter};
 use crate::storage::StorageResult;
 
-impl Counted {
+impl CountedBTree {
     /// Removes the items of ranges, which are in order, do not overlap and are not empty.
     pub(in crate::storage::rows) fn remove(
         &mut self,

@@ -67,7 +67,7 @@ pub(super) enum Order {
 
 /// A counted tree, apart from its nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Counted {
+pub(super) struct CountedBTree {
     order: Order,
     version: u64,
     len: u64,
@@ -78,7 +78,7 @@ pub(super) struct Counted {
     height: u8,
 }
 
-impl Counted {
+impl CountedBTree {
     /// An empty tree under a version that no collection had.
     pub(super) fn new(version: u64, order: Order) -> Self {
         Self { order, version, len: 0, root: 0, next: 0, height: 0 }
@@ -137,14 +137,18 @@ pub(super) trait NodeRows {
     ///
     /// # Errors
     /// When it is not there, or what `read` answers.
-    fn with_node<T>(&self, tree: &Counted, node: u64, read: impl FnOnce(&[u8]) -> StorageResult<T>)
-    -> StorageResult<T>;
+    fn with_node<T>(
+        &self,
+        tree: &CountedBTree,
+        node: u64,
+        read: impl FnOnce(&[u8]) -> StorageResult<T>,
+    ) -> StorageResult<T>;
 }
 
 impl NodeRows for Merged<'_> {
     fn with_node<T>(
         &self,
-        tree: &Counted,
+        tree: &CountedBTree,
         node: u64,
         read: impl FnOnce(&[u8]) -> StorageResult<T>,
     ) -> StorageResult<T> {
@@ -155,7 +159,7 @@ impl NodeRows for Merged<'_> {
 /// The view of an operation that has not read from the files yet.
 type LazyView<'e> = OnceCell<Box<dyn super::store::StoreView + 'e>>;
 
-fn missing(tree: &Counted, node: u64) -> StorageError {
+fn missing(tree: &CountedBTree, node: u64) -> StorageError {
     corrupt(&format!("node {node} of version {} is missing", tree.version))
 }
 
