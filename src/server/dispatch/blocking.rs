@@ -146,7 +146,7 @@ impl Request<'_> {
                     shard.execute_blocking(batch, self.options, self.deadline, &mut order, call_off, max_bytes).await
                 }
                 (None, Some(node)) => {
-                    match self.borrow(node, target, batch, (&mut order, &mut was_tried), call_off).await {
+                    match self.wait_remotely(node, target, batch, (&mut order, &mut was_tried), call_off).await {
                         Ok(outcome) => outcome,
                         Err(end) => return end,
                     }
@@ -189,8 +189,8 @@ impl Request<'_> {
         }
     }
 
-    /// Lets another node's replica do it, as often as it takes.
-    async fn borrow(
+    /// Waits at a leader on another node, and asks again as often as it takes.
+    async fn wait_remotely(
         &self,
         node: &Arc<ClusterNode>,
         target: &Target,
