@@ -1,9 +1,12 @@
-//! Checks on the source itself: the arrows between layers, the sizes of files, documentation, and
+//! Checks on the source itself: the arrows between layers, circles, the sizes of files, documentation, and
 //! words that do not belong in a repository.
 //!
 //! The checks are plain functions from text to complaints, so that each is tested on good and bad
 //! samples below. They read text rather than syntax: `crate::layer` outside comments and strings is
 //! what counts as using a layer, whether it stands in a `use` or in a path.
+
+#[path = "tidy/circles.rs"]
+mod circles;
 
 use std::fs;
 use std::path::{Path, PathBuf};
