@@ -443,12 +443,12 @@ mod tests {
     #[test]
     fn files_that_a_killed_process_left_are_deleted() {
         let root = directory();
-        for name in ["temp-17.rdb", "temp-mine.rdb", "dump.rdb"] {
+        for name in ["temp-kvorum-17.rdb", "temp-17.rdb", "dump.rdb"] {
             fs::write(root.path().join(name), "REDIS").expect("written");
         }
         let _open = DataDir::open(root.path()).expect("open");
         let is_there = |name: &str| root.path().join(name).exists();
-        assert_eq!(["temp-17.rdb", "temp-mine.rdb", "dump.rdb"].map(is_there), [false, true, true]);
+        assert_eq!(["temp-kvorum-17.rdb", "temp-17.rdb", "dump.rdb"].map(is_there), [false, true, true]);
     }
 
     #[test]
@@ -482,7 +482,7 @@ mod tests {
         drop(DataDir::open(root.path()).expect("open"));
         let version = root.path().join(VERSION);
         assert_eq!(fs::read_to_string(&version).expect("read"), "1\n");
-        for (needed, says) in [(Level::newest(), "2\n"), (Level::FIRST, "2\n")] {
+        for (needed, says) in [(Level::VALUE_CONDITIONS, "2\n"), (Level::FIRST, "2\n")] {
             require_level(root.path(), needed).expect("write");
             assert_eq!(fs::read_to_string(&version).expect("read"), says);
         }
