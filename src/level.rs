@@ -15,6 +15,7 @@
 //! |---|---|
 //! | 1 | all that there was before |
 //! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
+//! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus |
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -33,7 +34,7 @@ static IN_FORCE: AtomicU8 = AtomicU8::new(Level::FIRST.0);
 /// With this variable, tests make an older build of this one.
 static NEWEST: LazyLock<Level> = LazyLock::new(|| {
     let older = std::env::var("KVORUM_NEWEST_LEVEL").ok().and_then(|text| text.parse().ok()).map(Level);
-    older.map_or(Level::VALUE_CONDITIONS, |older| older.clamp(Level::FIRST, Level::VALUE_CONDITIONS))
+    older.map_or(Level::MEMBERSHIP, |older| older.clamp(Level::FIRST, Level::MEMBERSHIP))
 });
 
 impl Level {
@@ -41,6 +42,8 @@ impl Level {
     pub const FIRST: Self = Self(1);
     /// Conditions on the value of a string.
     pub const VALUE_CONDITIONS: Self = Self(2);
+    /// Nodes join and leave, and replicas move.
+    pub const MEMBERSHIP: Self = Self(3);
 
     /// The newest that this build knows.
     pub fn newest() -> Self {
@@ -108,6 +111,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build knows levels up to 2");
+        assert_eq!(why, "needs feature level 99, and this build knows levels up to 3");
     }
 }

@@ -200,6 +200,10 @@ pub const APPEND_TARGET_BYTES: usize = 4 * 1024 * 1024;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks of one snapshot that may be unanswered at a time.
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
+/// Moves of replicas that one node sends at a time, and that it receives at a time.
+pub const NODE_MOVES_MAX: usize = 2;
+/// Jobs that stay in the metadata after their end, for operators to look at.
+pub const ENDED_JOBS_KEPT: usize = 20;
 /// Default of the rate at which a node sends snapshots, all together, in bytes per second.
 pub const SNAPSHOT_DEFAULT_BYTES_PER_SECOND: u64 = 128 * 1024 * 1024;
 

@@ -3,7 +3,8 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use kvorum::cli::arguments::{EXIT_ERROR, EXIT_OK, EXIT_USAGE, Invocation};
+use kvorum::cli::arguments::Invocation;
+use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE};
 
 /// jemalloc keeps fragmentation low over months; INFO and MEMORY read its statistics.
 #[global_allocator]
@@ -29,19 +30,22 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     let done: anyhow::Result<_> = match &invocation {
-        Invocation::Cluster { command, password } => {
-            kvorum::cli::execute(command, password.as_deref()).map(|text| Some((text, true))).map_err(Into::into)
+        Invocation::Cluster(options) => options.execute().map(Some).map_err(Into::into),
+        Invocation::Import(options) => {
+            let with_code = |(text, is_complete)| Some((text, if is_complete { EXIT_OK } else { EXIT_ERROR }));
+            kvorum::cli::import(options).map(with_code).map_err(Into::into)
         }
-        Invocation::Import(options) => kvorum::cli::import(options).map(Some).map_err(Into::into),
-        Invocation::Export(options) => kvorum::cli::export(options).map(|text| Some((text, true))).map_err(Into::into),
-        Invocation::Repair(dir) => kvorum::server::repair(dir).map(|text| Some((text, true))),
+        Invocation::Export(options) => {
+            kvorum::cli::export(options).map(|text| Some((text, EXIT_OK))).map_err(Into::into)
+        }
+        Invocation::Repair(dir) => kvorum::server::repair(dir).map(|text| Some((text, EXIT_OK))),
         Invocation::Server { .. } => Ok(None),
     };
     match done {
-        Ok(Some((text, complete))) => {
+        Ok(Some((text, code))) => {
             // Who asked may have read enough.
             let _ = std::io::stdout().write_all(text.as_bytes());
-            return ExitCode::from(if complete { EXIT_OK } else { EXIT_ERROR });
+            return ExitCode::from(code);
         }
         Err(error) => {
             eprintln!("kvorum: {error}");

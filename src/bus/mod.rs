@@ -393,9 +393,10 @@ pub struct Bus {
     local_address: SocketAddr,
     /// Bytes per second that snapshots may take.
     snapshot_rate: AtomicU64,
+    /// Bytes of snapshots that were sent.
+    snapshot_bytes: AtomicU64,
     /// When the next bytes of a snapshot may be sent.
     snapshot_free_at: Mutex<Instant>,
-    /// Raft's part, made by the first group.
     /// What the layer above keeps with it.
     pub(crate) attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
@@ -422,7 +423,14 @@ impl Bus {
         tokio::spawn(inbound::accept(Arc::clone(&shared), listener));
         let snapshot_rate = AtomicU64::new(SNAPSHOT_DEFAULT_BYTES_PER_SECOND);
         let snapshot_free_at = Mutex::new(Instant::now());
-        Ok(Arc::new(Self { shared, local_address, snapshot_rate, snapshot_free_at, attachment: OnceLock::new() }))
+        Ok(Arc::new(Self {
+            shared,
+            local_address,
+            snapshot_rate,
+            snapshot_bytes: AtomicU64::new(0),
+            snapshot_free_at,
+            attachment: OnceLock::new(),
+        }))
     }
 
     /// Where it listens.
@@ -476,6 +484,34 @@ impl Bus {
     /// Where [`Bus::set_address`] said that a node is.
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.shared.addresses.read().get(&node).cloned()
+    }
+
+    /// The other nodes whose address is known, in order.
+    pub fn known_nodes(&self) -> Vec<NodeId> {
+        let own = self.node();
+        let mut nodes: Vec<NodeId> = self.shared.addresses.read().keys().copied().filter(|node| *node != own).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    /// The nodes to which this one has dialled a connection that is open, with their addresses.
+    pub fn dialled(&self) -> BTreeMap<NodeId, String> {
+        let links = self.shared.links.read();
+        let open = links.iter().filter_map(|((target, _), link)| match target {
+            Target::Node(node) => link.connected().map(|_| *node),
+            Target::Address(_) => None,
+        });
+        open.filter_map(|node| Some((node, self.address(node)?))).collect()
+    }
+
+    /// Forgets the address of a node that has left the cluster. Open connections to it stay until they end.
+    pub fn forget(&self, node: NodeId) {
+        self.shared.addresses.write().remove(&node);
+    }
+
+    /// Whether peers have to prove something: a secret or a certificate.
+    pub fn is_guarded(&self) -> bool {
+        self.shared.tls.is_some() || !self.shared.secrets.is_empty()
     }
 
     /// Reaches a node by another address than the cluster knows, through a proxy or another network. `None`
@@ -664,6 +700,12 @@ impl Bus {
             turn
         };
         tokio::time::sleep_until(turn).await;
+        self.snapshot_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Bytes of snapshots that this node has sent.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Relaxed)
     }
 
     /// Closes all connections, and the listener. Calls fail from now on.

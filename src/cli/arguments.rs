@@ -11,19 +11,13 @@ use std::path::PathBuf;
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
+use super::cluster_arguments::{cluster_command, cluster_options};
 use super::transfer_arguments::{export_command, export_invocation, import_command, import_invocation};
-use crate::cli::{ClusterCommand, ExportOptions, ImportOptions};
+use crate::cli::{ClusterOptions, ExportOptions, ImportOptions};
 use crate::server::banner::version;
 
 use crate::server::repair::{repair_command, repair_dir};
 use crate::settings::{Group, Kind, LoadError, SETTINGS, Setting, SettingSpec, Settings, When};
-
-/// Exit code when the server ran and ended as it was asked to.
-pub const EXIT_OK: u8 = 0;
-/// Exit code when something went wrong.
-pub const EXIT_ERROR: u8 = 1;
-/// Exit code when the command line is wrong.
-pub const EXIT_USAGE: u8 = 2;
 
 const ABOUT: &str = "A Redis-protocol distributed store that loses no acknowledged write";
 
@@ -70,12 +64,7 @@ pub enum Invocation {
         flags: Vec<(String, String)>,
     },
     /// `kvorum cluster`.
-    Cluster {
-        /// What to do.
-        command: ClusterCommand,
-        /// The password of the nodes.
-        password: Option<String>,
-    },
+    Cluster(ClusterOptions),
     /// `kvorum import`.
     Import(ImportOptions),
     /// `kvorum export`.
@@ -90,7 +79,7 @@ impl Invocation {
     pub fn parse(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
         let matches = command().try_get_matches_from(args)?;
         match matches.subcommand() {
-            Some(("cluster", cluster)) => Ok(cluster_invocation(cluster)),
+            Some(("cluster", cluster)) => Ok(Self::Cluster(cluster_options(cluster))),
             Some(("import", import)) => Ok(import_invocation(import)),
             Some(("export", export)) => Ok(export_invocation(export)),
             Some(("repair", repair)) => Ok(Self::Repair(repair_dir(repair))),
@@ -108,7 +97,7 @@ impl Invocation {
             Self::Server { defaults, config, flags } => {
                 Settings::load_over(defaults.as_deref(), config.as_deref(), flags)
             }
-            Self::Cluster { .. } | Self::Import(_) | Self::Export(_) | Self::Repair(_) => Settings::load(None, &[]),
+            Self::Cluster(_) | Self::Import(_) | Self::Export(_) | Self::Repair(_) => Settings::load(None, &[]),
         }
     }
 }
@@ -126,73 +115,6 @@ pub fn command() -> Command {
         .subcommand(import_command())
         .subcommand(export_command())
         .subcommand(repair_command())
-}
-
-const CLUSTER_AFTER: &str = "\
-Examples:
-  kvorum cluster create --nodes 10.0.0.1:6379,10.0.0.2:6379,10.0.0.3:6379
-  kvorum cluster create --nodes a:6379,b:6379,c:6379,d:6379,e:6379 --shards 16 --replicas 3
-  kvorum cluster status --node 10.0.0.1:6379
-  kvorum cluster status --json
-
-Each node is started with --cluster-enabled yes first; an empty data directory is all it needs.";
-
-fn cluster_command() -> Command {
-    let password = Arg::new("password")
-        .long("password")
-        .value_name("PASSWORD")
-        .env("KVORUM_PASSWORD")
-        .hide_env_values(true)
-        .help("Password of the nodes (their setting requirepass)")
-        .global(true);
-    let nodes = Arg::new("nodes")
-        .long("nodes")
-        .value_name("HOST:PORT,…")
-        .value_delimiter(',')
-        .required(true)
-        .help("Where clients reach each node");
-    let number = |name: &'static str, default: &'static str, help: &'static str| {
-        Arg::new(name)
-            .long(name)
-            .value_name("N")
-            .default_value(default)
-            .value_parser(clap::value_parser!(u16).range(1..=1024))
-            .help(help)
-    };
-    let node = Arg::new("node").long("node").value_name("HOST:PORT").default_value("127.0.0.1:6379").help("Any node");
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("For programs");
-    Command::new("cluster")
-        .about("Makes a cluster of nodes, and shows how it is")
-        .after_help(CLUSTER_AFTER)
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .arg(password)
-        .subcommand(
-            Command::new("create")
-                .about("Makes a cluster of nodes; returns when every shard has a leader. To repeat it does no harm")
-                .arg(nodes)
-                .arg(number("shards", "8", "Shards that the keys are spread over"))
-                .arg(number("replicas", "3", "Replicas of each shard, on different nodes")),
-        )
-        .subcommand(Command::new("status").about("Shows nodes, shards, leaders and lag").args([node, json]))
-}
-
-fn cluster_invocation(matches: &ArgMatches) -> Invocation {
-    let password = matches.get_one::<String>("password").cloned();
-    let number = |matches: &ArgMatches, name| matches.get_one::<u16>(name).copied().expect("it has a default");
-    let command = match matches.subcommand() {
-        Some(("create", create)) => ClusterCommand::Create {
-            nodes: create.get_many::<String>("nodes").into_iter().flatten().cloned().collect(),
-            shards: number(create, "shards"),
-            replicas: number(create, "replicas"),
-        },
-        Some((_, status)) => ClusterCommand::Status {
-            node: status.get_one::<String>("node").cloned().expect("it has a default"),
-            json: status.get_flag("json"),
-        },
-        None => unreachable!("clap insists on a subcommand"),
-    };
-    Invocation::Cluster { command, password }
 }
 
 fn server_command() -> Command {
@@ -271,6 +193,7 @@ fn flags(matches: &ArgMatches) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::{EXIT_OK, EXIT_USAGE};
 
     fn settings(args: &str) -> Settings {
         parse(args).settings().unwrap_or_else(|error| panic!("{args}: {error}"))

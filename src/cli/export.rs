@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 use twox_hash::XxHash3_64;
 
 use super::pipeline::{Pipeline, Reply};
-use super::progress::{self, Progress, Unit};
+use super::progress::{Progress, Unit};
 use super::{AdminError, Node};
 use crate::clock;
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::value_of;
+use crate::types::human;
 use crate::types::{Db, UnixMs};
 
 /// Keys of a step of SCAN.
@@ -80,8 +81,8 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
             let bytes = file.metadata().map_err(in_file)?.len();
             file.sync_all().map_err(in_file)?;
             std::fs::rename(&part, &options.file).map_err(in_file)?;
-            let elapsed = progress::duration(progress.elapsed().as_secs_f64());
-            Ok(format!("exported {keys} keys, {}, in {elapsed}\n", progress::bytes(bytes)))
+            let elapsed = human::duration(progress.elapsed().as_secs_f64());
+            Ok(format!("exported {keys} keys, {}, in {elapsed}\n", human::bytes(bytes)))
         }
         Err(error) => {
             // The error says more than that the rest could not be removed.

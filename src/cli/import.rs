@@ -10,13 +10,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::pipeline::{Pipeline, Reply, push_request};
-use super::progress::{self, Progress, Unit};
+use super::progress::{Progress, Unit};
 use super::{AdminError, Node};
 use crate::clock;
 use crate::limits::BULK_MAX_BYTES_DEFAULT;
 use crate::storage::rdb::file::{Entry, FileError, FileReader, Record};
 use crate::storage::rdb::{self, payload};
 use crate::types::Db;
+use crate::types::human;
 
 /// Bytes of requests that are sent together.
 const BATCH_BYTES: usize = 1 << 20;
@@ -68,7 +69,7 @@ impl Tally {
     }
 
     fn summary(&self, elapsed: Duration) -> String {
-        let elapsed = progress::duration(elapsed.as_secs_f64());
+        let elapsed = human::duration(elapsed.as_secs_f64());
         format!("imported {} keys in {elapsed}{}\n", self.stored, self.notes())
     }
 
@@ -253,7 +254,7 @@ impl Import {
         if value.len() > self.value_bytes_max {
             let message = format!(
                 "its {} are more than the server takes at once; raise its setting proto-max-bulk-len",
-                progress::bytes(value.len() as u64)
+                human::bytes(value.len() as u64)
             );
             self.tally.fail(&entry.key, &message);
             return Ok(());

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::node::ClusterNode;
 use super::services;
-use crate::bus::{Class, Target};
+use crate::bus::{Class, Handler, Target};
 use crate::clock;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError, Transaction};
 use crate::level::Level;
@@ -189,6 +189,11 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
+    /// Whether it is open and lacks nothing that it once had.
+    pub(super) fn is_sound(&self) -> bool {
+        !self.stopped && !self.untrusted
+    }
+
     fn of(status: &GroupStatus, leads: bool, keys: u64) -> Self {
         Self {
             term: status.term,
@@ -205,7 +210,7 @@ impl ReplicaStatus {
 }
 
 /// How this node's replicas are.
-fn replicas(node: &ClusterNode) -> BTreeMap<u32, ReplicaStatus> {
+pub(super) fn replicas(node: &ClusterNode) -> BTreeMap<u32, ReplicaStatus> {
     let mut all = BTreeMap::new();
     if let Some(metadata) = node.metadata() {
         let group = metadata.group();
@@ -232,24 +237,52 @@ impl ClusterNode {
         if node == self.number {
             return answer(self, question.clone()).await;
         }
+        self.call(node, services::ASK, question).await
+    }
+
+    /// Asks a service of another node that a [`handler`](Self::handler) answers.
+    pub(super) async fn call<Q: Encode, A: Decode<()>>(
+        &self,
+        peer: impl Into<Target>,
+        service: u8,
+        question: &Q,
+    ) -> Result<A, String> {
         let payload = crate::codec::encode(question).map_err(|error| error.to_string())?;
-        let peer = Target::Node(node);
-        let asked = self.bus.call(&peer, Class::Forward, services::ASK, 0, payload, ASK_TIMEOUT);
-        let answer = asked.await.map_err(|error| error.to_string())?;
-        crate::codec::decode(&answer).map_err(|error| error.to_string())
+        let answer = self.bus.call(&peer.into(), Class::Forward, service, 0, payload, ASK_TIMEOUT).await;
+        crate::codec::decode(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+    }
+
+    /// Makes a service of a function that is given this node, the one that asks, and its question. It runs on the workers.
+    pub(super) fn handler<Q, A, F>(self: &Arc<Self>, answer: fn(Arc<Self>, NodeId, Q) -> F) -> Handler
+    where
+        Q: Decode<()> + Send + 'static,
+        A: Encode,
+        F: Future<Output = Result<A, String>> + Send + 'static,
+    {
+        let weak = Arc::downgrade(self);
+        Arc::new(move |incoming| {
+            let weak = weak.clone();
+            Box::pin(async move {
+                let node = weak.upgrade().ok_or("the node is going down")?;
+                let question = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+                let answering = answer(Arc::clone(&node), incoming.node, question);
+                let encoding =
+                    async { Ok(crate::codec::encode(&answering.await?).map_err(|it| it.to_string())?.into()) };
+                node.on_workers(encoding).await
+            })
+        })
     }
 
     /// Commits a transaction, wherever the leader of the metadata is. A transaction for an epoch is safe to
-    /// repeat: it is accepted once.
-    pub(super) async fn commit(&self, transaction: Transaction, deadline: Instant) -> Result<(), String> {
+    /// repeat: it is accepted once. Answers `false` if the epoch is over; an earlier attempt may have ended it.
+    pub(super) async fn commit(&self, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
         let metadata = self.metadata().ok_or("this node is in no cluster")?;
         loop {
             let leader = metadata.group().leadership().borrow().leader;
             let problem = match leader {
                 None => "the metadata have no leader".to_owned(),
                 Some(leader) => match self.ask(leader, &Question::Transact(transaction.clone())).await {
-                    // Who was first has done the same, or something else: the caller looks.
-                    Ok(Reply::Done | Reply::Conflict) => return Ok(()),
+                    Ok(reply @ (Reply::Done | Reply::Conflict)) => return Ok(reply == Reply::Done),
                     Ok(other) => format!("the metadata's leader answered {other:?}"),
                     Err(error) => error,
                 },
@@ -264,23 +297,7 @@ impl ClusterNode {
 
 /// Answers the questions of other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    let weak = Arc::downgrade(node);
-    node.bus.serve(
-        services::ASK,
-        Arc::new(move |incoming| {
-            let weak = weak.clone();
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
-                let question = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-                let asked = Arc::clone(&node);
-                let answering = async move {
-                    let reply = answer(&asked, question).await?;
-                    Ok(crate::codec::encode(&reply).map_err(|error| error.to_string())?.into())
-                };
-                node.on_workers(answering).await
-            })
-        }),
-    );
+    node.bus.serve(services::ASK, node.handler(|node, _, question| async move { answer(&node, question).await }));
 }
 
 /// Answers a question; in words, when it makes no sense here or fails.
@@ -309,6 +326,8 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, String>
                 Some(metadata) if id == METADATA_GROUP => Some(metadata.group().status()),
                 _ => node.shard(id).map(|shard| shard.status()),
             };
+            // A node that was removed knows the voters of long ago.
+            let status = status.filter(|_| !node.is_removed());
             let voters = status.into_iter().flat_map(|status| status.voters).map(|voter| voter.0).collect();
             return Ok(Reply::Promise { promise, voters });
         }

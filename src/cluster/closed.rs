@@ -44,6 +44,12 @@ struct Attempts {
     why: Option<String>,
 }
 
+impl Default for Attempts {
+    fn default() -> Self {
+        Self { is_busy: false, failures: 0, stops: 0, was_damaged: false, at: clock::instant(), why: None }
+    }
+}
+
 /// Why a replica has stopped.
 #[derive(Clone, Copy)]
 pub(super) enum Stop {
@@ -60,13 +66,28 @@ impl Default for Closed {
 }
 
 impl Closed {
-    /// Whether it is time to open a replica; answers so once.
+    /// Whether it is time to open, close or delete a replica; answers so once.
     pub(super) fn begin(&self, id: ShardId) -> bool {
-        let now = clock::instant();
-        let new = || Attempts { is_busy: false, failures: 0, stops: 0, was_damaged: false, at: now, why: None };
         let mut replicas = self.replicas.lock();
-        let attempts = replicas.entry(id).or_insert_with(new);
+        let attempts = replicas.entry(id).or_default();
+        let now = clock::instant();
         !attempts.is_busy && attempts.at <= now && !std::mem::replace(&mut attempts.is_busy, true)
+    }
+
+    /// Notes that there are files of a replica.
+    pub(super) fn note(&self, id: ShardId) {
+        self.replicas.lock().entry(id).or_default();
+    }
+
+    /// All replicas that may have files here, open or not.
+    pub(super) fn known(&self) -> Vec<ShardId> {
+        self.replicas.lock().keys().copied().collect()
+    }
+
+    /// Notes that a replica is deleted.
+    pub(super) fn forget(&self, id: ShardId) {
+        self.replicas.lock().remove(&id);
+        self.changed.notify_one();
     }
 
     /// Notes that a replica is open.

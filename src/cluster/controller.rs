@@ -9,7 +9,8 @@
 //! | addresses | the bus knows where the nodes are, and this node will know it without metadata |
 //! | `replicas` | the replicas are open that this node is to keep |
 //! | `keyspaces` | the shards carry out the cluster's list of keyspaces |
-//! | `membership` | the raft groups have the members that they are to have |
+//! | `surplus` | the replicas are deleted that have moved away |
+//! | `founding`, `membership` | the raft groups have the members that they are to have |
 //! | routes | requests find their shard, whether or not this node has a replica of it |
 //! | `leaders` | shards are led from where the layout has them |
 //! | `settings` | this node obeys the cluster's settings |
@@ -20,11 +21,11 @@ use std::time::Duration;
 
 use super::node::ClusterNode;
 use super::subscriber::Subscriber;
-use super::{keyspaces, leaders, levels, membership, replicas, settings};
+use super::{founding, keyspaces, leaders, levels, membership, replicas, settings, surplus};
 use crate::cluster::router::{Router, Target};
 use crate::cluster::state::ClusterState;
 use crate::datadir;
-use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
+use crate::types::{SLOT_COUNT, ShardId, Slot};
 
 /// How often the controller looks even if nothing has changed.
 const ROUND: Duration = Duration::from_millis(500);
@@ -85,14 +86,17 @@ async fn round(
 ) -> Vec<String> {
     let mut troubles = Vec::new();
     node.place(state.nodes.iter().map(|(number, record)| (*number, record.bus_address())));
+    state.removed.iter().for_each(|gone| node.bus.forget(*gone));
     troubles.extend(levels::follow(node, state).await.err());
+    note_transit(node, state);
     replicas::follow(node, state);
     keyspaces::follow(server, node, state).await;
     troubles.extend(note_peers(node, state).await.err());
-    troubles.extend(membership::found_groups(node, state).await);
-    membership::tell_founded(node, state);
+    troubles.extend(founding::found_groups(node, state).await);
+    founding::tell_founded(node, state);
     set_routes(server, node, state, routed);
-    membership::complete_metadata(node, state).await;
+    membership::follow(node, state);
+    surplus::follow(node, state);
     troubles.extend(levels::raise(node, state).await.err());
     leaders::spread(node, state, led_since);
     troubles.extend(settings::follow(server, node, state).err());
@@ -108,6 +112,14 @@ async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), Stri
     writing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     *node.noted_peers.lock() = peers;
     Ok(())
+}
+
+/// Tells all tables of routes, also those that connections still have, which replicas here are coming or going.
+fn note_transit(node: &ClusterNode, state: &ClusterState) {
+    for id in state.shards.keys() {
+        let moves = state.moves.get(id).is_some_and(|it| [it.planned.from, it.planned.to].contains(&Some(node.number)));
+        node.heard_of(*id).note_transit(moves || !node.keeps(state, *id));
+    }
 }
 
 /// Puts a new table of routes in force when the metadata or the replicas of this node have changed.
@@ -133,11 +145,8 @@ fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router
             order.len() - 1
         });
     }
-    let targets = order.iter().map(|id| {
-        let replicas =
-            state.shards.get(id).map(|record| record.replicas.iter().map(|number| NodeId(*number)).collect());
-        Target::replicated(*id, node.shard(*id), replicas.unwrap_or_default(), node.heard_of(*id))
-    });
+    let targets =
+        order.iter().map(|id| Target::replicated(*id, node.shard(*id), state.holders(*id), node.heard_of(*id)));
     let slots = owners.iter().map(|owner| positions[owner] as u16).collect();
     Some(Router::new(epoch, targets.collect(), slots))
 }

@@ -77,6 +77,10 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     return Ok(answer(Executed::NotLeader(None)));
                 };
                 let (mut batch, options) = read_request(&incoming.payload).map_err(|error| error.to_string())?;
+                if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
+                    // It may be empty, which even a stale read must not see.
+                    return Ok(answer(Executed::NotLeader(None)));
+                }
                 if let Some(refusal) = refusal(&node, &shard, &batch) {
                     return Ok(answer(Executed::Refused(refusal)));
                 }
@@ -290,10 +294,13 @@ pub async fn execute(
     let is_long_read = only_reads && !batch.is_short();
     let mut encoded: Option<Bytes> = None;
     let mut avoid = None;
+    // A replica that has come to this node after the table of routes was made.
+    let mut opened_since: Option<Arc<Shard>> = None;
     // A replica that does not lead may refuse for long: it lacks what others have, or waits to be made anew.
-    let mut may_ask_replica = only_reads && options.policy.any_replica();
+    let mut may_ask_replica = only_reads && target.may_read_here(options.policy);
     loop {
         let local = target.local().filter(|shard| shard.is_leader() || may_ask_replica);
+        let local = local.or(opened_since.as_ref().filter(|shard| shard.is_leader()));
         let not_leader = if let Some(shard) = local {
             match shard.execute(batch, mailbox, options).await {
                 Executed::Done(replies) => return replies,
@@ -363,6 +370,7 @@ pub async fn execute(
             return Replies::error(NO_LEADER, commands, options.protocol);
         }
         tokio::time::sleep(FORWARD_RETRY).await;
+        opened_since = node.shard(target.id());
     }
 }
 

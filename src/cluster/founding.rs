@@ -1,4 +1,4 @@
-//! Gives the raft groups the members that the metadata name.
+//! Gives the raft groups of new shards their first members.
 //!
 //! A new shard's group is founded once, by the node with its first replica. The metadata remember that, so that a replica which has
 //! lost everything does not found the group a second time.
@@ -12,12 +12,10 @@ use tokio::time::Instant;
 
 use super::node::ClusterNode;
 use crate::cluster::metadata::Transaction;
-use crate::cluster::state::{ClusterState, ShardRecord, founded_name};
-use crate::raft::{MembershipError, Role};
-use crate::types::{NodeId, ShardId};
+use crate::cluster::state::{ClusterState, founded_name};
+use crate::raft::MembershipError;
+use crate::types::ShardId;
 
-/// How long a new learner of the metadata is waited for.
-const LEARNER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the metadata's leader is waited for.
 const TELL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -25,14 +23,14 @@ const TELL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Vec<String> {
     let mut troubles = Vec::new();
     // Where there is one replica, whose log was deleted, nobody else can have the group.
-    let is_new = |(id, record): &(&ShardId, &ShardRecord)| !state.founded.contains(id) || record.replicas.len() == 1;
-    for (id, record) in state.shards.iter().filter(is_new) {
-        let Some(shard) = node.shard(*id).filter(|_| record.replicas.first() == Some(&node.number.0)) else { continue };
+    let is_new = |id: &ShardId| !state.founded.contains(id) || state.holders(*id).len() == 1;
+    for (id, record) in state.shards.iter().filter(|(id, _)| is_new(id)) {
+        let Some(shard) = node.shard(*id).filter(|_| record.replicas.first() == Some(&node.number)) else { continue };
         if shard.status().voters.is_empty() {
-            let members = record.replicas.iter().map(|number| NodeId(*number));
+            let members = record.replicas.iter().copied();
             let members =
                 members.filter_map(|number| Some((number, state.nodes.get(&number)?.bus_address()))).collect();
-            match shard.initialize(&members).await {
+            match shard.group().initialize(&members).await {
                 Ok(()) | Err(MembershipError::Initialized) => {}
                 Err(error) => troubles.push(format!("shard {}: {error}", id.0)),
             }
@@ -62,22 +60,4 @@ pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
         let _ = tokio::time::timeout_at(deadline, metadata.watch().wait_for(is_here)).await;
         node.telling_founded.store(false, Relaxed);
     });
-}
-
-/// The leader of the metadata takes in nodes that are not members yet.
-pub(super) async fn complete_metadata(node: &ClusterNode, state: &ClusterState) {
-    let Some(metadata) = node.metadata() else { return };
-    let group = metadata.group();
-    let status = group.status();
-    if status.state != Role::Leader {
-        return;
-    }
-    for (number, record) in &state.nodes {
-        if !status.voters.contains(number) && !status.learners.contains(number) {
-            if let Err(error) = group.add_learner(*number, &record.bus_address(), LEARNER_TIMEOUT).await {
-                tracing::debug!(node = %record.name, %error, "a learner of the metadata is not there yet");
-            }
-            return;
-        }
-    }
 }

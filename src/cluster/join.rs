@@ -19,9 +19,13 @@ use crate::bus::Answer;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::keyspace_records::{first_values, wanted_value};
 use crate::cluster::metadata::Transaction;
-use crate::cluster::state::{ClusterState, METADATA_VOTERS_MAX, NodeRecord, address, lay_out, node_number};
+use crate::cluster::plan::METADATA_VOTERS_MAX;
+use crate::cluster::records::NodeRecord;
+use crate::cluster::state::{ClusterState, lay_out, node_number};
 use crate::datadir;
+use crate::level::Level;
 use crate::raft::MembershipError;
+use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
 /// How long one attempt to reach a node may take.
@@ -52,6 +56,11 @@ pub struct Plan {
 
 /// Lets other nodes ask this one to come into their cluster.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let identify = |node: Arc<ClusterNode>, _, ()| async move {
+        let is_willing = node.state().is_none() && node.replaces_wiped_nodes();
+        is_willing.then(|| node.name.clone()).ok_or_else(|| "this node takes the place of no other".to_owned())
+    };
+    node.bus.serve_guests(services::IDENTIFY, node.handler(identify));
     let weak = Arc::downgrade(node);
     node.bus.serve_guests(
         services::JOIN,
@@ -85,6 +94,21 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 const COMING: &str = "joining; ask again";
 
 impl ClusterNode {
+    /// Whether a node may join without an operator. An unguarded bus must not open a way around the clients' password.
+    fn replaces_wiped_nodes(&self) -> bool {
+        let settings = &self.factory.settings;
+        settings.bool(Setting::ReplaceWipedNodes)
+            && (self.bus.is_guarded() || settings.string(Setting::Requirepass).is_empty())
+    }
+
+    /// The name of the node whose bus listens at an address, if it is empty and may take the place of another.
+    pub(super) async fn empty_node_at(&self, address: String) -> Option<String> {
+        if !self.replaces_wiped_nodes() {
+            return None;
+        }
+        self.call(Target::Address(address), services::IDENTIFY, &()).await.ok()
+    }
+
     fn check_invitation(&self, invitation: &Invitation) -> Result<(), String> {
         if invitation.name != self.name {
             // Whoever knows the name of this node could make it join, so it is not told.
@@ -160,10 +184,7 @@ impl ClusterNode {
             Ok(()) | Err(MembershipError::Initialized) => {}
             Err(error) => return Err(error.to_string()),
         }
-        let mut changes: Vec<(String, Option<Vec<u8>>)> = Vec::new();
-        for (name, value) in layout.creation().map_err(|error| error.to_string())? {
-            changes.push((name, Some(value)));
-        }
+        let mut changes = layout.creation().map_err(|error| error.to_string())?;
         let keyspaces = first_values(&self.factory.rules).into_iter().chain([wanted_value(&self.factory.rules)]);
         changes.extend(keyspaces.map(|(name, value)| (name, Some(value))));
         self.commit(Transaction::new(Some(0), changes), deadline).await?;
@@ -173,7 +194,7 @@ impl ClusterNode {
     }
 
     /// Asks a node to come in until it has.
-    async fn invite(&self, cluster: u128, record: &NodeRecord, deadline: Instant) -> Result<(), String> {
+    pub(super) async fn invite(&self, cluster: u128, record: &NodeRecord, deadline: Instant) -> Result<(), String> {
         let payload = crate::codec::encode(&Invitation { cluster, name: record.name.clone() });
         let payload = payload.map_err(|error| error.to_string())?;
         let target = Target::Address(record.bus_address());
@@ -222,7 +243,8 @@ impl ClusterNode {
             }
             let is_led = |shard: &ShardId| led.contains(&shard.0) && state.founded.contains(shard);
             let missing = state.shards.keys().filter(|shard| !is_led(shard)).count();
-            if missing == 0 && self.next_level(&state).is_none() {
+            let have_reported = state.level < Level::MEMBERSHIP || !state.details.is_empty();
+            if missing == 0 && self.next_level(&state).is_none() && have_reported {
                 return Ok(state);
             }
             if Instant::now() >= deadline {
@@ -247,13 +269,11 @@ fn same_cluster(existing: &ClusterState, wanted: &ClusterState) -> Result<(), St
     if existing.id != wanted.id {
         return Err("these nodes belong to another cluster".to_owned());
     }
-    let names = |state: &ClusterState| -> Vec<String> {
-        state.nodes.values().map(|record| format!("{} {}", record.name, record.client_address())).collect()
-    };
-    if names(existing) != names(wanted) {
+    // Nodes may have joined and left since.
+    if !wanted.nodes.keys().all(|node| existing.nodes.contains_key(node) || existing.removed.contains(node)) {
         return Err(format!(
-            "the cluster exists and has other nodes: {}",
-            existing.nodes.values().map(|record| address(&record.host, record.port)).collect::<Vec<_>>().join(", ")
+            "the cluster exists and has other nodes: {}; 'kvorum cluster add-node' adds one",
+            existing.nodes.values().map(NodeRecord::client_address).collect::<Vec<_>>().join(", ")
         ));
     }
     if existing.shards.len() != wanted.shards.len() {

@@ -1,6 +1,6 @@
 //! Hands leadership of shards over: to the node that the layout names first, and to others before this node ends.
 //!
-//! Whoever is to lead is asked first ([`crate::raft::Group::transfer_leader`]): a replica that is not open, has just
+//! Whoever is to lead is asked first ([`Group::transfer_leader`]): a replica that is not open, has just
 //! started or may lack entries would refuse, after the leader has given up its lease.
 
 use std::collections::BTreeMap;
@@ -11,93 +11,89 @@ use std::time::{Duration, Instant};
 use super::node::ClusterNode;
 use crate::clock;
 use crate::cluster::state::ClusterState;
-use crate::raft::{GroupStatus, MembershipError, Role};
+use crate::raft::{Group, GroupStatus, MembershipError, Role};
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId};
 
 /// For how long a shard's leader waits before it hands leadership back to the node that should have it.
 const SETTLED: Duration = Duration::from_secs(5);
+/// The same for a node that may not lead.
+const RETRY: Duration = Duration::from_secs(1);
 /// Entries that a replica may lack and be handed leadership.
 const CLOSE_ENTRIES: u64 = 1000;
 
 /// Since when this node leads the shards that it leads, or when it last tried to hand one over.
 pub(super) type Since = BTreeMap<ShardId, Instant>;
 
-/// Hands leadership of shards to the node that the layout names first, when it is there and has nearly everything.
+/// Hands leadership of shards to the node that the layout names first, when it is there and has nearly everything. A node
+/// that may not lead hands all its groups to any that may.
 pub(super) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &mut Since) {
-    let now = clock::instant();
-    for (id, record) in &state.shards {
-        let Some(shard) = node.shard(*id) else { continue };
-        let status = shard.status();
+    let (now, may_lead) = (clock::instant(), state.may_lead(node.number));
+    let mut candidates_of = |group: &Group| {
+        let (id, status) = (group.id(), group.status());
         if status.state != Role::Leader {
-            led_since.remove(id);
-            continue;
+            led_since.remove(&id);
+            return None;
         }
-        let since = *led_since.entry(*id).or_insert(now);
-        let Some(preferred) = record.replicas.first().map(|number| NodeId(*number)) else { continue };
-        let has_nearly_everything = status
-            .matched
-            .get(&preferred)
-            .copied()
-            .flatten()
-            .is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0));
-        if preferred == node.number
-            || now.duration_since(since) < SETTLED
-            || !has_nearly_everything
-            || !status.voters.contains(&preferred)
-            || !node.is_connected(preferred)
-        {
-            continue;
+        let since = *led_since.entry(id).or_insert(now);
+        let under_way = state.moves.get(&id);
+        // Another leader would begin the move's copy again.
+        if now.duration_since(since) < if may_lead { SETTLED } else { RETRY } || (may_lead && under_way.is_some()) {
+            return None;
         }
-        led_since.insert(*id, now);
-        tokio::spawn(hand_over(shard, preferred));
-        // One at a time: each is a moment without a leader for its keys.
-        return;
+        let preferred = state.shards.get(&id).and_then(|record| record.replicas.first());
+        let mut candidates = successors(node, &status);
+        candidates.retain(|other| {
+            status.matched[other].is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
+                && state.may_lead(*other)
+                && under_way.is_none_or(|record| record.planned.from != Some(*other))
+                && (!may_lead || Some(other) == preferred)
+        });
+        candidates.sort_by_key(|other| Some(other) != preferred);
+        candidates.first()?;
+        led_since.insert(id, now);
+        Some(candidates)
+    };
+    if let Some(metadata) = node.metadata().cloned()
+        && let Some(candidates) = candidates_of(metadata.group())
+    {
+        tokio::spawn(async move { hand_over(metadata.group(), candidates).await });
+    }
+    let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
+    let due = shards.into_iter().filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
+    // One at a time where nobody waits for it: each is a moment without a leader for its keys.
+    for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {
+        tokio::spawn(async move { hand_over(shard.group(), candidates).await });
     }
 }
 
-async fn hand_over(shard: Arc<Shard>, to: NodeId) -> bool {
-    let id = shard.id().0;
-    match shard.transfer_leader(to).await {
-        Ok(()) => tracing::debug!(shard = id, to = format!("{:016x}", to.0), "leadership was handed over"),
-        Err(error @ MembershipError::Unwilling { .. }) => {
-            tracing::debug!(shard = id, %error, "leadership was not handed over");
-            return false;
+/// Hands a group to the first of some nodes that is willing.
+async fn hand_over(group: &Group, candidates: Vec<NodeId>) {
+    let id = group.id().0;
+    for to in candidates {
+        match group.transfer_leader(to).await {
+            Ok(()) => return tracing::debug!(group = id, to = format!("{:016x}", to.0), "leadership was handed over"),
+            Err(error @ MembershipError::Unwilling { .. }) => {
+                tracing::debug!(group = id, %error, "leadership was not handed over");
+            }
+            Err(error) => return tracing::warn!(group = id, %error, "leadership was not handed over"),
         }
-        Err(error) => tracing::warn!(shard = id, %error, "leadership was not handed over"),
     }
-    true
 }
 
 /// Before this node ends, others are asked to lead what it leads.
 pub async fn hand_everything_over(node: &Arc<ClusterNode>) {
     const TIMEOUT: Duration = Duration::from_secs(3);
     node.ending.store(true, Relaxed);
+    let Some(metadata) = node.metadata() else { return };
     let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
-    let mut moving = tokio::task::JoinSet::new();
-    for shard in shards {
-        let successors = successors(node, &shard.status());
-        moving.spawn(async move {
-            for to in successors {
-                if hand_over(Arc::clone(&shard), to).await {
-                    return;
-                }
-            }
-        });
-    }
-    if let Some(metadata) = node.metadata().cloned() {
-        let successors = successors(node, &metadata.group().status());
-        moving.spawn(async move {
-            for to in successors {
-                match metadata.group().transfer_leader(to).await {
-                    Err(MembershipError::Unwilling { .. }) => {}
-                    Ok(()) => return,
-                    Err(error) => return tracing::warn!(%error, "leadership of the metadata was not handed over"),
-                }
-            }
-        });
-    }
-    let _ = tokio::time::timeout(TIMEOUT, moving.join_all()).await;
+    let state = metadata.state();
+    let moving = shards.iter().map(|shard| shard.group()).chain([metadata.group()]).map(|group| {
+        let mut candidates = successors(node, &group.status());
+        candidates.sort_by_key(|other| !state.may_lead(*other));
+        hand_over(group, candidates)
+    });
+    let _ = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(moving)).await;
 }
 
 /// The other voters, if this node leads: whoever has most of what it has comes first.

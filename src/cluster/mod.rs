@@ -8,6 +8,8 @@
 //! | file | what it is |
 //! |---|---|
 //! | [`ring`] | which shard owns which slot |
+//! | [`records`] | nodes, shards, moves and jobs as the metadata have them |
+//! | [`plan`] | where replicas and leaders should be; pure |
 //! | [`metadata`] | the group that holds what is agreed on; [`state`], what it comes to; [`keyspace_records`], how it has the keyspaces |
 //! | [`router`] | where a command is executed; [`merge`], one reply out of several shards'; `errors`, those that clients are answered with |
 //! | [`subscriber`] | how the server of this node hears of changes |
@@ -22,22 +24,32 @@
 //! | `levels` | one feature level for all nodes |
 //! | `keyspaces` | one list of keyspaces for all nodes |
 //! | [`settings`] | settings that all nodes share |
-//! | `membership` | who is a member of which raft group |
+//! | `addresses` | nodes find each other at new addresses |
+//! | `reports` | each node's word on how it is; `survey`, the reports beside the metadata |
+//! | `founding` | the first members of a new shard; `membership`, all changes of them |
+//! | `surplus` | deletes replicas that have moved away |
 //! | [`leaders`] | hands leadership over: to where the layout has it, and before the node ends |
 //! | `recovery` | mends replicas whose files, or whose memory of their votes, are lost |
 //! | `replicas` | opens the replicas that this node keeps |
 //! | [`join`] | how nodes become a cluster |
+//! | `progress` | jobs and plans in words and figures |
+//! | [`orders`] | an operator adds, removes, replaces or drains a node |
+//! | `coordinator` | decides for all nodes; `detector` finds failures for it, `scheduler` begins and ends moves |
 //! | [`status`] | what an operator is shown |
 //! | `controller` | makes this node what the metadata say, step by step; most steps have one of the files above |
 //! | [`start`] | begins all services and tasks |
 
 pub mod access;
+mod addresses;
 pub mod ask;
 mod clocks;
 mod closed;
 mod controller;
+mod coordinator;
+mod detector;
 pub mod errors;
 pub mod forward;
+mod founding;
 pub mod join;
 pub mod keyspace_records;
 mod keyspaces;
@@ -48,11 +60,17 @@ pub mod merge;
 pub mod metadata;
 pub mod node;
 mod observer;
+pub mod orders;
+pub mod plan;
+mod progress;
+pub mod records;
 mod recovery;
 pub mod remote_wait;
 mod replicas;
+mod reports;
 pub mod ring;
 pub mod router;
+mod scheduler;
 mod services;
 pub mod settings;
 pub mod shard_factory;
@@ -60,5 +78,7 @@ pub mod start;
 pub mod state;
 pub mod status;
 pub mod subscriber;
+mod surplus;
+mod survey;
 
 pub use node::ClusterNode;

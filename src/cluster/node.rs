@@ -4,7 +4,7 @@
 //! - What a node has to do follows from the metadata alone; what it has done is repeated without harm.
 //! - A node is in one cluster for the life of its data directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::closed::Closed;
+use super::records::MoveRecord;
 use super::router::Heard;
 use super::shard_factory::ShardFactory;
 use crate::bus::{Answer, Bus};
@@ -32,6 +33,8 @@ pub struct ClusterNode {
     pub name: String,
     /// Its number, which is the beginning of its name.
     pub number: NodeId,
+    /// A number that differs after each start.
+    pub(super) process: u64,
     /// The port for clients.
     pub port: u16,
     /// The port of the bus.
@@ -60,6 +63,16 @@ pub struct ClusterNode {
     pub(crate) heard: Mutex<BTreeMap<ShardId, Arc<Heard>>>,
     /// The addresses of nodes as they were last written beside the cluster's number.
     pub(super) noted_peers: Mutex<Vec<(NodeId, String)>>,
+    /// The addresses of the nodes' buses as the metadata had them last. The bus may know better ones (`addresses`).
+    pub(super) recorded: Mutex<BTreeMap<NodeId, String>>,
+    /// The nodes that did not answer when they were asked for a sign of life last.
+    pub(super) away: Mutex<BTreeSet<NodeId>>,
+    /// Another node has said that this one was removed from the cluster.
+    pub(super) heard_of_removal: AtomicBool,
+    /// The groups whose members a task of this node is changing.
+    pub(super) changing: Mutex<BTreeSet<ShardId>>,
+    /// Moves that such a task has brought to their end, with the voters after each, until the metadata know it.
+    pub(super) finished: Mutex<BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>>,
     /// The metadata are being told which shards were founded.
     pub(super) telling_founded: AtomicBool,
     /// The cluster's settings that this node has taken over.
@@ -80,6 +93,7 @@ impl ClusterNode {
         Self {
             name,
             number,
+            process: crate::clock::entropy(),
             port,
             bus_port: bus.local_address().port(),
             bus,
@@ -95,6 +109,11 @@ impl ClusterNode {
             ending: AtomicBool::new(false),
             heard: Mutex::default(),
             noted_peers: Mutex::default(),
+            recorded: Mutex::default(),
+            away: Mutex::default(),
+            heard_of_removal: AtomicBool::new(false),
+            changing: Mutex::default(),
+            finished: Mutex::default(),
             telling_founded: AtomicBool::new(false),
             obeyed: Mutex::default(),
             replies_max_bytes: AtomicUsize::new(0),
@@ -147,6 +166,24 @@ impl ClusterNode {
         self.metadata().map(|metadata| metadata.state()).filter(|state| state.id.is_some())
     }
 
+    /// The metadata with every change that was committed before the call.
+    pub(super) async fn current_state(&self) -> Result<Arc<ClusterState>, String> {
+        let metadata = self.metadata().ok_or("this node has no metadata yet")?;
+        let current = metadata.group().follower_read_index().await;
+        current.map_err(|_| "this node reaches no leader of the metadata; a majority of their voters has to run")?;
+        Ok(metadata.state())
+    }
+
+    /// Whether this node was removed from its cluster.
+    pub(super) fn is_removed(&self) -> bool {
+        self.heard_of_removal.load(Relaxed) || self.state().is_some_and(|state| state.removed.contains(&self.number))
+    }
+
+    /// Whether this node is to have a replica of a shard.
+    pub(super) fn keeps(&self, state: &ClusterState, shard: ShardId) -> bool {
+        state.holders(shard).contains(&self.number) && !self.heard_of_removal.load(Relaxed)
+    }
+
     /// A replica that this node has open.
     pub fn shard(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.shards.read().get(&shard).cloned()
@@ -173,10 +210,13 @@ impl ClusterNode {
         node == self.number || self.bus.is_connected(node)
     }
 
-    /// Tells the bus where the nodes are.
+    /// Tells the bus the recorded addresses that have changed.
     pub(super) fn place(&self, nodes: impl Iterator<Item = (NodeId, String)>) {
-        for (node, address) in nodes.filter(|&(node, _)| node != self.number) {
-            self.bus.set_address(node, &address);
+        for (node, address) in nodes {
+            let before = self.recorded.lock().insert(node, address.clone());
+            if before.as_ref() != Some(&address) && node != self.number {
+                self.bus.set_address(node, &address);
+            }
         }
     }
 

@@ -18,7 +18,6 @@ use super::services;
 use crate::bus::BusError;
 use crate::bus::{Body, Class, Target};
 use crate::clock;
-use crate::cluster::state::ClusterState;
 use crate::raft::Role;
 use crate::types::{NodeId, ShardId};
 
@@ -88,12 +87,16 @@ pub(super) async fn watch(node: Weak<ClusterNode>) {
         rounds.tick().await;
         let Some(node) = node.upgrade() else { return };
         let Some(state) = node.state() else { continue };
-        let name = |number: NodeId| name_of(&state, number);
-        let others = state.nodes.keys().copied().filter(|&number| number != node.number);
+        let name = |number: NodeId| state.label(number);
+        // A node that was removed gets no metadata any more.
+        let all = if node.is_removed() { node.bus.known_nodes() } else { state.nodes.keys().copied().collect() };
+        let others = all.into_iter().filter(|&number| number != node.number);
         let asked = &node;
         let asking = others.map(|number| async move { (number, is_there(asked, number).await) });
         let mut led: BTreeMap<ShardId, (u64, NodeId, bool)> = BTreeMap::new();
-        for (number, there) in futures_util::future::join_all(asking).await {
+        let answers = futures_util::future::join_all(asking).await;
+        *node.away.lock() = answers.iter().filter(|(_, there)| there.is_err()).map(|(number, _)| *number).collect();
+        for (number, there) in answers {
             for (shard, term, is_over) in there.iter().flat_map(|bytes| read_led(bytes)) {
                 let newest = led.entry(shard).or_insert((term, number, is_over));
                 *newest = (*newest).max((term, number, is_over));
@@ -115,14 +118,6 @@ pub(super) async fn watch(node: Weak<ClusterNode>) {
         for line in leaders.note(seen, clock::instant(), name) {
             tracing::warn!("{line}");
         }
-    }
-}
-
-/// The address and the beginning of the name, as `kvorum cluster status` shows them.
-fn name_of(state: &ClusterState, number: NodeId) -> String {
-    match state.nodes.get(&number) {
-        Some(record) => format!("{} ({})", record.client_address(), record.short_name()),
-        None => "that is not in the metadata".to_owned(),
     }
 }
 

@@ -59,7 +59,7 @@ impl ClusterNode {
                 None => anyhow::bail!("there are no metadata yet: {}", self.troubles().join("; ")),
             }
         };
-        let is_only_copy = |id: &ShardId| state.shards.get(id).is_some_and(|shard| shard.replicas == [self.number.0]);
+        let is_only_copy = |id: &ShardId| state.holders(*id) == [self.number];
         for id in self.log.damaged().into_iter().filter(is_only_copy) {
             self.accept_damage(id).await?;
         }
@@ -105,7 +105,7 @@ impl ClusterNode {
         }
         let voters = self.voters(group, replicas).await;
         let source = match self.wait_for_others(group, replicas, &voters).await {
-            Err(Lack::Leader(only)) if voters.len() == 2 => {
+            Err(Lack::Leader(only)) if voters.len() == 2 && !self.is_moving(group) => {
                 only.filter(|only| voters.contains(only)).ok_or(Lack::Leader(None))
             }
             found => found,
@@ -118,16 +118,20 @@ impl ClusterNode {
     /// Whether the others serve a shard, and have everything, without this node's replica. A leader that does not serve may be asking
     /// whose state counts.
     pub(super) async fn can_do_without(&self, shard: ShardId, replicas: &[NodeId]) -> bool {
-        let voters = replicas.iter().copied().collect();
+        let voters = self.voters(shard, replicas).await;
         self.wait_for_others(shard, replicas, &voters).await.is_ok()
+    }
+
+    fn is_moving(&self, shard: ShardId) -> bool {
+        self.state().is_some_and(|state| state.moves.contains_key(&shard))
     }
 
     /// Who votes in a group, as far as is known.
     async fn voters(&self, group: ShardId, replicas: &[NodeId]) -> BTreeSet<NodeId> {
-        if group != METADATA_GROUP {
+        if group != METADATA_GROUP && !self.is_moving(group) {
             return replicas.iter().copied().collect();
         }
-        // Every node has a replica of them, and not every one votes.
+        // Not every one of the replicas votes.
         let answers = self.ask_all(replicas, &ask::Question::Promise { group: group.0 }).await;
         let known = answers.into_values().filter_map(|reply| match reply {
             ask::Reply::Promise { voters, .. } => Some(voters),
@@ -173,15 +177,6 @@ impl ClusterNode {
             return Err("its files are half deleted, and no other node has a sound replica now".to_owned());
         }
         rebuild::finish_emptying(&self.log, group, dir).await.map_err(|error| error.to_string())
-    }
-
-    /// Whether a shard has had a leader, as the metadata are *now*. A node that has lost its own is given them entry by
-    /// entry, and sees every shard without a leader for a while: it would take its replicas for new ones, and vote.
-    pub(super) async fn is_founded(&self, shard: ShardId) -> Result<bool, String> {
-        let metadata = self.metadata().ok_or("there are no metadata")?;
-        let current = metadata.group().follower_read_index().await;
-        current.map_err(|error| format!("whether the shard is a new one cannot be asked: {error}"))?;
-        Ok(metadata.state().founded.contains(&shard))
     }
 
     /// Finds out what this node has promised in a group of which its log knows nothing any more. `replicas` know the
@@ -252,18 +247,14 @@ impl ClusterNode {
     }
 
     fn name_of(&self, node: NodeId) -> String {
-        let state = self.state();
-        let record = state.as_ref().and_then(|state| state.nodes.get(&node));
-        record.map_or_else(|| format!("node {:016x}", node.0), |record| record.client_address())
+        self.state().unwrap_or_default().address(node)
     }
 }
 
 /// What a node has said of its replica, if that is open and lacks nothing that it once had.
 fn sound(reply: &ask::Reply, group: ShardId) -> Option<&ask::ReplicaStatus> {
     match reply {
-        ask::Reply::Replicas(replicas) => {
-            replicas.get(&group.0).filter(|replica| !replica.stopped && !replica.untrusted)
-        }
+        ask::Reply::Replicas(replicas) => replicas.get(&group.0).filter(|replica| replica.is_sound()),
         _ => None,
     }
 }
@@ -296,10 +287,12 @@ fn have_everything(others: &Others<'_>, end: u64, voters: &BTreeSet<NodeId>, lef
 }
 
 /// Opens the metadata of a node that has lost them, as soon as the other nodes make it possible.
-pub(super) async fn open_metadata(node: Arc<ClusterNode>, peers: Vec<NodeId>) {
+pub(super) async fn open_metadata(node: Arc<ClusterNode>) {
     let dir = node.factory.dir.join("metadata");
     let mut was_damaged = false;
     while !node.is_ending() {
+        // Nodes that joined while this one was down are among them once a peer has told (`addresses`).
+        let peers = node.bus.known_nodes();
         let attempt = async {
             if !rebuild::is_known(&node.log, METADATA_GROUP) {
                 node.remember_promises(METADATA_GROUP, &dir, &peers).await?;

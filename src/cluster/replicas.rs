@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::closed::Stop;
+use super::membership;
 use super::node::ClusterNode;
 use crate::cluster::shard_factory::check_databases;
 use crate::cluster::state::ClusterState;
-use crate::raft::{note_damage, rebuild};
+use crate::raft::note_damage;
+use crate::raft::rebuild::{self, Promise};
 use crate::shard::{Remedy, Shard, ShardError};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
@@ -22,7 +24,8 @@ const GIVE_UP_STEP: Duration = Duration::from_secs(1);
 
 /// Closes what has stopped, and opens what is missing and due. Returns at once.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
-    let is_over = |shard: &Arc<Shard>| shard.has_failed() || is_another_history(shard);
+    let is_over =
+        |shard: &Arc<Shard>| shard.has_failed() || (is_another_history(shard) && node.keeps(state, shard.id()));
     let over: Vec<Arc<Shard>> = node.shards.read().values().filter(|shard| is_over(shard)).cloned().collect();
     for shard in over {
         let id = shard.id();
@@ -33,25 +36,31 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
             node.shards.write().remove(&id);
             tokio::spawn(close(Arc::clone(node), shard));
         } else {
-            let replicas = state.shards.get(&id).map(|record| record.replicas.iter().copied().map(NodeId).collect());
-            tokio::spawn(give_up(Arc::clone(node), shard, replicas.unwrap_or_default()));
+            tokio::spawn(give_up(Arc::clone(node), shard, state.holders(id)));
         }
     }
-    let mine = || state.shards.iter().filter(|(_, record)| record.replicas.contains(&node.number.0));
-    let count = mine().count();
+    let mine: Vec<ShardId> = state.held_by(node.number).filter(|id| node.keeps(state, *id)).collect();
+    // A new node will get its share.
+    let share = state.shards.values().map(|record| record.replicas.len()).sum::<usize>() / state.nodes.len().max(1);
+    let count = mine.len().max(share);
     let first = state.keyspaces.as_ref().map_or(&node.factory.rules, |(first, _)| first);
-    for (id, record) in mine() {
+    for id in &mine {
         if node.shard(*id).is_none() && node.closed.begin(*id) {
             let wanted = Wanted {
                 id: *id,
                 first: Arc::clone(first),
                 count,
-                replicas: record.replicas.iter().copied().map(NodeId).collect(),
+                replicas: state.holders(*id),
+                is_arriving: is_arriving(node, state, *id),
                 is_spoilt: node.closed.is_spoilt(*id),
             };
             tokio::spawn(open(Arc::clone(node), wanted));
         }
     }
+}
+
+fn is_arriving(node: &ClusterNode, state: &ClusterState, id: ShardId) -> bool {
+    state.moves.get(&id).is_some_and(|record| record.planned.to == Some(node.number))
 }
 
 /// Whether the replica holds what the shard's leader does not have, so that it is to be copied anew.
@@ -104,6 +113,8 @@ struct Wanted {
     count: usize,
     /// All nodes that have one, this one too.
     replicas: Vec<NodeId>,
+    /// A move brings it here.
+    is_arriving: bool,
     /// It has stopped again and again.
     is_spoilt: bool,
 }
@@ -114,10 +125,38 @@ impl Wanted {
         node.factory.open_replica(node.number, self.id, Arc::clone(&self.first), self.count, node.raft_options()).await
     }
 
+    /// Whether the shard has had a leader, by the metadata as they are *now*. A node that has lost its own is given them
+    /// entry by entry. It would take an old shard for a new one and vote, or ask the replicas of long ago.
+    async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, String> {
+        let state = node.current_state().await;
+        let state = state.map_err(|why| format!("whether the shard is a new one cannot be asked: {why}"))?;
+        (self.replicas, self.is_arriving) = (state.holders(self.id), is_arriving(node, &state, self.id));
+        if !self.replicas.contains(&node.number) {
+            return Err("it has moved to another node".to_owned());
+        }
+        Ok(state.founded.contains(&self.id))
+    }
+
+    /// The vote with which an empty replica begins that a move brings here. It counts as one that has lost everything, so
+    /// it elects nobody before it has caught up.
+    async fn first_promise(&self, node: &ClusterNode) -> Option<Promise> {
+        if !self.is_arriving {
+            return None;
+        }
+        if rebuild::is_known(&node.log, self.id) {
+            // It was here before, and has kept its vote.
+            return node.log.view(self.id).is_blank().then(Promise::default);
+        }
+        // Nobody counts on the votes of a replica that is no voter. So a dead voter need not tell them.
+        let membership = membership::ask_leader(node, self.id).await?;
+        (!membership.may_vote).then_some(membership.promise)
+    }
+
     /// Opens the replica; makes it anew if that is what helps and what may be done.
-    async fn open_or_rebuild(&self, node: &ClusterNode) -> Result<Arc<Shard>, String> {
+    async fn open_or_rebuild(&mut self, node: &ClusterNode) -> Result<Arc<Shard>, String> {
         let dir = node.factory.dir_of(self.id);
-        let is_forgotten = !rebuild::is_known(&node.log, self.id) && node.is_founded(self.id).await?;
+        rebuild::finish_removal(&node.log, self.id, &dir).await.map_err(|error| error.to_string())?;
+        let is_forgotten = !rebuild::is_known(&node.log, self.id) && self.is_founded(node).await?;
         let log = node.log.view(self.id);
         if self.replicas == [node.number] && (is_forgotten || log.may_lack_entries()) {
             log.miss();
@@ -125,7 +164,11 @@ impl Wanted {
                         with 'CLUSTER FAILOVER TAKEOVER'"
                 .to_owned());
         }
-        if is_forgotten {
+        // Old metadata may name a replica that this node has deleted.
+        let was_deleted = rebuild::is_known(&node.log, self.id) && log.is_blank() && !dir.exists();
+        if let Some(promise) = self.first_promise(node).await.or(was_deleted.then(Promise::default)) {
+            rebuild::adopt_promise(&node.log, self.id, &dir, promise).await.map_err(|error| error.to_string())?;
+        } else if is_forgotten {
             node.remember_promises(self.id, &dir, &self.replicas).await?;
         }
         if rebuild::is_half_empty(&node.log, self.id, &dir).await.map_err(|error| error.to_string())? {
@@ -153,9 +196,8 @@ impl Wanted {
     }
 }
 
-async fn open(node: Arc<ClusterNode>, wanted: Wanted) {
+async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
     let id = wanted.id;
-    let is_only_copy = wanted.replicas == [node.number];
     let opening = {
         let node = Arc::clone(&node);
         // A task of its own: a panic is a failure like any other.
@@ -181,6 +223,7 @@ async fn open(node: Arc<ClusterNode>, wanted: Wanted) {
         tracing::error!(shard = id.0, error = %why, "this node's replica of a shard cannot be opened; the others go on");
     }
     // The damage may have been found after an operator had accepted it.
+    let is_only_copy = node.state().is_some_and(|state| state.holders(id) == [node.number]);
     if is_only_copy && node.accepts_losses() && node.log.damaged().contains(&id) {
         match node.accept_damage(id).await {
             Ok(()) => node.closed.hurry(),

@@ -22,7 +22,7 @@ use crate::command::{CommandSpec, Shards, keys_of};
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::types::slot::slot_of;
-use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
+use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
 
 /// A shard, and where its commands are executed.
 pub struct Target {
@@ -44,6 +44,8 @@ pub struct Heard {
     in_vain: AtomicUsize,
     /// The leader uses more memory than it may.
     is_over_memory: AtomicBool,
+    /// The replica in this process is coming or going. It may be empty, and may hear of no leader.
+    is_in_transit: AtomicBool,
 }
 
 impl Heard {
@@ -55,6 +57,16 @@ impl Heard {
     /// The leader says whether it uses more memory than it may.
     pub fn note_memory(&self, is_over: bool) {
         self.is_over_memory.store(is_over, Ordering::Relaxed);
+    }
+
+    /// The metadata say whether the replica in this process is coming or going.
+    pub fn note_transit(&self, is_in_transit: bool) {
+        self.is_in_transit.store(is_in_transit, Ordering::Relaxed);
+    }
+
+    /// Whether the replica in this process is coming or going.
+    pub fn is_in_transit(&self) -> bool {
+        self.is_in_transit.load(Ordering::Relaxed)
     }
 
     /// Somebody says who leads.
@@ -97,9 +109,14 @@ impl Target {
         self.local.as_ref().filter(|shard| self.replicas.is_empty() || shard.leads())
     }
 
-    /// Who has replicas.
-    pub fn replicas(&self) -> &[NodeId] {
-        &self.replicas
+    /// Whether this node, `own`, should have a complete replica.
+    pub fn is_kept_by(&self, own: NodeId) -> bool {
+        self.replicas.contains(&own) && (!self.heard.is_in_transit() || self.serving().is_some())
+    }
+
+    /// Whether the replica in this process may answer a read although it does not lead.
+    pub fn may_read_here(&self, policy: ReadPolicy) -> bool {
+        policy.any_replica() && !self.heard.is_in_transit()
     }
 
     /// Who leads, as far as is known here.
@@ -107,11 +124,11 @@ impl Target {
         self.leader_by_raft().unwrap_or_else(|| self.heard.leader())
     }
 
-    /// Who leads as the replica in this process has it; `None` without a replica that is open.
+    /// Who leads as the replica in this process has it; `None` without an open replica that would know.
     fn leader_by_raft(&self) -> Option<Option<NodeId>> {
         let shard = self.local.as_ref()?;
         let now = *shard.leadership().borrow();
-        (now.role != Role::Stopped).then_some(now.leader)
+        (now.role == Role::Leader || (now.role != Role::Stopped && !self.heard.is_in_transit())).then_some(now.leader)
     }
 
     /// Whether another node leads, which refuses commands that may need memory.

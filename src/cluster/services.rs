@@ -14,3 +14,11 @@ pub(super) const REMOTE_WAIT: u8 = SERVICE_FIRST_FREE + 3;
 pub(super) const CALL_OFF: u8 = SERVICE_FIRST_FREE + 4;
 /// Are you there?
 pub(super) const PRESENCE: u8 = SERVICE_FIRST_FREE + 5;
+/// How are you? See `reports`.
+pub(super) const REPORT: u8 = SERVICE_FIRST_FREE + 6;
+/// Here I am; see `addresses`.
+pub(super) const ANNOUNCE: u8 = SERVICE_FIRST_FREE + 7;
+/// Am I a member of this shard? See `membership`.
+pub(super) const MEMBERSHIP: u8 = SERVICE_FIRST_FREE + 8;
+/// Are you an empty node, and which? See `join`.
+pub(super) const IDENTIFY: u8 = SERVICE_FIRST_FREE + 9;

@@ -13,9 +13,14 @@ use super::node::ClusterNode;
 use super::subscriber::Subscriber;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::state::{ClusterState, setting_name};
+use crate::level::Level;
+use crate::settings::Setting;
 
 /// How long a change may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The settings that nodes know from [`Level::MEMBERSHIP`] on.
+const SINCE_MEMBERSHIP: [Setting; 3] =
+    [Setting::NodeTimeout, Setting::ReplicaReplacementDelay, Setting::ReplaceWipedNodes];
 
 impl ClusterNode {
     /// Changes settings on all nodes of the cluster, and returns when this node has the change.
@@ -24,6 +29,10 @@ impl ClusterNode {
     /// In words; whether the change was made is unknown then.
     pub async fn set_cluster_wide(&self, values: &[(&str, String)]) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
+        let is_new = |(name, _): &(&str, String)| Setting::named(name).is_some_and(|it| SINCE_MEMBERSHIP.contains(&it));
+        if !Level::MEMBERSHIP.is_in_force() && values.iter().any(is_new) {
+            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::MEMBERSHIP));
+        }
         let changes = values.iter().map(|(name, value)| (setting_name(name), Some(value.clone().into_bytes())));
         self.commit(Transaction::new(None, changes.collect()), deadline).await?;
         let Some(metadata) = self.metadata() else { return Ok(()) };

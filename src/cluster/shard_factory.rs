@@ -73,8 +73,8 @@ impl ShardFactory {
         Ok(opened)
     }
 
-    /// Opens this node's replica of a shard, which began with the list of keyspaces `first`. The budgets of engines are
-    /// divided by `count`, which is how many there will be.
+    /// Opens this node's replica of a shard, which began with the list of keyspaces `first`. File descriptors and address
+    /// space are divided by `count`, which is how many there will be.
     ///
     /// # Errors
     /// See [`ShardError`]; nothing of it is left open then.
@@ -92,6 +92,15 @@ impl ShardFactory {
     /// The directory of a shard.
     pub fn dir_of(&self, id: ShardId) -> PathBuf {
         self.dir.join(format!("shard-{}", id.0))
+    }
+
+    /// The shards that have a directory, be it half deleted.
+    ///
+    /// # Errors
+    /// When the data directory cannot be read.
+    pub fn stored(&self) -> std::io::Result<Vec<ShardId>> {
+        let number = |path: PathBuf| path.file_stem()?.to_str()?.strip_prefix("shard-")?.parse().ok().map(ShardId);
+        std::fs::read_dir(&self.dir)?.filter_map(|entry| entry.map(|entry| number(entry.path())).transpose()).collect()
     }
 
     fn options(
@@ -157,17 +166,31 @@ pub fn shared(settings: &Settings) -> Shared {
     }
 }
 
-/// The budgets of one shard's engines: the settings are about those of all shards together.
+/// The budgets of one shard's engines. All LSM engines of a process share one cache and one bound on write buffers.
+/// File descriptors and address space are divided.
 fn row_options(settings: &Settings, shards: usize) -> RowOptions {
     let bytes = |setting| usize::try_from(settings.unsigned(setting)).unwrap_or(usize::MAX);
     let map_bytes_max = BTREE_MAPS_MAX_BYTES / shards as u64;
     RowOptions {
-        lsm_block_cache_bytes: bytes(Setting::LsmBlockCacheBytes) / shards,
-        lsm_write_buffer_bytes: (bytes(Setting::LsmWriteBufferBytes) / shards).max(LSM_WRITE_BUFFER_MIN_BYTES),
+        lsm_block_cache_bytes: bytes(Setting::LsmBlockCacheBytes),
+        lsm_write_buffer_bytes: bytes(Setting::LsmWriteBufferBytes).max(LSM_WRITE_BUFFER_MIN_BYTES),
         lsm_files_max: i32::try_from(Descriptors::of(settings).lsm_files(shards)).unwrap_or(i32::MAX),
         btree_map_bytes: usize::try_from(settings.unsigned(Setting::BtreeMapBytes).min(map_bytes_max))
             .unwrap_or(usize::MAX),
         durable: settings.bool(Setting::Appendonly),
         ..RowOptions::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_that_all_shards_share_is_as_large_as_configured() {
+        let settings =
+            Settings::with(&[("lsm-block-cache-bytes", "64mb"), ("lsm-write-buffer-bytes", "32mb")]).unwrap();
+        let options = row_options(&settings, 8);
+        assert_eq!((options.lsm_block_cache_bytes, options.lsm_write_buffer_bytes), (64 << 20, 32 << 20));
     }
 }

@@ -12,7 +12,10 @@ use super::access::Access;
 use super::node::ClusterNode;
 use super::shard_factory::ShardFactory;
 use super::subscriber::Subscriber;
-use super::{ask, clocks, controller, forward, join, observer, recovery, remote_wait};
+use super::{
+    addresses, ask, clocks, controller, coordinator, forward, join, membership, observer, recovery, remote_wait,
+    reports, surplus,
+};
 use crate::bus::{Bus, BusOptions};
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
 use crate::cluster::state::node_number;
@@ -53,6 +56,7 @@ impl ClusterNode {
         };
         let node = Arc::new(Self::new(name, number, port, bus, factory));
         if cluster.is_some() {
+            surplus::find_stored(&node)?;
             let peers = data_dir.peers()?;
             node.place(peers.iter().cloned());
             let peers: Vec<NodeId> = peers.into_iter().map(|(peer, _)| peer).filter(|peer| *peer != number).collect();
@@ -62,7 +66,7 @@ impl ClusterNode {
                 Err(MetadataError::Open(error)) if peers.is_empty() || !error.is_damage() => return Err(error.into()),
                 Err(error @ MetadataError::Raft(_)) => return Err(error.into()),
                 // The others have them.
-                Ok(()) | Err(_) => drop(tokio::spawn(recovery::open_metadata(Arc::clone(&node), peers))),
+                Ok(()) | Err(_) => drop(tokio::spawn(recovery::open_metadata(Arc::clone(&node)))),
             }
         }
         Ok(node)
@@ -74,9 +78,14 @@ impl ClusterNode {
         forward::serve(self);
         remote_wait::serve(self);
         ask::serve(self);
+        addresses::serve(self);
+        membership::serve(self);
+        reports::serve(self);
         clocks::follow(self);
         observer::serve(self);
         self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));
+        tokio::spawn(addresses::announce_forever(Arc::downgrade(self)));
+        tokio::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));
         tokio::spawn(controller::follow(server, Arc::clone(self)));
     }
 }

@@ -9,19 +9,27 @@
 //! | `keyspace/…`, `keyspaces` | lists of keyspaces, see `keyspaces` |
 //! | `cluster/id` | the cluster's number, 16 bytes |
 //! | `cluster/level` | the feature level in force, one byte; [`Level::FIRST`] when it is not there |
+//! | `cluster/paused` | nothing: no moves begin |
+//! | `cluster/replicas` | the replication factor; without it, the most replicas that a shard has |
 //! | `cluster/ring` | the ring, see `ring` |
+//! | `details/NNNN` | a node's [`NodeDetails`]; NNNN as for `node` |
 //! | `founded/NNNN` | nothing: the shard has had a leader; NNNN as for `shard` |
+//! | `job/NNNN` | a [`Job`]; NNNN is its number in 16 hexadecimal digits |
+//! | `move/NNNN` | a shard's [`MoveRecord`]; NNNN as for `shard` |
 //! | `node/NNNN` | a [`NodeRecord`]; NNNN is the node's number in 16 hexadecimal digits |
+//! | `removed/NNNN` | nothing: the node has left for good; NNNN as for `node` |
 //! | `setting/NAME` | the value of a setting that all nodes share, as text |
 //! | `shard/NNNN` | a [`ShardRecord`]; NNNN is the shard's number in 8 hexadecimal digits |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bincode::{Decode, Encode};
 
 use super::keyspace_records;
+use super::plan::{NodeView, ShardView, View, plan_leaders, plan_moves};
+use super::records::{Endpoint, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, ShardRecord};
 use super::ring::Ring;
 use crate::level::Level;
 use crate::storage::KeyspaceRules;
@@ -29,64 +37,22 @@ use crate::types::{NodeId, ShardId};
 
 /// Names and values, as the metadata group has them.
 pub type Map = BTreeMap<String, Vec<u8>>;
+/// Values to set (`Some`) and names to remove (`None`).
+pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 
 const ID: &str = "cluster/id";
 const LEVEL: &str = "cluster/level";
+const PAUSED: &str = "cluster/paused";
+const REPLICAS: &str = "cluster/replicas";
 const RING: &str = "cluster/ring";
+const DETAILS: &str = "details/";
 const FOUNDED: &str = "founded/";
+const JOB: &str = "job/";
+const MOVE: &str = "move/";
 const NODE: &str = "node/";
+const REMOVED: &str = "removed/";
 const SETTING: &str = "setting/";
 const SHARD: &str = "shard/";
-
-/// Digits of a node's name that are enough for people.
-const SHORT_NAME: usize = 8;
-
-/// Nodes that vote in the metadata group, at most; the others follow it.
-pub const METADATA_VOTERS_MAX: usize = 5;
-
-/// A node of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct NodeRecord {
-    /// Its name: 40 hexadecimal digits, made once and kept in its data directory.
-    pub name: String,
-    /// Where clients reach it.
-    pub host: String,
-    /// The port for clients.
-    pub port: u16,
-    /// The port of the bus.
-    pub bus_port: u16,
-}
-
-impl NodeRecord {
-    /// Where its bus listens, `host:port`.
-    pub fn bus_address(&self) -> String {
-        address(&self.host, self.bus_port)
-    }
-
-    /// Where clients reach it, `host:port`.
-    pub fn client_address(&self) -> String {
-        address(&self.host, self.port)
-    }
-
-    /// The part of its name that is shown to people.
-    pub fn short_name(&self) -> &str {
-        &self.name[..SHORT_NAME.min(self.name.len())]
-    }
-}
-
-/// `host:port`, with brackets around an IPv6 address.
-pub fn address(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// A shard of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ShardRecord {
-    /// Its name: 40 hexadecimal digits.
-    pub name: String,
-    /// Numbers of the nodes that keep a replica. The first is the one that should lead.
-    pub replicas: Vec<u64>,
-}
 
 /// What the nodes agree on, at one epoch.
 #[derive(Clone, Debug, Default)]
@@ -99,6 +65,18 @@ pub struct ClusterState {
     pub level: Level,
     /// All nodes.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
+    /// The coordinator's knowledge of them; [`ClusterState::details`] has a default.
+    pub details: BTreeMap<NodeId, NodeDetails>,
+    /// Nodes that have left for good.
+    pub removed: BTreeSet<NodeId>,
+    /// Replicas that each shard should have, as far as there are nodes.
+    pub replication_factor: usize,
+    /// The moves under way.
+    pub moves: BTreeMap<ShardId, MoveRecord>,
+    /// The jobs that run and the last that have ended, by number.
+    pub jobs: BTreeMap<u64, Job>,
+    /// An operator has said that no moves are to begin.
+    pub is_paused: bool,
     /// All shards.
     pub shards: BTreeMap<ShardId, ShardRecord>,
     /// Shards that have had a leader. Their data are with their replicas: one that is empty has lost what it had, and
@@ -118,7 +96,6 @@ impl ClusterState {
     /// # Errors
     /// When a value is damaged, or of a newer version.
     pub fn read(map: &Map, epoch: u64) -> io::Result<Self> {
-        let damaged = |name: &str| io::Error::new(io::ErrorKind::InvalidData, format!("damaged metadata value {name}"));
         let mut state = Self { epoch, ..Self::default() };
         // First: of a newer level nothing else may be as it is here.
         if let Some(level) = map.get(LEVEL) {
@@ -133,18 +110,18 @@ impl ClusterState {
         if let Some(ring) = map.get(RING) {
             state.ring = Ring::decode(ring).map_err(|_| damaged(RING))?;
         }
-        for (name, value) in prefixed(map, NODE) {
-            let number = u64::from_str_radix(&name[NODE.len()..], 16).map_err(|_| damaged(name))?;
-            state.nodes.insert(NodeId(number), crate::codec::decode(value)?);
-        }
-        for (name, value) in prefixed(map, SHARD) {
-            let number = u32::from_str_radix(&name[SHARD.len()..], 16).map_err(|_| damaged(name))?;
-            state.shards.insert(ShardId(number), crate::codec::decode(value)?);
-        }
-        for (name, _) in prefixed(map, FOUNDED) {
-            let number = u32::from_str_radix(&name[FOUNDED.len()..], 16).map_err(|_| damaged(name))?;
-            state.founded.insert(ShardId(number));
-        }
+        state.nodes = read_records(map, NODE)?;
+        state.details = read_records(map, DETAILS)?;
+        state.shards = read_records(map, SHARD)?;
+        state.moves = read_records(map, MOVE)?;
+        state.jobs = read_records(map, JOB)?;
+        state.founded = prefixed(map, FOUNDED).map(|(name, _)| read_key(name, FOUNDED)).collect::<io::Result<_>>()?;
+        state.removed = prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<_>>()?;
+        state.is_paused = map.contains_key(PAUSED);
+        state.replication_factor = match map.get(REPLICAS) {
+            Some(value) => crate::codec::decode(value)?,
+            None => state.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0),
+        };
         for (name, value) in prefixed(map, SETTING) {
             let value = String::from_utf8(value.clone()).map_err(|_| damaged(name))?;
             state.settings.insert(name[SETTING.len()..].to_owned(), value);
@@ -158,16 +135,129 @@ impl ClusterState {
     ///
     /// # Errors
     /// When a record cannot be encoded.
-    pub fn creation(&self) -> io::Result<Vec<(String, Vec<u8>)>> {
+    pub fn creation(&self) -> io::Result<Changes> {
         let id = self.id.ok_or_else(|| io::Error::other("a cluster without a number"))?;
-        let mut values = vec![(ID.to_owned(), id.to_le_bytes().to_vec()), (RING.to_owned(), self.ring.encode())];
-        for (node, record) in &self.nodes {
-            values.push((node_name(*node), crate::codec::encode(record)?));
+        let mut changes = self.changes_since(&Self::default())?;
+        changes.extend([(ID.to_owned(), Some(id.to_le_bytes().to_vec())), (RING.to_owned(), Some(self.ring.encode()))]);
+        Ok(changes)
+    }
+
+    /// The changes that give `before` the nodes, shards, moves and jobs of this state.
+    ///
+    /// # Errors
+    /// When a record cannot be encoded.
+    pub fn changes_since(&self, before: &Self) -> io::Result<Changes> {
+        let mut changes = changed_records(NODE, &before.nodes, &self.nodes)?;
+        changes.extend(changed_records(DETAILS, &before.details, &self.details)?);
+        changes.extend(changed_records(SHARD, &before.shards, &self.shards)?);
+        changes.extend(changed_records(MOVE, &before.moves, &self.moves)?);
+        changes.extend(changed_records(JOB, &before.jobs, &self.jobs)?);
+        changes.extend(self.removed.difference(&before.removed).map(|node| (node.name(REMOVED), Some(Vec::new()))));
+        if self.is_paused != before.is_paused {
+            changes.push((PAUSED.to_owned(), self.is_paused.then(Vec::new)));
         }
-        for (shard, record) in &self.shards {
-            values.push((shard_name(*shard), crate::codec::encode(record)?));
+        if !changes.is_empty() {
+            // An older build has not written it, and after a move the shards may no longer tell.
+            changes.push((REPLICAS.to_owned(), Some(crate::codec::encode(&self.replication_factor)?)));
         }
-        Ok(values)
+        Ok(changes)
+    }
+
+    /// The coordinator's knowledge of a node.
+    pub fn details(&self, node: NodeId) -> &NodeDetails {
+        static NOTHING: LazyLock<NodeDetails> = LazyLock::new(NodeDetails::default);
+        self.details.get(&node).unwrap_or(&NOTHING)
+    }
+
+    /// The nodes that keep a replica of a shard, with the one that is getting it. All members of its group are among them.
+    pub fn holders(&self, shard: ShardId) -> Vec<NodeId> {
+        let replicas = self.shards.get(&shard).into_iter().flat_map(|record| record.replicas.iter().copied());
+        replicas.chain(self.moves.get(&shard).and_then(|record| record.planned.to)).collect()
+    }
+
+    /// The shards of which a node is a holder.
+    pub fn held_by(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
+        let kept = self.shards.iter().filter(move |(_, record)| record.replicas.contains(&node)).map(|(id, _)| *id);
+        kept.chain(self.moves.iter().filter(move |(_, record)| record.planned.to == Some(node)).map(|(id, _)| *id))
+    }
+
+    /// The jobs that run, with their numbers.
+    pub fn running_jobs(&self) -> impl Iterator<Item = (u64, &Job)> {
+        self.jobs.iter().filter(|(_, job)| job.state == JobState::Running).map(|(number, job)| (*number, job))
+    }
+
+    /// The number of a running job of some kind about a node, or about none.
+    pub fn running_job(&self, node: Option<NodeId>, is_kind: impl Fn(JobKind) -> bool) -> Option<u64> {
+        self.running_jobs().find(|(_, job)| job.node == node && is_kind(job.kind)).map(|(number, _)| number)
+    }
+
+    /// Adds a job, and answers its number.
+    pub fn begin_job(&mut self, kind: JobKind, node: Option<NodeId>) -> u64 {
+        let number = self.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
+        let address = node.map(|node| self.address(node)).unwrap_or_default();
+        self.jobs.insert(number, Job { kind, node, address, state: JobState::Running, moves_done: 0, bytes_done: 0 });
+        number
+    }
+
+    /// Whether a node is being removed or replaced.
+    pub fn is_leaving(&self, node: NodeId) -> bool {
+        self.running_job(Some(node), JobKind::is_departure).is_some()
+    }
+
+    /// Whether leadership may be handed to a node. An election can make any voter a leader.
+    pub fn may_lead(&self, node: NodeId) -> bool {
+        let details = self.details(node);
+        details.suspect_since_ms.is_none()
+            && details.probation_until_ms.is_none()
+            && self.running_job(Some(node), |kind| kind.is_departure() || kind.is_drain()).is_none()
+    }
+
+    /// The planner's view, without what only reports tell.
+    pub fn view(&self) -> View {
+        let node = |id: &NodeId| {
+            let details = self.details(*id);
+            let job = self.running_job(Some(*id), |kind| kind.is_departure() || kind.is_drain());
+            let job = job.map(|job| self.jobs[&job].kind);
+            let is_sound = details.broken_since_ms.is_empty() && details.avoided_until_ms.is_none();
+            let is_there = details.endpoint.is_some() && details.suspect_since_ms.is_none();
+            let leaving = job.is_some_and(JobKind::is_departure).then_some(Reason::Leaving);
+            let view = NodeView {
+                zone: details.zone.clone(),
+                takes_replicas: is_there && is_sound && job.is_none() && !details.is_cordoned,
+                may_lead: self.may_lead(*id),
+                evacuated: leaving.or(details.is_lost.then_some(Reason::Lost)),
+                successor: if let Some(JobKind::Replace(new)) = job { Some(new) } else { None },
+            };
+            (*id, view)
+        };
+        let shard = |(id, record): (&ShardId, &ShardRecord)| {
+            let replicas = match self.moves.get(id) {
+                Some(under_way) if !under_way.is_aborted => under_way.planned.applied_to(&record.replicas),
+                _ => record.replicas.clone(),
+            };
+            (*id, ShardView { replicas, is_moving: self.moves.contains_key(id), ..ShardView::default() })
+        };
+        View {
+            nodes: self.nodes.keys().map(node).collect(),
+            shards: self.shards.iter().map(shard).collect(),
+            replication_factor: self.replication_factor,
+        }
+    }
+
+    /// The record that a node should have which tells this endpoint.
+    pub fn record_at(&self, node: NodeId, endpoint: &Endpoint) -> Option<NodeRecord> {
+        Some(self.nodes.get(&node)?.at(self.details(node).endpoint.as_ref().unwrap_or(endpoint), endpoint))
+    }
+
+    /// A node's address for clients; its number if it has no record.
+    pub fn address(&self, node: NodeId) -> String {
+        self.nodes.get(&node).map_or_else(|| format!("node {:016x}", node.0), NodeRecord::client_address)
+    }
+
+    /// A node's address and the beginning of its name, as `kvorum cluster status` shows them.
+    pub fn label(&self, node: NodeId) -> String {
+        let known = |record: &NodeRecord| format!("{} ({})", record.client_address(), record.short_name());
+        self.nodes.get(&node).map_or_else(|| format!("{:016x}", node.0), known)
     }
 
     /// The node with a name.
@@ -181,19 +271,67 @@ pub fn level_value(level: Level) -> (String, Vec<u8>) {
     (LEVEL.to_owned(), vec![level.0])
 }
 
-/// Under which name a node's record is kept.
-pub fn node_name(node: NodeId) -> String {
-    format!("{NODE}{:016x}", node.0)
+/// The number in the name of a record.
+trait Key: Copy + Ord {
+    fn name(self, prefix: &str) -> String;
+    fn parse(digits: &str) -> Option<Self>;
 }
 
-/// Under which name a shard's record is kept.
-pub fn shard_name(shard: ShardId) -> String {
-    format!("{SHARD}{:08x}", shard.0)
+impl Key for u64 {
+    fn name(self, prefix: &str) -> String {
+        format!("{prefix}{self:016x}")
+    }
+
+    fn parse(digits: &str) -> Option<Self> {
+        u64::from_str_radix(digits, 16).ok()
+    }
+}
+
+impl Key for NodeId {
+    fn name(self, prefix: &str) -> String {
+        self.0.name(prefix)
+    }
+
+    fn parse(digits: &str) -> Option<Self> {
+        u64::parse(digits).map(Self)
+    }
+}
+
+impl Key for ShardId {
+    fn name(self, prefix: &str) -> String {
+        format!("{prefix}{:08x}", self.0)
+    }
+
+    fn parse(digits: &str) -> Option<Self> {
+        u32::from_str_radix(digits, 16).ok().map(Self)
+    }
+}
+
+fn damaged(name: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("damaged metadata value {name}"))
+}
+
+fn read_key<K: Key>(name: &str, prefix: &str) -> io::Result<K> {
+    K::parse(&name[prefix.len()..]).ok_or_else(|| damaged(name))
+}
+
+fn read_records<K: Key, V: Decode<()>>(map: &Map, prefix: &str) -> io::Result<BTreeMap<K, V>> {
+    prefixed(map, prefix).map(|(name, value)| Ok((read_key(name, prefix)?, crate::codec::decode(value)?))).collect()
+}
+
+fn changed_records<K: Key, V: Encode + PartialEq>(
+    prefix: &str,
+    before: &BTreeMap<K, V>,
+    now: &BTreeMap<K, V>,
+) -> io::Result<Changes> {
+    let gone = before.keys().filter(|key| !now.contains_key(key)).map(|key| Ok((key.name(prefix), None)));
+    let changed = now.iter().filter(|(key, value)| before.get(key) != Some(value));
+    gone.chain(changed.map(|(key, value)| Ok((key.name(prefix), Some(crate::codec::encode(value)?))))).collect()
 }
 
 /// Under which name it is kept that a shard was founded.
 pub fn founded_name(shard: ShardId) -> String {
-    format!("{FOUNDED}{:08x}", shard.0)
+    shard.name(FOUNDED)
 }
 
 /// Under which name the value of a setting is kept.
@@ -217,14 +355,9 @@ pub enum LayoutError {
     /// There is nothing to lay it out on.
     #[error("a cluster has at least one node")]
     NoNodes,
-    /// More replicas than nodes.
-    #[error("{replicas} replicas of each shard need {replicas} nodes, and there are {nodes}")]
-    TooFewNodes {
-        /// Replicas asked for.
-        replicas: usize,
-        /// Nodes there are.
-        nodes: usize,
-    },
+    /// No replicas are asked for.
+    #[error("a shard has at least one replica")]
+    NoReplicas,
     /// A number of shards that the slots cannot be divided over.
     #[error("the number of shards must be between 1 and {}", SHARDS_MAX)]
     BadShards,
@@ -234,7 +367,7 @@ pub enum LayoutError {
 pub const SHARDS_MAX: usize = 1024;
 
 /// Lays out a new cluster: `shards` shards over the nodes in their order, each with `replicas` replicas
-/// on different nodes. Leaders and replicas are spread evenly: shard i begins at node i, and
+/// on different nodes, as far as there are nodes. Leaders and replicas are spread evenly: shard i begins at node i, and
 /// its other replicas follow at a distance that changes from round to round, so that the load of a
 /// failed node falls on many.
 ///
@@ -244,17 +377,17 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
     if nodes.is_empty() {
         return Err(LayoutError::NoNodes);
     }
-    if replicas == 0 || replicas > nodes.len() {
-        return Err(LayoutError::TooFewNodes { replicas, nodes: nodes.len() });
+    if replicas == 0 {
+        return Err(LayoutError::NoReplicas);
     }
     if shards == 0 || shards > SHARDS_MAX {
         return Err(LayoutError::BadShards);
     }
-    let mut state = ClusterState { id: Some(id), ..ClusterState::default() };
+    let mut state = ClusterState { id: Some(id), replication_factor: replicas, ..ClusterState::default() };
     let mut numbers = Vec::new();
     for record in nodes {
         let number = node_number(&record.name).unwrap_or(NodeId(2));
-        numbers.push(number.0);
+        numbers.push(number);
         state.nodes.insert(number, record);
     }
     let count = numbers.len();
@@ -262,9 +395,9 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
         let number = ShardId(index as u32 + 1);
         // With three nodes the rounds alternate 1,2 and 2,1.
         let stride = if count > 2 { 1 + (index / count) % (count - 1) } else { 1 };
-        let mut chosen: Vec<u64> = Vec::with_capacity(replicas);
+        let mut chosen = Vec::new();
         let mut at = index % count;
-        while chosen.len() < replicas {
+        while chosen.len() < replicas.min(count) {
             if !chosen.contains(&numbers[at]) {
                 chosen.push(numbers[at]);
                 at = (at + stride) % count;
@@ -273,10 +406,16 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
             }
         }
         state.shards.insert(number, ShardRecord { name: shard_hex(id, number), replicas: chosen });
-        state
-            .ring
-            .add(number, super::ring::DEFAULT_WEIGHT, super::ring::DEFAULT_VIRTUAL_NODES)
-            .map_err(|_| LayoutError::BadShards)?;
+    }
+    state.ring = Ring::even(&state.shards.keys().copied().collect());
+    // Else the new cluster would begin with moves.
+    let mut view = state.view();
+    view.nodes.values_mut().for_each(|node| node.takes_replicas = true);
+    for planned in plan_moves(&view) {
+        state.shards.entry(planned.shard).and_modify(|shard| shard.replicas = planned.applied_to(&shard.replicas));
+    }
+    for (id, leader) in plan_leaders(&state.view()) {
+        state.shards.entry(id).and_modify(|shard| shard.replicas.sort_by_key(|node| *node != leader));
     }
     Ok(state)
 }
@@ -309,7 +448,7 @@ mod tests {
     #[test]
     fn replicas_and_leaders_are_spread() {
         for (count, shards, replicas) in
-            [(3, 8, 3), (3, 9, 3), (5, 20, 3), (7, 42, 3), (2, 4, 2), (1, 3, 1), (4, 12, 3)]
+            [(3, 8, 3), (3, 9, 3), (5, 20, 3), (7, 42, 3), (2, 4, 2), (1, 3, 1), (4, 12, 3), (5, 8, 3)]
         {
             let state = lay_out(7, nodes(count), shards, replicas).unwrap();
             assert_eq!(state.shards.len(), shards);
@@ -321,20 +460,21 @@ mod tests {
                 assert_eq!(different.len(), replicas, "replicas of a shard are on different nodes");
                 *leaders.entry(record.replicas[0]).or_insert(0) += 1;
                 for node in &record.replicas {
-                    assert!(state.nodes.contains_key(&NodeId(*node)));
+                    assert!(state.nodes.contains_key(node));
                     *all.entry(*node).or_insert(0) += 1;
                 }
             }
-            let spread = |counts: &BTreeMap<u64, i32>| counts.values().max().unwrap() - counts.values().min().unwrap();
+            let spread =
+                |counts: &BTreeMap<NodeId, i32>| counts.values().max().unwrap() - counts.values().min().unwrap();
             assert!(spread(&leaders) <= 1, "{count} nodes, {shards} shards: leaders {leaders:?}");
-            assert!(spread(&all) <= replicas as i32, "{count} nodes, {shards} shards: replicas {all:?}");
+            assert!(spread(&all) <= 1, "{count} nodes, {shards} shards: replicas {all:?}");
         }
     }
 
     #[test]
     fn a_state_comes_back_from_its_values() {
         let state = lay_out(99, nodes(3), 8, 3).unwrap();
-        let map: Map = state.creation().unwrap().into_iter().collect();
+        let map: Map = state.creation().unwrap().into_iter().map(|(name, value)| (name, value.unwrap())).collect();
         let back = ClusterState::read(&map, 5).unwrap();
         assert_eq!(back.id, Some(99));
         assert_eq!(back.epoch, 5);
@@ -361,7 +501,7 @@ mod tests {
     #[test]
     fn impossible_layouts_are_refused() {
         assert_eq!(lay_out(1, vec![], 1, 1).unwrap_err(), LayoutError::NoNodes);
-        assert_eq!(lay_out(1, nodes(2), 1, 3).unwrap_err(), LayoutError::TooFewNodes { replicas: 3, nodes: 2 });
+        assert_eq!(lay_out(1, nodes(2), 1, 0).unwrap_err(), LayoutError::NoReplicas);
         assert_eq!(lay_out(1, nodes(2), 0, 1).unwrap_err(), LayoutError::BadShards);
     }
 

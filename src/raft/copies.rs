@@ -8,7 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bincode::{Decode, Encode};
 use parking_lot::Mutex;
+
+use crate::types::NodeId;
+
+/// The progress of a copy. Both numbers are 0 while its file is being written, and equal while it is being installed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct CopyProgress {
+    /// Bytes that the receiver has.
+    pub sent_bytes: u64,
+    /// The length of the file.
+    pub total_bytes: u64,
+}
 
 /// The replicas of one group that are sent a copy, or catch up after one.
 #[derive(Default)]
@@ -22,6 +34,7 @@ struct Copy {
     /// The last entry that it contains.
     contained: u64,
     is_installed: bool,
+    progress: CopyProgress,
 }
 
 /// A copy that is being sent. Dropping it before the copy is installed lets the log go.
@@ -33,7 +46,7 @@ pub(super) struct Sending {
 impl Copies {
     /// Holds the log behind a copy that is about to be sent to a node.
     pub(super) fn send(self: &Arc<Self>, node: u64, contained: u64) -> Sending {
-        self.by_node.lock().insert(node, Copy { contained, is_installed: false });
+        self.by_node.lock().insert(node, Copy { contained, is_installed: false, progress: CopyProgress::default() });
         Sending { copies: Arc::clone(self), node }
     }
 
@@ -50,6 +63,16 @@ impl Copies {
             !copy.is_installed || copy.contained < level.min(last)
         });
         copies.values().map(|copy| copy.contained + 1).min()
+    }
+
+    /// The copies that are not installed yet.
+    pub(super) fn under_way(&self) -> BTreeMap<NodeId, CopyProgress> {
+        let copies = self.by_node.lock();
+        copies
+            .iter()
+            .filter(|(_, copy)| !copy.is_installed)
+            .map(|(node, copy)| (NodeId(*node), copy.progress))
+            .collect()
     }
 
     /// Whether there is anybody.
@@ -69,6 +92,10 @@ impl Copies {
 }
 
 impl Sending {
+    pub(super) fn note(&self, progress: CopyProgress) {
+        self.copies.by_node.lock().entry(self.node).and_modify(|copy| copy.progress = progress);
+    }
+
     /// The other has it, and goes on with the log.
     pub(super) fn installed(self) {
         if let Some(copy) = self.copies.by_node.lock().get_mut(&self.node) {

@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 
 use super::Role;
+use super::copies::CopyProgress;
 use super::group::Group;
 use super::peers::{DAMAGED, Member, UNFIT};
 use super::types::{LeaderId, PeerNode, TypeConfig, Vote};
@@ -23,6 +24,26 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 const CATCH_UP_ENTRIES: u64 = 64;
 /// Longest election timeouts that handing leadership over may take.
 const TRANSFER_TIMEOUTS: u32 = 4;
+
+/// The committed members of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Members {
+    /// The term of the leader that tells them.
+    pub term: u64,
+    /// The voters. During a joint change, the new ones.
+    pub voters: BTreeSet<NodeId>,
+    /// All other members.
+    pub learners: BTreeSet<NodeId>,
+    /// A joint change is unfinished: the old voters still vote too.
+    pub is_joint: bool,
+}
+
+impl Members {
+    /// Whether a node is a voter or a learner.
+    pub fn contains(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || self.learners.contains(&node)
+    }
+}
 
 /// Why the members of a group were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,6 +113,31 @@ fn invalid(error: impl Display) -> MembershipError {
 }
 
 impl Group {
+    /// The members, after a majority has confirmed that this node leads.
+    ///
+    /// # Errors
+    /// [`MembershipError::InProgress`] while the log has a membership that is not committed.
+    pub async fn members(&self) -> Result<Members, MembershipError> {
+        let super::Leadership { term, leader, .. } = *self.leadership().borrow();
+        // Once it has committed in its term, no change that an earlier leader began can still take effect.
+        let confirmed = async { self.wait_applied(self.read_index().await?).await };
+        confirmed.await.map_err(|_| MembershipError::NotLeader { leader })?;
+        let committed = self.raft().with_raft_state(|state| {
+            let (committed, effective) = (state.membership_state.committed(), state.membership_state.effective());
+            (committed.log_id() == effective.log_id()).then(|| committed.membership().clone())
+        });
+        let membership = committed.await.map_err(|_| MembershipError::Stopped)?.ok_or(MembershipError::InProgress)?;
+        let sides = membership.get_joint_config();
+        let all = membership.nodes().map(|(node, _)| NodeId(*node));
+        let (voters, learners) = all.partition(|node| sides.last().is_some_and(|side| side.contains(&node.0)));
+        Ok(Members { term, voters, learners, is_joint: sides.len() > 1 })
+    }
+
+    /// The snapshots that this node is sending, by receiver.
+    pub fn copies(&self) -> BTreeMap<NodeId, CopyProgress> {
+        self.member().map(|member| member.copies.under_way()).unwrap_or_default()
+    }
+
     /// Makes the first members of a new group: voters, with the addresses of their buses. To be called on one
     /// of them, or on several with the same members.
     ///

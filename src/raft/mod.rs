@@ -67,10 +67,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+pub use copies::CopyProgress;
 pub use group::{Group, GroupError, GroupStatus, ProposeError, SnapshotError};
 pub use lease::Leadership;
 pub use log::{FsyncPolicy, LogError, LogOptions, LogStats, SharedLog, StallReason};
-pub use members::MembershipError;
+pub use members::{Members, MembershipError};
 pub use options::{ClusterOptions, GroupOptions, Timing};
 pub(crate) use peers::note_damage;
 pub use reads::ReadError;

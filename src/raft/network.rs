@@ -400,11 +400,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let sender = Sender { bus: &self.bus, target: &self.target, group: self.group };
         // openraft goes on behind this entry, whatever the copy that is made for the other has besides.
         let contained = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let member = Registry::of(&self.bus).member(self.group);
         let sending = member.map(|member| member.copies.send(self.node, contained));
+        let sender = Sender { bus: &self.bus, target: &self.target, group: self.group, sending: sending.as_ref() };
         let sent = tokio::select! {
             sent = async {
                 let whole = self.whole_snapshot().await.map_err(SendError::Read)?;

@@ -28,10 +28,13 @@ use super::log::SharedLog;
 use super::snapshot::sync_dir;
 use super::types::{LeaderId, Vote};
 use super::votes::note_forgotten;
+use crate::fail_point::FailPoint;
 use crate::types::ShardId;
 
 /// In a group's directory while it is being emptied.
 const MARKER: &str = "REBUILD";
+/// The ending of a group's directory while it is being deleted.
+const REMOVED: &str = "removed";
 
 /// Files in a group's directory whose names begin so tell of the server and not of the data: they stay when it is emptied.
 pub const LASTING: &str = "lasting-";
@@ -104,6 +107,42 @@ pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> i
         sync_dir(&dir)
     };
     blocking(empty).await?
+}
+
+/// Deletes a replica that is no member of its group any more. The log keeps its vote. Its group must not be open. After a
+/// crash in between, [`finish_removal`] does the rest.
+///
+/// # Errors
+/// When the log or the directory cannot be written.
+pub async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
+    finish_removal(log, id, dir).await?;
+    let path = dir.to_owned();
+    let put_aside = move || {
+        fs::create_dir_all(&path)?;
+        fs::rename(&path, path.with_extension(REMOVED))?;
+        path.parent().map_or(Ok(()), sync_dir)
+    };
+    blocking(put_aside).await??;
+    FailPoint::ReplicaHalfDeleted.reach();
+    finish_removal(log, id, dir).await
+}
+
+/// Does the rest of [`remove_replica`], if that has begun.
+///
+/// # Errors
+/// When the log or the directory cannot be written.
+pub async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
+    let aside = dir.with_extension(REMOVED);
+    if !aside.try_exists()? {
+        return Ok(());
+    }
+    log.group_when_free(id).await?.begin_anew().await?;
+    let delete = move || {
+        fs::remove_dir_all(&aside)?;
+        // Should it come back after a loss of power, it would cost a later replica its log.
+        aside.parent().map_or(Ok(()), sync_dir)
+    };
+    blocking(delete).await?
 }
 
 /// Whether the log knows this node's vote in a group. If not, and the node had one, its votes are forgotten.

@@ -10,10 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::blocking::blocking;
+use super::copies::{CopyProgress, Sending};
 use super::snapshot::{self, SnapshotFile};
 use super::types::Vote;
 use super::wire::{self, SnapshotAnswer, SnapshotCall};
 use crate::bus::{Bus, BusError, Class, PendingCall, Target, Urgency, services};
+use crate::fail_point::FailPoint;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
 
 /// How long an answer to a step may take; syncing a chunk's worth of pages included.
@@ -37,6 +39,8 @@ pub(super) struct Sender<'a> {
     pub(super) bus: &'a Arc<Bus>,
     pub(super) target: &'a Target,
     pub(super) group: u32,
+    /// Where the progress is noted.
+    pub(super) sending: Option<&'a Sending>,
 }
 
 impl Sender<'_> {
@@ -67,7 +71,12 @@ impl Sender<'_> {
             let (expected, call) = under_way.pop_front().expect("something is under way");
             let answer = tokio::time::timeout(STEP_TIMEOUT, call).await.map_err(|_| BusError::Timeout)??;
             match decode(&answer)? {
-                SnapshotAnswer::GoOn { offset, .. } if offset == expected => {}
+                SnapshotAnswer::GoOn { offset, .. } if offset == expected => {
+                    self.sending.inspect(|it| it.note(CopyProgress { sent_bytes: offset, total_bytes: length }));
+                    if offset >= length / 2 {
+                        FailPoint::SnapshotHalf.reach();
+                    }
+                }
                 SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("it has lost its place")),
                 SnapshotAnswer::Vote(vote) => return Ok(vote),
             }

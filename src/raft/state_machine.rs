@@ -21,6 +21,7 @@ use super::lease::Gate;
 use super::snapshot::{self, SnapshotFile, Unnamed};
 use super::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use super::{SnapshotJob, StateMachine};
+use crate::fail_point::FailPoint;
 use crate::limits::APPLY_TURN_ENTRIES;
 use crate::types::LogIndex;
 
@@ -188,6 +189,9 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             };
             applied.map_err(|error| self.failed(error))?;
             if let EntryPayload::Membership(membership) = entry.payload {
+                if membership.get_joint_config().len() > 1 {
+                    FailPoint::Joint.reach();
+                }
                 self.membership = StoredMembership::new(Some(id), membership);
             }
             self.note_applied(id);

@@ -177,7 +177,7 @@ impl Server {
         if router.is_empty() {
             return Err(SaveError::NoShards);
         }
-        let own = router.targets().iter().filter(|target| target.replicas().contains(&node.number));
+        let own = router.targets().iter().filter(|target| target.is_kept_by(node.number));
         let caught_up = own.map(|target| async move {
             let incomplete = SaveError::Incomplete(target.id().0);
             let Some(shard) = target.local() else { return Err(incomplete) };

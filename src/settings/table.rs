@@ -119,10 +119,28 @@ settings! {
         /// of them linearizable; or `stale` (any replica, as it is). A keyspace, and a connection by READONLY or
         /// CLIENT READ-POLICY, can choose otherwise.
         ReadPolicy: "read-policy", Kind::Enum(&["lease", "read-index", "follower", "stale"]), "lease", CLUSTER_WIDE;
-        /// Bytes a second at which a node sends snapshots to replicas that are too far behind for the log, all
+        /// Bytes a second at which a node sends snapshots to new replicas and to those too far behind, all
         /// together, so that clients are served meanwhile.
         SnapshotBytesPerSecond: "snapshot-bytes-per-second", Kind::Bytes { min: 64 * 1024, max: i64::MAX }, "128mb",
             CLUSTER_WIDE;
+        /// Milliseconds of silence after which a node is suspect. It gets no new replicas then, and after its return it
+        /// leads nothing for six times as long. Elections do not wait for this.
+        NodeTimeout: "node-timeout" | "cluster-node-timeout", Kind::Int { min: 100, max: INT_MAX }, "10000",
+            CLUSTER_WIDE;
+        /// Milliseconds for which a node is suspect, or a replica broken, before replicas are built on other nodes.
+        ReplicaReplacementDelay: "replica-replacement-delay", SMALL_COUNT, "300000", CLUSTER_WIDE;
+        /// Whether an empty node that answers at the address of a suspect one takes its place by itself. Nodes with
+        /// `requirepass` do so only if they have `cluster-secret` or `tls-cluster` too.
+        ReplaceWipedNodes: "replace-wiped-nodes", Kind::Bool, "yes", CLUSTER_WIDE;
+        /// The rack, room or availability zone of this node. The replicas of a shard are spread over zones.
+        Zone: "zone", Kind::String, "", START;
+        /// Host name or IP address at which others reach this node. Without it the node keeps the one by which it was
+        /// added; an IP address follows the machine's.
+        ClusterAnnounceIp: "cluster-announce-ip", Kind::String, "", RUNTIME;
+        /// Port at which clients reach this node, if that is not `port`.
+        ClusterAnnouncePort: "cluster-announce-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
+        /// Port at which other nodes reach this one, if that is not `cluster-port`.
+        ClusterAnnounceBusPort: "cluster-announce-bus-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
     }
     Storage {
         /// Directory of all data. It is created when it is missing, and one process at a time uses it.
@@ -394,18 +412,10 @@ settings! {
         /// What Redis does when a replicated command fails.
         PropagationErrorBehavior: "propagation-error-behavior", Kind::Enum(&["ignore", "panic", "panic-on-replicas"]),
             "ignore", COMPAT;
-        /// Milliseconds after which Redis Cluster takes a node for failed.
-        ClusterNodeTimeout: "cluster-node-timeout", COUNT, "15000", COMPAT;
         /// Whether Redis Cluster stops when a slot has no owner.
         ClusterRequireFullCoverage: "cluster-require-full-coverage", Kind::Bool, "yes", COMPAT;
         /// Whether Redis Cluster answers reads while it is down.
         ClusterAllowReadsWhenDown: "cluster-allow-reads-when-down", Kind::Bool, "no", COMPAT;
-        /// Address a Redis Cluster node announces.
-        ClusterAnnounceIp: "cluster-announce-ip", Kind::String, "", COMPAT;
-        /// Port a Redis Cluster node announces.
-        ClusterAnnouncePort: "cluster-announce-port", Kind::Int { min: 0, max: 65535 }, "0", COMPAT;
-        /// Bus port a Redis Cluster node announces.
-        ClusterAnnounceBusPort: "cluster-announce-bus-port", Kind::Int { min: 0, max: 65535 }, "0", COMPAT;
         /// Whether to change how soon the kernel kills this process when memory runs out.
         OomScoreAdj: "oom-score-adj", Kind::Enum(&["no", "yes", "relative", "absolute"]), "no", COMPAT;
         /// The scores that `oom-score-adj` sets.

@@ -278,7 +278,8 @@ impl Shard {
         Ok(shard)
     }
 
-    fn group(&self) -> &Group {
+    /// The shard's raft group.
+    pub fn group(&self) -> &Group {
         self.group.get().expect("the group is set before the shard is handed out")
     }
 

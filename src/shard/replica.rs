@@ -3,7 +3,6 @@
 //! Commands of this node's connections take the short way while this replica leads: [`Shard::read`] and
 //! [`Shard::submit`]. Here is the long way, which waits for what the short way takes for granted.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -86,14 +85,6 @@ impl Shard {
         self.group().leadership().borrow().role == Role::Leader
     }
 
-    /// Makes the first members of a new group: nodes, with the addresses of their buses.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
-    pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
-        self.group().initialize(members).await
-    }
-
     /// Hands leadership to another replica.
     ///
     /// # Errors
@@ -151,6 +142,16 @@ impl Shard {
         let keys = keys_in(&store, db);
         self.seen_keys.lock().insert(db, keys);
         keys
+    }
+
+    /// An estimate of the size of this replica's data. While the store is busy, the last one.
+    pub fn bytes_about(&self) -> u64 {
+        if let Some(store) = self.store.try_read() {
+            let usages = store.engines().map(|(_, engine)| engine.usage());
+            let bytes = usages.map(|usage| usage.memory_bytes.max(usage.disk_bytes)).sum();
+            self.stats.seen_bytes.store(bytes, Ordering::Relaxed);
+        }
+        self.stats.seen_bytes.load(Ordering::Relaxed)
     }
 
     /// The digest of what this replica has, and up to which entry it has applied: what is there now, or was when that entry was

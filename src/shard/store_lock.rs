@@ -82,6 +82,7 @@ impl Shard {
         if !self.replicated {
             return Some(self.store.read());
         }
+        self.stats.read_batches.fetch_add(1, Relaxed);
         if self.busy.load(Relaxed) { None } else { self.try_lock_for_read() }
     }
 

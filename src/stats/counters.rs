@@ -100,6 +100,10 @@ pub struct ShardStats {
     pub dirty: AtomicU64,
     /// Log entries applied.
     pub entries: AtomicU64,
+    /// Batches of reads that a replica in a cluster has served.
+    pub read_batches: AtomicU64,
+    /// The size of the data when somebody looked last.
+    pub seen_bytes: AtomicU64,
     snapshot_last_ms: AtomicI64,
     snapshot_failed_ms: AtomicI64,
     snapshot_bytes: AtomicU64,
@@ -136,6 +140,8 @@ impl Default for ShardStats {
         Self {
             dirty: AtomicU64::default(),
             entries: AtomicU64::default(),
+            read_batches: AtomicU64::default(),
+            seen_bytes: AtomicU64::default(),
             snapshot_last_ms: AtomicI64::default(),
             snapshot_failed_ms: AtomicI64::new(i64::MIN),
             snapshot_bytes: AtomicU64::default(),
@@ -207,6 +213,11 @@ impl Counters {
 }
 
 impl ShardStats {
+    /// A counter of the replica's work: log entries and batches of reads.
+    pub fn operations(&self) -> u64 {
+        self.entries.load(Ordering::Relaxed) + self.read_batches.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn snapshot_begins(&self, now: UnixMs) {
         self.snapshot_began_ms.store(now.0, Ordering::Relaxed);
     }

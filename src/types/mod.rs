@@ -8,6 +8,7 @@ pub mod decimal;
 pub mod geo;
 pub mod glob;
 pub mod hll;
+pub mod human;
 pub mod ids;
 pub mod number;
 mod read_policy;

@@ -29,11 +29,11 @@ mod rebalance;
 mod tests;
 mod vacate;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{SLOT_COUNT, ShardId, Slot};
 
-/// Virtual nodes of a shard of average weight, unless the operator says otherwise.
+/// Virtual nodes of an added shard of average weight, unless the operator says otherwise.
 ///
 /// With fewer, a new shard cannot take a little from each of many; with more, `CLUSTER SLOTS` grows.
 pub const DEFAULT_VIRTUAL_NODES: u16 = 64;
@@ -160,6 +160,17 @@ impl Ring {
             ring.add(shard, DEFAULT_WEIGHT, virtual_nodes)?;
         }
         Ok(ring)
+    }
+
+    /// The ring of a new cluster: shards of equal weight with one virtual node each, whose shares differ by a slot at most.
+    ///
+    /// # Panics
+    /// When there are more shards than slots.
+    pub fn even(shards: &BTreeSet<ShardId>) -> Self {
+        let members = shards.iter().map(|shard| (*shard, Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 }));
+        let token =
+            |(index, &shard)| Token { slot: narrow(index * u64::from(SLOT_COUNT) / shards.len() as u64), shard };
+        Self::from_parts(members.collect(), (0u64..).zip(shards).map(token).collect())
     }
 
     /// Adds a shard, which takes slots from the most loaded.

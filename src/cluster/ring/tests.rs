@@ -319,3 +319,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_new_ring_has_one_range_a_shard_and_can_grow() {
+    for count in [1, 3, 8, 63, 800] {
+        let mut ring = Ring::even(&(1..=count).map(ShardId).collect());
+        assert!(ring.ranges().len() == count as usize && ring.max_load() <= 1.05, "{count} shards");
+        ring.add(ShardId(count + 1), DEFAULT_WEIGHT, DEFAULT_VIRTUAL_NODES).unwrap();
+        assert!(ring.max_load() <= 1.05, "{count} shards and one more: {}", ring.max_load());
+    }
+}

@@ -17,6 +17,19 @@ const fn change(name: &'static str, since: &'static str, summary: &'static str, 
     Subcommand { name, since, arity, flags: CHANGE, summary, complexity: "O(N)", args, ..Subcommand::BASE }
 }
 
+/// A text that all nodes are asked for.
+const fn report(name: &'static str, summary: &'static str) -> Subcommand {
+    const JSON: &[Arg] = &[Arg::word("json", "JSON").optional()];
+    Subcommand { arity: Arity::at_least(2), ..look(name, "7.0.0", summary, JSON) }
+}
+
+const DRY_RUN: Arg = Arg::word("dry-run", "DRY-RUN").optional();
+const MEMBER: Arg = Arg::string("node");
+const NEWCOMER: Arg = Arg::block(
+    "newcomer",
+    &[Arg::string("node-id"), Arg::string("host"), Arg::integer("port"), Arg::integer("bus-port")],
+);
+
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
@@ -40,6 +53,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         subcommands: &[
             change(
+                "ADD-NODE",
+                "7.0.0",
+                "Adds nodes; `kvorum cluster add-node` sends it.",
+                &[DRY_RUN, NEWCOMER.multiple()],
+            ),
+            change(
                 "ADDSLOTS",
                 "3.0.0",
                 "Refuses: the cluster places slots itself.",
@@ -47,6 +66,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             ),
             change("ADDSLOTSRANGE", "7.0.0", "Refuses: the cluster places slots itself.", &[]),
             change("BUMPEPOCH", "3.0.0", "Refuses: the metadata group counts epochs.", &[]),
+            change("CANCEL", "7.0.0", "Gives a job up.", &[Arg::integer("job")]),
             look(
                 "COUNT-FAILURE-REPORTS",
                 "3.0.0",
@@ -63,6 +83,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             ),
             change("DELSLOTSRANGE", "7.0.0", "Refuses: the cluster places slots itself.", &[]),
             look("DESCRIBE", "7.0.0", "Returns what `kvorum cluster create` asks each node.", &[]),
+            change("DRAIN", "7.0.0", "Moves the leaders away from a node until it restarts.", &[DRY_RUN, MEMBER]),
             change(
                 "FAILOVER",
                 "3.0.0",
@@ -70,7 +91,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 &[Arg::one_of("options", &[Arg::word("force", "FORCE"), Arg::word("takeover", "TAKEOVER")]).optional()],
             ),
             change("FLUSHSLOTS", "3.0.0", "Refuses: the cluster places slots itself.", &[]),
-            change("FORGET", "3.0.0", "Refuses: membership is in the metadata group.", &[Arg::string("node-id")]),
+            change(
+                "FORGET",
+                "3.0.0",
+                "Refuses: `kvorum cluster remove-node` removes a node.",
+                &[Arg::string("node-id")],
+            ),
             look("GETKEYSINSLOT", "3.0.0", "Returns keys of a slot.", &[Arg::integer("slot"), Arg::integer("count")]),
             Subcommand {
                 name: "HELP",
@@ -82,12 +108,26 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 ..Subcommand::BASE
             },
             look("INFO", "3.0.0", "Returns the state of the cluster.", &[]),
+            report("JOBS", "Returns the jobs with their progress, for people or as JSON."),
             look("KEYSLOT", "3.0.0", "Returns the slot of a key.", &[Arg::string("key")]),
             look("LINKS", "7.0.0", "Returns the connections between this node and others.", &[]),
-            change("MEET", "3.0.0", "Refuses: `kvorum cluster create` brings nodes together.", &[]),
+            change("MEET", "3.0.0", "Refuses: `kvorum cluster add-node` adds a node.", &[]),
             look("MYID", "3.0.0", "Returns the name of this node.", &[]),
             look("MYSHARDID", "7.2.0", "Returns the name of the first shard that this node leads.", &[]),
             look("NODES", "3.0.0", "Returns all nodes with the slots that they lead.", &[]),
+            change("PAUSE", "7.0.0", "Lets no further moves of replicas begin.", &[]),
+            change(
+                "REMOVE-NODE",
+                "7.0.0",
+                "Moves all replicas away from nodes, and removes the nodes.",
+                &[
+                    DRY_RUN,
+                    Arg::word("dead", "DEAD").optional(),
+                    Arg::word("force", "FORCE").optional(),
+                    MEMBER.multiple(),
+                ],
+            ),
+            change("REPLACE-NODE", "7.0.0", "Gives all replicas of a node to a new one.", &[DRY_RUN, MEMBER, NEWCOMER]),
             look(
                 "REPLICAS",
                 "5.0.0",
@@ -96,6 +136,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             ),
             change("REPLICATE", "3.0.0", "Refuses: the cluster places replicas itself.", &[Arg::string("node-id")]),
             change("RESET", "3.0.0", "Refuses: a node stays in its cluster.", &[]),
+            change("RESUME", "7.0.0", "Lets moves of replicas begin again.", &[]),
             change("SAVECONFIG", "3.0.0", "Does nothing: the metadata are on disk before they are in force.", &[]),
             change("SET-CONFIG-EPOCH", "3.0.0", "Refuses: the metadata group counts epochs.", &[Arg::integer("epoch")]),
             change("SETSLOT", "3.0.0", "Refuses: the cluster places slots itself.", &[]),
@@ -107,16 +148,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 &[Arg::string("node-id")],
             ),
             look("SLOTS", "3.0.0", "Returns the slots with the nodes that have them.", &[]),
-            Subcommand {
-                name: "STATUS",
-                since: "7.0.0",
-                arity: Arity::at_least(2),
-                flags: LOOK,
-                summary: "Returns nodes, shards, leaders and lag, for people or as JSON.",
-                complexity: "O(N)",
-                args: &[Arg::word("json", "JSON").optional()],
-                ..Subcommand::BASE
-            },
+            report("STATUS", "Returns the health of the cluster with its nodes and shards, for people or as JSON."),
         ],
         handler: Handler::Server(ServerCommand::Cluster),
         ..CommandSpec::BASE

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
+use super::cluster_orders;
 use crate::clock;
-use crate::cluster::join::Plan;
 use crate::cluster::node::ClusterNode;
-use crate::cluster::state::{ClusterState, NodeRecord};
-use crate::cluster::status;
+use crate::cluster::records::NodeRecord;
+use crate::cluster::state::ClusterState;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;
@@ -34,7 +34,8 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const DISABLED: CommandError = CommandError::Static("ERR This instance has cluster support disabled");
 const INVALID_SLOT: CommandError = CommandError::Static("ERR Invalid or out of range slot");
 const PLACED: CommandError = CommandError::Static(
-    "ERR slots and replicas are placed by the cluster itself; see 'kvorum cluster --help' for what an operator can do",
+    "ERR the cluster places and balances slots and replicas itself; use 'kvorum cluster add-node' to fill a node and \
+     'kvorum cluster remove-node' to empty one",
 );
 const AGREED: CommandError = CommandError::Static(
     "ERR nodes and epochs are agreed on in the metadata group; see 'kvorum cluster --help' for what an operator can do",
@@ -93,7 +94,9 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "ADDSLOTS" | "ADDSLOTSRANGE" | "DELSLOTS" | "DELSLOTSRANGE" | "FLUSHSLOTS" | "SETSLOT" | "REPLICATE" => {
             Err(PLACED)
         }
-        "BUMPEPOCH" | "FORGET" | "MEET" | "SET-CONFIG-EPOCH" => Err(AGREED),
+        "BUMPEPOCH" | "SET-CONFIG-EPOCH" => Err(AGREED),
+        "MEET" => Err(CommandError::Static("ERR use 'kvorum cluster add-node NEW --node MEMBER' to add a node")),
+        "FORGET" => Err(CommandError::Static("ERR use 'kvorum cluster remove-node NODE' to remove a node")),
         "RESET" => Err(CommandError::Static(
             "ERR a node belongs to its cluster for the life of its data directory; start it with an empty one",
         )),
@@ -104,7 +107,10 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
             call.integer(i64::try_from(count).unwrap_or(i64::MAX))
         }
         "GETKEYSINSLOT" => keys_of_slot(call),
-        "CREATE" => create(call, node),
+        "CREATE" => cluster_orders::create(call, node),
+        "ADD-NODE" | "REMOVE-NODE" | "REPLACE-NODE" | "DRAIN" | "CANCEL" | "PAUSE" | "RESUME" => {
+            cluster_orders::order(call, node)
+        }
         "DESCRIBE" => describe(call, &node),
         "FAILOVER" => failover(call, node),
         "INFO" => info(call, &node),
@@ -126,7 +132,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "SAVECONFIG" => call.ok(),
         "SHARDS" => shards(call, &node),
         "SLOTS" => slots(call, &node),
-        "STATUS" => show_status(call, node),
+        "STATUS" | "JOBS" => cluster_orders::show(call, node),
         _ => Err(call.wrong_subcommand()),
     }
 }
@@ -195,45 +201,19 @@ fn keys_of_slot(call: &mut Call<'_>) -> Executed {
 
 fn describe(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     let cluster = format!("{:032x}", node.bus.cluster());
+    let zone = call.server.settings.string(Setting::Zone);
+    let announced = Some(call.server.settings.int(Setting::ClusterAnnounceBusPort)).filter(|port| *port != 0);
     let mut reply = call.reply();
-    reply.map(4);
+    reply.map(5);
     for (field, value) in [("id", &node.name), ("cluster", &cluster), ("version", &KVORUM_VERSION.to_owned())] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"bus-port");
-    reply.integer(i64::from(node.bus_port));
+    reply.integer(announced.unwrap_or(node.bus_port.into()));
+    reply.bulk(b"zone");
+    reply.bulk(zone.as_bytes());
     DONE
-}
-
-/// `CLUSTER CREATE shards replicas name host port bus-port …`
-fn create(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
-    let args = call.args;
-    if args.len() < 8 || !(args.len() - 4).is_multiple_of(4) {
-        return Err(SYNTAX);
-    }
-    let count = |arg: &[u8]| parse_i64(arg).and_then(|count| usize::try_from(count).ok()).ok_or(NOT_INTEGER);
-    let port = |arg: &[u8]| parse_i64(arg).and_then(|port| u16::try_from(port).ok()).ok_or(NOT_INTEGER);
-    let mut records = Vec::new();
-    for fields in args[4..].chunks(4) {
-        if fields[..2].iter().any(|word| word.is_empty() || !word.iter().all(u8::is_ascii_graphic)) {
-            return Err(CommandError::Static("ERR Invalid node address specified"));
-        }
-        records.push(NodeRecord {
-            name: lossy(fields[0]).into_owned(),
-            host: lossy(fields[1]).into_owned(),
-            port: port(fields[2])?,
-            bus_port: port(fields[3])?,
-        });
-    }
-    let plan = Plan { shards: count(args[2])?, replicas: count(args[3])?, nodes: records };
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
-    Ok(Some(Box::pin(async move {
-        match node.create(plan).await {
-            Ok(_) => late_ok(),
-            Err(problem) => late_error(&server, protocol, &format!("ERR {problem}")),
-        }
-    })))
 }
 
 /// What this node knows: the metadata, and who leads.
@@ -251,14 +231,14 @@ impl View {
         Some(Self { state, leaders })
     }
 
-    /// Ranges of slots with their shard, in order.
-    fn ranges(&self) -> Vec<(u16, u16, ShardId)> {
-        let mut ranges: Vec<(u16, u16, ShardId)> = Vec::new();
-        for slot in 0..SLOT_COUNT {
-            let Some(shard) = self.state.ring.owner(Slot(slot)) else { continue };
+    /// Ranges of slots in order, each with what `owner` says of its shard. Neighbours of one owner are one range.
+    fn ranges<T: PartialEq>(&self, owner: impl Fn(ShardId) -> T) -> Vec<(u16, u16, T)> {
+        let mut ranges: Vec<(u16, u16, T)> = Vec::new();
+        for range in self.state.ring.ranges() {
+            let owner = owner(range.shard);
             match ranges.last_mut() {
-                Some((_, last, owner)) if *owner == shard && *last + 1 == slot => *last = slot,
-                _ => ranges.push((slot, slot, shard)),
+                Some((_, last, before)) if *before == owner => *last = range.end.0,
+                _ => ranges.push((range.start.0, range.end.0, owner)),
             }
         }
         ranges
@@ -273,9 +253,8 @@ impl View {
     fn ranges_leaders_first(&self) -> Vec<(u16, u16, Vec<&NodeRecord>)> {
         let mut met = BTreeSet::new();
         let (firsts, others): (Vec<_>, Vec<_>) = self
-            .ranges()
+            .ranges(|shard| self.replicas(shard))
             .into_iter()
-            .map(|(first, last, shard)| (first, last, self.replicas(shard)))
             .partition(|(.., replicas)| replicas.first().is_some_and(|(leader, _)| met.insert(*leader)));
         let firsts = firsts.into_iter().map(|(first, last, replicas)| {
             let leader = replicas[0].1;
@@ -290,10 +269,16 @@ impl View {
     /// The nodes with a replica of a shard: the leader first, if it is known.
     fn replicas(&self, shard: ShardId) -> Vec<(NodeId, &NodeRecord)> {
         let Some(record) = self.state.shards.get(&shard) else { return Vec::new() };
-        let leader = self.leaders.get(&shard);
-        let numbers = record.replicas.iter().map(|number| NodeId(*number));
-        let mut nodes: Vec<_> = numbers.filter_map(|number| Some((number, self.state.nodes.get(&number)?))).collect();
-        nodes.sort_by_key(|(number, _)| Some(number) != leader);
+        let leader = self.leaders.get(&shard).or(record.replicas.first());
+        let numbers = match self.state.moves.get(&shard) {
+            Some(under_way) if under_way.planned.to.as_ref() == leader => {
+                under_way.planned.applied_to(&record.replicas)
+            }
+            _ => record.replicas.clone(),
+        };
+        let mut nodes: Vec<_> =
+            numbers.iter().filter_map(|number| Some((*number, self.state.nodes.get(number)?))).collect();
+        nodes.sort_by_key(|(number, _)| (Some(number) != leader, *number));
         nodes
     }
 }
@@ -301,7 +286,7 @@ impl View {
 fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     let view = View::of(call.server, node);
     let (assigned, led, known, size, epoch) = view.as_ref().map_or((0, 0, 1, 0, 0), |view| {
-        let ranges = view.ranges();
+        let ranges = view.ranges(|shard| shard);
         let slots = |(first, last, _): &(u16, u16, ShardId)| u32::from(last - first) + 1;
         let assigned: u32 = ranges.iter().map(slots).sum();
         let led: u32 = ranges.iter().filter(|(_, _, shard)| view.leaders.contains_key(shard)).map(slots).sum();
@@ -335,7 +320,7 @@ fn my_shard(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     let view = View::of(call.server, node);
     let name = view.as_ref().and_then(|view| {
         let led = view.state.shards.keys().find(|shard| view.leaders.get(shard) == Some(&node.number));
-        let kept = || view.state.shards.iter().find(|(_, record)| record.replicas.contains(&node.number.0));
+        let kept = || view.state.shards.iter().find(|(_, record)| record.replicas.contains(&node.number));
         led.and_then(|shard| view.state.shards.get(shard)).or_else(|| kept().map(|(_, record)| record))
     });
     let name = name.map_or_else(|| "0".repeat(40), |record| record.name.clone());
@@ -348,7 +333,7 @@ fn nodes(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
         let text = format!("{} :{}@{} myself,master - 0 0 0 connected\n", node.name, node.port, node.bus_port);
         return call.text(&text);
     };
-    let ranges = view.ranges();
+    let ranges = view.ranges(|shard| view.leaders.get(&shard));
     let now = clock::now().0;
     let mut text = String::new();
     for (number, record) in &view.state.nodes {
@@ -358,8 +343,8 @@ fn nodes(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
             "{} {}:{}@{} {flags} - 0 {now} {} {link}",
             record.name, record.host, record.port, record.bus_port, view.state.epoch
         );
-        for (first, last, shard) in &ranges {
-            if view.leaders.get(shard) == Some(number) {
+        for (first, last, leader) in &ranges {
+            if *leader == Some(number) {
                 text += &if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
             }
         }
@@ -396,7 +381,7 @@ fn shards(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
         call.reply().array(0);
         return DONE;
     };
-    let ranges = view.ranges();
+    let ranges = view.ranges(|shard| shard);
     let mut reply = call.reply();
     reply.array(view.state.shards.len());
     for shard in view.state.shards.keys() {
@@ -500,7 +485,7 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
             // Those that are closed, too.
             let state = node.state();
             let all = state.iter().flat_map(|state| &state.shards);
-            shards = all.filter(|(_, shard)| shard.replicas.contains(&node.number.0)).map(|(id, _)| *id).collect();
+            shards = all.filter(|(_, shard)| shard.replicas.contains(&node.number)).map(|(id, _)| *id).collect();
         }
         for shard in shards {
             if !lead(&node, shard, deadline).await {
@@ -531,22 +516,4 @@ async fn lead(node: &ClusterNode, id: ShardId, deadline: Instant) -> bool {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-}
-
-/// `CLUSTER STATUS [JSON]`
-fn show_status(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
-    let json = match call.args.len() {
-        2 => false,
-        3 if call.is_word(2, "JSON") => true,
-        _ => return Err(SYNTAX),
-    };
-    let protocol = call.session.protocol;
-    let routing = call.server.settings.word(Setting::ClusterRouting).to_owned();
-    Ok(Some(Box::pin(async move {
-        let gathered = status::gather(&node, &routing).await;
-        let text = if json { gathered.json() } else { gathered.text() };
-        let mut out = Vec::new();
-        Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes());
-        out.into()
-    })))
 }

@@ -14,6 +14,7 @@ mod client;
 mod client_kill;
 mod client_list;
 mod cluster;
+mod cluster_orders;
 mod config;
 mod connection;
 mod debug;

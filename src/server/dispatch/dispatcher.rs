@@ -386,7 +386,7 @@ impl<'s> Dispatcher<'s> {
         let target = self.router.target(self.router.position_of(slot));
         let here = match target.local() {
             None => false,
-            Some(shard) => shard.is_leader() || (policy.any_replica() && !spec.flags.has(Flags::WRITE)),
+            Some(shard) => shard.is_leader() || (target.may_read_here(policy) && !spec.flags.has(Flags::WRITE)),
         };
         if here {
             return None;

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
+use crate::fail_point;
 use crate::raft;
 use crate::server::commands::call::{Call, Executed};
 use crate::shard::{Defect, PanicWhen, PlantedPanic};
@@ -25,6 +28,16 @@ pub(super) fn clock(call: &mut Call<'_>) -> Executed {
         raft::clock::pretend_sleep(Duration::from_millis(ms));
     } else {
         return Err(SYNTAX);
+    }
+    call.ok()
+}
+
+/// `DEBUG FAIL point KILL|STOP|OFF`: see [`fail_point`].
+pub(super) fn fail(call: &mut Call<'_>) -> Executed {
+    let actions = [("KILL", Some(Signal::KILL)), ("STOP", Some(Signal::STOP)), ("OFF", None)];
+    let (_, signal) = actions.into_iter().find(|(word, _)| call.is_word(3, word)).ok_or(SYNTAX)?;
+    if !fail_point::arm(&String::from_utf8_lossy(call.args[2]), signal) {
+        return Err(CommandError::Static("ERR no such fail point"));
     }
     call.ok()
 }

@@ -10,6 +10,7 @@ const HELP: &[(&str, &str)] = &[
     ("DIGEST [REPLICAS]", "Return a digest of all data, or one of each replica that this node has."),
     ("DIGEST-VALUE <key> [<key> ...]", "Return a digest of each key's value."),
     ("ERROR <string>", "Answer this error."),
+    ("FAIL <point> (KILL|STOP|OFF)", "Kill or stop this process when it next reaches a step of a change of members."),
     ("HTSTATS <dbid>", "Say how many keys a database has."),
     ("HTSTATS-KEY <key>", "Say how many fields a hash kept as a table has."),
     ("LISTPACK <key>", "Say whether a value is kept as a listpack."),

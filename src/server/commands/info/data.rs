@@ -129,6 +129,7 @@ pub(super) fn cluster(out: &mut Writer, server: &Server) {
         let name = policy.name().replace('-', "_");
         out.field(format_args!("cluster_reads_{name}"), server.counters.reads_of(policy).load(Relaxed));
     }
+    out.field("cluster_snapshot_bytes_sent", node.bus.snapshot_bytes());
     let peers = node.bus.peers();
     out.field("cluster_bus_bytes_in", peers.iter().map(|peer| peer.bytes_in).sum::<u64>());
     out.field("cluster_bus_bytes_out", peers.iter().map(|peer| peer.bytes_out).sum::<u64>());

@@ -1,0 +1,241 @@
+//! `kvorum cluster …`: sends one node the subcommands of CLUSTER, and shows the progress of the jobs that they begin.
+
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use super::connection::{self, AdminError, Connection, Value};
+use super::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
+use crate::clock;
+
+/// How long a node may take to answer a question.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node may take to make a cluster or to take an order.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
+/// How often jobs are looked at while they are waited for.
+const LOOK: Duration = Duration::from_millis(250);
+/// How often their progress is shown, and a watched status.
+const REDRAW: Duration = Duration::from_secs(1);
+
+/// A command line of `kvorum cluster`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterOptions {
+    pub(super) command: ClusterCommand,
+    /// `HOST:PORT` of the node that is asked.
+    pub(super) node: String,
+    pub(super) password: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ClusterCommand {
+    Create { nodes: Vec<String>, shards: u16, replicas: u16 },
+    Status { json: bool, watch: bool },
+    Jobs { json: bool, watch: bool },
+    Change(Change, Mode),
+    Cancel(u64),
+    Pause,
+    Resume,
+}
+
+/// A command that begins jobs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Add(Vec<String>),
+    Remove { nodes: Vec<String>, dead: bool, force: bool },
+    Replace { old: String, new: String },
+    Drain(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    DryRun,
+    NoWait,
+    Wait,
+}
+
+impl ClusterOptions {
+    /// Does what is asked for; answers what to print, and the exit code.
+    ///
+    /// # Errors
+    /// When a node cannot be reached or refuses.
+    pub fn execute(&self) -> Result<(String, u8), AdminError> {
+        let order = |args: &[&str], done: &str| self.call(args, CHANGE_TIMEOUT).map(|_| (format!("{done}\n"), EXIT_OK));
+        match &self.command {
+            ClusterCommand::Create { nodes, shards, replicas } => {
+                Ok((create(nodes, *shards, *replicas, self.password.as_deref())?, EXIT_OK))
+            }
+            ClusterCommand::Status { json, watch: true } => self.watch("STATUS", *json),
+            ClusterCommand::Jobs { json, watch: true } => self.watch("JOBS", *json),
+            ClusterCommand::Status { json, .. } => {
+                let text = self.show("STATUS", *json)?;
+                let is_healthy =
+                    if *json { self.parse(&text)?["healthy"] == true } else { text.starts_with("healthy") };
+                Ok((text, if is_healthy { EXIT_OK } else { EXIT_UNHEALTHY }))
+            }
+            ClusterCommand::Jobs { json, .. } => Ok((self.show("JOBS", *json)?, EXIT_OK)),
+            ClusterCommand::Change(change, mode) => self.change(change, *mode),
+            ClusterCommand::Cancel(job) => order(&["CANCEL", &job.to_string()], &format!("job {job} is cancelled")),
+            ClusterCommand::Pause => order(&["PAUSE"], "paused: moves under way are finished, and no others begin"),
+            ClusterCommand::Resume => order(&["RESUME"], "resumed"),
+        }
+    }
+
+    fn call(&self, args: &[&str], timeout: Duration) -> Result<Value, AdminError> {
+        Connection::open(&self.node, self.password.as_deref(), timeout)?.call(&[&["CLUSTER"], args].concat())
+    }
+
+    fn show(&self, subcommand: &str, json: bool) -> Result<String, AdminError> {
+        let args: &[&str] = if json { &[subcommand, "JSON"] } else { &[subcommand] };
+        Ok(self.call(args, ANSWER_TIMEOUT)?.text())
+    }
+
+    fn parse(&self, json: &str) -> Result<serde_json::Value, AdminError> {
+        serde_json::from_str(json)
+            .map_err(|error| AdminError::Strange { address: self.node.clone(), message: error.to_string() })
+    }
+
+    /// Shows something anew until nobody reads it. The node may be rebooted meanwhile.
+    fn watch(&self, subcommand: &str, json: bool) -> Result<(String, u8), AdminError> {
+        let mut out = std::io::stdout();
+        let (before, after) = match (json, out.is_terminal()) {
+            (true, _) => ("", ""),
+            (false, true) => ("\x1b[H\x1b[2J", ""),
+            (false, false) => ("", "\n"),
+        };
+        let mut text = self.show(subcommand, json)?;
+        while write!(out, "{before}{text}{after}").is_ok() {
+            std::thread::sleep(REDRAW);
+            text = match self.show(subcommand, json) {
+                Ok(text) => text,
+                Err(error) if json => format!("{}\n", serde_json::json!({ "error": error.to_string() })),
+                Err(error) => format!("{error}\n"),
+            };
+        }
+        Ok((String::new(), EXIT_OK))
+    }
+
+    fn change(&self, change: &Change, mode: Mode) -> Result<(String, u8), AdminError> {
+        let (subcommand, members, newcomers) = match change {
+            Change::Add(addresses) => ("ADD-NODE", &[][..], &addresses[..]),
+            Change::Remove { nodes, .. } => ("REMOVE-NODE", &nodes[..], &[][..]),
+            Change::Replace { old, new } => ("REPLACE-NODE", std::slice::from_ref(old), std::slice::from_ref(new)),
+            Change::Drain(node) => ("DRAIN", std::slice::from_ref(node), &[][..]),
+        };
+        let newcomers = describe_all(newcomers, self.password.as_deref())?;
+        let mut args = vec![subcommand];
+        if mode == Mode::DryRun {
+            args.push("DRY-RUN");
+            args.extend(newcomers.iter().flat_map(|node| ["ZONE", &node.zone]));
+        }
+        if let Change::Remove { dead, force, .. } = change {
+            args.extend(dead.then_some("DEAD").into_iter().chain(force.then_some("FORCE")));
+        }
+        args.extend(members.iter().chain(newcomers.iter().flat_map(|node| &node.record)).map(String::as_str));
+        let jobs: Vec<u64> = match self.call(&args, CHANGE_TIMEOUT)? {
+            Value::Text(plan) => return Ok((plan, EXIT_OK)),
+            Value::Array(jobs) => jobs.iter().filter_map(|job| job.text().parse().ok()).collect(),
+        };
+        if jobs.is_empty() {
+            return Ok((format!("a member already: {} looks for it at this address now\n", self.node), EXIT_OK));
+        }
+        let followed = self.follow(&jobs, mode);
+        let (mut text, code) =
+            followed.inspect_err(|_| tell("the cluster goes on with it; see 'kvorum cluster jobs'\n"))?;
+        if mode == Mode::Wait {
+            text.extend(self.show("STATUS", false)?.split_inclusive('\n').take(1));
+        }
+        Ok((text, code))
+    }
+
+    /// Waits until none of some jobs runs, and answers their last lines.
+    fn follow(&self, numbers: &[u64], mode: Mode) -> Result<(String, u8), AdminError> {
+        let mut member: Option<String> = None;
+        let (mut shown, mut next_at) = (String::new(), clock::instant());
+        loop {
+            let answer = self.parse(&self.show("STATUS", true)?)?;
+            let Some(all) = answer["jobs"].as_array() else {
+                // The node that is asked has left.
+                let Some(node) = member else {
+                    return Ok((String::new(), if answer["removed"] == true { EXIT_OK } else { EXIT_ERROR }));
+                };
+                return Self { node, ..self.clone() }.follow(numbers, mode);
+            };
+            let mut nodes = answer["nodes"].as_array().into_iter().flatten();
+            let staying = nodes.find(|node| node["up"] == true && node["state"] != "leaving");
+            member = staying.and_then(|node| node["address"].as_str()).map(str::to_owned);
+            let own: Vec<_> = all.iter().filter(|job| numbers.iter().any(|number| job["job"] == *number)).collect();
+            let text: String =
+                own.iter().filter_map(|job| job["text"].as_str()).flat_map(|line| [line, "\n"]).collect();
+            let any_is = |state: &str| own.iter().any(|job| job["state"] == state);
+            // The newest job is never forgotten. A node that lacks it has old metadata.
+            let is_current = all.last().and_then(|job| job["job"].as_u64()).as_ref() >= numbers.iter().max();
+            if mode == Mode::NoWait || (is_current && !any_is("running")) {
+                return Ok((text, if any_is("cancelled") { EXIT_ERROR } else { EXIT_OK }));
+            }
+            if text != shown && clock::instant() >= next_at {
+                tell(&text);
+                (shown, next_at) = (text, clock::instant() + REDRAW);
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+}
+
+fn tell(text: &str) {
+    // A terminal that is gone is no reason to stop.
+    let _ = std::io::stderr().write_all(text.as_bytes());
+}
+
+/// A node as it describes itself.
+struct Described<'a> {
+    address: &'a str,
+    /// Name, host, port, and the port of the bus.
+    record: [String; 4],
+    /// The cluster that it is in.
+    cluster: Option<String>,
+    zone: String,
+}
+
+fn describe_all<'a>(addresses: &'a [String], password: Option<&str>) -> Result<Vec<Described<'a>>, AdminError> {
+    let describe = |address: &'a String| {
+        let mut connection = Connection::open(address, password, ANSWER_TIMEOUT)?;
+        let Value::Array(fields) = connection.call(&["CLUSTER", "DESCRIBE"])? else {
+            return Err(connection.strange("its description is no map"));
+        };
+        let field = |name: &str| {
+            let pairs = fields.chunks_exact(2);
+            pairs.filter(|pair| pair[0].text() == name).map(|pair| pair[1].text()).next().unwrap_or_default()
+        };
+        let (host, port) = connection::split(address)?;
+        Ok(Described {
+            address,
+            record: [field("id"), host.to_owned(), port.to_string(), field("bus-port")],
+            cluster: Some(field("cluster")).filter(|cluster| cluster.bytes().any(|digit| digit != b'0')),
+            zone: field("zone"),
+        })
+    };
+    addresses.iter().map(describe).collect()
+}
+
+fn create(nodes: &[String], shards: u16, replicas: u16, password: Option<&str>) -> Result<String, AdminError> {
+    let described = describe_all(nodes, password)?;
+    // All of those that are in a cluster must be in the same.
+    let mut members = described.iter().filter_map(|node| Some((node.address, node.cluster.as_ref()?)));
+    let first = members.next();
+    if let Some((first_address, first_cluster)) = first
+        && let Some((address, cluster)) = members.find(|(_, cluster)| *cluster != first_cluster)
+    {
+        return Err(AdminError::Refused {
+            address: address.to_owned(),
+            message: format!("it belongs to cluster {cluster}, and {first_address} to {first_cluster}"),
+        });
+    }
+    // One that has begun before goes on, or the two attempts would make two clusters.
+    let maker = first.map_or(described[0].address, |(address, _)| address);
+    let (shards, replicas) = (shards.to_string(), replicas.to_string());
+    let mut args = vec!["CLUSTER", "CREATE", &shards, &replicas];
+    args.extend(described.iter().flat_map(|node| &node.record).map(String::as_str));
+    let mut connection = Connection::open(maker, password, CHANGE_TIMEOUT)?;
+    connection.call(&args)?;
+    let status = connection.call(&["CLUSTER", "STATUS"])?.text();
+    Ok(format!("{status}\nconnect with: redis-cli -p {}\n", connection::split(&nodes[0])?.1))
+}

@@ -1,0 +1,154 @@
+//! The failure detector: which nodes are suspect, lost or flapping, and which replicas are broken.
+//!
+//! Silence counts in rounds that the coordinator has run, so its own pause accuses nobody. The findings go into the
+//! metadata, so the next coordinator goes on from them.
+
+use std::collections::BTreeMap;
+
+use super::records::{JobKind, NodeDetails};
+use super::state::ClusterState;
+use super::survey::Survey;
+use crate::types::{NodeId, ShardId};
+
+/// The most that one round counts for.
+const ROUND_MAX_MS: i64 = 2000;
+/// The length of a probation, in node timeouts.
+const PROBATION_TIMEOUTS: i64 = 6;
+/// A silence of this part of the node timeout is an absence.
+const ABSENCE_DIVISOR: i64 = 5;
+/// A node with so many absences within the length of a probation is flapping.
+const ABSENCES_MAX: usize = 3;
+/// The half-life of a shard's load.
+const LOAD_HALF_LIFE_MS: f64 = 60_000.0;
+
+/// The coordinator's memory of earlier rounds. It is lost with the leadership of the metadata.
+#[derive(Default)]
+pub(super) struct Detector {
+    nodes: BTreeMap<NodeId, NodeHistory>,
+    /// For each replica that is not healthy: how far it was, and for how long it has come no further.
+    stalls: BTreeMap<(ShardId, NodeId), (Progress, i64)>,
+    loads: BTreeMap<ShardId, Load>,
+}
+
+/// The last entry that a replica has applied, and the bytes of a snapshot that it was sent.
+type Progress = (u64, u64);
+
+#[derive(Default)]
+struct NodeHistory {
+    silent_ms: i64,
+    /// When its last absences ended.
+    returns_ms: Vec<i64>,
+}
+
+#[derive(Default)]
+struct Load {
+    /// The leader, and its counter in the last round.
+    last: Option<(NodeId, u64)>,
+    per_second: f64,
+}
+
+impl Detector {
+    /// Takes in the reports of a round that came `elapsed_ms` after the last, and writes its findings into `state`.
+    pub(super) fn observe(&mut self, state: &mut ClusterState, survey: &Survey, elapsed_ms: i64) {
+        self.observe_loads(state, survey, elapsed_ms);
+        let elapsed_ms = elapsed_ms.min(ROUND_MAX_MS);
+        self.nodes.retain(|node, _| state.nodes.contains_key(node));
+        let may_be_lost = !survey.too_many_are_silent(state);
+        for node in state.nodes.keys().copied().collect::<Vec<_>>() {
+            let mut details = state.details(node).clone();
+            let history = self.nodes.entry(node).or_default();
+            if let Some(report) = survey.reports.nodes.get(&node) {
+                state.nodes.extend(state.record_at(node, &report.endpoint).map(|record| (node, record)));
+                (details.zone, details.endpoint) = (report.zone.clone(), Some(report.endpoint.clone()));
+                let is_expected = state.running_job(Some(node), JobKind::is_drain).is_some();
+                history.note_answer(&mut details, survey, is_expected);
+            } else if is_away_for_most(survey, node) {
+                history.silent_ms += elapsed_ms;
+                if history.silent_ms >= survey.node_timeout_ms {
+                    let since_ms = *details.suspect_since_ms.get_or_insert(survey.now_ms);
+                    details.is_lost |= may_be_lost && survey.replaced_in_ms(since_ms) == 0;
+                }
+            }
+            details.probation_until_ms.take_if(|until_ms| *until_ms <= survey.now_ms);
+            details.avoided_until_ms.take_if(|until_ms| *until_ms <= survey.now_ms);
+            let broken = details.broken_since_ms.len();
+            details.broken_since_ms.retain(|shard, _| state.holders(*shard).contains(&node));
+            if details.broken_since_ms.len() < broken {
+                details.avoided_until_ms = Some(survey.now_ms + survey.replacement_delay_ms);
+            }
+            state.details.insert(node, details);
+        }
+        self.observe_replicas(state, survey, elapsed_ms);
+    }
+
+    fn observe_replicas(&mut self, state: &mut ClusterState, survey: &Survey, elapsed_ms: i64) {
+        let (reports, before) = (&survey.reports, std::mem::take(&mut self.stalls));
+        // Without a leader no replica makes progress.
+        let led: Vec<ShardId> = state.shards.keys().copied().filter(|id| reports.leader(*id).is_some()).collect();
+        for shard in led {
+            for node in state.holders(shard) {
+                let broken = &mut state.details.entry(node).or_default().broken_since_ms;
+                let (replica, copy) = (reports.replica(shard, node), reports.copy(shard, node));
+                // A large replica takes long to open, and a large snapshot to be written or installed.
+                let is_busy = replica.is_none() || copy.is_some_and(|copy| copy.sent_bytes == copy.total_bytes);
+                if !reports.has(node) || reports.is_healthy(shard, node) {
+                    broken.remove(&shard);
+                    continue;
+                }
+                let now = (replica.map_or(0, |replica| replica.applied), copy.map_or(0, |copy| copy.sent_bytes));
+                let (best, mut stalled_ms) = before.get(&(shard, node)).copied().unwrap_or((now, 0));
+                if now.0 > best.0 || (now.1 > 0 && now.1 != best.1) {
+                    broken.remove(&shard);
+                    stalled_ms = 0;
+                } else if !is_busy {
+                    stalled_ms += elapsed_ms;
+                }
+                if stalled_ms >= survey.node_timeout_ms {
+                    broken.entry(shard).or_insert(survey.now_ms);
+                }
+                self.stalls.insert((shard, node), ((best.0.max(now.0), now.1), stalled_ms));
+            }
+        }
+    }
+
+    fn observe_loads(&mut self, state: &ClusterState, survey: &Survey, elapsed_ms: i64) {
+        let elapsed_ms = elapsed_ms.max(1) as f64;
+        let weight = 1.0 - 0.5f64.powf(elapsed_ms / LOAD_HALF_LIFE_MS);
+        for shard in state.shards.keys() {
+            let now = survey.reports.leader(*shard).zip(survey.reports.led(*shard).map(|led| led.operations));
+            let load = self.loads.entry(*shard).or_default();
+            if let Some((last, now)) = std::mem::replace(&mut load.last, now).zip(now)
+                && last.0 == now.0
+            {
+                let per_second = now.1.saturating_sub(last.1) as f64 * 1000.0 / elapsed_ms;
+                load.per_second += weight * (per_second - load.per_second);
+            }
+        }
+    }
+
+    /// Operations a second at a shard's leader, averaged over the last minutes.
+    pub(super) fn load(&self, shard: ShardId) -> u64 {
+        self.loads.get(&shard).map_or(0, |load| load.per_second as u64)
+    }
+}
+
+impl NodeHistory {
+    /// Notes that the node has reported. An absence that an operator has announced costs no probation.
+    fn note_answer(&mut self, details: &mut NodeDetails, survey: &Survey, is_expected: bool) {
+        let probation_ms = PROBATION_TIMEOUTS * survey.node_timeout_ms;
+        let was_absent = std::mem::take(&mut self.silent_ms) * ABSENCE_DIVISOR >= survey.node_timeout_ms;
+        self.returns_ms.retain(|at_ms| survey.now_ms - at_ms < probation_ms);
+        self.returns_ms.extend(was_absent.then_some(survey.now_ms));
+        let is_flapping = was_absent && self.returns_ms.len() >= ABSENCES_MAX;
+        if (details.suspect_since_ms.take().is_some() || is_flapping) && !is_expected {
+            details.probation_until_ms = Some(survey.now_ms + probation_ms);
+        }
+        details.is_lost = false;
+    }
+}
+
+/// Whether most of the nodes that report do not reach a node. Else it is busy, or only the coordinator is cut off from it.
+fn is_away_for_most(survey: &Survey, node: NodeId) -> bool {
+    let reports = &survey.reports.nodes;
+    reports.values().filter(|report| report.away.contains(&node)).count() * 2 > reports.len()
+}

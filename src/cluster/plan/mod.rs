@@ -1,0 +1,28 @@
+//! The planner: where replicas, leaders and the metadata's voters should be.
+//!
+//! Everything here is a pure function of its arguments. So any node can show a plan, and a test can plan for a thousand
+//! nodes. Only the coordinator acts on one.
+//!
+//! | file | question |
+//! |---|---|
+//! | `view` | what the planner is told |
+//! | `paths` | which chain of shifts evens two nodes out |
+//! | `replicas` | which replicas move where |
+//! | `leaders` | which replica of each shard should lead |
+//! | `voters` | which nodes vote in the metadata group |
+//! | `members` | which step brings one raft group closer to its wanted voters |
+
+mod leaders;
+mod members;
+mod paths;
+mod replicas;
+#[cfg(test)]
+mod tests;
+mod view;
+mod voters;
+
+pub use leaders::plan_leaders;
+pub use members::{Step, next_step};
+pub use replicas::plan_moves;
+pub use view::{NodeView, ShardView, View};
+pub use voters::{METADATA_VOTERS_MAX, plan_voters};

@@ -1,0 +1,275 @@
+//! Plans the moves of replicas: first those that must be, then zones, then equal counts, then equal sizes.
+//!
+//! A later pass redirects a planned move rather than adding one. So no replica is planned to move twice.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::paths::{Shift, augmenting_path};
+use super::view::{NodeView, ShardView, View};
+use crate::cluster::records::{Move, Reason};
+use crate::types::NodeId;
+
+/// Sizes count in these units, so that a few writes do not change a plan.
+const UNIT_BYTES: u64 = 16 << 20;
+/// The least by which an exchange of replicas relieves the largest node, in units.
+const RELIEF_MIN: u64 = 16;
+/// The same as a part of that node's size.
+const RELIEF_DIVISOR: u64 = 10;
+
+/// All moves that are wanted, those of the shards with the fewest healthy replicas first.
+pub fn plan_moves(view: &View) -> Vec<Move> {
+    let mut layout = Layout::of(view);
+    let staying = view.staying();
+    for shard in 0..layout.shards.len() {
+        layout.complete(shard, view.replication_factor, staying);
+        layout.spread_over_zones(shard);
+    }
+    layout.redirect_planned();
+    layout.even_counts();
+    if layout.planned.iter().all(Vec::is_empty) && !layout.shards.iter().any(|shard| shard.is_moving) {
+        layout.even_sizes();
+    }
+    let id = |node: Option<usize>| node.map(|node| layout.ids[node]);
+    let mut moves = Vec::new();
+    for (&shard, planned) in view.shards.keys().zip(&layout.planned) {
+        moves.extend(planned.iter().map(|one| Move { shard, from: id(one.from), to: id(one.to), reason: one.reason }));
+    }
+    moves.sort_by_key(|planned| (view.shards[&planned.shard].healthy, planned.reason));
+    moves
+}
+
+struct Planned {
+    from: Option<usize>,
+    to: Option<usize>,
+    reason: Reason,
+}
+
+/// The replicas after all moves that are planned so far. Nodes and shards are positions in the view.
+struct Layout<'a> {
+    ids: Vec<NodeId>,
+    nodes: Vec<&'a NodeView>,
+    shards: Vec<&'a ShardView>,
+    /// By node, the first node of its zone.
+    zones: Vec<usize>,
+    /// By shard, its nodes.
+    replicas: Vec<Vec<usize>>,
+    /// By node, its shards.
+    held: Vec<BTreeSet<usize>>,
+    /// By node, the sum of their sizes.
+    sizes: Vec<u64>,
+    /// The nodes that take replicas, the emptiest first: count, size, node.
+    takers: BTreeSet<(usize, u64, usize)>,
+    /// By shard.
+    planned: Vec<Vec<Planned>>,
+}
+
+impl<'a> Layout<'a> {
+    fn of(view: &'a View) -> Self {
+        let nodes: Vec<&NodeView> = view.nodes.values().collect();
+        let mut firsts = BTreeMap::new();
+        let zone = |node: usize| match nodes[node].zone.as_str() {
+            "" => node,
+            name => *firsts.entry(name).or_insert(node),
+        };
+        let mut layout = Self {
+            ids: view.nodes.keys().copied().collect(),
+            shards: view.shards.values().collect(),
+            zones: (0..nodes.len()).map(zone).collect(),
+            replicas: vec![Vec::new(); view.shards.len()],
+            held: vec![BTreeSet::new(); nodes.len()],
+            sizes: vec![0; nodes.len()],
+            takers: (0..nodes.len()).filter(|&node| nodes[node].takes_replicas).map(|node| (0, 0, node)).collect(),
+            planned: view.shards.keys().map(|_| Vec::new()).collect(),
+            nodes,
+        };
+        for (shard, replicas) in view.positions().into_iter().enumerate() {
+            replicas.into_iter().for_each(|node| layout.set(shard, node, true));
+        }
+        layout
+    }
+
+    fn size(&self, shard: usize) -> u64 {
+        self.shards[shard].bytes / UNIT_BYTES
+    }
+
+    fn rank(&self, node: usize) -> (usize, u64, usize) {
+        (self.held[node].len(), self.sizes[node], node)
+    }
+
+    fn emptiest_first(&self) -> impl DoubleEndedIterator<Item = usize> {
+        self.takers.iter().map(|&(.., node)| node)
+    }
+
+    fn set(&mut self, shard: usize, node: usize, is_held: bool) {
+        let takes = self.takers.remove(&self.rank(node));
+        if is_held {
+            self.replicas[shard].push(node);
+            self.held[node].insert(shard);
+            self.sizes[node] += self.size(shard);
+        } else {
+            self.replicas[shard].retain(|other| *other != node);
+            self.held[node].remove(&shard);
+            self.sizes[node] -= self.size(shard);
+        }
+        if takes {
+            self.takers.insert(self.rank(node));
+        }
+    }
+
+    /// Plans a move, or redirects the one that was to bring the replica to `from`.
+    fn plan(&mut self, shard: usize, from: Option<usize>, to: Option<usize>, reason: Reason) {
+        from.into_iter().for_each(|node| self.set(shard, node, false));
+        to.into_iter().for_each(|node| self.set(shard, node, true));
+        match self.planned[shard].iter_mut().find(|earlier| from.is_some() && earlier.to == from) {
+            Some(earlier) => earlier.to = to,
+            None => self.planned[shard].push(Planned { from, to, reason }),
+        }
+    }
+
+    fn is_planned_for(&self, shard: usize, node: usize) -> bool {
+        self.planned[shard].iter().any(|planned| planned.to == Some(node))
+    }
+
+    /// Whether a node has no replica of a shard, neither now nor as planned.
+    fn is_free(&self, shard: usize, node: usize) -> bool {
+        !self.replicas[shard].contains(&node) && !self.planned[shard].iter().any(|planned| planned.from == Some(node))
+    }
+
+    /// The number of a shard's replicas in the zone of a node, but for one of them.
+    fn in_zone(&self, shard: usize, node: usize, without: Option<usize>) -> usize {
+        let others = self.replicas[shard].iter().filter(|&&other| Some(other) != without);
+        others.filter(|&&other| self.zones[other] == self.zones[node]).count()
+    }
+
+    /// Whether a shift is possible and leaves the shard as well spread over zones.
+    fn allows(&self, &Shift { shard, from, to }: &Shift) -> bool {
+        self.is_free(shard, to) && self.in_zone(shard, to, Some(from)) <= self.in_zone(shard, from, Some(from))
+    }
+
+    /// The emptiest node in the zone that has the fewest replicas of a shard.
+    fn best_target(&self, shard: usize, from: Option<usize>) -> Option<usize> {
+        let free = || self.emptiest_first().filter(|&node| self.is_free(shard, node));
+        let crowd = |node: &usize| self.in_zone(shard, *node, from);
+        free().find(|node| crowd(node) == 0).or_else(|| free().min_by_key(crowd))
+    }
+
+    /// The reason for which a replica cannot stay.
+    fn must_go(&self, shard: usize, node: usize) -> Option<Reason> {
+        let is_broken = self.shards[shard].broken.contains(&self.ids[node]);
+        self.nodes[node].evacuated.or(is_broken.then_some(Reason::Broken))
+    }
+
+    /// Gives a shard the right number of replicas, on nodes where they can stay.
+    fn complete(&mut self, shard: usize, wanted: usize, staying: usize) {
+        while self.replicas[shard].len() > wanted {
+            let worst = self.replicas[shard].iter().copied().max_by_key(|&node| {
+                (self.must_go(shard, node).is_some(), !self.nodes[node].takes_replicas, self.rank(node))
+            });
+            self.plan(shard, worst, None, Reason::TooMany);
+        }
+        let going = self.replicas[shard].iter().filter_map(|&node| Some((self.must_go(shard, node)?, node)));
+        for (reason, node) in going.collect::<BTreeSet<_>>() {
+            let successor = self.nodes[node].successor.and_then(|id| self.ids.binary_search(&id).ok());
+            let to = match successor.filter(|&next| self.is_free(shard, next) && self.nodes[next].evacuated.is_none()) {
+                Some(next) => self.nodes[next].takes_replicas.then_some(next),
+                None => self.best_target(shard, Some(node)),
+            };
+            // Without a place for it the replica stays, unless an operator has forced the cluster to be too small.
+            if to.is_some() || (reason == Reason::Leaving && self.replicas[shard].len() > staying.max(1)) {
+                self.plan(shard, Some(node), to, reason);
+            }
+        }
+        while self.replicas[shard].len() < wanted
+            && let Some(to) = self.best_target(shard, None)
+        {
+            self.plan(shard, None, Some(to), Reason::TooFew);
+        }
+    }
+
+    fn spread_over_zones(&mut self, shard: usize) {
+        loop {
+            let crowds =
+                self.replicas[shard].iter().map(|&node| (self.in_zone(shard, node, Some(node)), self.rank(node)));
+            let Some((crowd @ 1.., (.., from))) = crowds.max() else { return };
+            let to = self.best_target(shard, Some(from)).filter(|&to| self.in_zone(shard, to, Some(from)) < crowd);
+            if to.is_none() {
+                return;
+            }
+            self.plan(shard, Some(from), to, Reason::Zone);
+        }
+    }
+
+    /// Evens counts out with the replicas that move anyway.
+    fn redirect_planned(&mut self) {
+        loop {
+            let count = |node: usize| self.nodes[node].takes_replicas.then(|| self.held[node].len());
+            let counts: Vec<_> = (0..self.nodes.len()).map(count).collect();
+            let shifts_from = |from: usize| {
+                let shards = self.held[from].iter().filter(|&&shard| self.is_planned_for(shard, from));
+                let shifts = shards.flat_map(|&shard| self.emptiest_first().map(move |to| Shift { shard, from, to }));
+                shifts.filter(|shift| self.allows(shift)).collect()
+            };
+            let Some(path) = augmenting_path(&counts, shifts_from) else { return };
+            for Shift { shard, from, to } in path {
+                self.plan(shard, Some(from), Some(to), Reason::Count);
+            }
+        }
+    }
+
+    fn even_counts(&mut self) {
+        let mut is_stuck = vec![false; self.nodes.len()];
+        loop {
+            let Some(from) = self.emptiest_first().rev().find(|&node| !is_stuck[node]) else { return };
+            let is_emptier = |to: &usize| self.held[*to].len() + 2 <= self.held[from].len();
+            let shift = self.emptiest_first().take_while(is_emptier).find_map(|to| self.best_shift(from, to));
+            match shift {
+                Some(Shift { shard, from, to }) => self.plan(shard, Some(from), Some(to), Reason::Count),
+                None => is_stuck[from] = true,
+            }
+        }
+    }
+
+    fn shifts(&self, from: usize, to: usize) -> impl Iterator<Item = Shift> {
+        self.held[from].iter().map(move |&shard| Shift { shard, from, to }).filter(|shift| self.allows(shift))
+    }
+
+    /// The replica that a node gives to one with fewer. Its size evens the two out.
+    fn best_shift(&self, from: usize, to: usize) -> Option<Shift> {
+        let ideal =
+            self.sizes[from].saturating_sub(self.sizes[to]) / (self.held[from].len() - self.held[to].len()) as u64;
+        self.shifts(from, to).min_by_key(|&Shift { shard, .. }| {
+            // The moves of one shard wait for each other.
+            let queue = self.planned[shard].len() + usize::from(self.shards[shard].is_moving);
+            (!self.is_planned_for(shard, from), self.size(shard).abs_diff(ideal), queue)
+        })
+    }
+
+    /// Has the largest node exchange a replica for a smaller one, or give one to a node with fewer.
+    fn even_sizes(&mut self) {
+        let mut nodes: Vec<usize> = self.emptiest_first().collect();
+        nodes.sort_by_key(|&node| self.sizes[node]);
+        let Some(large) = nodes.pop() else { return };
+        let relief_min = RELIEF_MIN.max(self.sizes[large] / RELIEF_DIVISOR);
+        for small in nodes {
+            let gap = self.sizes[large] - self.sizes[small];
+            if gap < 2 * relief_min {
+                return;
+            }
+            let nothing = (self.held[small].len() < self.held[large].len()).then_some(None);
+            let returns: Vec<Option<Shift>> = nothing.into_iter().chain(self.shifts(small, large).map(Some)).collect();
+            let relief = |(there, back): &(Shift, Option<Shift>)| {
+                let moved = self.size(there.shard).saturating_sub(back.map_or(0, |back| self.size(back.shard)));
+                moved.min(gap.saturating_sub(moved))
+            };
+            let pairs = self.shifts(large, small).flat_map(|there| returns.iter().map(move |back| (there, *back)));
+            let best = pairs.min_by_key(|pair| Reverse(relief(pair))).filter(|pair| relief(pair) >= relief_min);
+            if let Some((there, back)) = best {
+                for Shift { shard, from, to } in [there].into_iter().chain(back) {
+                    self.plan(shard, Some(from), Some(to), Reason::Size);
+                }
+                return;
+            }
+        }
+    }
+}

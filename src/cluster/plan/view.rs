@@ -1,0 +1,63 @@
+//! The cluster as the planner sees it.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::records::Reason;
+use crate::types::{NodeId, ShardId};
+
+/// All that a plan depends on.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    /// The nodes.
+    pub nodes: BTreeMap<NodeId, NodeView>,
+    /// The shards. Their replicas are on these nodes.
+    pub shards: BTreeMap<ShardId, ShardView>,
+    /// Replicas that each shard should have.
+    pub replication_factor: usize,
+}
+
+/// A node.
+#[derive(Clone, Debug, Default)]
+pub struct NodeView {
+    /// Its zone. A node without one shares a zone with no other.
+    pub zone: String,
+    /// It may get replicas.
+    pub takes_replicas: bool,
+    /// It may lead.
+    pub may_lead: bool,
+    /// The reason for which all its replicas have to go.
+    pub evacuated: Option<Reason>,
+    /// The node that is to get them.
+    pub successor: Option<NodeId>,
+}
+
+/// A shard.
+#[derive(Clone, Debug, Default)]
+pub struct ShardView {
+    /// Its replicas, with the move under way counted as done. The first should lead.
+    pub replicas: Vec<NodeId>,
+    /// A move is under way.
+    pub is_moving: bool,
+    /// Replicas that have been broken for too long.
+    pub broken: Vec<NodeId>,
+    /// The number of its healthy voters.
+    pub healthy: usize,
+    /// The size of one replica.
+    pub bytes: u64,
+    /// Operations a second at its leader.
+    pub load: u64,
+}
+
+impl View {
+    /// The number of nodes that do not leave.
+    pub fn staying(&self) -> usize {
+        self.nodes.values().filter(|node| node.evacuated != Some(Reason::Leaving)).count()
+    }
+
+    /// The replicas of each shard, as positions in [`View::nodes`].
+    pub(super) fn positions(&self) -> Vec<Vec<usize>> {
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let of = |shard: &ShardView| shard.replicas.iter().filter_map(|node| ids.binary_search(node).ok()).collect();
+        self.shards.values().map(of).collect()
+    }
+}

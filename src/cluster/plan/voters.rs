@@ -1,0 +1,30 @@
+//! Plans which nodes vote in the metadata group.
+
+use std::collections::BTreeSet;
+
+use super::view::View;
+use crate::types::NodeId;
+
+/// Nodes that vote in the metadata group, at most; the others follow it.
+pub const METADATA_VOTERS_MAX: usize = 5;
+/// A voter that should go stays rather than leave fewer than these: it may come back.
+const VOTERS_KEPT: usize = 3;
+
+/// The voters that the metadata should have: spread over the zones, and as far as possible those of `now`.
+pub fn plan_voters(view: &View, now: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    let mut voters: Vec<NodeId> = Vec::new();
+    while voters.len() < METADATA_VOTERS_MAX {
+        let is_short = voters.len() < VOTERS_KEPT.min(view.staying());
+        let candidates = view.nodes.iter().filter(|(id, node)| {
+            let is_able = if now.contains(id) { node.evacuated.is_none() || is_short } else { node.takes_replicas };
+            is_able && !voters.contains(id)
+        });
+        let best = candidates.min_by_key(|(id, node)| {
+            let in_zone = voters.iter().filter(|voter| !node.zone.is_empty() && view.nodes[voter].zone == node.zone);
+            (node.evacuated, in_zone.count(), !now.contains(id))
+        });
+        let Some((&best, _)) = best else { break };
+        voters.push(best);
+    }
+    voters
+}

@@ -1,0 +1,173 @@
+//! Jobs and plans for operators: how far they are, and how long they will take.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::plan::{plan_leaders, plan_moves};
+use super::records::{Job, JobKind, JobState, Move};
+use super::state::ClusterState;
+use super::survey::{Survey, job_of};
+use crate::limits::NODE_MOVES_MAX;
+use crate::types::{NodeId, human};
+
+/// Seconds that a move takes besides its copy: a few rounds of the coordinator and of the shard's leader.
+const MOVE_SECONDS: f64 = 1.5;
+
+/// A move in words.
+pub(super) fn describe_move(state: &ClusterState, planned: &Move) -> String {
+    let way = match (planned.from.map(|node| state.address(node)), planned.to.map(|node| state.address(node))) {
+        (Some(from), Some(to)) => format!("the replica on {from} moves to {to}"),
+        (None, to) => format!("{} gets a replica", to.unwrap_or_default()),
+        (Some(from), None) => format!("{from} gives up its replica"),
+    };
+    format!("shard {}: {way} ({})", planned.shard.0, planned.reason.text())
+}
+
+/// The answer to `--dry-run`: all that would happen if these were the metadata.
+pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
+    let mut view = survey.view(state);
+    let plan = plan_moves(&view);
+    let mut text = String::new();
+    for planned in &plan {
+        text += &format!("{}, {}\n", describe_move(state, planned), human::bytes(bytes_left(survey, planned)));
+        view.shards.entry(planned.shard).and_modify(|shard| shard.replicas = planned.applied_to(&shard.replicas));
+    }
+    for (shard, leader) in plan_leaders(&view) {
+        text += &format!("{} leads shard {} afterwards\n", state.address(leader), shard.0);
+    }
+    let work = Work::of(survey, &plan);
+    let (bytes, time) = (human::bytes(work.bytes), human::duration(work.seconds));
+    text + &format!("{} moves, {bytes}, about {time}; nothing was changed\n", work.moves)
+}
+
+fn bytes_left(survey: &Survey, planned: &Move) -> u64 {
+    let Some(to) = planned.to.filter(|to| !survey.reports.is_healthy(planned.shard, *to)) else { return 0 };
+    let copy = survey.reports.copy(planned.shard, to).filter(|copy| copy.total_bytes > 0);
+    copy.map_or(survey.reports.bytes(planned.shard), |copy| copy.total_bytes.saturating_sub(copy.sent_bytes))
+}
+
+/// The rest of some moves.
+struct Work {
+    moves: u64,
+    bytes: u64,
+    seconds: f64,
+}
+
+impl Work {
+    /// The busiest node decides the time. The copies of a sender share its rate; a receiver takes several at full rate.
+    fn of(survey: &Survey, moves: &[Move]) -> Self {
+        let mut sending = BTreeMap::<Option<NodeId>, f64>::new();
+        let mut receiving = sending.clone();
+        for planned in moves {
+            let copying = bytes_left(survey, planned) as f64 / survey.bytes_per_second.max(1) as f64;
+            *sending.entry(survey.reports.leader(planned.shard)).or_default() += copying;
+            *receiving.entry(planned.to).or_default() += (copying + MOVE_SECONDS) / NODE_MOVES_MAX as f64;
+        }
+        let seconds = sending.into_values().chain(receiving.into_values()).fold(0.0, f64::max).ceil();
+        Self {
+            moves: moves.len() as u64,
+            bytes: moves.iter().map(|planned| bytes_left(survey, planned)).sum(),
+            seconds,
+        }
+    }
+}
+
+/// A job with the work that it has left.
+pub(super) struct JobProgress {
+    number: u64,
+    pub(super) job: Job,
+    node_name: Option<String>,
+    state: &'static str,
+    left: Work,
+    /// Its node and, for a replacement, the new one.
+    subject: String,
+    /// The reason for which it stands still.
+    obstacle: Option<String>,
+}
+
+impl JobProgress {
+    /// All jobs, the oldest first. `plan` has the moves that have not begun.
+    pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move]) -> Vec<Self> {
+        let mut moves = BTreeMap::<u64, Vec<Move>>::new();
+        for planned in state.moves.values().filter(|record| !record.is_aborted).map(|it| &it.planned).chain(plan) {
+            job_of(state, planned).into_iter().for_each(|job| moves.entry(job).or_default().push(*planned));
+        }
+        let progress = |(&number, job): (&u64, &Job)| {
+            let moves = moves.remove(&number).unwrap_or_default();
+            let leads = job.node.and_then(|node| survey.reports.nodes.get(&node)).is_some_and(|it| !it.led.is_empty());
+            Self {
+                number,
+                job: job.clone(),
+                node_name: job.node.and_then(|node| state.nodes.get(&node)).map(|record| record.name.clone()),
+                state: match job.state {
+                    JobState::Running if job.kind.is_drain() && !leads => "drained",
+                    JobState::Running => "running",
+                    JobState::Done => "done",
+                    JobState::Cancelled => "cancelled",
+                },
+                left: Work::of(survey, &moves),
+                subject: match job.kind {
+                    JobKind::Replace(new) => format!("{} by {}", job.address, state.address(new)),
+                    _ => job.address.clone(),
+                },
+                obstacle: obstacle(state, survey, job, &moves),
+            }
+        };
+        state.jobs.iter().map(progress).collect()
+    }
+
+    /// One line for people.
+    pub(super) fn text(&self) -> String {
+        let Self { number, job, left, .. } = self;
+        let title = format!("{} {}", job.kind.name(), self.subject);
+        let mut text = format!("job {number}, {}: {}", title.trim_end(), self.state);
+        if left.moves > 0 {
+            let (bytes, time) = (human::bytes(left.bytes), human::duration(left.seconds));
+            let all = job.moves_done + left.moves;
+            text += &format!(", {} of {all} moves done, {bytes} and about {time} left", job.moves_done);
+        } else if job.moves_done > 0 {
+            text += &format!(", {} moves, {}", job.moves_done, human::bytes(job.bytes_done));
+        }
+        text + &self.obstacle.as_ref().map(|obstacle| format!("; {obstacle}")).unwrap_or_default()
+    }
+
+    pub(super) fn json(&self) -> Value {
+        json!({
+            "job": self.number,
+            "kind": self.job.kind.name(),
+            "node": self.node_name,
+            "state": self.state,
+            "moves_done": self.job.moves_done,
+            "moves_left": self.left.moves,
+            "bytes_done": self.job.bytes_done,
+            "bytes_left": self.left.bytes,
+            "seconds_left": self.left.seconds as u64,
+            "obstacle": self.obstacle,
+            "text": self.text(),
+        })
+    }
+}
+
+fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move]) -> Option<String> {
+    if job.state != JobState::Running || job.kind.is_drain() {
+        return None;
+    }
+    if state.is_paused && !moves.is_empty() {
+        return Some("it waits for 'kvorum cluster resume'".to_owned());
+    }
+    // During a hand-over a shard has no leader either, so the voters are counted.
+    let lacks_majority = |planned: &&Move| {
+        let voters = &state.shards[&planned.shard].replicas;
+        voters.iter().filter(|node| survey.reports.has(**node)).count() * 2 <= voters.len()
+    };
+    if let Some(planned) = moves.iter().find(lacks_majority) {
+        return Some(format!("it waits for a majority of the replicas of shard {}", planned.shard.0));
+    }
+    let node = job.node?;
+    if job.kind == JobKind::AddNode && state.details(node).suspect_since_ms.is_some() {
+        return Some("it waits for the node to answer".to_owned());
+    }
+    let is_stuck = job.kind.is_departure() && moves.is_empty() && state.held_by(node).next().is_some();
+    is_stuck.then(|| "it waits for a node that can take the replicas".to_owned())
+}

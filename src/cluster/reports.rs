@@ -1,0 +1,171 @@
+//! Reports: each node's own word on how it is. The coordinator decides by them, and the status shows them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+
+use super::ask::{self, ReplicaStatus};
+use super::metadata::METADATA_GROUP;
+use super::node::ClusterNode;
+use super::records::{Endpoint, MoveRecord};
+use super::state::ClusterState;
+use super::{addresses, services};
+use crate::clock;
+use crate::level::Level;
+use crate::raft::{CopyProgress, Group, Role};
+use crate::settings::Setting;
+use crate::types::{NodeId, ShardId};
+
+/// How long a node is waited for.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Entries that a healthy replica may have applied less than its leader.
+pub(super) const LAG_MAX_ENTRIES: u64 = 1000;
+
+/// The report of one node.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(super) struct Report {
+    /// A number that differs after each start.
+    pub(super) process: u64,
+    pub(super) zone: String,
+    pub(super) endpoint: Endpoint,
+    /// Its replicas, by group.
+    pub(super) replicas: BTreeMap<u32, ReplicaStatus>,
+    /// The groups that it leads.
+    pub(super) led: BTreeMap<ShardId, LedGroup>,
+    /// The moves that it has brought to their end as a leader, with the voters after each.
+    pub(super) finished: BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>,
+    /// The nodes that do not answer it.
+    pub(super) away: BTreeSet<NodeId>,
+    /// Its memory or its disk is full.
+    pub(super) is_full: bool,
+    /// By so much the cluster's time is ahead of its machine's time of day.
+    pub(super) clock_ahead_ms: i64,
+    pub(super) troubles: Vec<String>,
+}
+
+/// A leader's report of its group.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(super) struct LedGroup {
+    /// The voters, those of both sides while they change.
+    pub(super) voters: BTreeSet<NodeId>,
+    pub(super) bytes: u64,
+    /// A counter of the replica's work.
+    pub(super) operations: u64,
+    /// The snapshots that are on their way, by receiver.
+    pub(super) copies: BTreeMap<NodeId, CopyProgress>,
+}
+
+impl LedGroup {
+    fn of(group: &Group) -> Option<Self> {
+        let status = Some(group.status()).filter(|status| status.state == Role::Leader)?;
+        Some(Self { voters: status.voters, copies: group.copies(), ..Self::default() })
+    }
+}
+
+impl Report {
+    fn of(node: &ClusterNode) -> Self {
+        let shards: Vec<_> = node.shards.read().values().cloned().collect();
+        let of_shards = shards.iter().filter_map(|shard| {
+            let led = LedGroup::of(shard.group())?;
+            Some((shard.id(), LedGroup { bytes: shard.bytes_about(), operations: shard.stats.operations(), ..led }))
+        });
+        let of_metadata = node.metadata().and_then(|metadata| LedGroup::of(metadata.group()));
+        let (finished, away) = (node.finished.lock().clone(), node.away.lock().clone());
+        Self {
+            process: node.process,
+            zone: node.factory.settings.string(Setting::Zone).to_string(),
+            endpoint: addresses::endpoint(node),
+            replicas: ask::replicas(node),
+            led: of_shards.chain(of_metadata.map(|led| (METADATA_GROUP, led))).collect(),
+            finished,
+            away,
+            is_full: node.over_memory.load(Relaxed) || node.log.is_stalled().is_some(),
+            clock_ahead_ms: clock::ahead_ms(),
+            troubles: node.troubles(),
+        }
+    }
+}
+
+/// The reports of all nodes that answered at one time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reports {
+    pub(super) nodes: BTreeMap<NodeId, Report>,
+    /// By group, the term and the node of the newest leader that serves.
+    leaders: BTreeMap<ShardId, (u64, NodeId)>,
+}
+
+impl Reports {
+    pub(super) fn new(nodes: BTreeMap<NodeId, Report>) -> Self {
+        let mut leaders = BTreeMap::new();
+        for (node, report) in &nodes {
+            for (group, replica) in report.replicas.iter().filter(|(_, replica)| replica.leads) {
+                let newest = leaders.entry(ShardId(*group)).or_insert((replica.term, *node));
+                *newest = (*newest).max((replica.term, *node));
+            }
+        }
+        Self { nodes, leaders }
+    }
+
+    /// Asks all nodes.
+    pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> Self {
+        let report_of = async |other: NodeId| {
+            if other == node.number {
+                return Some(Report::of(node));
+            }
+            if state.level >= Level::MEMBERSHIP {
+                return node.call(other, services::REPORT, &()).await.ok();
+            }
+            let Ok(ask::Reply::Replicas(replicas)) = node.ask(other, &ask::Question::Replicas).await else {
+                return None;
+            };
+            Some(Report { replicas, ..Report::default() })
+        };
+        let asking = state.nodes.keys().map(|&other| tokio::time::timeout(TIMEOUT, report_of(other)));
+        let answers = state.nodes.keys().zip(futures_util::future::join_all(asking).await);
+        Self::new(answers.filter_map(|(other, answer)| Some((*other, answer.ok()??))).collect())
+    }
+
+    pub(super) fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+    }
+
+    pub(super) fn replica(&self, group: ShardId, node: NodeId) -> Option<&ReplicaStatus> {
+        self.nodes.get(&node)?.replicas.get(&group.0)
+    }
+
+    pub(super) fn leader(&self, group: ShardId) -> Option<NodeId> {
+        self.leaders.get(&group).map(|&(_, node)| node)
+    }
+
+    pub(super) fn leading_replica(&self, group: ShardId) -> Option<&ReplicaStatus> {
+        self.replica(group, self.leader(group)?)
+    }
+
+    pub(super) fn led(&self, group: ShardId) -> Option<&LedGroup> {
+        self.nodes.get(&self.leader(group)?)?.led.get(&group)
+    }
+
+    pub(super) fn bytes(&self, shard: ShardId) -> u64 {
+        self.led(shard).map_or(0, |led| led.bytes)
+    }
+
+    /// The snapshot that is on its way to a replica.
+    pub(super) fn copy(&self, group: ShardId, node: NodeId) -> Option<CopyProgress> {
+        self.led(group)?.copies.get(&node).copied()
+    }
+
+    /// Whether a replica is open, is trusted, and has nearly everything that its leader has.
+    pub(super) fn is_healthy(&self, group: ShardId, node: NodeId) -> bool {
+        let applied = self.leading_replica(group).map_or(0, |leader| leader.applied);
+        let is_close = |replica: &ReplicaStatus| replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied;
+        self.replica(group, node).is_some_and(is_close) && self.copy(group, node).is_none()
+    }
+}
+
+/// Reports to the nodes that ask.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(services::REPORT, node.handler(|node, _, ()| async move { Ok(Report::of(&node)) }));
+}

@@ -1,0 +1,242 @@
+//! The facts of a status, and the judgements on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock;
+use crate::cluster::keyspaces;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::plan::{plan_moves, plan_voters};
+use crate::cluster::progress::JobProgress;
+use crate::cluster::records::{JobKind, Move};
+use crate::cluster::reports::Reports;
+use crate::cluster::state::ClusterState;
+use crate::cluster::survey::Survey;
+use crate::level::Level;
+use crate::settings::Setting;
+use crate::types::{NodeId, ShardId, human};
+
+/// How long current metadata are waited for. Without them the node shows those that it has.
+const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
+/// Pause before the nodes are asked again, when a group had no leader: it may have been handed over just then.
+const SECOND_LOOK: Duration = Duration::from_millis(50);
+
+pub(super) struct Facts {
+    pub(super) state: Arc<ClusterState>,
+    pub(super) survey: Survey,
+    pub(super) routing: String,
+    pub(super) keyspaces: keyspaces::Summary,
+    /// Nodes that keep the cluster from the newest feature level, and what they know.
+    pub(super) held_back_by: Vec<(NodeId, Option<Level>)>,
+    pub(super) jobs: Vec<JobProgress>,
+    /// By shard, the number of its slots.
+    pub(super) slots: BTreeMap<ShardId, u16>,
+    /// By group, the metadata's too.
+    pub(super) voters: BTreeMap<ShardId, BTreeSet<NodeId>>,
+    /// The moves that have not begun.
+    plan: Vec<Move>,
+}
+
+impl Facts {
+    /// Asks all nodes; `None` at a node that is no member of a cluster.
+    pub(super) async fn gather(node: &ClusterNode) -> Option<Self> {
+        let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
+        let state = node.state().filter(|_| !node.is_removed())?;
+        let (mut reports, keyspaces) = tokio::join!(Reports::gather(node, &state), keyspaces::summary(node));
+        let mut voters: BTreeMap<ShardId, BTreeSet<NodeId>> =
+            state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().collect())).collect();
+        voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
+        if reports.nodes.len() == state.nodes.len() && voters.keys().any(|group| reports.leader(*group).is_none()) {
+            tokio::time::sleep(SECOND_LOOK).await;
+            reports = Reports::gather(node, &state).await;
+        }
+        for (group, voters) in &mut voters {
+            reports.led(*group).inspect(|led| voters.clone_from(&led.voters));
+        }
+        let survey = Survey::new(reports, &node.factory.settings);
+        let plan = plan_moves(&survey.view(&state));
+        Some(Self {
+            routing: node.factory.settings.word(Setting::ClusterRouting).to_owned(),
+            keyspaces,
+            // The answers have made sure that there are connections.
+            held_back_by: node.held_back_by(&state),
+            jobs: JobProgress::all(&state, &survey, &plan),
+            slots: state.ring.shares().iter().map(|share| (share.shard, share.slots)).collect(),
+            voters,
+            plan,
+            survey,
+            state,
+        })
+    }
+
+    pub(super) fn reports(&self) -> &Reports {
+        &self.survey.reports
+    }
+
+    fn healthy_voters(&self, group: ShardId) -> impl Iterator<Item = NodeId> {
+        self.voters[&group].iter().copied().filter(move |node| self.reports().is_healthy(group, *node))
+    }
+
+    /// The nodes without which some group has no majority of healthy voters, each with the last such group.
+    pub(super) fn must_stay(&self) -> BTreeMap<NodeId, ShardId> {
+        let mut nodes = BTreeMap::new();
+        for (group, voters) in &self.voters {
+            if self.healthy_voters(*group).count().saturating_sub(1) * 2 <= voters.len() {
+                let has_leader = self.reports().leader(*group).is_some();
+                let is_needed = |node: &&NodeId| {
+                    self.reports().is_healthy(*group, **node) || (!has_leader && self.reports().has(**node))
+                };
+                nodes.extend(voters.iter().filter(is_needed).map(|node| (*node, *group)));
+            }
+        }
+        nodes
+    }
+
+    /// Whether the coordinator and the leaders have nothing left to do.
+    pub(super) fn is_settled(&self) -> bool {
+        let (state, voters) = (&self.state, &self.voters[&METADATA_GROUP]);
+        self.plan.is_empty()
+            && state.moves.is_empty()
+            && state.running_jobs().all(|(_, job)| job.kind.is_drain())
+            && BTreeSet::from_iter(plan_voters(&state.view(), voters)) == *voters
+    }
+
+    /// Entries that a replica has applied less than its leader's log has; `None` unless it is open and answers.
+    pub(super) fn lag(&self, shard: ShardId, node: NodeId) -> Option<u64> {
+        let last = self.reports().leading_replica(shard).map_or(0, |leader| leader.last_log);
+        let open = self.reports().replica(shard, node).filter(|replica| !replica.stopped);
+        open.map(|replica| last.saturating_sub(replica.applied))
+    }
+
+    /// One word for the state of a node.
+    pub(super) fn node_state(&self, node: NodeId) -> &'static str {
+        let details = self.state.details(node);
+        let states = [
+            (self.state.is_leaving(node), "leaving"),
+            (details.is_lost, "lost"),
+            (details.suspect_since_ms.is_some(), "suspect"),
+            (!self.reports().has(node), "down"),
+            (self.state.running_job(Some(node), JobKind::is_drain).is_some(), "drained"),
+            (details.probation_until_ms.is_some(), "probation"),
+            (details.is_cordoned, "cordoned"),
+        ];
+        states.into_iter().find(|(holds, _)| *holds).map_or("up", |(_, word)| word)
+    }
+
+    /// All that is not well, each with its remedy. A cluster without problems is healthy.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let (state, reports) = (&self.state, self.reports());
+        let mut problems = Vec::new();
+        for group in self.voters.keys().filter(|group| reports.leader(**group).is_none()) {
+            let (healthy, all) = (self.healthy_voters(*group).count(), self.voters[group].len());
+            let remedy = if healthy * 2 > all { "they are electing one" } else { "start the nodes of the others" };
+            problems.push(format!("{} has no leader: {healthy} of {all} voters are healthy; {remedy}", name(*group)));
+        }
+        let is_held_back = self.survey.too_many_are_silent(state);
+        for node in state.nodes.keys() {
+            let label = state.label(*node);
+            match reports.nodes.get(node) {
+                None => problems.push(format!("node {label} does not answer; {}", self.remedy(*node, is_held_back))),
+                Some(report) => problems.extend(report.troubles.iter().map(|why| format!("node {label}: {why}"))),
+            }
+        }
+        let mut behind = BTreeMap::<NodeId, usize>::new();
+        for (group, voters) in &self.voters {
+            for node in voters.iter().filter(|node| reports.has(**node) && !reports.is_healthy(*group, **node)) {
+                let Some(since_ms) = state.details(*node).broken_since_ms.get(group) else {
+                    *behind.entry(*node).or_default() += 1;
+                    continue;
+                };
+                let remedy = self.rebuilding(*node, *since_ms, is_held_back);
+                problems.push(format!("{} is broken on {}; {remedy}", name(*group), state.address(*node)));
+            }
+        }
+        for (node, count) in behind {
+            problems.push(format!("node {} has to open or catch up {count} of its replicas", state.label(node)));
+        }
+        problems
+    }
+
+    /// The cluster's answer to a silent node.
+    fn remedy(&self, node: NodeId, is_held_back: bool) -> String {
+        if self.state.is_leaving(node) {
+            return "it is being removed".to_owned();
+        }
+        if self.state.held_by(node).next().is_none() {
+            let name = self.state.nodes[&node].short_name();
+            return format!("it keeps no replicas: start it, or run 'kvorum cluster remove-node {name} --dead'");
+        }
+        let since_ms = self.state.details(node).suspect_since_ms;
+        self.rebuilding(node, since_ms.unwrap_or(self.survey.now_ms + self.survey.node_timeout_ms), is_held_back)
+    }
+
+    /// The time at which the failed replicas of a node are built elsewhere, or the reason why they are not.
+    fn rebuilding(&self, node: NodeId, since_ms: i64, is_held_back: bool) -> String {
+        let state = &self.state;
+        let is_planned =
+            self.plan.iter().chain(state.moves.values().map(|it| &it.planned)).any(|it| it.from == Some(node));
+        let has_room = state.nodes.len() > state.replication_factor;
+        match self.survey.replaced_in_ms(since_ms) {
+            _ if state.level < Level::MEMBERSHIP => "nothing is rebuilt until all nodes are upgraded",
+            _ if is_held_back => "nothing is rebuilt while more than a third of the nodes is silent",
+            _ if state.is_paused => "nothing is rebuilt until 'kvorum cluster resume'",
+            _ if is_planned => "rebuilding on other nodes now",
+            ms @ 1.. if has_room => {
+                return format!("rebuilding on other nodes in {}", human::duration(ms as f64 / 1e3));
+            }
+            _ => "no node is free to rebuild on: bring this one back, or use 'kvorum cluster replace'",
+        }
+        .to_owned()
+    }
+
+    /// Things that an operator should know although they make no cluster unhealthy.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let state = &self.state;
+        let mut notes = Vec::new();
+        let (nodes, wanted) = (state.nodes.len(), state.replication_factor);
+        if nodes < wanted {
+            notes.push(format!("each shard has {nodes} of {wanted} replicas: 'kvorum cluster add-node' adds more"));
+        }
+        let zones: BTreeSet<&String> = state.details.values().map(|details| &details.zone).collect();
+        if zones.len() < wanted.min(nodes) && zones.first().is_some_and(|zone| !zone.is_empty()) {
+            notes.push(format!("replicas of a shard share a zone: there are {} zones for {wanted}", zones.len()));
+        }
+        for (node, report) in &self.reports().nodes {
+            let address = state.address(*node);
+            if let Some(until_ms) = state.details(*node).probation_until_ms {
+                let left = human::duration((until_ms - self.survey.now_ms) as f64 / 1e3);
+                notes.push(format!("{address} was away, and leads nothing for another {left}"));
+            }
+            if report.is_full {
+                notes.push(format!("the memory or the disk of {address} is full: it gets no new replicas"));
+            }
+            if report.clock_ahead_ms.abs() > clock::SKEW_MAX_MS {
+                let way = if report.clock_ahead_ms > 0 { "behind" } else { "ahead of" };
+                let by = human::duration(report.clock_ahead_ms.abs() as f64 / 1e3);
+                notes.push(format!("the clock of {address} is {by} {way} the cluster's time, by which keys expire"));
+            }
+        }
+        for (node, newest) in &self.held_back_by {
+            let knows = newest.map_or_else(|| "does not answer".to_owned(), |it| format!("knows levels up to {it}"));
+            notes.push(format!("feature level {} waits for {}, which {knows}", Level::newest(), state.address(*node)));
+        }
+        let keyspaces::Summary { differing, moved, trouble } = &self.keyspaces;
+        notes.extend(differing.iter().map(|node| {
+            format!(
+                "{} is configured with other keyspaces than the cluster carries out: a changed list takes effect when \
+                 all nodes are configured with it and were restarted",
+                state.address(*node)
+            )
+        }));
+        notes.extend(moved.map(|it| format!("changed keyspaces are being carried out: {}.{} %", it / 10, it % 10)));
+        notes.extend(trouble.iter().map(|why| format!("changed keyspaces are not carried out further: {why}")));
+        notes
+    }
+}
+
+/// A group in words.
+pub(super) fn name(group: ShardId) -> String {
+    if group == METADATA_GROUP { "the metadata group".to_owned() } else { format!("shard {}", group.0) }
+}

@@ -1,0 +1,87 @@
+//! The status for programs.
+
+use serde_json::{Value, json};
+
+use super::facts::Facts;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::ClusterNode;
+use crate::types::{NodeId, ShardId};
+
+pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
+    let (state, problems, must_stay) = (&facts.state, facts.problems(), facts.must_stay());
+    json!({
+        "healthy": problems.is_empty(),
+        "may_reboot": must_stay.is_empty(),
+        "must_stay": Value::from_iter(must_stay.keys().map(|node| name(facts, *node))),
+        "problems": problems,
+        "notes": facts.notes(),
+        "paused": state.is_paused,
+        "settled": facts.is_settled(),
+        "jobs": jobs(facts),
+        "cluster": format!("{:032x}", state.id.unwrap_or(0)),
+        "epoch": state.epoch,
+        "feature_level": {
+            "in_force": state.level.0,
+            "held_back_by": Value::from_iter(facts.held_back_by.iter().map(|(node, _)| name(facts, *node))),
+        },
+        "routing": facts.routing,
+        "node": asked.name,
+        "keyspaces": {
+            "differing": Value::from_iter(facts.keyspaces.differing.iter().map(|node| name(facts, *node))),
+            "moved_permille": facts.keyspaces.moved,
+        },
+        "nodes": Value::from_iter(state.nodes.keys().map(|id| node(facts, *id))),
+        "shards": Value::from_iter(state.shards.keys().map(|id| shard(facts, *id))),
+    })
+}
+
+pub(super) fn jobs(facts: &Facts) -> Value {
+    facts.jobs.iter().map(|job| job.json()).collect()
+}
+
+fn name(facts: &Facts, node: NodeId) -> Option<&str> {
+    facts.state.nodes.get(&node).map(|record| record.name.as_str())
+}
+
+fn node(facts: &Facts, id: NodeId) -> Value {
+    let (record, metadata) = (&facts.state.nodes[&id], facts.reports().replica(METADATA_GROUP, id));
+    json!({
+        "id": record.name,
+        "address": record.client_address(),
+        "host": record.host,
+        "port": record.port,
+        "bus_port": record.bus_port,
+        "zone": facts.state.details(id).zone,
+        "up": facts.reports().has(id),
+        "state": facts.node_state(id),
+        "clock_ahead_ms": facts.reports().nodes.get(&id).map(|report| report.clock_ahead_ms),
+        "metadata_voter": facts.voters[&METADATA_GROUP].contains(&id),
+        "metadata_leader": metadata.is_some_and(|replica| replica.leads),
+        "metadata_untrusted": metadata.is_some_and(|replica| replica.untrusted),
+    })
+}
+
+fn shard(facts: &Facts, id: ShardId) -> Value {
+    let (reports, leading) = (facts.reports(), facts.reports().leading_replica(id));
+    let replica = |node: NodeId| {
+        json!({
+            "node": name(facts, node),
+            "voter": facts.voters[&id].contains(&node),
+            "lag": facts.lag(id, node),
+            "untrusted": reports.replica(id, node).is_some_and(|replica| replica.untrusted),
+            "closed": reports.replica(id, node).is_some_and(|replica| replica.stopped),
+        })
+    };
+    json!({
+        "shard": id.0,
+        "id": facts.state.shards[&id].name,
+        "slots": facts.slots.get(&id).unwrap_or(&0),
+        "leader": reports.leader(id).and_then(|node| name(facts, node)),
+        "term": leading.map_or(0, |replica| replica.term),
+        "keys": leading.map_or(0, |replica| replica.keys),
+        "last_log": leading.map_or(0, |replica| replica.last_log),
+        "bytes": reports.bytes(id),
+        "moving": facts.state.moves.contains_key(&id),
+        "replicas": Value::from_iter(facts.state.holders(id).into_iter().map(replica)),
+    })
+}

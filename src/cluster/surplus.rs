@@ -1,0 +1,52 @@
+//! Deletes the replicas that this node is not to keep any more.
+//!
+//! The metadata alone never make a node delete: its copy of them may be old. The node asks the shard's leader, and deletes
+//! only after an explicit no.
+
+use std::io;
+use std::sync::Arc;
+
+use super::membership;
+use super::node::ClusterNode;
+use super::state::ClusterState;
+use crate::fail_point::FailPoint;
+use crate::raft::rebuild;
+use crate::types::ShardId;
+
+/// Takes note of the replicas in the data directory, among them those that the metadata gave away while the node was down.
+pub(super) fn find_stored(node: &ClusterNode) -> io::Result<()> {
+    node.factory.stored()?.into_iter().for_each(|id| node.closed.note(id));
+    Ok(())
+}
+
+/// Begins to delete the surplus replicas that are due. Returns at once.
+pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
+    for id in node.closed.known() {
+        if !node.keeps(state, id) && node.closed.begin(id) {
+            tokio::spawn(delete(Arc::clone(node), id));
+        }
+    }
+}
+
+async fn delete(node: Arc<ClusterNode>, id: ShardId) {
+    if membership::ask_leader(&node, id).await.is_none_or(|membership| membership.is_needed) || node.is_ending() {
+        return node.closed.keep(id);
+    }
+    FailPoint::LeaverAsked.reach();
+    let open = node.shards.write().remove(&id);
+    node.closed.changed.notify_one();
+    if let Some(shard) = open {
+        shard.close().await;
+    }
+    match rebuild::remove_replica(&node.log, id, &node.factory.dir_of(id)).await {
+        Ok(()) => {
+            tracing::info!(shard = id.0, "this node has deleted a replica that has moved to another");
+            node.closed.forget(id);
+        }
+        Err(error) => {
+            if node.closed.failed(id, &format!("it has moved away and cannot be deleted: {error}")) {
+                tracing::error!(shard = id.0, %error, "a replica that has moved away cannot be deleted");
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The subcommands of CLUSTER that `kvorum cluster` sends: creation, orders, status and jobs.
+
+use std::sync::Arc;
+
+use super::call::{Call, Executed, late_error, late_ok};
+use crate::cluster::join::Plan;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::orders::Order;
+use crate::cluster::records::NodeRecord;
+use crate::cluster::status;
+use crate::command::CommandError;
+use crate::command::error::{NOT_INTEGER, SYNTAX};
+use crate::resp::Reply;
+use crate::types::number::parse_i64;
+
+/// Longest host name that DNS has.
+const HOST_MAX_BYTES: usize = 255;
+
+fn text(arg: &[u8]) -> String {
+    String::from_utf8_lossy(arg).into_owned()
+}
+
+fn number<T: TryFrom<i64>>(arg: &[u8]) -> Result<T, CommandError> {
+    parse_i64(arg).and_then(|number| T::try_from(number).ok()).ok_or(NOT_INTEGER)
+}
+
+/// `name host port bus-port`
+fn record([name, host, port, bus_port]: &[&[u8]; 4]) -> Result<NodeRecord, CommandError> {
+    let is_word = |word: &[u8]| (1..=HOST_MAX_BYTES).contains(&word.len()) && word.iter().all(u8::is_ascii_graphic);
+    if !is_word(name) || !is_word(host) {
+        return Err(CommandError::Static("ERR Invalid node address specified"));
+    }
+    Ok(NodeRecord { name: text(name), host: text(host), port: number(port)?, bus_port: number(bus_port)? })
+}
+
+fn records(args: &[&[u8]]) -> Result<Vec<NodeRecord>, CommandError> {
+    match args.as_chunks() {
+        (nodes @ [_, ..], []) => nodes.iter().map(record).collect(),
+        _ => Err(SYNTAX),
+    }
+}
+
+/// `CLUSTER CREATE shards replicas name host port bus-port …`
+pub(super) fn create(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
+    let [_, _, shards, replicas, nodes @ ..] = call.args else { return Err(SYNTAX) };
+    let plan = Plan { nodes: records(nodes)?, shards: number(shards)?, replicas: number(replicas)? };
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        match node.create(plan).await {
+            Ok(_) => late_ok(),
+            Err(problem) => late_error(&server, protocol, &format!("ERR {problem}")),
+        }
+    })))
+}
+
+/// An order. The reply lists the numbers of its jobs; with DRY-RUN it is a text.
+pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
+    let subcommand = call.subcommand();
+    let (mut is_dry_run, mut are_dead, mut is_forced, mut zones) = (false, false, false, Vec::new());
+    let mut rest = &call.args[2..];
+    while let [option, behind @ ..] = rest {
+        let mut behind = behind;
+        match (&option.to_ascii_uppercase()[..], subcommand.as_str()) {
+            (b"DRY-RUN", _) => is_dry_run = true,
+            // A node's name may begin with these four digits.
+            (b"DEAD", "REMOVE-NODE") if !behind.is_empty() => are_dead = true,
+            (b"FORCE", "REMOVE-NODE") => is_forced = true,
+            (b"ZONE", _) if is_dry_run => zones.push(text(behind.split_off_first().ok_or(SYNTAX)?)),
+            _ => break,
+        }
+        rest = behind;
+    }
+    let order = match (subcommand.as_str(), rest) {
+        ("ADD-NODE", nodes) => Order::Add(records(nodes)?),
+        ("REMOVE-NODE", [_, ..]) => {
+            Order::Remove { nodes: rest.iter().copied().map(text).collect(), are_dead, is_forced }
+        }
+        ("REPLACE-NODE", [old, new @ ..]) => Order::Replace(text(old), record(new.try_into().map_err(|_| SYNTAX)?)?),
+        ("DRAIN", [name]) => Order::Drain(text(name)),
+        ("CANCEL", [job]) => Order::Cancel(number(job)?),
+        ("PAUSE", []) => Order::Pause,
+        ("RESUME", []) => Order::Resume,
+        _ => return Err(SYNTAX),
+    };
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let mut out = Vec::new();
+        let answered = if is_dry_run {
+            node.dry_run(&order, &zones)
+                .await
+                .map(|plan| Reply::new(&mut out, protocol).verbatim("txt", plan.as_bytes()))
+        } else {
+            node.order(&order).await.map(|jobs| {
+                let mut reply = Reply::new(&mut out, protocol);
+                reply.array(jobs.len());
+                jobs.into_iter().for_each(|job| reply.integer(job.cast_signed()));
+            })
+        };
+        match answered {
+            Ok(()) => out.into(),
+            Err(problem) => late_error(&server, protocol, &format!("ERR {problem}")),
+        }
+    })))
+}
+
+/// `CLUSTER STATUS [JSON]` and `CLUSTER JOBS [JSON]`
+pub(super) fn show(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
+    let as_json = match call.args.len() {
+        2 => false,
+        3 if call.is_word(2, "JSON") => true,
+        _ => return Err(SYNTAX),
+    };
+    let (protocol, only_jobs) = (call.session.protocol, call.is_word(1, "JOBS"));
+    Ok(Some(Box::pin(async move {
+        let text = if only_jobs { status::jobs(&node, as_json).await } else { status::status(&node, as_json).await };
+        let mut out = Vec::new();
+        Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes());
+        out.into()
+    })))
+}
