@@ -13,6 +13,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often jobs are looked at while they are waited for.
 const LOOK: Duration = Duration::from_millis(250);
+/// Each look asks all nodes, so each node adds this to the pause.
+const LOOK_PER_NODE: Duration = Duration::from_millis(3);
 /// How often their progress is shown, and a watched status.
 const REDRAW: Duration = Duration::from_secs(1);
 
@@ -169,13 +171,18 @@ impl ClusterOptions {
             // The newest job is never forgotten. A node that lacks it has old metadata.
             let is_current = all.last().and_then(|job| job["job"].as_u64()).as_ref() >= numbers.iter().max();
             if mode == Mode::NoWait || (is_current && !any_is("running")) {
+                let must_stay = |node| answer["must_stay"].as_array().is_some_and(|nodes| nodes.contains(node));
+                // `drain && reboot` must not cost a shard its majority.
+                if own.iter().any(|job| job["state"] == "drained" && must_stay(&job["node"])) {
+                    return Ok((text, EXIT_UNHEALTHY));
+                }
                 return Ok((text, if any_is("cancelled") { EXIT_ERROR } else { EXIT_OK }));
             }
             if text != shown && clock::instant() >= next_at {
                 tell(&text);
                 (shown, next_at) = (text, clock::instant() + REDRAW);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(LOOK + LOOK_PER_NODE * answer["nodes"].as_array().map_or(0, |all| all.len() as u32));
         }
     }
 }

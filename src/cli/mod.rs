@@ -23,7 +23,7 @@ pub const EXIT_OK: u8 = 0;
 pub const EXIT_ERROR: u8 = 1;
 /// Exit code when the command line is wrong.
 pub const EXIT_USAGE: u8 = 2;
-/// Exit code of `kvorum cluster status` when the cluster is not healthy.
+/// Exit code of `kvorum cluster status` when the cluster is not healthy, and of `drain` when the node has to stay up.
 pub const EXIT_UNHEALTHY: u8 = 3;
 
 /// A node, and how to be let in.

@@ -18,6 +18,10 @@ const PROBATION_TIMEOUTS: i64 = 6;
 const ABSENCE_DIVISOR: i64 = 5;
 /// A node with so many absences within the length of a probation is flapping.
 const ABSENCES_MAX: usize = 3;
+/// Node timeouts for which a replica may be busy without visible progress.
+const BUSY_TIMEOUTS: i64 = 30;
+/// A large replica gets a millisecond more for so many bytes.
+const BUSY_BYTES_PER_MS: u64 = 4000;
 /// The half-life of a shard's load.
 const LOAD_HALF_LIFE_MS: f64 = 60_000.0;
 
@@ -25,13 +29,22 @@ const LOAD_HALF_LIFE_MS: f64 = 60_000.0;
 #[derive(Default)]
 pub(super) struct Detector {
     nodes: BTreeMap<NodeId, NodeHistory>,
-    /// For each replica that is not healthy: how far it was, and for how long it has come no further.
-    stalls: BTreeMap<(ShardId, NodeId), (Progress, i64)>,
+    /// The replicas that are not healthy.
+    stalls: BTreeMap<(ShardId, NodeId), Stall>,
     loads: BTreeMap<ShardId, Load>,
 }
 
-/// The last entry that a replica has applied, and the bytes of a snapshot that it was sent.
-type Progress = (u64, u64);
+/// The last progress of a replica, and the time since.
+#[derive(Default)]
+struct Stall {
+    applied: u64,
+    /// Bytes of a snapshot that it was sent.
+    sent_bytes: u64,
+    /// Time in which it was closed, or open and did not catch up.
+    idle_ms: i64,
+    /// Time in which its node was down, it was being opened, or a snapshot for it was being written or installed.
+    busy_ms: i64,
+}
 
 #[derive(Default)]
 struct NodeHistory {
@@ -82,31 +95,35 @@ impl Detector {
     }
 
     fn observe_replicas(&mut self, state: &mut ClusterState, survey: &Survey, elapsed_ms: i64) {
-        let (reports, before) = (&survey.reports, std::mem::take(&mut self.stalls));
+        let (reports, mut before) = (&survey.reports, std::mem::take(&mut self.stalls));
         // Without a leader no replica makes progress.
         let led: Vec<ShardId> = state.shards.keys().copied().filter(|id| reports.leader(*id).is_some()).collect();
         for shard in led {
             for node in state.holders(shard) {
+                let is_lost = state.details(node).is_lost;
                 let broken = &mut state.details.entry(node).or_default().broken_since_ms;
                 let (replica, copy) = (reports.replica(shard, node), reports.copy(shard, node));
-                // A large replica takes long to open, and a large snapshot to be written or installed.
-                let is_busy = replica.is_none() || copy.is_some_and(|copy| copy.sent_bytes == copy.total_bytes);
-                if !reports.has(node) || reports.is_healthy(shard, node) {
+                if is_lost || reports.is_healthy(shard, node) {
                     broken.remove(&shard);
                     continue;
                 }
-                let now = (replica.map_or(0, |replica| replica.applied), copy.map_or(0, |copy| copy.sent_bytes));
-                let (best, mut stalled_ms) = before.get(&(shard, node)).copied().unwrap_or((now, 0));
-                if now.0 > best.0 || (now.1 > 0 && now.1 != best.1) {
+                let (applied, sent_bytes) = (replica.map_or(0, |it| it.applied), copy.map_or(0, |it| it.sent_bytes));
+                let mut stall =
+                    before.remove(&(shard, node)).unwrap_or(Stall { applied, sent_bytes, ..Stall::default() });
+                if applied > stall.applied || (sent_bytes > 0 && sent_bytes != stall.sent_bytes) {
                     broken.remove(&shard);
-                    stalled_ms = 0;
-                } else if !is_busy {
-                    stalled_ms += elapsed_ms;
+                    stall = Stall { applied: applied.max(stall.applied), sent_bytes, ..Stall::default() };
+                } else if replica.is_none() || copy.is_some_and(|copy| copy.sent_bytes == copy.total_bytes) {
+                    stall.busy_ms += elapsed_ms;
+                } else {
+                    stall.idle_ms += elapsed_ms;
                 }
-                if stalled_ms >= survey.node_timeout_ms {
+                let busy_max_ms =
+                    BUSY_TIMEOUTS * survey.node_timeout_ms + (reports.bytes(shard) / BUSY_BYTES_PER_MS) as i64;
+                if reports.has(node) && (stall.idle_ms >= survey.node_timeout_ms || stall.busy_ms >= busy_max_ms) {
                     broken.entry(shard).or_insert(survey.now_ms);
                 }
-                self.stalls.insert((shard, node), ((best.0.max(now.0), now.1), stalled_ms));
+                self.stalls.insert((shard, node), stall);
             }
         }
     }

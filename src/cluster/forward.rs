@@ -58,8 +58,8 @@ const FLAG_WORK: u8 = 4;
 /// Most bytes of commands that are read where the connections between nodes are served.
 const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
 
-/// How long after another leader is known an answer of the one before is waited for.
-const GRACE: Duration = Duration::from_millis(300);
+/// How long the leader of before may be silent, once another is known, until its answer is given up.
+const GRACE: Duration = Duration::from_millis(500);
 
 /// How long a batch of reads may have been under way and be sent again.
 const SHORT_READ: Duration = Duration::from_secs(1);
@@ -395,9 +395,12 @@ async fn call(bus: &Bus, target: &Target, leader: NodeId, payload: Bytes, only_r
         if !elected {
             std::future::pending::<()>().await;
         }
-        if !only_reads {
-            tokio::time::sleep(GRACE).await;
+        if only_reads {
+            return;
         }
+        // A leader that has handed over still learns what became of the writes, and answers.
+        let sign_of_life = || bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), GRACE);
+        while tokio::join!(sign_of_life(), tokio::time::sleep(GRACE)).0.is_ok() {}
     };
     tokio::select! {
         answer = asked => answer,

@@ -13,13 +13,14 @@ use futures_util::future::join_all;
 use super::metadata::METADATA_GROUP;
 use super::node::ClusterNode;
 use super::plan::{Step, next_step, plan_voters};
+use super::records::MoveRecord;
 use super::reports::LAG_MAX_ENTRIES;
 use super::state::ClusterState;
 use super::{ask, services};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::raft::rebuild::{self, Promise};
-use crate::raft::{Group, MembershipError, Role};
+use crate::raft::{Group, Members, MembershipError, Role};
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
@@ -92,8 +93,14 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     let members = group.members().await?;
     let state = node.current_state().await.map_err(anyhow::Error::msg)?;
     let (wanted, followers) = wanted_members(&state, group.id(), &members.voters);
-    let healthy = healthy(node, group, members.voters.iter().chain(&wanted).copied().collect()).await;
-    let step = next_step(node.number, &members, (&wanted, &followers), &healthy);
+    let concerned = members.voters.iter().chain(&wanted).copied().chain(state.holders(group.id()));
+    let healthy = healthy(node, group, concerned.collect()).await;
+    let step = match state.moves.get(&group.id()).filter(|record| has_lost_newcomer(record, &members, &healthy)) {
+        None => next_step(node.number, &members, (&wanted, &followers), &healthy),
+        // The leaver stays at hand until the newcomer is back, or takes its place again when the move is given up.
+        Some(record) if !record.is_aborted => Step::Wait,
+        Some(_) => next_step(node.number, &members, (&state.shards[&group.id()].replicas, &followers), &healthy),
+    };
     if let (Step::AddLearner(_), Some(shard)) = (&step, shard) {
         // Without its beginning the log is of no use to the learner, so it gets this snapshot. That is sent at a limited
         // rate, and has each key once.
@@ -126,13 +133,21 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     Ok(step)
 }
 
+/// Whether a move's newcomer has failed after it took the place of a leaver that is still a healthy learner.
+fn has_lost_newcomer(record: &MoveRecord, members: &Members, healthy: &BTreeSet<NodeId>) -> bool {
+    !members.is_joint
+        && record.planned.to.is_some_and(|to| members.voters.contains(&to) && !healthy.contains(&to))
+        && record.planned.from.is_some_and(|from| members.learners.contains(&from) && healthy.contains(&from))
+}
+
 /// This node, and those of `nodes` whose replica is open, is trusted and has nearly all entries.
 async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let status = group.status();
     let applied = status.applied.unwrap_or(0);
     let has_log =
         |other: &NodeId| status.matched.get(other).copied().flatten().is_some_and(|it| it + CLOSE_ENTRIES >= applied);
-    let is_there = |other: &NodeId| !node.away.lock().contains(other);
+    let unheard = group.unheard();
+    let is_there = |other: &NodeId| !unheard.contains(other);
     let asking = nodes.into_iter().filter(has_log).filter(is_there).map(|other| async move {
         let asked = tokio::time::timeout(ASK_TIMEOUT, node.ask(other, &ask::Question::Replicas)).await;
         let Ok(Ok(ask::Reply::Replicas(replicas))) = asked else { return None };

@@ -40,6 +40,7 @@ impl ClusterNode {
             if let Some(&(_, leader, _)) = leader {
                 heard.note(leader);
             }
+            heard.note_term(leader.map_or(0, |&(term, ..)| term));
         }
     }
 }
@@ -88,9 +89,8 @@ pub(super) async fn watch(node: Weak<ClusterNode>) {
         let Some(node) = node.upgrade() else { return };
         let Some(state) = node.state() else { continue };
         let name = |number: NodeId| state.label(number);
-        // A node that was removed gets no metadata any more.
-        let all = if node.is_removed() { node.bus.known_nodes() } else { state.nodes.keys().copied().collect() };
-        let others = all.into_iter().filter(|&number| number != node.number);
+        // The bus also knows nodes of which this one's metadata have not heard.
+        let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
         let asked = &node;
         let asking = others.map(|number| async move { (number, is_there(asked, number).await) });
         let mut led: BTreeMap<ShardId, (u64, NodeId, bool)> = BTreeMap::new();

@@ -64,16 +64,22 @@ impl Order {
         match self {
             Self::Add(records) => records.iter().map(|record| add(state, record, None)).collect(),
             Self::Remove { nodes, are_dead, is_forced } => {
-                let before = state.view().staying();
+                let before = state.jobs.len();
                 let jobs =
                     nodes.iter().map(|name| remove(state, reports, name, *are_dead)).collect::<Result<_, _>>()?;
-                let (left, wanted) = (state.view().staying(), state.replication_factor);
+                let is_usable = |node: &&NodeId| {
+                    let details = state.details(**node);
+                    !state.is_leaving(**node) && !details.is_lost && !details.is_cordoned
+                };
+                let mut leavers = state.jobs.values().skip(before).filter_map(|job| job.node);
+                let takes_replicas = leavers.any(|node| state.held_by(node).next().is_some());
+                let (left, wanted) = (state.nodes.keys().filter(is_usable).count(), state.replication_factor);
                 if left == 0 {
                     return Err("the last node of a cluster cannot be removed".to_owned());
                 }
-                if left < wanted.min(before) && !is_forced {
+                if left < wanted && takes_replicas && !is_forced {
                     return Err(format!(
-                        "{wanted} replicas of each shard need {wanted} nodes, and {left} would be left: use 'kvorum \
+                        "{wanted} replicas of each shard need {wanted} nodes, and {left} would be usable: use 'kvorum \
                          cluster replace', add a node first, or accept fewer replicas with --force"
                     ));
                 }
@@ -82,8 +88,10 @@ impl Order {
             Self::Replace(old, record) => replace(state, old, record),
             Self::Drain(name) => {
                 let node = member(state, name)?;
-                if let Some(shard) = state.held_by(node).find(|shard| state.holders(*shard) == [node]) {
-                    return Err(format!("{name} has the only replica of shard {}: no other node can lead it", shard.0));
+                let stays =
+                    |other: &NodeId| *other != node && state.running_job(Some(*other), JobKind::is_drain).is_none();
+                if let Some(shard) = state.held_by(node).find(|shard| !state.holders(*shard).iter().any(stays)) {
+                    return Err(format!("{name} has the only replica of shard {} that may lead", shard.0));
                 }
                 let running = state.running_job(Some(node), |kind| kind.is_drain() || kind.is_departure());
                 let process = reports.nodes.get(&node).map(|report| report.process);

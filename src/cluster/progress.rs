@@ -34,7 +34,7 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
         view.shards.entry(planned.shard).and_modify(|shard| shard.replicas = planned.applied_to(&shard.replicas));
     }
     for (shard, leader) in plan_leaders(&view) {
-        text += &format!("{} leads shard {} afterwards\n", state.address(leader), shard.0);
+        text += &format!("shard {}: {} leads it afterwards\n", shard.0, state.address(leader));
     }
     let work = Work::of(survey, &plan);
     let (bytes, time) = (human::bytes(work.bytes), human::duration(work.seconds));
@@ -95,7 +95,7 @@ impl JobProgress {
         }
         let progress = |(&number, job): (&u64, &Job)| {
             let moves = moves.remove(&number).unwrap_or_default();
-            let leads = job.node.and_then(|node| survey.reports.nodes.get(&node)).is_some_and(|it| !it.led.is_empty());
+            let leads = job.node.is_some_and(|node| survey.reports.leads_any(node));
             Self {
                 number,
                 job: job.clone(),
@@ -150,8 +150,14 @@ impl JobProgress {
 }
 
 fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move]) -> Option<String> {
-    if job.state != JobState::Running || job.kind.is_drain() {
+    if job.state != JobState::Running {
         return None;
+    }
+    if job.kind.is_drain() {
+        let mut led = state.shards.iter().filter(|(id, _)| survey.reports.leader(**id) == job.node);
+        let can_lead = |id, node: &NodeId| state.may_lead(*node) && survey.reports.is_healthy(id, *node);
+        let (id, _) = led.find(|(id, shard)| !shard.replicas.iter().any(|node| can_lead(**id, node)))?;
+        return Some(format!("it waits for another replica that may lead shard {}", id.0));
     }
     if state.is_paused && !moves.is_empty() {
         return Some("it waits for 'kvorum cluster resume'".to_owned());

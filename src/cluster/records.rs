@@ -1,6 +1,7 @@
 //! The metadata's records of nodes, shards, moves and jobs. `state` says under which names they are kept.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use bincode::{Decode, Encode};
 
@@ -31,6 +32,12 @@ impl NodeRecord {
     /// Where clients reach it, `host:port`.
     pub fn client_address(&self) -> String {
         address(&self.host, self.port)
+    }
+
+    /// The machine that it runs on. Nodes on the loopback interface stand for machines of their own, as in a trial.
+    pub fn machine(&self) -> Option<&str> {
+        let is_loopback = self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        (!is_loopback).then_some(&self.host)
     }
 
     /// The part of its name that is shown to people.
@@ -91,7 +98,7 @@ impl NodeRecord {
 /// The coordinator's knowledge of a node. Times are milliseconds on the cluster's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeDetails {
-    /// Its zone. A node without one shares a zone with no other.
+    /// Its zone. Without one, its machine counts as its zone.
     pub zone: String,
     /// Its endpoint; `None` before its first report.
     pub endpoint: Option<Endpoint>,

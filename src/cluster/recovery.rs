@@ -51,20 +51,38 @@ impl ClusterNode {
             metadata.group().trust_log();
         }
         self.shards.read().values().for_each(|shard| shard.trust_log());
-        let state = loop {
-            match self.state() {
-                Some(state) => break state,
-                None if self.bus.cluster() == 0 => return Ok(()),
-                None if clock::instant() < deadline => tokio::time::sleep(LOOK).await,
-                None => anyhow::bail!("there are no metadata yet: {}", self.troubles().join("; ")),
+        while self.state().is_none() {
+            if self.bus.cluster() == 0 {
+                return Ok(());
             }
-        };
-        let is_only_copy = |id: &ShardId| state.holders(*id) == [self.number];
-        for id in self.log.damaged().into_iter().filter(is_only_copy) {
-            self.accept_damage(id).await?;
+            anyhow::ensure!(clock::instant() < deadline, "there are no metadata yet: {}", self.troubles().join("; "));
+            tokio::time::sleep(LOOK).await;
+        }
+        for id in self.log.damaged() {
+            if self.has_only_copy(id).await {
+                self.accept_damage(id).await?;
+            }
         }
         self.closed.hurry();
         Ok(())
+    }
+
+    /// Whether no other node has a shard's data. The target of a move has them once it votes. If it cannot be reached, it
+    /// may have them, unless an operator accepts their loss.
+    pub(super) async fn has_only_copy(&self, shard: ShardId) -> bool {
+        let Some(state) = self.state() else { return false };
+        if state.shards.get(&shard).is_none_or(|record| record.replicas != [self.number]) {
+            return false;
+        }
+        let Some(to) = state.moves.get(&shard).and_then(|record| record.planned.to) else { return true };
+        let is_open = matches!(
+            self.ask(to, &ask::Question::Replicas).await,
+            Ok(ask::Reply::Replicas(replicas)) if replicas.get(&shard.0).is_some_and(|replica| !replica.stopped)
+        );
+        match self.ask(to, &ask::Question::Promise { group: shard.0 }).await {
+            Ok(ask::Reply::Promise { promise, voters }) => promise.term == 0 || (is_open && !voters.contains(&to.0)),
+            _ => self.accepts_losses() && !self.is_connected(to),
+        }
     }
 
     /// Puts up with what damage to the log has taken of a shard that no other node has.
@@ -209,8 +227,8 @@ impl ClusterNode {
             voters.extend(known.into_iter().map(NodeId));
         }
         let is_complete = !voters.is_empty() && greatest.term > 0;
-        // A learner has promised nothing.
-        let is_voter = voters.contains(&self.number);
+        // A learner has promised nothing. Only a leader knows that it is one: others may have missed a change of voters.
+        let is_voter = voters.contains(&self.number) || !self.is_led_by_any(group, &told).await;
         if voters.is_empty() {
             voters.extend(replicas);
         }
@@ -231,6 +249,11 @@ impl ClusterNode {
             return Err(self.why_forgotten(&silent));
         }
         rebuild::adopt_promise(&self.log, group, dir, greatest).await.map_err(|error| error.to_string())
+    }
+
+    async fn is_led_by_any(&self, group: ShardId, nodes: &BTreeSet<NodeId>) -> bool {
+        let answers = self.ask_all(&Vec::from_iter(nodes.iter().copied()), &ask::Question::Replicas).await;
+        answers.values().filter_map(|reply| sound(reply, group)).any(|replica| replica.leads)
     }
 
     fn why_forgotten(&self, silent: &[NodeId]) -> String {

@@ -158,7 +158,7 @@ impl Wanted {
         rebuild::finish_removal(&node.log, self.id, &dir).await.map_err(|error| error.to_string())?;
         let is_forgotten = !rebuild::is_known(&node.log, self.id) && self.is_founded(node).await?;
         let log = node.log.view(self.id);
-        if self.replicas == [node.number] && (is_forgotten || log.may_lack_entries()) {
+        if (is_forgotten || log.may_lack_entries()) && node.has_only_copy(self.id).await {
             log.miss();
             return Err("its log is damaged or gone, and no other node has a replica: put a sound copy back, or accept the loss \
                         with 'CLUSTER FAILOVER TAKEOVER'"
@@ -223,8 +223,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
         tracing::error!(shard = id.0, error = %why, "this node's replica of a shard cannot be opened; the others go on");
     }
     // The damage may have been found after an operator had accepted it.
-    let is_only_copy = node.state().is_some_and(|state| state.holders(id) == [node.number]);
-    if is_only_copy && node.accepts_losses() && node.log.damaged().contains(&id) {
+    if node.accepts_losses() && node.log.damaged().contains(&id) && node.has_only_copy(id).await {
         match node.accept_damage(id).await {
             Ok(()) => node.closed.hurry(),
             Err(error) => tracing::error!(shard = id.0, %error, "the damage to a shard's log cannot be settled"),

@@ -33,14 +33,17 @@ pub(super) struct Report {
     pub(super) endpoint: Endpoint,
     /// Its replicas, by group.
     pub(super) replicas: BTreeMap<u32, ReplicaStatus>,
+    /// The sizes of its replicas of shards.
+    pub(super) bytes: BTreeMap<ShardId, u64>,
     /// The groups that it leads.
     pub(super) led: BTreeMap<ShardId, LedGroup>,
     /// The moves that it has brought to their end as a leader, with the voters after each.
     pub(super) finished: BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>,
     /// The nodes that do not answer it.
     pub(super) away: BTreeSet<NodeId>,
-    /// Its memory or its disk is full.
-    pub(super) is_full: bool,
+    pub(super) is_over_memory: bool,
+    /// Its log cannot grow, so none of its replicas confirms an entry.
+    pub(super) is_disk_full: bool,
     /// By so much the cluster's time is ahead of its machine's time of day.
     pub(super) clock_ahead_ms: i64,
     pub(super) troubles: Vec<String>,
@@ -51,7 +54,8 @@ pub(super) struct Report {
 pub(super) struct LedGroup {
     /// The voters, those of both sides while they change.
     pub(super) voters: BTreeSet<NodeId>,
-    pub(super) bytes: u64,
+    /// The members that have not answered it lately.
+    pub(super) unheard: BTreeSet<NodeId>,
     /// A counter of the replica's work.
     pub(super) operations: u64,
     /// The snapshots that are on their way, by receiver.
@@ -61,7 +65,7 @@ pub(super) struct LedGroup {
 impl LedGroup {
     fn of(group: &Group) -> Option<Self> {
         let status = Some(group.status()).filter(|status| status.state == Role::Leader)?;
-        Some(Self { voters: status.voters, copies: group.copies(), ..Self::default() })
+        Some(Self { voters: status.voters, unheard: group.unheard(), copies: group.copies(), ..Self::default() })
     }
 }
 
@@ -70,7 +74,7 @@ impl Report {
         let shards: Vec<_> = node.shards.read().values().cloned().collect();
         let of_shards = shards.iter().filter_map(|shard| {
             let led = LedGroup::of(shard.group())?;
-            Some((shard.id(), LedGroup { bytes: shard.bytes_about(), operations: shard.stats.operations(), ..led }))
+            Some((shard.id(), LedGroup { operations: shard.stats.operations(), ..led }))
         });
         let of_metadata = node.metadata().and_then(|metadata| LedGroup::of(metadata.group()));
         let (finished, away) = (node.finished.lock().clone(), node.away.lock().clone());
@@ -80,9 +84,11 @@ impl Report {
             endpoint: addresses::endpoint(node),
             replicas: ask::replicas(node),
             led: of_shards.chain(of_metadata.map(|led| (METADATA_GROUP, led))).collect(),
+            bytes: shards.iter().map(|shard| (shard.id(), shard.bytes_about())).collect(),
             finished,
             away,
-            is_full: node.over_memory.load(Relaxed) || node.log.is_stalled().is_some(),
+            is_over_memory: node.over_memory.load(Relaxed),
+            is_disk_full: node.log.is_stalled().is_some(),
             clock_ahead_ms: clock::ahead_ms(),
             troubles: node.troubles(),
         }
@@ -95,18 +101,23 @@ pub(super) struct Reports {
     pub(super) nodes: BTreeMap<NodeId, Report>,
     /// By group, the term and the node of the newest leader that serves.
     leaders: BTreeMap<ShardId, (u64, NodeId)>,
+    /// By shard, the size of its largest replica.
+    bytes: BTreeMap<ShardId, u64>,
 }
 
 impl Reports {
     pub(super) fn new(nodes: BTreeMap<NodeId, Report>) -> Self {
-        let mut leaders = BTreeMap::new();
+        let (mut leaders, mut bytes) = (BTreeMap::new(), BTreeMap::new());
         for (node, report) in &nodes {
+            for (shard, size) in &report.bytes {
+                bytes.entry(*shard).and_modify(|largest| *largest = u64::max(*largest, *size)).or_insert(*size);
+            }
             for (group, replica) in report.replicas.iter().filter(|(_, replica)| replica.leads) {
                 let newest = leaders.entry(ShardId(*group)).or_insert((replica.term, *node));
                 *newest = (*newest).max((replica.term, *node));
             }
         }
-        Self { nodes, leaders }
+        Self { nodes, leaders, bytes }
     }
 
     /// Asks all nodes.
@@ -148,8 +159,12 @@ impl Reports {
         self.nodes.get(&self.leader(group)?)?.led.get(&group)
     }
 
+    pub(super) fn leads_any(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|report| !report.led.is_empty())
+    }
+
     pub(super) fn bytes(&self, shard: ShardId) -> u64 {
-        self.led(shard).map_or(0, |led| led.bytes)
+        self.bytes.get(&shard).copied().unwrap_or(0)
     }
 
     /// The snapshot that is on its way to a replica.
@@ -157,11 +172,13 @@ impl Reports {
         self.led(group)?.copies.get(&node).copied()
     }
 
-    /// Whether a replica is open, is trusted, and has nearly everything that its leader has.
+    /// Whether a replica is open, is trusted, can write, answers its leader, and has nearly everything.
     pub(super) fn is_healthy(&self, group: ShardId, node: NodeId) -> bool {
         let applied = self.leading_replica(group).map_or(0, |leader| leader.applied);
         let is_close = |replica: &ReplicaStatus| replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied;
-        self.replica(group, node).is_some_and(is_close) && self.copy(group, node).is_none()
+        self.replica(group, node).is_some_and(is_close)
+            && self.led(group).is_none_or(|led| !led.unheard.contains(&node) && !led.copies.contains_key(&node))
+            && !self.nodes[&node].is_disk_full
     }
 }
 

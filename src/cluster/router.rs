@@ -40,6 +40,8 @@ pub struct Target {
 pub struct Heard {
     /// Who leads, or 0.
     leader: AtomicU64,
+    /// The term in which a node said last that it leads; 0 if none says so.
+    term: AtomicU64,
     /// Counts who could not say: another replica is asked next.
     in_vain: AtomicUsize,
     /// The leader uses more memory than it may.
@@ -67,6 +69,11 @@ impl Heard {
     /// Whether the replica in this process is coming or going.
     pub fn is_in_transit(&self) -> bool {
         self.is_in_transit.load(Ordering::Relaxed)
+    }
+
+    /// The leader tells its term.
+    pub fn note_term(&self, term: u64) {
+        self.term.store(term, Ordering::Relaxed);
     }
 
     /// Somebody says who leads.
@@ -128,7 +135,9 @@ impl Target {
     fn leader_by_raft(&self) -> Option<Option<NodeId>> {
         let shard = self.local.as_ref()?;
         let now = *shard.leadership().borrow();
-        (now.role == Role::Leader || (now.role != Role::Stopped && !self.heard.is_in_transit())).then_some(now.leader)
+        // It may have been taken out of its group without this node's knowledge.
+        let is_informed = !self.heard.is_in_transit() && now.term >= self.heard.term.load(Ordering::Relaxed);
+        (now.role == Role::Leader || (now.role != Role::Stopped && is_informed)).then_some(now.leader)
     }
 
     /// Whether another node leads, which refuses commands that may need memory.

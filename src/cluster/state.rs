@@ -216,13 +216,14 @@ impl ClusterState {
     pub fn view(&self) -> View {
         let node = |id: &NodeId| {
             let details = self.details(*id);
-            let job = self.running_job(Some(*id), |kind| kind.is_departure() || kind.is_drain());
-            let job = job.map(|job| self.jobs[&job].kind);
+            let job = self.running_job(Some(*id), JobKind::is_departure).map(|job| self.jobs[&job].kind);
             let is_sound = details.broken_since_ms.is_empty() && details.avoided_until_ms.is_none();
             let is_there = details.endpoint.is_some() && details.suspect_since_ms.is_none();
-            let leaving = job.is_some_and(JobKind::is_departure).then_some(Reason::Leaving);
+            let leaving = job.is_some().then_some(Reason::Leaving);
             let view = NodeView {
-                zone: details.zone.clone(),
+                zone: if details.zone.is_empty() { self.nodes[id].machine().unwrap_or("") } else { &details.zone }
+                    .to_owned(),
+                is_lost: details.is_lost,
                 takes_replicas: is_there && is_sound && job.is_none() && !details.is_cordoned,
                 may_lead: self.may_lead(*id),
                 evacuated: leaving.or(details.is_lost.then_some(Reason::Lost)),

@@ -48,7 +48,7 @@ impl Survey {
     pub(super) fn view(&self, state: &ClusterState) -> View {
         let mut view = state.view();
         for (id, node) in &mut view.nodes {
-            node.takes_replicas &= !self.reports.nodes.get(id).is_some_and(|report| report.is_full);
+            node.takes_replicas &= !self.reports.nodes.get(id).is_some_and(|it| it.is_over_memory || it.is_disk_full);
         }
         for (id, shard) in &mut view.shards {
             let voters = &state.shards[id].replicas;

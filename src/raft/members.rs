@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 
 use super::Role;
+use super::clock::boottime_ns;
 use super::copies::CopyProgress;
 use super::group::Group;
 use super::peers::{DAMAGED, Member, UNFIT};
@@ -24,6 +25,8 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 const CATCH_UP_ENTRIES: u64 = 64;
 /// Longest election timeouts that handing leadership over may take.
 const TRANSFER_TIMEOUTS: u32 = 4;
+/// Longest election timeouts after which a silent member is unheard.
+const UNHEARD_TIMEOUTS: u32 = 3;
 
 /// The committed members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -131,6 +134,13 @@ impl Group {
         let all = membership.nodes().map(|(node, _)| NodeId(*node));
         let (voters, learners) = all.partition(|node| sides.last().is_some_and(|side| side.contains(&node.0)));
         Ok(Members { term, voters, learners, is_joint: sides.len() > 1 })
+    }
+
+    /// The members that have not answered this leader lately.
+    pub fn unheard(&self) -> BTreeSet<NodeId> {
+        let since_ns =
+            boottime_ns().saturating_sub((self.timing().election_max() * UNHEARD_TIMEOUTS).as_nanos() as u64);
+        self.status().matched.into_keys().filter(|node| self.gate().acknowledged.by(node.0) < Some(since_ns)).collect()
     }
 
     /// The snapshots that this node is sending, by receiver.

@@ -172,8 +172,10 @@ impl<'a> Layout<'a> {
         for (reason, node) in going.collect::<BTreeSet<_>>() {
             let successor = self.nodes[node].successor.and_then(|id| self.ids.binary_search(&id).ok());
             let to = match successor.filter(|&next| self.is_free(shard, next) && self.nodes[next].evacuated.is_none()) {
-                Some(next) => self.nodes[next].takes_replicas.then_some(next),
-                None => self.best_target(shard, Some(node)),
+                Some(next) if self.nodes[next].takes_replicas => Some(next),
+                // The successor is waited for as long as a repair would wait.
+                Some(_) if !self.nodes[node].is_lost => None,
+                _ => self.best_target(shard, Some(node)),
             };
             // Without a place for it the replica stays, unless an operator has forced the cluster to be too small.
             if to.is_some() || (reason == Reason::Leaving && self.replicas[shard].len() > staying.max(1)) {
@@ -238,10 +240,14 @@ impl<'a> Layout<'a> {
     fn best_shift(&self, from: usize, to: usize) -> Option<Shift> {
         let ideal =
             self.sizes[from].saturating_sub(self.sizes[to]) / (self.held[from].len() - self.held[to].len()) as u64;
+        // Nodes that have the same shards cannot stand in for each other.
+        let mut shared = vec![0usize; self.nodes.len()];
+        self.held[to].iter().flat_map(|&shard| &self.replicas[shard]).for_each(|&node| shared[node] += 1);
         self.shifts(from, to).min_by_key(|&Shift { shard, .. }| {
+            let overlap: usize = self.replicas[shard].iter().map(|&node| shared[node]).sum();
             // The moves of one shard wait for each other.
             let queue = self.planned[shard].len() + usize::from(self.shards[shard].is_moving);
-            (!self.is_planned_for(shard, from), self.size(shard).abs_diff(ideal), queue)
+            (!self.is_planned_for(shard, from), self.size(shard).abs_diff(ideal), overlap, queue)
         })
     }
 

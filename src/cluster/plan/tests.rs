@@ -83,7 +83,15 @@ fn a_leaver_costs_its_own_replicas() {
             let mut view = cluster(nodes, shards, 0);
             let share = held(&view, leaver);
             evacuate(&mut view, leaver, Reason::Leaving);
-            assert_eq!(settle(&mut view, 2).len(), share, "{nodes} nodes without {leaver}");
+            // A node that is short, and has the leaver's shards already, needs replicas of others.
+            let at_most = |node| {
+                let is_of_either = |id: &NodeId| [node, leaver].contains(&id.0);
+                view.shards.values().filter(|shard| shard.replicas.iter().any(is_of_either)).count()
+            };
+            let least = shards as usize * 3 / (nodes as usize - 1);
+            let short: usize =
+                (0..nodes).filter(|node| *node != leaver).map(|it| least.saturating_sub(at_most(it))).sum();
+            assert_eq!(settle(&mut view, 2).len(), share + short, "{nodes} nodes without {leaver}");
             assert_eq!(held(&view, leaver), 0);
             assert_even(&view);
         }
@@ -115,6 +123,9 @@ fn a_successor_gets_everything_and_is_waited_for() {
     view.nodes.get_mut(&NodeId(0)).unwrap().successor = Some(NodeId(9));
     view.nodes.insert(NodeId(9), NodeView::default());
     assert_eq!(plan_moves(&view), []);
+    let mut later = view.clone();
+    later.nodes.get_mut(&NodeId(0)).unwrap().is_lost = true;
+    assert_eq!(plan_moves(&later).len(), 12, "a repair does not wait for it");
     add_node(&mut view, 9, 0);
     assert_eq!((settle(&mut view, 2).len(), held(&view, 9)), (12, 12));
 }

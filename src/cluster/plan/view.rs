@@ -27,7 +27,9 @@ pub struct NodeView {
     pub may_lead: bool,
     /// The reason for which all its replicas have to go.
     pub evacuated: Option<Reason>,
-    /// The node that is to get them.
+    /// It is lost, whether it leaves or not.
+    pub is_lost: bool,
+    /// The node that is to get its replicas.
     pub successor: Option<NodeId>,
 }
 

@@ -44,14 +44,20 @@ fn end_moves(state: &mut ClusterState, survey: &Survey) {
     }
 }
 
-/// Gives up moves whose target has failed or leaves, and those that keep a repair of their shard waiting.
+/// Gives up moves whose target has failed or leaves, repairs of replicas that are healthy again, and moves that
+/// keep a repair of their shard waiting.
 fn abort_moves(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
     let is_in_vain = |under_way: &Move| match under_way.to {
         Some(to) => {
             let details = state.details(to);
             let broken_since = details.broken_since_ms.get(&under_way.shard);
             let is_broken = broken_since.is_some_and(|since_ms| survey.replaced_in_ms(*since_ms) == 0);
-            details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to)
+            let is_back = |from| survey.reports.is_healthy(under_way.shard, from) && !state.is_leaving(from);
+            // The last step of a repair is not worth stopping.
+            let is_needless = under_way.reason <= Reason::Broken
+                && under_way.from.is_some_and(is_back)
+                && !survey.reports.is_healthy(under_way.shard, to);
+            details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to) || is_needless
         }
         // The voters that are to stay may be no healthy majority before that.
         None => plan.iter().any(|planned| planned.shard == under_way.shard && planned.reason <= Reason::Broken),
@@ -74,12 +80,12 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
         }
     }
     let only_on_request = survey.too_many_are_silent(state);
-    // Without its leader the size of a shard is not known.
-    let knows_sizes = state.shards.keys().all(|shard| reports.led(*shard).is_some());
+    // The two moves of an exchange have to begin together.
+    let all_are_led = state.shards.keys().all(|shard| reports.led(*shard).is_some());
     for planned in plan {
         let is_free = state.founded.contains(&planned.shard) && !state.moves.contains_key(&planned.shard);
         let Some(leader) = reports.leader(planned.shard).filter(|_| is_free) else { continue };
-        if (only_on_request && planned.reason != Reason::Leaving) || (planned.reason == Reason::Size && !knows_sizes) {
+        if (only_on_request && planned.reason != Reason::Leaving) || (planned.reason == Reason::Size && !all_are_led) {
             continue;
         }
         if let Some(to) = planned.to {

@@ -216,3 +216,40 @@ fn a_cancelled_replacement_stands_still_and_can_be_ordered_again() {
     assert_eq!((cluster.held(3), cluster.state.nodes.len()), (12, 3));
     cluster.assert_at_rest();
 }
+
+#[test]
+fn the_replicas_of_a_node_that_crashes_again_and_again_are_rebuilt() {
+    let mut cluster = Cluster::new(4);
+    cluster.closed = cluster.state.shards.keys().map(|shard| (*shard, node(1))).collect();
+    for _ in 0..5 {
+        cluster.silent.clear();
+        cluster.run(3);
+        cluster.silent.insert(node(1));
+        cluster.run(DELAY_S);
+    }
+    assert_eq!(cluster.held(1), 0);
+}
+
+#[test]
+fn a_drained_node_helps_with_a_repair_and_a_lost_one_with_no_removal() {
+    let mut cluster = Cluster::new(4);
+    cluster.order(&Order::Drain("n2:1".to_owned()));
+    cluster.silent.insert(node(1));
+    cluster.run(TIMEOUT_S + DELAY_S + 5);
+    assert_eq!((cluster.held(1), cluster.held(2), cluster.led(2)), (0, 12, 0));
+    let removal = Order::Remove { nodes: vec!["n3:1".to_owned()], are_dead: false, is_forced: false };
+    assert!(removal.apply(&mut cluster.state.clone(), &cluster.reports()).is_err_and(|why| why.contains("--force")));
+}
+
+#[test]
+fn a_repair_is_given_up_when_its_node_returns() {
+    let mut cluster = Cluster::new(4);
+    cluster.silent.insert(node(1));
+    cluster.run(TIMEOUT_S + DELAY_S);
+    // The copies take their time.
+    cluster.closed = cluster.state.moves.iter().filter_map(|(id, it)| Some((*id, it.planned.to?))).collect();
+    assert!(!cluster.closed.is_empty());
+    cluster.silent.clear();
+    cluster.run(3);
+    assert_eq!((cluster.held(1), cluster.state.moves.len()), (9, 0));
+}

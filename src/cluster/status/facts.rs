@@ -10,7 +10,7 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::{plan_moves, plan_voters};
 use crate::cluster::progress::JobProgress;
-use crate::cluster::records::{JobKind, Move};
+use crate::cluster::records::{JobKind, Move, NodeRecord, ShardRecord};
 use crate::cluster::reports::Reports;
 use crate::cluster::state::ClusterState;
 use crate::cluster::survey::Survey;
@@ -20,8 +20,10 @@ use crate::types::{NodeId, ShardId, human};
 
 /// How long current metadata are waited for. Without them the node shows those that it has.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
-/// Pause before the nodes are asked again, when a group had no leader: it may have been handed over just then.
-const SECOND_LOOK: Duration = Duration::from_millis(50);
+/// For so long the nodes are asked again while a group lacks its leader or a follower: it may just be handed over.
+const HAND_OVER_MAX: Duration = Duration::from_millis(400);
+/// Pause before they are.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 pub(super) struct Facts {
     pub(super) state: Arc<ClusterState>,
@@ -48,8 +50,12 @@ impl Facts {
         let mut voters: BTreeMap<ShardId, BTreeSet<NodeId>> =
             state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().collect())).collect();
         voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
-        if reports.nodes.len() == state.nodes.len() && voters.keys().any(|group| reports.leader(*group).is_none()) {
-            tokio::time::sleep(SECOND_LOOK).await;
+        let end = clock::instant() + HAND_OVER_MAX;
+        while reports.nodes.len() == state.nodes.len() && clock::instant() < end {
+            if voters.keys().all(|group| reports.led(*group).is_some_and(|led| led.unheard.is_disjoint(&led.voters))) {
+                break;
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
             reports = Reports::gather(node, &state).await;
         }
         for (group, voters) in &mut voters {
@@ -79,19 +85,24 @@ impl Facts {
         self.voters[&group].iter().copied().filter(move |node| self.reports().is_healthy(group, *node))
     }
 
-    /// The nodes without which some group has no majority of healthy voters, each with the last such group.
+    fn is_drained(&self, node: NodeId) -> bool {
+        self.state.running_job(Some(node), JobKind::is_drain).is_some()
+    }
+
+    /// The nodes without whose machine some group has no majority of healthy voters, each with the last such group. A
+    /// drained node is about to go down, so it stands in for no other.
     pub(super) fn must_stay(&self) -> BTreeMap<NodeId, ShardId> {
-        let mut nodes = BTreeMap::new();
+        let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
+        let mut needed = BTreeMap::new();
         for (group, voters) in &self.voters {
-            if self.healthy_voters(*group).count().saturating_sub(1) * 2 <= voters.len() {
-                let has_leader = self.reports().leader(*group).is_some();
-                let is_needed = |node: &&NodeId| {
-                    self.reports().is_healthy(*group, **node) || (!has_leader && self.reports().has(**node))
-                };
-                nodes.extend(voters.iter().filter(is_needed).map(|node| (*node, *group)));
+            for node in voters.iter().filter(|node| self.reports().has(**node)) {
+                let stays = |other: &NodeId| machine(*other) != machine(*node) && !self.is_drained(*other);
+                if self.healthy_voters(*group).filter(stays).count() * 2 <= voters.len() {
+                    needed.insert(machine(*node), *group);
+                }
             }
         }
-        nodes
+        self.reports().nodes.keys().filter_map(|node| Some((*node, *needed.get(&machine(*node))?))).collect()
     }
 
     /// Whether the coordinator and the leaders have nothing left to do.
@@ -118,7 +129,7 @@ impl Facts {
             (details.is_lost, "lost"),
             (details.suspect_since_ms.is_some(), "suspect"),
             (!self.reports().has(node), "down"),
-            (self.state.running_job(Some(node), JobKind::is_drain).is_some(), "drained"),
+            (self.is_drained(node), if self.reports().leads_any(node) { "draining" } else { "drained" }),
             (details.probation_until_ms.is_some(), "probation"),
             (details.is_cordoned, "cordoned"),
         ];
@@ -137,6 +148,9 @@ impl Facts {
         let is_held_back = self.survey.too_many_are_silent(state);
         for node in state.nodes.keys() {
             let label = state.label(*node);
+            if reports.nodes.get(node).is_some_and(|report| report.is_disk_full) {
+                problems.push(format!("the disk of node {label} is full; make room there"));
+            }
             match reports.nodes.get(node) {
                 None => problems.push(format!("node {label} does not answer; {}", self.remedy(*node, is_held_back))),
                 Some(report) => problems.extend(report.troubles.iter().map(|why| format!("node {label}: {why}"))),
@@ -154,7 +168,10 @@ impl Facts {
             }
         }
         for (node, count) in behind {
-            problems.push(format!("node {} has to open or catch up {count} of its replicas", state.label(node)));
+            problems.push(format!(
+                "node {} has {count} replicas that are not open, behind, or cut off from their leader",
+                state.label(node)
+            ));
         }
         problems
     }
@@ -199,9 +216,16 @@ impl Facts {
         if nodes < wanted {
             notes.push(format!("each shard has {nodes} of {wanted} replicas: 'kvorum cluster add-node' adds more"));
         }
-        let zones: BTreeSet<&String> = state.details.values().map(|details| &details.zone).collect();
-        if zones.len() < wanted.min(nodes) && zones.first().is_some_and(|zone| !zone.is_empty()) {
-            notes.push(format!("replicas of a shard share a zone: there are {} zones for {wanted}", zones.len()));
+        let shares_a_zone = |shard: &&ShardRecord| {
+            let mut seen = BTreeSet::new();
+            shard
+                .replicas
+                .iter()
+                .map(|node| &state.details(*node).zone)
+                .any(|zone| !zone.is_empty() && !seen.insert(zone))
+        };
+        if let crowded @ 1.. = state.shards.values().filter(shares_a_zone).count() {
+            notes.push(format!("{crowded} of the shards have several replicas in one zone"));
         }
         for (node, report) in &self.reports().nodes {
             let address = state.address(*node);
@@ -209,8 +233,8 @@ impl Facts {
                 let left = human::duration((until_ms - self.survey.now_ms) as f64 / 1e3);
                 notes.push(format!("{address} was away, and leads nothing for another {left}"));
             }
-            if report.is_full {
-                notes.push(format!("the memory or the disk of {address} is full: it gets no new replicas"));
+            if report.is_over_memory {
+                notes.push(format!("{address} is over maxmemory: it gets no new replicas"));
             }
             if report.clock_ahead_ms.abs() > clock::SKEW_MAX_MS {
                 let way = if report.clock_ahead_ms > 0 { "behind" } else { "ahead of" };

@@ -247,18 +247,20 @@ impl View {
     /// Ranges of slots with their nodes, in a form that clients can take.
     ///
     /// Some clients (redis-py) keep for a node the role in which they meet it first, and ask only primaries for
-    /// their keys. Here a node is both, so the first range of each leader comes before all others and names the
-    /// leader in its replicas' places: rows of one length, because the same clients go round a leader's rows with
-    /// one counter.
+    /// their keys. Here a node is both, so the first range of each leader comes before all others. It names its leader
+    /// in the place of a leader that is still to come: rows have one length, because the same clients go round a
+    /// leader's rows with one counter.
     fn ranges_leaders_first(&self) -> Vec<(u16, u16, Vec<&NodeRecord>)> {
-        let mut met = BTreeSet::new();
+        let mut to_come = BTreeSet::new();
         let (firsts, others): (Vec<_>, Vec<_>) = self
             .ranges(|shard| self.replicas(shard))
             .into_iter()
-            .partition(|(.., replicas)| replicas.first().is_some_and(|(leader, _)| met.insert(*leader)));
+            .partition(|(.., replicas)| replicas.first().is_some_and(|(leader, _)| to_come.insert(*leader)));
         let firsts = firsts.into_iter().map(|(first, last, replicas)| {
-            let leader = replicas[0].1;
-            (first, last, vec![leader; replicas.len()])
+            let (number, leader) = replicas[0];
+            to_come.remove(&number);
+            let named = replicas.iter().map(|(other, record)| if to_come.contains(other) { leader } else { *record });
+            (first, last, named.collect())
         });
         let others = others
             .into_iter()
