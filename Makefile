@@ -25,6 +25,7 @@ FUZZ_SECONDS ?= 600
 CRASH_ROUNDS ?= 50
 POWER_ROUNDS ?= 100
 FAULT_ROUNDS ?= 200
+MEMBER_ROUNDS ?= 300
 COMMANDS ?= 10000000
 # Units of Redis's suite that depend on how the engines on disk store values; `make redis-tests ENGINE=all` runs all on each engine.
 STORED_UNITS := unit/keyspace unit/scan unit/expire unit/multi unit/sort unit/bitops unit/dump unit/type/string \
@@ -35,6 +36,7 @@ PROXIED_UNITS := unit/keyspace unit/scan unit/info-command unit/expire unit/slow
 	unit/introspection-2 unit/pause unit/multi unit/type/list unit/type/stream-cgroups unit/dump
 REDIRECTED_UNITS := unit/keyspace unit/scan unit/multi
 SIMULATIONS ?= 500
+PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
 # More arguments for the tool that a target runs, for example
 #   make bench ARGS="--engines hash --tests SET,GET --pipeline 16"
@@ -47,7 +49,7 @@ export KVORUM_RUN := $(or $(KVORUM_RUN),$(shell echo $$(date +%s)-$$PPID))
 .PHONY: help
 help: ## list the targets
 	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | \
-		while IFS=$$'\t' read -r name does; do printf 'make %-13s%s\n' "$$name" "$$does"; done
+		while IFS=$$'\t' read -r name does; do printf 'make %-15s%s\n' "$$name" "$$does"; done
 
 .PHONY: setup setup-build setup-fuzz
 setup: ## install what building and testing need, where it is missing
@@ -61,11 +63,16 @@ setup-fuzz:
 
 .PHONY: build
 build: setup-build ## build the server
+	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about ten minutes of processor time, $$(nproc) cores"
 	cargo build --release --locked --bin kvorum
+
+.PHONY: install
+install: build ## put the program into PREFIX/bin (~/.cargo)
+	install -D $(KVORUM) $(PREFIX)/bin/kvorum
 
 .PHONY: check
 check: setup-build ## find errors without making a program: the quickest answer
-	cargo check --release --locked --all-targets
+	cargo check --config profile.release.package.kvorum.incremental=true --release --locked --all-targets
 
 .PHONY: run
 run: build ## start a standalone server on port 6379 (PORT=)
@@ -110,6 +117,8 @@ test-servers:
 	$(step) "connections: endings" tests/connections/endings
 	$(step) "connections: turns" tests/connections/turns
 	$(step) "connections: divided commands" tests/connections/divided
+	$(step) "nodes come and go" tests/cluster/membership
+	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
 
 test-clusters:
 	$(step) "redis's own tests, cluster" redis-tests/run --cluster proxy $(PROXIED_UNITS)
@@ -167,6 +176,10 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
 	tests/faults/run --rounds $(FAULT_ROUNDS) $(ARGS)
 
+.PHONY: faults-members
+faults-members: setup build ## faults and fail points while nodes come and go (MEMBER_ROUNDS=300)
+	tests/faults/members --rounds $(MEMBER_ROUNDS) $(ARGS)
+
 .PHONY: faults-planted
 faults-planted: setup build ## show that the fault tests find two planted defects
 	tests/faults/run --planted acknowledge --rounds 20 $(ARGS)
@@ -188,6 +201,14 @@ bench: setup build ## throughput, CPU and memory beside redis-server; writes ben
 .PHONY: bench-cluster
 bench-cluster: setup build ## what a cluster costs, beside standalone and etcd; writes benches/cluster/RESULTS.md
 	benches/cluster/run.py $(ARGS)
+
+.PHONY: bench-members
+bench-members: setup build ## what growing, shrinking and repair cost; writes benches/membership/RESULTS.md
+	benches/membership/run.py $(ARGS)
+
+.PHONY: bench-planner
+bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md
+	cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md
 
 .PHONY: bench-large
 bench-large: setup-build build ## a data set four times its memory, LSM and B+ tree (root); writes benches/larger_than_memory/RESULTS.md
