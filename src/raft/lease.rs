@@ -274,6 +274,7 @@ pub(super) async fn watch_leadership(
         let answered = gate.acknowledged.changed.notified();
         tokio::pin!(answered);
         answered.as_mut().enable();
+        let looked_ns = now_ns();
         let (mut now, own, voters) = {
             let metrics = server.borrow_watched();
             let now = Leadership {
@@ -292,7 +293,8 @@ pub(super) async fn watch_leadership(
         if let Some(lease) = lease {
             let is_voter = voters.iter().any(|side| side.contains(&own));
             let acknowledged = gate.acknowledged.by_quorum(now.term, own, &voters).filter(|_| is_voter);
-            let end = acknowledged.map_or(0, |sent| sent + lease.as_nanos() as u64);
+            // An only voter acknowledges itself at any time, and may have more voters since it looked.
+            let end = acknowledged.map_or(0, |sent| sent.min(looked_ns) + lease.as_nanos() as u64);
             gate.lease_end_ns.store(end, Release);
         }
         now.lease = gate.is_open();
