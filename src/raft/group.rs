@@ -25,7 +25,7 @@ use super::rebuild;
 use super::role::Role;
 use super::snapshot::{self, SnapshotFileError};
 use super::state_machine::{Adapter, Failure};
-use super::tally::Tally;
+use super::tally::{Standing, Tally};
 use super::types::{Payload, PeerNode, ProposalResponder, TypeConfig};
 use super::votes::{self, Votes};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, PROPOSAL_QUEUE_MAX};
@@ -242,8 +242,8 @@ impl Group {
         catch_up.await.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
         let votes = match &cluster {
             Some(cluster) => {
-                // Damage takes more than the last entries.
-                let may_have_lost = cluster.may_have_lost || view.may_lack_entries();
+                // Damage takes more than the last entries, and so does a new beginning.
+                let may_have_lost = cluster.may_have_lost || view.may_lack_entries() || view.has_begun_anew();
                 let doubts = votes::take_doubts(&dir, &log, may_have_lost).await;
                 doubts.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
                 let quiet = (was_here && cluster.quiet_after_start).then(|| cluster.timing.election_max());
@@ -255,7 +255,8 @@ impl Group {
         let (alive, machine_gone) = tokio::sync::mpsc::channel(1);
         let adapter = Adapter::new(Box::new(machine), dir.clone(), current, Some(alive));
         let (gate, failure) = (Arc::clone(&adapter.gate), Arc::clone(&adapter.failure));
-        let may_elect = votes.as_ref().is_none_or(|votes| votes.silence().is_none());
+        let may_elect =
+            votes.as_ref().is_none_or(|votes| votes.silence().is_none() && votes.standing() != Standing::Unknown);
         let config = config(id, timing, cluster.as_ref(), may_elect).validate();
         let config = Arc::new(config.map_err(|error| stopped(id, &error))?);
         let reads = ReadIndex::default();
@@ -284,6 +285,7 @@ impl Group {
                 raft: raft.clone(),
                 gate: Arc::clone(&gate),
                 votes,
+                alone_at: Default::default(),
                 tally: Tally::default(),
                 pre_tally: Tally::default(),
                 reads,
@@ -331,18 +333,20 @@ impl Group {
             };
         };
         // The core's own state: the metrics may not be there yet.
-        let is_only_voter = self.raft.with_raft_state(move |state| {
-            let membership = state.membership_state.effective();
-            membership.voter_ids().eq([node.0])
-        });
-        let is_only_voter = is_only_voter.await.map_err(|error| stopped(self.id, &error))?;
+        let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+        let membership = membership.await.map_err(|error| stopped(self.id, &error))?;
+        let is_only_voter = membership.voter_ids().eq([node.0]);
         if may_lack_entries {
             if is_only_voter {
                 return Err(log.damage().into());
             }
             log.settle().await.map_err(|source| self.io_error(source))?;
         }
-        if is_only_voter {
+        if member.may_lack_memberships() {
+            member.note_membership(&membership);
+            tokio::spawn(Member::watch_candidacy(Arc::downgrade(member), self.timing.election_max()));
+        }
+        if is_only_voter && !member.may_lack_memberships() {
             // Nobody's lease rests on its word, and there is nobody to catch up with. That it is alone is
             // certain: memberships are always synced.
             member.only_voter_trusts_itself().map_err(|source| self.io_error(source))?;

@@ -16,6 +16,7 @@
 //! | `send`, `receive` | snapshots on the bus |
 //! | [`clock`] | the clocks that leases are measured on |
 //! | `lease`, `votes` | when a leader may read without asking; what a voter that forgot something may do |
+//! | `candidacy` | when a replica may stand for election |
 //! | `tally` | whose votes make a leader |
 //! | `acknowledged` | what the voters have acknowledged, and when it was sent |
 //! | `reads`, `members` | read indexes; voters, learners, and handing leadership over |
@@ -35,6 +36,7 @@
 
 mod acknowledged;
 mod blocking;
+mod candidacy;
 pub mod clock;
 pub mod codec;
 mod copies;

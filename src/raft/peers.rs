@@ -36,6 +36,8 @@ pub(crate) struct Member {
     pub(super) raft: Raft<TypeConfig, Adapter>,
     pub(super) gate: Arc<Gate>,
     pub(super) votes: Votes,
+    /// The index of a membership that has this replica as its only voter and may be outdated (`candidacy`).
+    pub(super) alone_at: Mutex<Option<u64>>,
     /// What others say to this node as a candidate, and when it asks whether it could be one.
     pub(super) tally: Tally,
     pub(super) pre_tally: Tally,
@@ -46,13 +48,6 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Puts up with elections again as soon as nothing speaks against it.
-    pub(super) fn allow_elections(&self) {
-        if self.votes.silence().is_none() {
-            self.raft.runtime_config().elect(true);
-        }
-    }
-
     /// Waits until this node leads and has committed an entry of its term: then nobody has anything that it lacks.
     pub(super) async fn trust_as_leader(member: Weak<Self>, gate: Arc<Gate>) {
         loop {
@@ -123,6 +118,7 @@ impl Member {
                 "this replica has applied entries that its leader does not have: it has to be made anew".to_owned()
             );
         }
+        self.note_entries(&request.entries);
         let progress = self.votes.is_in_doubt().then(|| Progress::of(&request));
         let answer = self.raft.append_entries(request).await.map_err(text)?;
         if progress.is_some_and(|progress| progress.is_complete(&answer)) {

@@ -134,6 +134,7 @@ impl Receiver {
             }
         };
         tracing::info!(group = member.id.0, bytes = arriving.length, snapshot = %meta, "a snapshot has arrived");
+        member.note_membership(&meta.last_membership);
         let snapshot = openraft::alias::SnapshotOf::<super::types::TypeConfig, _> { meta, snapshot };
         let answer = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
         self.current = None;

@@ -29,7 +29,7 @@ pub(super) enum Standing {
     Whole = 0,
     /// Its end may be missing, as the policy for syncs allows when the machine goes down.
     Cut = 1,
-    /// More may be missing: the log was deleted or damaged.
+    /// More may be missing: the log was deleted or damaged, or the replica began anew.
     Unknown = 2,
 }
 

@@ -15,6 +15,9 @@
 //!
 //! If the log was deleted, more may be missing than the policy for syncs allows. A file in the group's directory says so until
 //! the voter is trusted again: such a loss is never accepted without an operator.
+//!
+//! The same holds for a replica that began anew. It has forgotten memberships too, and the voters of an old membership
+//! must not take themselves for all voters (`tally`, `candidacy`).
 
 use std::fs;
 use std::io;
@@ -26,6 +29,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::blocking::blocking;
 use super::log::{GroupLog, GroupView};
 use super::snapshot::sync_dir;
 use super::tally::Standing;
@@ -58,6 +62,7 @@ impl Votes {
         if is_forgotten && !log.is_untrusted() {
             // The voter had caught up, and its process ended before the file was gone.
             fs::remove_file(marker)?;
+            sync_dir(dir)?;
             is_forgotten = false;
         }
         Ok(Self {
@@ -133,6 +138,14 @@ impl Votes {
         self.log.trust()?;
         if self.is_forgotten.swap(false, Release) {
             fs::remove_file(self.dir.join(FORGOTTEN))?;
+            // If a loss of power brought the file back, the group might wait for an operator. That is safe, so nobody
+            // waits for the sync.
+            let dir = self.dir.clone();
+            tokio::spawn(blocking(move || {
+                if let Err(error) = sync_dir(&dir) {
+                    tracing::warn!(dir = %dir.display(), %error, "the directory of a voter cannot be synced");
+                }
+            }));
         }
         Ok(())
     }

@@ -98,6 +98,11 @@ impl GroupView {
         self.group.inner.lock().last().is_none()
     }
 
+    /// The group has begun anew ([`GroupLog::begin_anew`]), and was given nothing since.
+    pub fn has_begun_anew(&self) -> bool {
+        self.group.inner.lock().has_begun_anew()
+    }
+
     /// The last entry, whether it is in the log still or in a snapshot.
     pub fn last_index(&self) -> Option<LogIndex> {
         self.group.inner.lock().last().map(|id| LogIndex(id.index))

@@ -2,6 +2,7 @@
 //!
 //! Each node reaches each other node through a proxy of its own, so every direction can be cut.
 
+mod anew;
 mod elections;
 mod leases;
 mod membership;
