@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use turmoil::Sim;
 
-use super::chance;
-use super::node::{Order, World, name};
+use super::world::{Order, World, name};
+use super::{Members, chance};
+use crate::types::NodeId;
 
 /// The longest that a message takes when nothing is wrong with the network.
 pub(super) const USUAL_LATENCY: Duration = Duration::from_millis(4);
@@ -21,10 +22,23 @@ enum End {
     Loss,
 }
 
+/// The first changes of the members: node 1 leaves, and comes back to a snapshot in which it is the only voter.
+/// Chance alone seldom leads there.
+#[derive(Clone, Copy)]
+enum Founder {
+    Alone,
+    Leaving,
+    Back,
+}
+
 /// The faults of one simulation.
 pub(super) struct Faults {
     nodes: u64,
     next: Duration,
+    next_change: Duration,
+    founder: Founder,
+    /// Nodes whose replica has applied nothing yet.
+    empty: BTreeSet<u64>,
     ends: Vec<(Duration, End)>,
     down: BTreeSet<u64>,
     /// Pairs of nodes between which something is wrong.
@@ -36,7 +50,17 @@ impl Faults {
     pub(super) fn new(nodes: u64) -> Self {
         // First they are to become a group.
         let next = Duration::from_millis(1500);
-        Self { nodes, next, ends: Vec::new(), down: BTreeSet::new(), cut: BTreeSet::new(), crashes: 0 }
+        Self {
+            nodes,
+            next,
+            next_change: Duration::from_millis(200),
+            founder: Founder::Alone,
+            empty: BTreeSet::new(),
+            ends: Vec::new(),
+            down: BTreeSet::new(),
+            cut: BTreeSet::new(),
+            crashes: 0,
+        }
     }
 
     /// Ends what is due, and lets something new happen if it is time.
@@ -48,6 +72,62 @@ impl Faults {
         if now >= self.next {
             self.next = now + Duration::from_millis(chance::between(50, 1500));
             self.begin(sim, world);
+        }
+        if world.members == Members::Changing {
+            self.interrupt_newcomers(sim, world);
+            if now >= self.next_change {
+                self.next_change = now + Duration::from_millis(chance::between(100, 1200));
+                self.change_members(world);
+            }
+        }
+    }
+
+    /// Cuts a replica off from its leader when it has begun to catch up, and takes itself for a voter.
+    fn interrupt_newcomers(&mut self, sim: &mut Sim<'_>, world: &World) {
+        for node in 1..=self.nodes {
+            let Some(group) = world.group(node) else { continue };
+            if group.applied().is_none() {
+                self.empty.insert(node);
+            } else if self.empty.remove(&node)
+                && group.status().voters.contains(&NodeId(node))
+                && let Some(leader) = world.leader().filter(|leader| *leader != node)
+            {
+                let until = sim.elapsed() + Duration::from_millis(chance::between(100, 2000));
+                self.cut_between(node, leader, until, End::Repair, || sim.partition(name(node), name(leader)));
+            }
+        }
+    }
+
+    fn change_members(&mut self, world: &World) {
+        match self.founder {
+            Founder::Alone => {
+                world.tell(1, Order::Snapshot);
+                *world.wanted.lock() = (2..=chance::between(2, self.nodes)).collect();
+                self.founder = Founder::Leaving;
+            }
+            Founder::Leaving if world.replicas.lock().contains(&1) => {}
+            Founder::Leaving => {
+                world.wanted.lock().insert(1);
+                self.founder = Founder::Back;
+            }
+            Founder::Back => self.change_members_by_chance(world),
+        }
+    }
+
+    fn change_members_by_chance(&self, world: &World) {
+        let any = || chance::between(1, self.nodes + 1);
+        match chance::between(0, 5) {
+            0 => world.tell(any(), Order::Empty),
+            // A newcomer is given this snapshot when its membership is over.
+            1 => (1..=self.nodes).for_each(|node| world.tell(node, Order::Snapshot)),
+            _ => {
+                let count = any() as usize;
+                let mut wanted = BTreeSet::new();
+                while wanted.len() < count {
+                    wanted.insert(any());
+                }
+                *world.wanted.lock() = wanted;
+            }
         }
     }
 

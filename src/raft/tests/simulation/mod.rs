@@ -5,6 +5,9 @@
 //! network delays, holds back, loses and parts. Then everything is healed; the nodes must come to agree, and
 //! what the clients saw must be what one list could have answered (`history`).
 //!
+//! In a second kind of run the group begins with one voter, and replicas come and go meanwhile (`members`).
+//! `KVORUM_SIMULATION_MEMBERS=changing` chooses it for `one_simulation`.
+//!
 //! Everything follows from a seed: the faults, the network, elections, and the order in which tasks wake
 //! (`chance`). So a run that failed can be had again:
 //!
@@ -20,19 +23,22 @@ mod chance;
 mod disk;
 mod faults;
 mod history;
+mod members;
 mod node;
 mod runtime;
+mod world;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::FsyncPolicy;
 use faults::Faults;
-use node::World;
 pub(in crate::raft) use runtime::SeededRuntime;
+use world::World;
 
 /// For how long faults come.
 const STORM: Duration = Duration::from_secs(20);
@@ -40,6 +46,8 @@ const STORM: Duration = Duration::from_secs(20);
 const RECOVERY: Duration = Duration::from_secs(60);
 /// Simulations of the short form.
 const SIMULATIONS: u64 = 8;
+/// Simulations of the short form in which the members change.
+const CHANGING_SIMULATIONS: u64 = 3;
 /// Steps of a millisecond between two comparisons of the nodes' lists.
 const COMPARED_EVERY: u64 = 50;
 
@@ -52,22 +60,40 @@ pub(in crate::raft) fn elapsed() -> Option<Duration> {
     turmoil::sim_elapsed().or_else(|| OUTSIDE.get())
 }
 
+/// The kind of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Members {
+    Fixed,
+    Changing,
+}
+
+impl Members {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Fixed => "fixed",
+            Self::Changing => "changing",
+        }
+    }
+}
+
 /// What is wrong on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Defect {
     None,
     ReadsWithoutLease,
     AcknowledgesBeforeCommit,
+    TrustsNewcomers,
 }
 
 impl Defect {
-    const ALL: [Self; 3] = [Self::None, Self::ReadsWithoutLease, Self::AcknowledgesBeforeCommit];
+    const ALL: [Self; 4] = [Self::None, Self::ReadsWithoutLease, Self::AcknowledgesBeforeCommit, Self::TrustsNewcomers];
 
     fn name(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::ReadsWithoutLease => "reads-without-lease",
             Self::AcknowledgesBeforeCommit => "acknowledges-before-commit",
+            Self::TrustsNewcomers => "trusts-newcomers",
         }
     }
 }
@@ -77,11 +103,12 @@ struct Summary {
     acknowledged: usize,
     reads: usize,
     crashes: u64,
+    wipes: u64,
     trace: u64,
 }
 
-fn run(seed: u64, defect: Defect) -> Result<Summary, String> {
-    let nodes = if seed.is_multiple_of(4) { 5 } else { 3 };
+fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
+    let nodes = if members == Members::Changing || seed.is_multiple_of(4) { 5 } else { 3 };
     let mut builder = turmoil::Builder::new();
     builder
         .simulation_duration(STORM + 2 * RECOVERY)
@@ -91,10 +118,10 @@ fn run(seed: u64, defect: Defect) -> Result<Summary, String> {
         .rng_seed(seed);
     let mut sim = builder.build();
     let policy = if seed.is_multiple_of(3) { FsyncPolicy::EverySec } else { FsyncPolicy::Always };
-    let world = Arc::new(World::new(nodes, policy, defect));
+    let world = Arc::new(World::new(nodes, policy, members, defect));
     for id in 1..=nodes {
         let world = Arc::clone(&world);
-        sim.host(node::name(id), move || node::live(Arc::clone(&world), id));
+        sim.host(world::name(id), move || node::live(Arc::clone(&world), id));
     }
     let mut faults = Faults::new(nodes);
     let mut steps = 0;
@@ -102,7 +129,7 @@ fn run(seed: u64, defect: Defect) -> Result<Summary, String> {
         sim.step().map_err(|error| error.to_string())?;
         OUTSIDE.set(Some(sim.elapsed()));
         steps += 1;
-        if defect == Defect::None {
+        if matches!(defect, Defect::None | Defect::TrustsNewcomers) {
             world.check_gates()?;
         }
         if steps % COMPARED_EVERY == 0 { world.check_lists() } else { Ok(()) }
@@ -126,18 +153,20 @@ fn run(seed: u64, defect: Defect) -> Result<Summary, String> {
     let history = world.history.lock();
     history.check(&list)?;
     let (acknowledged, reads) = history.counts();
-    Ok(Summary { acknowledged, reads, crashes: faults.crashes, trace: history.trace() })
+    let wipes = world.wipes.load(Ordering::Relaxed);
+    Ok(Summary { acknowledged, reads, crashes: faults.crashes, wipes, trace: history.trace() })
 }
 
 /// Runs a simulation in a process of its own: tokio counts what it seeds, for all threads together. Answers the summary, or
 /// what is wrong.
-fn simulate(seed: u64, defect: Defect) -> Result<String, String> {
+fn simulate(seed: u64, members: Members, defect: Defect) -> Result<String, String> {
     let program = std::env::current_exe().expect("this is a program");
     let name = concat!(module_path!(), "::one_simulation");
     let (_, name) = name.split_once("::").expect("a crate and modules");
     let mut command = Command::new(program);
     command.args(["--exact", name, "--ignored", "--nocapture"]);
     command.env("KVORUM_SIMULATION_SEED", seed.to_string()).env("KVORUM_SIMULATION_DEFECT", defect.name());
+    command.env("KVORUM_SIMULATION_MEMBERS", members.name());
     let done = command.output().expect("it can be run again");
     let (out, errors) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
     let summary = out.lines().find(|line| line.starts_with("seed ")).map(str::to_owned);
@@ -158,15 +187,18 @@ fn one_simulation() {
     let seed = number("KVORUM_SIMULATION_SEED").expect("KVORUM_SIMULATION_SEED is set");
     let defect = std::env::var("KVORUM_SIMULATION_DEFECT").unwrap_or_default();
     let defect = Defect::ALL.into_iter().find(|known| known.name() == defect).unwrap_or(Defect::None);
+    let is_changing = std::env::var("KVORUM_SIMULATION_MEMBERS").is_ok_and(|name| name == Members::Changing.name());
+    let members = if is_changing { Members::Changing } else { Members::Fixed };
     // A thread on which nothing was drawn yet.
     let thread = std::thread::spawn(move || {
         chance::seed(seed);
         OUTSIDE.set(Some(Duration::ZERO));
-        run(seed, defect)
+        run(seed, members, defect)
     });
     match thread.join().expect("it does not panic") {
-        Ok(Summary { acknowledged, reads, crashes, trace }) => {
-            println!("\nseed {seed}: {acknowledged} writes, {reads} reads, {crashes} crashes, trace {trace:016x}");
+        Ok(Summary { acknowledged, reads, crashes, wipes, trace }) => {
+            let faults = format!("{crashes} crashes, {wipes} wipes");
+            println!("\nseed {seed}: {acknowledged} writes, {reads} reads, {faults}, trace {trace:016x}");
             assert!(acknowledged > 100 && reads > 100, "hardly anything was asked");
         }
         Err(problem) => panic!("{problem}"),
@@ -175,11 +207,20 @@ fn one_simulation() {
 
 #[test]
 fn seeded_faults_lose_nothing_and_reads_miss_nothing() {
+    simulate_seeds(Members::Fixed, SIMULATIONS);
+}
+
+#[test]
+fn seeded_faults_lose_nothing_while_replicas_come_and_go() {
+    simulate_seeds(Members::Changing, CHANGING_SIMULATIONS);
+}
+
+fn simulate_seeds(members: Members, count: u64) {
     let first = number("KVORUM_SIMULATION_SEED").unwrap_or(1);
-    let count = number("KVORUM_SIMULATIONS").unwrap_or(SIMULATIONS);
+    let count = number("KVORUM_SIMULATIONS").unwrap_or(count);
     let mut failed = BTreeMap::new();
     for seed in first..first + count {
-        match simulate(seed, Defect::None) {
+        match simulate(seed, members, Defect::None) {
             Ok(summary) => println!("{summary}"),
             Err(problem) => {
                 println!("seed {seed}: FAILED: {problem}");
@@ -192,14 +233,16 @@ fn seeded_faults_lose_nothing_and_reads_miss_nothing() {
 
 #[test]
 fn a_seed_gives_the_same_run_again() {
-    let run = || simulate(4, Defect::None).expect("nothing is wrong");
-    assert_eq!(run(), run());
+    for members in [Members::Fixed, Members::Changing] {
+        let run = || simulate(4, members, Defect::None).expect("nothing is wrong");
+        assert_eq!(run(), run());
+    }
 }
 
 /// How many simulations it takes to find a defect, and what is said of it.
 fn simulations_until_found(defect: Defect) -> (u64, String) {
     for seed in 1..=20 {
-        if let Err(problem) = simulate(seed, defect) {
+        if let Err(problem) = simulate(seed, Members::Fixed, defect) {
             return (seed, problem);
         }
     }
@@ -211,6 +254,13 @@ fn reads_without_a_lease_are_found() {
     let (seed, problem) = simulations_until_found(Defect::ReadsWithoutLease);
     println!("found by seed {seed}: {problem}");
     assert!(problem.contains("is stale"), "{problem}");
+}
+
+#[test]
+fn trusting_newcomers_is_found() {
+    // Where the first leader has no lease at that moment, a run ends with different entries instead.
+    let mut problems = (1..=20).filter_map(|seed| simulate(seed, Members::Changing, Defect::TrustsNewcomers).err());
+    assert!(problems.any(|problem| problem.contains("two leaders")));
 }
 
 #[test]

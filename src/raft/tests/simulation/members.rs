@@ -1,0 +1,87 @@
+//! Replicas that come and go, as the cluster has them do it.
+//!
+//! The faults say which nodes are wanted. The leader adds them as learners, and makes them voters when they are
+//! trusted. A node asks the leader before it opens or deletes a replica. These questions do not cross the simulated
+//! network.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::super::super::rebuild::Promise;
+use super::super::super::{Group, MembershipError};
+use super::chance;
+use super::world::{World, address, pause, sides};
+use crate::types::NodeId;
+
+/// Changes the members towards the wanted ones, while this replica leads.
+pub(super) async fn reconcile(world: Arc<World>, id: u64, group: Arc<Group>) {
+    loop {
+        pause(20, 300).await;
+        if group.read_gate() {
+            // A step that fails is taken again.
+            drop(step(&world, NodeId(id), &group).await);
+        }
+    }
+}
+
+async fn step(world: &World, own: NodeId, group: &Group) -> Result<(), MembershipError> {
+    let wanted: BTreeSet<NodeId> = world.wanted.lock().iter().copied().map(NodeId).collect();
+    let status = group.status();
+    let is_trusted = |node: &&NodeId| world.group(node.0).is_some_and(|group| !group.status().untrusted);
+    if status.is_changing {
+        // A leader does not remove itself: if the new voters lack it, it goes back to the old ones.
+        let Some(side) = sides(group).into_iter().rfind(|side| side.contains(&own.0)) else { return Ok(()) };
+        return group.change_voters(&side.into_iter().map(NodeId).collect(), false).await;
+    }
+    if let Some(node) = wanted.difference(&status.voters).find(|node| !status.learners.contains(node)) {
+        return group.add_learner(*node, &address(node.0), Duration::ZERO).await;
+    }
+    let leaver = status.voters.difference(&wanted).find(|node| **node != own);
+    if let Some(newcomer) = status.learners.intersection(&wanted).find(is_trusted) {
+        let voters = status.voters.iter().filter(|node| Some(*node) != leaver).chain([newcomer]);
+        return group.change_voters(&voters.copied().collect(), false).await;
+    }
+    if !wanted.contains(&own)
+        && let Some(successor) = status.voters.intersection(&wanted).find(is_trusted)
+    {
+        return group.transfer_leader(*successor).await;
+    }
+    match status.learners.difference(&wanted).next().or(leaver.filter(|_| wanted.is_subset(&status.voters))) {
+        Some(node) => group.remove(*node).await,
+        None => Ok(()),
+    }
+}
+
+/// Waits until a node is to have a replica, and answers the leader's vote.
+pub(super) async fn wait_to_come(world: &World, id: u64) -> Promise {
+    loop {
+        pause(20, 100).await;
+        if let Some(node) = world.leader()
+            && let Some(leader) = world.group(node)
+            && is_needed(world, &leader, id)
+        {
+            return Promise { term: leader.status().term, node };
+        }
+    }
+}
+
+/// Waits until the leader says that a node is no member. Some nodes ask late, and keep their old membership meanwhile.
+pub(super) async fn wait_to_go(world: &World, id: u64) {
+    loop {
+        pause(20, if chance::one_in(8) { 5000 } else { 200 }).await;
+        if world.leading_group().is_some_and(|leader| !is_needed(world, &leader, id)) {
+            return;
+        }
+    }
+}
+
+fn is_needed(world: &World, leader: &Group, id: u64) -> bool {
+    let metrics = leader.raft().metrics();
+    let now = metrics.borrow_watched();
+    // A removal that is not committed may be undone.
+    let memberships = [&now.membership_config, &now.committed_membership_config];
+    world.wanted.lock().contains(&id) || memberships.iter().any(|membership| membership.get_node(&id).is_some())
+}

@@ -1,0 +1,201 @@
+//! What outlives the simulated nodes, and what can be seen of them from outside.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use super::super::super::{FsyncPolicy, Group};
+use super::super::Machine;
+use super::disk::Disk;
+use super::history::History;
+use super::{Defect, Members, chance, elapsed};
+
+pub(super) const PORT: u16 = 9000;
+
+/// What a node is told from outside.
+pub(super) enum Order {
+    Snapshot,
+    HandOver(u64),
+    /// The replica begins anew, as after damage.
+    Empty,
+}
+
+pub(super) struct Live {
+    pub(super) group: Arc<Group>,
+    pub(super) machine: Machine,
+    pub(super) orders: mpsc::UnboundedSender<Order>,
+}
+
+/// What outlives the nodes.
+pub(super) struct World {
+    pub(super) dir: tempfile::TempDir,
+    pub(super) nodes: u64,
+    pub(super) defect: Defect,
+    pub(super) disks: BTreeMap<u64, Disk>,
+    pub(super) live: Mutex<BTreeMap<u64, Live>>,
+    pub(super) members: Members,
+    /// The nodes that are to be the voters.
+    pub(super) wanted: Mutex<BTreeSet<u64>>,
+    /// The nodes that have a replica, open or not.
+    pub(super) replicas: Mutex<BTreeSet<u64>>,
+    /// Replicas that were deleted or emptied.
+    pub(super) wipes: AtomicU64,
+    /// Nodes that have run.
+    pub(super) known: Mutex<BTreeSet<u64>>,
+    /// When an entry counts as written.
+    pub(super) policy: FsyncPolicy,
+    /// Nodes whose machine went down and that have not run since.
+    pub(super) lost: Mutex<BTreeSet<u64>>,
+    /// Nodes that may lack what they had confirmed.
+    pub(super) cut: Mutex<BTreeSet<u64>>,
+    pub(super) writing: AtomicBool,
+    pub(super) history: Mutex<History>,
+}
+
+pub(super) fn name(id: u64) -> String {
+    format!("node-{id}")
+}
+
+pub(super) fn address(id: u64) -> String {
+    format!("{}:{PORT}", name(id))
+}
+
+/// The voters that a replica knows; the old and the new ones while they change.
+pub(super) fn sides(group: &Group) -> Vec<BTreeSet<u64>> {
+    group.raft().metrics().borrow_watched().membership_config.get_joint_config().clone()
+}
+
+pub(super) fn now() -> Duration {
+    elapsed().expect("in a simulation")
+}
+
+pub(super) async fn pause(least_ms: u64, most_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(chance::between(least_ms, most_ms))).await;
+}
+
+impl World {
+    pub(super) fn new(nodes: u64, policy: FsyncPolicy, members: Members, defect: Defect) -> Self {
+        let founders: BTreeSet<u64> = match members {
+            Members::Fixed => (1..=nodes).collect(),
+            Members::Changing => [1].into(),
+        };
+        Self {
+            dir: tempfile::tempdir().expect("a directory"),
+            nodes,
+            defect,
+            disks: (1..=nodes).map(|id| (id, Disk::default())).collect(),
+            live: Mutex::default(),
+            members,
+            wanted: founders.clone().into(),
+            replicas: founders.into(),
+            wipes: AtomicU64::new(0),
+            known: Mutex::default(),
+            policy,
+            lost: Mutex::default(),
+            cut: Mutex::default(),
+            writing: AtomicBool::new(true),
+            history: Mutex::default(),
+        }
+    }
+
+    pub(super) fn stop_writing(&self) {
+        self.writing.store(false, Ordering::Relaxed);
+    }
+
+    /// A node is about to crash: nobody looks at it any more.
+    pub(super) fn forget(&self, id: u64) {
+        self.live.lock().remove(&id);
+    }
+
+    /// A node has crashed, with its machine.
+    pub(super) fn lose_power(&self, id: u64) {
+        self.disks[&id].crash().expect("the files can be cut");
+        self.lost.lock().insert(id);
+        self.cut.lock().insert(id);
+    }
+
+    /// Whether one more node may lose what it has not synced.
+    pub(super) fn can_lose_power(&self) -> bool {
+        self.can_lose_entries() || self.policy == FsyncPolicy::Always
+    }
+
+    /// Whether one more node may lose entries: of each majority somebody has to keep what it has confirmed.
+    pub(super) fn can_lose_entries(&self) -> bool {
+        let mut cut = self.cut.lock();
+        cut.retain(|id| {
+            self.replicas.lock().contains(id) && self.group(*id).is_none_or(|group| group.status().untrusted)
+        });
+        match self.members {
+            Members::Fixed => (cut.len() as u64 + 1) * 2 < self.nodes,
+            // The group may shrink before the node has caught up.
+            Members::Changing => {
+                cut.is_empty()
+                    && self.leading_group().is_some_and(|leader| sides(&leader).iter().all(|side| side.len() > 1))
+            }
+        }
+    }
+
+    /// A node's replica, if it is open.
+    pub(super) fn group(&self, id: u64) -> Option<Arc<Group>> {
+        self.live.lock().get(&id).map(|node| Arc::clone(&node.group))
+    }
+
+    pub(super) fn leading_group(&self) -> Option<Arc<Group>> {
+        self.group(self.leader()?)
+    }
+
+    pub(super) fn tell(&self, id: u64, order: Order) {
+        if let Some(node) = self.live.lock().get(&id) {
+            // It may have just ended.
+            drop(node.orders.send(order));
+        }
+    }
+
+    /// Who leads, if somebody surely does.
+    pub(super) fn leader(&self) -> Option<u64> {
+        self.live.lock().iter().find(|(_, node)| node.group.read_gate()).map(|(id, _)| *id)
+    }
+
+    /// No two nodes may read at the same time by their leases.
+    pub(super) fn check_gates(&self) -> Result<(), String> {
+        let live = self.live.lock();
+        let open: Vec<u64> = live.iter().filter(|(_, node)| node.group.read_gate()).map(|(id, _)| *id).collect();
+        if open.len() > 1 { Err(format!("two leaders: nodes {open:?} may read at {:?}", elapsed())) } else { Ok(()) }
+    }
+
+    /// The list of each node is the beginning of every longer one.
+    pub(super) fn check_lists(&self) -> Result<(), String> {
+        let mut lists: Vec<(u64, Vec<u64>)> =
+            self.live.lock().iter().map(|(id, node)| (*id, node.machine.numbers())).collect();
+        lists.sort_by_key(|(_, list)| list.len());
+        for pair in lists.windows(2) {
+            let [(shorter, beginning), (longer, list)] = pair else { continue };
+            if !list.starts_with(beginning) {
+                return Err(format!("nodes {shorter} and {longer} have applied different entries"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The list, if the wanted nodes are the voters, all have the same, and one leads.
+    pub(super) fn agreed(&self) -> Option<Vec<u64>> {
+        let voters = sides(&*self.leading_group()?);
+        let wanted = self.wanted.lock().clone();
+        let live = self.live.lock();
+        let first = live.values().next()?.machine.numbers();
+        let applied: BTreeSet<_> = live.values().map(|node| node.group.applied()).collect();
+        let all = live.keys().eq(&wanted) && voters == [wanted] && applied.len() == 1;
+        (all && live.values().all(|node| node.machine.numbers() == first)).then_some(first)
+    }
+
+    /// How the nodes are, for people.
+    pub(super) fn describe(&self) -> Vec<String> {
+        let live = self.live.lock();
+        live.iter().map(|(id, node)| format!("{id}: {:?}", node.group.status())).collect()
+    }
+}
