@@ -277,7 +277,7 @@ impl Shard {
         let mut tally = Tally::default();
         let (mut missed, mut inner) = (false, 0);
         let mut ops = batch.ops.iter();
-        let mut has_due = None;
+        let (mut has_due, mut worked) = (None, Duration::ZERO);
         while has_due.is_none() {
             if !ends.is_empty() {
                 tokio::task::yield_now().await;
@@ -326,10 +326,12 @@ impl Shard {
                     ends.push(replies.len());
                 }
             }
+            worked += begun - locked;
             if ops.len() == 0 {
                 has_due = Some(missed && self.is_leader() && self.has_due_keys(&store, clock::now()));
             }
         }
+        mailbox.note_work(worked);
         tally.flush(&self.counters);
         self.counters.reads_of(options.policy).fetch_add(batch.len() as u64, Ordering::Relaxed);
         if has_due == Some(true) {

@@ -537,6 +537,9 @@ impl<'s> Dispatcher<'s> {
         if let Some(error) = targets.find_map(|target| self.server.write_refusal(spec, Some(target))) {
             return self.reject_write(session, batches, spec, &error, out);
         }
+        if batches.heavy() >= session.batch_heavy_max && is_heavy(spec, args.len()) {
+            return Outcome::FlushFirst;
+        }
         self.begin(session, spec, args);
         self.release();
         batches.push_split(split, spec, session.db);

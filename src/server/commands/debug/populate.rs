@@ -27,6 +27,9 @@ pub(super) fn populate(call: &mut Call<'_>) -> Executed {
         return Err(STRING_TOO_LONG);
     }
     let size = usize::try_from(size).map_err(|_| NOT_INTEGER)?;
+    if call.server.router().is_empty() {
+        return Err(CommandError::Static(crate::cluster::router::NO_SHARDS));
+    }
     let spec = find(b"SETNX").ok_or(CommandError::Static("ERR DEBUG POPULATE needs SETNX"))?;
     let (server, db, protocol) = (Arc::clone(call.server), call.session.db, call.session.protocol);
     Ok(Some(Box::pin(async move {
