@@ -16,10 +16,10 @@ use super::reads::ReadIndex;
 use super::receive::Receiver;
 use super::state_machine::Adapter;
 use super::tally::Tally;
-use super::types::TypeConfig;
+use super::types::{LeaderId, TypeConfig, Vote};
 use super::votes::{Progress, Votes};
 use super::wire;
-use crate::bus::{Answer, Bus, Handler, Incoming, services};
+use crate::bus::{Answer, Bus, Class, Handler, Incoming, Urgency, services};
 use crate::types::{NodeId, ShardId};
 
 /// The answer for a group whose replica here is damaged. Candidates know it by these words.
@@ -194,11 +194,20 @@ impl Member {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
         let is_reached = |voter: &&u64| **voter == self.node.0 || !self.bus.is_out_of_reach(NodeId(**voter));
         let has_majority = |side: &BTreeSet<u64>| side.iter().filter(is_reached).count() * 2 > side.len();
-        if voters.await.map_err(text)?.iter().all(has_majority) {
-            Ok(())
-        } else {
-            Err("this node has no connection to a majority".to_owned())
+        let voters = voters.await.map_err(text)?;
+        if voters.iter().all(has_majority) {
+            return Ok(());
         }
+        voters.iter().flatten().filter(|voter| !is_reached(voter)).for_each(|voter| self.dial(NodeId(*voter)));
+        Err("this node has no connection to a majority".to_owned())
+    }
+
+    /// Has the bus dial a node again. It dials only for a call, and a follower does not call other followers.
+    fn dial(&self, node: NodeId) {
+        let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.node.0 }, committed: false };
+        let question = wire::vote(&wire::VoteCall::new(vote, None)).into();
+        // The question changes nothing, and its answer does not matter.
+        drop(self.bus.start_call(&node.into(), Class::Raft, services::PRE_BALLOT, self.id.0, question, Urgency::Now));
     }
 
     async fn transfer_leader(self: Arc<Self>, incoming: Incoming) -> Answer {
