@@ -49,7 +49,7 @@ pub use error::{CommandError, CommandOutcome};
 pub use key_positions::keys_of;
 pub use keys::{database, shard_walk};
 pub use spec::{
-    Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Handler, KeySpec,
+    Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,
     ServerCommand, Shards, Subcommand, find_subcommand,
 };
 pub use table::{find, member_argument};

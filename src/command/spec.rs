@@ -8,6 +8,7 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::Kind;
 use crate::types::Db;
+use crate::types::number::parse_i64;
 
 /// One command, declared once.
 #[derive(Debug)]
@@ -32,6 +33,8 @@ pub struct CommandSpec {
     pub databases: Databases,
     /// What it waits for, if it may wait.
     pub waits: Option<Waits>,
+    /// The memory that it may add.
+    pub growth: Growth,
     /// One sentence.
     pub summary: &'static str,
     /// Big-O, as Redis's documentation puts it.
@@ -62,6 +65,7 @@ impl CommandSpec {
         shards: Shards::One,
         databases: Databases::Selected,
         waits: None,
+        growth: Growth::Arguments,
         summary: "",
         complexity: "",
         args: &[],
@@ -135,6 +139,38 @@ pub enum Databases {
     Whole(DatabasesOf),
     /// It changes all keys.
     All,
+}
+
+/// The memory that a write may add.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Growth {
+    /// About as much as its arguments take.
+    Arguments,
+    /// It extends a string up to an offset among its arguments. So many units of the offset are a byte.
+    Offset(u8),
+    /// It stores a copy of other values.
+    Copy,
+}
+
+impl Growth {
+    /// An upper estimate of the bytes beyond those of the arguments, where all data take `used_bytes`.
+    pub fn bytes(self, args: &[&[u8]], used_bytes: u64) -> u64 {
+        let number = |text: &[u8]| parse_i64(text).and_then(|number| u64::try_from(number).ok());
+        // BITFIELD counts `#N` in fields, of 64 bits at most.
+        let offset = |arg: &&[u8]| match arg {
+            [b'#', fields @ ..] => number(fields).map(|fields| fields.saturating_mul(64)),
+            units => number(units),
+        };
+        match self {
+            Self::Arguments => 0,
+            Self::Offset(per_byte) => {
+                // The last argument is a value.
+                let offsets = args.iter().skip(2).rev().skip(1).filter_map(offset);
+                offsets.max().unwrap_or(0) / u64::from(per_byte)
+            }
+            Self::Copy => used_bytes,
+        }
+    }
 }
 
 /// What a request waits for when there is nothing to answer it with.

@@ -10,7 +10,7 @@ mod range;
 
 use super::cursor::Cursor;
 use super::error::CommandError;
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 use crate::types::number::parse_i64;
 use bit::{getbit, setbit};
 use combine::bitop;
@@ -49,6 +49,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Bitmap,
         arity: Arity::at_least(2),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Offset(8),
         keys: &[KeySpec::one(1, Access::Variable)],
         summary: "Reads and changes integers of any size at any bit of a string.",
         complexity: "O(N)",
@@ -83,6 +84,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Bitmap,
         arity: Arity::at_least(4),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Copy,
         keys: &[KeySpec::one(2, Access::Overwrite), KeySpec::rest(3, Access::Read)],
         summary: "Combines strings bit by bit and stores the result.",
         complexity: "O(N)",
@@ -137,6 +139,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Bitmap,
         arity: Arity::exactly(4),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Offset(8),
         keys: &[KeySpec::one(1, Access::ReadWrite)],
         summary: "Sets or clears one bit of a string, and returns what it was.",
         complexity: "O(1)",

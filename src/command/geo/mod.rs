@@ -3,7 +3,7 @@
 mod points;
 mod search;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec};
 use points::{geoadd, geodist, geohash, geopos};
 use search::{georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore};
 
@@ -107,6 +107,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         name: "GEORADIUS",
         arity: Arity::at_least(6),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE),
+        growth: Growth::Copy,
         keys: STORE_KEYS,
         summary: "Finds members within a distance of a point, and may store them.",
         complexity: RADIUS_COMPLEXITY,
@@ -134,6 +135,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         name: "GEORADIUSBYMEMBER",
         arity: Arity::at_least(5),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE),
+        growth: Growth::Copy,
         keys: MEMBER_STORE_KEYS,
         summary: "Finds members within a distance of a member, and may store them.",
         complexity: RADIUS_COMPLEXITY,
@@ -217,6 +219,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "6.2.0",
         arity: Arity::at_least(8),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::one(2, Access::Read)],
         summary: "Stores the members within a circle or a rectangle.",
         complexity: RADIUS_COMPLEXITY,

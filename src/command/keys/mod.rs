@@ -14,7 +14,7 @@ mod walk;
 pub use transfer::database;
 
 use super::spec::{
-    Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Handler, KeySpec, Shards, Subcommand,
+    Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Growth, Handler, KeySpec, Shards, Subcommand,
 };
 use basic::{del, exists, touch, type_of};
 use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};
@@ -37,6 +37,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Generic,
         arity: Arity::at_least(3),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::KEYSPACE),
+        growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Read), KeySpec::one(2, Access::Overwrite)],
         databases: Databases::Destination(|db, databases, args| Ok(CopyOptions::parse(db, databases, args)?.db)),
         summary: "Copies the value of a key to another key.",

@@ -4,7 +4,7 @@ mod algebra;
 mod basic;
 mod random;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
 use basic::{sadd, scard, sismember, smembers, smismember, smove, srem, sscan};
 use random::{spop, srandmember};
@@ -57,6 +57,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Set,
         arity: Arity::at_least(3),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::rest(2, Access::Read)],
         summary: "Stores the members of the first set that no other set has.",
         complexity: "O(N)",
@@ -97,6 +98,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Set,
         arity: Arity::at_least(3),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::rest(2, Access::Read)],
         summary: "Stores the members that all sets have.",
         complexity: "O(N*M)",
@@ -232,6 +234,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Set,
         arity: Arity::at_least(3),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::rest(2, Access::Read)],
         summary: "Stores the members that any of several sets has.",
         complexity: "O(N)",

@@ -19,7 +19,7 @@ use hashbrown::HashMap;
 
 use super::context::{ReadContext, WriteContext};
 use super::error::{CommandError, CommandResult};
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 use super::text::reply_len;
 use crate::level::Level;
 use crate::limits::EXPANDED_VALUE_MAX_BYTES;
@@ -47,6 +47,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::ANSWERS_VALUE)
             .or(Flags::DANGEROUS)
             .or(Flags::READS_BY_PATTERN),
+        growth: Growth::Copy,
         keys: &[
             KeySpec::one(1, Access::Read),
             KeySpec::Keyword { word: "STORE", from: 2, limit: 0, access: Access::Overwrite },

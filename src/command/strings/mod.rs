@@ -9,7 +9,9 @@ mod number;
 mod read;
 mod set;
 
-use super::spec::{Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, Shards};
+use super::spec::{
+    Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, Shards,
+};
 use crate::level::Level;
 use edit::{append, setrange};
 use lcs::lcs;
@@ -317,6 +319,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::String,
         arity: Arity::exactly(4),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Offset(1),
         keys: &[KeySpec::one(1, Access::Update)],
         summary: "Overwrites a part of the string at a key.",
         complexity: "O(1)",

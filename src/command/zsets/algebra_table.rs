@@ -1,7 +1,7 @@
 //! The commands about several sorted sets at once.
 
 use super::algebra::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
-use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 
 const WEIGHTS: Arg = Arg::integer("weight").after("WEIGHTS").optional().multiple();
 const AGGREGATE: Arg =
@@ -26,6 +26,7 @@ const STORES: CommandSpec = CommandSpec {
     group: Group::SortedSet,
     arity: Arity::at_least(4),
     flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS),
+    growth: Growth::Copy,
     keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::Counted { count_at: 2, access: Access::Read }],
     ..CommandSpec::BASE
 };

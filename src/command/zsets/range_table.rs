@@ -4,7 +4,7 @@ use super::range::{
     zrange, zrangebylex, zrangebyscore, zrangestore, zremrangebylex, zremrangebyrank, zremrangebyscore, zrevrange,
     zrevrangebylex, zrevrangebyscore,
 };
-use crate::command::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec};
+use crate::command::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec};
 
 const SORT_BY: Arg = Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")]).optional();
 const REVERSED: Arg = Arg::word("rev", "REV").optional();
@@ -55,6 +55,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::SortedSet,
         arity: Arity::at_least(5),
         flags: Flags::WRITE.or(Flags::DENYOOM),
+        growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::one(2, Access::Read)],
         summary: "Stores the members in a range as another sorted set.",
         complexity: "O(log(N)+M)",

@@ -21,8 +21,8 @@ use crate::clock;
 use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
 use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
-    CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, Waiting, find, find_subcommand,
-    keys_of,
+    CommandError, CommandSpec, Flags, Growth, Handler, ReadContext, ServerCommand, Shared, Waiting, find,
+    find_subcommand, keys_of,
 };
 use crate::limits::{BATCH_TARGET_BYTES, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, TURN_MAX_NS};
 use crate::resp::ReplyBuffer;
@@ -520,7 +520,21 @@ impl<'s> Dispatcher<'s> {
         self.begin(session, spec, args);
         self.release();
         batches.push(position, spec, session.db, args);
+        if spec.growth != Growth::Arguments && self.may_use_up_memory(batches, spec, args) {
+            return Outcome::Submit;
+        }
         full(batches)
+    }
+
+    /// Counts the memory that a write may add, and answers whether the batches may exceed `maxmemory` then. They have to
+    /// end there, because nothing in the log can be refused.
+    #[cold]
+    fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        let max = self.server.limits.memory_max_bytes.load(Ordering::Relaxed);
+        let used = self.server.used_memory.load(Ordering::Relaxed);
+        // A copy may be one of what an earlier command of these batches adds.
+        let planned = used.saturating_add(batches.add_growth(0));
+        max > 0 && used.saturating_add(batches.add_growth(spec.growth.bytes(args, planned))) > max
     }
 
     /// Adds a write to the batches of several shards.

@@ -166,6 +166,8 @@ pub struct PendingBatches {
     heavy: usize,
     bytes: usize,
     commands: usize,
+    /// Bytes that the commands may add to the data beyond their own.
+    growth_bytes: u64,
 }
 
 impl PendingBatches {
@@ -197,6 +199,12 @@ impl PendingBatches {
     #[inline]
     pub fn heavy(&self) -> usize {
         self.heavy
+    }
+
+    /// Notes that a command may add so many bytes beyond its own, and answers the sum of all.
+    pub fn add_growth(&mut self, bytes: u64) -> u64 {
+        self.growth_bytes = self.growth_bytes.saturating_add(bytes);
+        self.growth_bytes
     }
 
     /// Bytes of the commands.
@@ -422,7 +430,7 @@ impl PendingBatches {
         self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);
         self.routes.shrink_to(REPLY_ORDER_KEPT_MAX);
-        (self.active, self.heavy, self.bytes, self.commands) = (0, 0, 0, 0);
+        (self.active, self.heavy, self.bytes, self.commands, self.growth_bytes) = (0, 0, 0, 0, 0);
     }
 }
 
