@@ -244,7 +244,10 @@ async fn purged_segments_are_deleted_once_all_groups_have_purged() {
     let before = log.stats();
     assert!(before.segments > 5, "{before:?}");
     assert_eq!(before.segments as usize, segments(dir.path()).len());
-    assert_eq!(before.bytes, segments(dir.path()).iter().map(|path| fs::metadata(path).expect("a file").len()).sum());
+    assert_eq!(
+        before.bytes,
+        segments(dir.path()).iter().map(|path| fs::metadata(path).expect("a file").len()).sum::<u64>()
+    );
     one.purge(id(1, 59)).await.expect("purged");
     assert_eq!(log.bytes_since_purge(ShardId(1)), 0);
     tokio::time::sleep(Duration::from_millis(100)).await;

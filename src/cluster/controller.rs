@@ -44,13 +44,23 @@ pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>)
             continue;
         };
         let mut watch = metadata.watch();
+        let log = node.log.view(metadata.group().id());
+        let end_at_start = log.last_index();
         loop {
             let Some(server) = server.upgrade() else { return };
             if node.is_ending() {
                 return;
             }
+            // After a start the metadata may be older than the addresses in the data directory, until a leader tells
+            // how much of the log is committed.
+            let is_replaying = metadata.group().applied() < end_at_start.min(log.last_index());
             if let Some(state) = node.state() {
-                let troubles = round(&*server, &node, &state, &mut led_since, &mut routed).await;
+                let nodes = state.nodes.iter().filter(|(id, _)| !is_replaying || node.bus.address(**id).is_none());
+                node.place(nodes.map(|(number, record)| (*number, record.bus_address())));
+                let mut troubles = round(&*server, &node, &state, &mut led_since, &mut routed).await;
+                if !is_replaying || node.noted_peers.lock().is_empty() {
+                    troubles.extend(note_peers(&node, &state).await.err());
+                }
                 note(&node, troubles);
             }
             drop(server);
@@ -85,13 +95,11 @@ async fn round(
     routed: &mut Routed,
 ) -> Vec<String> {
     let mut troubles = Vec::new();
-    node.place(state.nodes.iter().map(|(number, record)| (*number, record.bus_address())));
     state.removed.iter().for_each(|gone| node.bus.forget(*gone));
     troubles.extend(levels::follow(node, state).await.err());
     note_transit(node, state);
     replicas::follow(node, state);
     keyspaces::follow(server, node, state).await;
-    troubles.extend(note_peers(node, state).await.err());
     troubles.extend(founding::found_groups(node, state).await);
     founding::tell_founded(node, state);
     set_routes(server, node, state, routed);

@@ -118,7 +118,14 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
                 }
             }
             Step::ChangeVoters(voters) => group.change_voters(voters, true).await,
-            Step::HandOver(to) => group.transfer_leader(*to).await,
+            Step::HandOver(to) => {
+                let mut others = wanted.iter().filter(|other| *other != to && members.voters.contains(other));
+                let mut handed = group.transfer_leader(*to).await;
+                while let (Err(MembershipError::Unwilling { .. }), Some(other)) = (&handed, others.next()) {
+                    handed = group.transfer_leader(*other).await;
+                }
+                handed
+            }
             Step::RemoveLearner(learner) => group.remove(*learner).await,
             Step::Wait | Step::Done => Ok(()),
         }

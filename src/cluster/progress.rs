@@ -38,7 +38,10 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
     }
     let work = Work::of(survey, &plan);
     let (bytes, time) = (human::bytes(work.bytes), human::duration(work.seconds));
-    text + &format!("{} moves, {bytes}, about {time}; nothing was changed\n", work.moves)
+    text + &format!(
+        "{} moves, {bytes}, about {time}. Nothing was changed. Among equal shards the job may choose others.\n",
+        work.moves
+    )
 }
 
 fn bytes_left(survey: &Survey, planned: &Move) -> u64 {

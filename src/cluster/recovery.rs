@@ -59,7 +59,7 @@ impl ClusterNode {
             tokio::time::sleep(LOOK).await;
         }
         for id in self.log.damaged() {
-            if self.has_only_copy(id).await {
+            if self.has_only_copy(id).await == Some(true) {
                 self.accept_damage(id).await?;
             }
         }
@@ -67,21 +67,23 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Whether no other node has a shard's data. The target of a move has them once it votes. If it cannot be reached, it
-    /// may have them, unless an operator accepts their loss.
-    pub(super) async fn has_only_copy(&self, shard: ShardId) -> bool {
-        let Some(state) = self.state() else { return false };
+    /// Whether no other node has a shard's data. The target of a move has them once it votes. `None` while that node cannot
+    /// tell, unless it is away and an operator accepts the loss.
+    pub(super) async fn has_only_copy(&self, shard: ShardId) -> Option<bool> {
+        let state = self.state()?;
         if state.shards.get(&shard).is_none_or(|record| record.replicas != [self.number]) {
-            return false;
+            return Some(false);
         }
-        let Some(to) = state.moves.get(&shard).and_then(|record| record.planned.to) else { return true };
+        let Some(to) = state.moves.get(&shard).and_then(|record| record.planned.to) else { return Some(true) };
         let is_open = matches!(
             self.ask(to, &ask::Question::Replicas).await,
             Ok(ask::Reply::Replicas(replicas)) if replicas.get(&shard.0).is_some_and(|replica| !replica.stopped)
         );
         match self.ask(to, &ask::Question::Promise { group: shard.0 }).await {
-            Ok(ask::Reply::Promise { promise, voters }) => promise.term == 0 || (is_open && !voters.contains(&to.0)),
-            _ => self.accepts_losses() && !self.is_connected(to),
+            Ok(ask::Reply::Promise { promise, voters }) => {
+                (promise.term == 0 || is_open).then(|| !voters.contains(&to.0))
+            }
+            _ => (self.accepts_losses() && !self.is_connected(to)).then_some(true),
         }
     }
 
@@ -123,14 +125,28 @@ impl ClusterNode {
         }
         let voters = self.voters(group, replicas).await;
         let source = match self.wait_for_others(group, replicas, &voters).await {
-            Err(Lack::Leader(only)) if voters.len() == 2 && !self.is_moving(group) => {
-                only.filter(|only| voters.contains(only)).ok_or(Lack::Leader(None))
-            }
+            Err(Lack::Leader) => self.other_of_two(group, &voters).await.ok_or(Lack::Leader),
             found => found,
         };
         let source = source.map_err(|lack| lack.to_string())?;
         tracing::warn!(group = group.0, from = %self.name_of(source), "a replica begins anew and is copied from another");
         rebuild::empty_replica(&self.log, group, dir).await.map_err(|error| error.to_string())
+    }
+
+    /// The other of two voters, if its replica is sound. Neither can lead alone, and each has everything that was ever
+    /// committed. The other must know these two as the voters: no change can have begun without it.
+    async fn other_of_two(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let state = self.state().unwrap_or_default();
+        // One that leaves may have missed the end of its change.
+        let leaver = state.moves.get(&group).and_then(|record| {
+            record.planned.from.filter(|_| record.planned.applied_to(&state.shards[&group].replicas).len() == 1)
+        });
+        let other = *voters.iter().find(|node| **node != self.number && Some(**node) != leaver)?;
+        let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;
+        let promise = self.ask_all(&[other], &ask::Question::Promise { group: group.0 }).await.remove(&other)?;
+        let are_two =
+            matches!(promise, ask::Reply::Promise { voters, .. } if voters == [self.number.0, other.0].into());
+        (voters.len() == 2 && are_two && sound(&replicas, group).is_some()).then_some(other)
     }
 
     /// Whether the others serve a shard, and have everything, without this node's replica. A leader that does not serve may be asking
@@ -173,9 +189,7 @@ impl ClusterNode {
             let others: Others<'_> =
                 answers.iter().filter_map(|(node, reply)| Some((*node, sound(reply, group)?))).collect();
             let Some((leader, status)) = others.iter().find(|(_, replica)| replica.leads) else {
-                return Err(Lack::Leader(
-                    others.iter().find(|(_, replica)| replica.last_log > 0).map(|(node, _)| *node),
-                ));
+                return Err(Lack::Leader);
             };
             if have_everything(&others, *end.get_or_insert(status.last_log), voters, self.number) {
                 return Ok(*leader);
@@ -288,10 +302,9 @@ type Others<'a> = BTreeMap<NodeId, &'a ask::ReplicaStatus>;
 /// Why a replica is still needed.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum Lack {
-    /// Nobody leads without it. Perhaps somebody has a replica that lacks nothing: of two voters neither can lead alone, and each has
-    /// everything that was ever committed.
+    /// Nobody leads without it.
     #[error("no other replica leads, so that nobody is known to have everything")]
-    Leader(Option<NodeId>),
+    Leader,
     /// What it has confirmed is on too few other disks.
     #[error("a majority does not have everything yet without this replica")]
     Entries,

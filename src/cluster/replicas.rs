@@ -21,6 +21,7 @@ use crate::types::{NodeId, ShardId};
 
 /// So much later than the replica before it one closes that is to be copied anew.
 const GIVE_UP_STEP: Duration = Duration::from_secs(1);
+const UNKNOWN_COPY: &str = "its log is damaged or gone, and the node that it was moving to cannot tell yet what it has";
 
 /// Closes what has stopped, and opens what is missing and due. Returns at once.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
@@ -158,7 +159,7 @@ impl Wanted {
         rebuild::finish_removal(&node.log, self.id, &dir).await.map_err(|error| error.to_string())?;
         let is_forgotten = !rebuild::is_known(&node.log, self.id) && self.is_founded(node).await?;
         let log = node.log.view(self.id);
-        if (is_forgotten || log.may_lack_entries()) && node.has_only_copy(self.id).await {
+        if (is_forgotten || log.may_lack_entries()) && node.has_only_copy(self.id).await.ok_or(UNKNOWN_COPY)? {
             log.miss();
             return Err("its log is damaged or gone, and no other node has a replica: put a sound copy back, or accept the loss \
                         with 'CLUSTER FAILOVER TAKEOVER'"
@@ -223,7 +224,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
         tracing::error!(shard = id.0, error = %why, "this node's replica of a shard cannot be opened; the others go on");
     }
     // The damage may have been found after an operator had accepted it.
-    if node.accepts_losses() && node.log.damaged().contains(&id) && node.has_only_copy(id).await {
+    if node.accepts_losses() && node.log.damaged().contains(&id) && node.has_only_copy(id).await == Some(true) {
         match node.accept_damage(id).await {
             Ok(()) => node.closed.hurry(),
             Err(error) => tracing::error!(shard = id.0, %error, "the damage to a shard's log cannot be settled"),

@@ -35,6 +35,8 @@ pub(super) struct Report {
     pub(super) replicas: BTreeMap<u32, ReplicaStatus>,
     /// The sizes of its replicas of shards.
     pub(super) bytes: BTreeMap<ShardId, u64>,
+    /// It has files of replicas, be they open or not.
+    pub(super) has_files: bool,
     /// The groups that it leads.
     pub(super) led: BTreeMap<ShardId, LedGroup>,
     /// The moves that it has brought to their end as a leader, with the voters after each.
@@ -85,6 +87,7 @@ impl Report {
             replicas: ask::replicas(node),
             led: of_shards.chain(of_metadata.map(|led| (METADATA_GROUP, led))).collect(),
             bytes: shards.iter().map(|shard| (shard.id(), shard.bytes_about())).collect(),
+            has_files: !node.closed.known().is_empty(),
             finished,
             away,
             is_over_memory: node.over_memory.load(Relaxed),

@@ -59,6 +59,7 @@ impl ClusterNode {
             surplus::find_stored(&node)?;
             let peers = data_dir.peers()?;
             node.place(peers.iter().cloned());
+            node.noted_peers.lock().clone_from(&peers);
             let peers: Vec<NodeId> = peers.into_iter().map(|(peer, _)| peer).filter(|peer| *peer != number).collect();
             let is_known = peers.is_empty() || rebuild::is_known(&node.log, METADATA_GROUP);
             match if is_known { node.open_metadata().await } else { Ok(()) } {

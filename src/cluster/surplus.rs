@@ -28,8 +28,12 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     }
 }
 
+async fn may_go(node: &ClusterNode, id: ShardId) -> bool {
+    membership::ask_leader(node, id).await.is_some_and(|membership| !membership.is_needed) && !node.is_ending()
+}
+
 async fn delete(node: Arc<ClusterNode>, id: ShardId) {
-    if membership::ask_leader(&node, id).await.is_none_or(|membership| membership.is_needed) || node.is_ending() {
+    if !may_go(&node, id).await {
         return node.closed.keep(id);
     }
     FailPoint::LeaverAsked.reach();
@@ -37,6 +41,10 @@ async fn delete(node: Arc<ClusterNode>, id: ShardId) {
     node.closed.changed.notify_one();
     if let Some(shard) = open {
         shard.close().await;
+        // As long as it was open, a new move could have made it a voter again.
+        if !may_go(&node, id).await {
+            return node.closed.keep(id);
+        }
     }
     match rebuild::remove_replica(&node.log, id, &node.factory.dir_of(id)).await {
         Ok(()) => {

@@ -5,10 +5,8 @@
 //! voter at once and asks nobody, so `tally` cannot prevent this second leader.
 //!
 //! So the replica switches its elections off before openraft sees such a membership. It switches them on again when
-//! - it has a later membership: from then on it needs the votes of others;
-//! - it has caught up with a leader; or
-//! - an operator accepts a loss, and no leader is heard. An operator accepts losses for all groups of a node, and some
-//!   of these may have a leader.
+//! it has a later membership, in which it needs the votes of others, or has caught up with a leader. An operator who accepts
+//! a loss does not switch them on: the real voters may be there and have everything.
 //!
 //! The replica cannot simply wait until it has caught up. Of two voters it may have the longer log, and then it does
 //! not vote for the other.
@@ -19,14 +17,9 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use openraft::Instant as _;
-
 use super::peers::Member;
 use super::tally::Standing;
 use super::types::{Entry, EntryPayload, Membership, StoredMembership};
-
-/// Longest election timeouts without a leader before an accepted loss counts. A leader dials again within this time.
-const SILENCE_TIMEOUTS: u32 = 4;
 
 fn index_of(stored: &StoredMembership) -> u64 {
     stored.log_id().map_or(0, |id| id.index)
@@ -68,19 +61,14 @@ impl Member {
         }
     }
 
-    /// Switches elections on again after a later membership or an accepted loss. Ends when the replica is trusted.
+    /// Switches elections on again after a later membership. Ends when the replica is trusted.
     pub(super) async fn watch_candidacy(member: Weak<Self>, election_max: Duration) {
         loop {
             tokio::time::sleep(election_max).await;
             let Some(member) = member.upgrade().filter(|member| member.may_lack_memberships()) else { return };
-            let state = member.raft.with_raft_state(move |state| {
-                let is_heard =
-                    state.vote_last_modified().is_some_and(|at| at.elapsed() < election_max * SILENCE_TIMEOUTS);
-                (index_of(state.membership_state.effective()), is_heard)
-            });
-            let Ok((index, is_heard)) = state.await else { return };
-            let is_accepted = member.votes.accepts_loss() && !is_heard;
-            member.alone_at.lock().take_if(|alone_at| index > *alone_at || is_accepted);
+            let index = member.raft.with_raft_state(|state| index_of(state.membership_state.effective()));
+            let Ok(index) = index.await else { return };
+            member.alone_at.lock().take_if(|alone_at| index > *alone_at);
             member.allow_elections();
         }
     }

@@ -33,13 +33,17 @@ pub fn plan_moves(view: &View) -> Vec<Move> {
     let id = |node: Option<usize>| node.map(|node| layout.ids[node]);
     let mut moves = Vec::new();
     for (&shard, planned) in view.shards.keys().zip(&layout.planned) {
-        moves.extend(planned.iter().map(|one| Move { shard, from: id(one.from), to: id(one.to), reason: one.reason }));
+        let numbered =
+            |one: &Planned| (one.number, Move { shard, from: id(one.from), to: id(one.to), reason: one.reason });
+        moves.extend(planned.iter().map(numbered));
     }
-    moves.sort_by_key(|planned| (view.shards[&planned.shard].healthy, planned.reason));
-    moves
+    // Carried out in the order of planning, the rest of a plan stays as it is.
+    moves.sort_by_key(|(number, planned)| (view.shards[&planned.shard].healthy, planned.reason, *number));
+    moves.into_iter().map(|(_, planned)| planned).collect()
 }
 
 struct Planned {
+    number: usize,
     from: Option<usize>,
     to: Option<usize>,
     reason: Reason,
@@ -62,6 +66,8 @@ struct Layout<'a> {
     takers: BTreeSet<(usize, u64, usize)>,
     /// By shard.
     planned: Vec<Vec<Planned>>,
+    /// The number of moves that were planned or redirected.
+    steps: usize,
 }
 
 impl<'a> Layout<'a> {
@@ -81,6 +87,7 @@ impl<'a> Layout<'a> {
             sizes: vec![0; nodes.len()],
             takers: (0..nodes.len()).filter(|&node| nodes[node].takes_replicas).map(|node| (0, 0, node)).collect(),
             planned: view.shards.keys().map(|_| Vec::new()).collect(),
+            steps: 0,
             nodes,
         };
         for (shard, replicas) in view.positions().into_iter().enumerate() {
@@ -119,11 +126,12 @@ impl<'a> Layout<'a> {
 
     /// Plans a move, or redirects the one that was to bring the replica to `from`.
     fn plan(&mut self, shard: usize, from: Option<usize>, to: Option<usize>, reason: Reason) {
+        self.steps += 1;
         from.into_iter().for_each(|node| self.set(shard, node, false));
         to.into_iter().for_each(|node| self.set(shard, node, true));
         match self.planned[shard].iter_mut().find(|earlier| from.is_some() && earlier.to == from) {
             Some(earlier) => earlier.to = to,
-            None => self.planned[shard].push(Planned { from, to, reason }),
+            None => self.planned[shard].push(Planned { number: self.steps, from, to, reason }),
         }
     }
 
@@ -245,9 +253,7 @@ impl<'a> Layout<'a> {
         self.held[to].iter().flat_map(|&shard| &self.replicas[shard]).for_each(|&node| shared[node] += 1);
         self.shifts(from, to).min_by_key(|&Shift { shard, .. }| {
             let overlap: usize = self.replicas[shard].iter().map(|&node| shared[node]).sum();
-            // The moves of one shard wait for each other.
-            let queue = self.planned[shard].len() + usize::from(self.shards[shard].is_moving);
-            (!self.is_planned_for(shard, from), self.size(shard).abs_diff(ideal), overlap, queue)
+            (!self.is_planned_for(shard, from), self.size(shard).abs_diff(ideal), overlap)
         })
     }
 

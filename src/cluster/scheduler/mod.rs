@@ -134,7 +134,7 @@ fn end_jobs(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
             (JobKind::RemoveNode | JobKind::Replace(_), Some(node)) => {
                 state.held_by(node).next().is_none()
                     && !metadata.voters.contains(&node)
-                    && report.is_none_or(|report| report.replicas.keys().all(|group| *group == METADATA_GROUP.0))
+                    && report.is_none_or(|report| !report.has_files)
             }
             (JobKind::Drain(process), _) => report.is_some_and(|now| now.process != process),
             _ => true,

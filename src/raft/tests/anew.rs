@@ -131,7 +131,7 @@ async fn a_founder_that_is_given_an_old_snapshot_does_not_elect_itself() {
     cluster.empty_replica(1, 2).await;
     cluster.feed(3, 1, &[]).await;
     let (file, _) = snapshot::open(&snapshot::path(&cluster.path(3, "group"), index.0)).expect("it opens");
-    let sender = Sender { bus: &cluster.nodes[&3].bus, target: &NodeId(1).into(), group: GROUP.0 };
+    let sender = Sender { bus: &cluster.nodes[&3].bus, target: &NodeId(1).into(), group: GROUP.0, sending: None };
     sender.send(cluster.vote(3), &file).await.expect("sent");
     cluster.wait_for_their_leader(&[1], 2).await;
 }
@@ -151,21 +151,14 @@ async fn a_founder_that_has_only_its_old_snapshot_does_not_elect_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_accepted_loss_elects_a_founder_only_when_it_hears_no_leader() {
+async fn an_accepted_loss_does_not_let_a_founder_elect_itself() {
     let mut cluster = founded(1, 3).await;
     cluster.grow(2).await;
     let entries = cluster.empty_replica(1, 2).await;
     cluster.group(1).trust_log();
-    let begun = Instant::now();
-    while begun.elapsed() < 2 * ELECTION {
-        cluster.feed(3, 1, &entries[..2]).await;
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_ne!(cluster.group(1).status().state, Role::Leader);
-    }
-    cluster.stop(2).await;
-    cluster.stop(3).await;
-    assert_eq!(cluster.leader().await, 1);
-    eventually("it is trusted", || !cluster.group(1).status().untrusted).await;
+    cluster.feed(3, 1, &entries[..2]).await;
+    tokio::time::sleep(2 * ELECTION).await;
+    cluster.wait_for_their_leader(&[1], 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
