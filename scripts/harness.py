@@ -4,7 +4,7 @@ A *server* is a command line and nothing else, so every tool runs as well agains
 redis-server as against kvorum: that is how the tools themselves are tested, and how a comparison is
 made. Both servers take Redis's setting names as `--name value`.
 
-Standard library only. Nothing here talks to any address but 127.0.0.1.
+Standard library only. Nothing here talks to any address outside 127.0.0.0/8.
 """
 
 import fcntl
@@ -18,12 +18,15 @@ import socket
 import subprocess
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 ENGINES = ("hash", "lsm", "btree")
 HOST = "127.0.0.1"
+# The exit code of `kvorum cluster status` for a cluster that is not healthy.
+NOT_HEALTHY = 3
 
 
 @contextmanager
@@ -108,6 +111,45 @@ def end_all(number, _frame):
 signal.signal(signal.SIGTERM, end_all)
 
 
+def side_by_side(commands: dict, jobs: int, within_s: float):
+    """Runs named commands, so many at a time. Yields name, success, output and seconds of each when it ends."""
+
+    def run(name):
+        begun = time.monotonic()
+        with tempfile.TemporaryFile("w+") as output:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+            process = start_process(list(map(str, commands[name])), start_new_session=True, **streams)
+            try:
+                process.wait(within_s)
+                remark = ""
+            except subprocess.TimeoutExpired:
+                os.killpg(process.pid, signal.SIGKILL)
+                remark = f"killed after {within_s:.0f} s"
+            output.seek(0)
+            return name, process.wait() == 0, (output.read() + remark).rstrip(), time.monotonic() - begun
+
+    pool = ThreadPoolExecutor(jobs)
+    try:
+        for future in as_completed([pool.submit(run, name) for name in commands]):
+            yield future.result()
+    finally:
+        pool.shutdown(cancel_futures=True)
+
+
+def wait_until(what: str, condition, within_s: float = 60.0):
+    """Returns the first true value of `condition()`. A server that does not answer it is asked again."""
+    deadline, problem = time.monotonic() + within_s, ""
+    while time.monotonic() < deadline:
+        try:
+            if value := condition():
+                return value
+            problem = ""
+        except (OSError, Disconnected, ReplyError) as error:
+            problem = f" ({error!r})"
+        time.sleep(0.1)
+    raise AssertionError(f"not within {within_s:.0f} s: {what}{problem}")
+
+
 class ReplyError(Exception):
     """An error reply."""
 
@@ -119,8 +161,8 @@ class Disconnected(Exception):
 class Client:
     """A blocking RESP2/RESP3 connection that keeps no state but its socket and buffer."""
 
-    def __init__(self, port: int, timeout_s: float = 30.0):
-        self.socket = socket.create_connection((HOST, port), timeout=timeout_s)
+    def __init__(self, port: int, timeout_s: float = 30.0, host: str = HOST):
+        self.socket = socket.create_connection((host, port), timeout=timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = bytearray()
         self.at = 0
@@ -244,6 +286,7 @@ class Server:
         self.directory.mkdir(parents=True, exist_ok=True)
         self.settings = dict(settings or {})
         self.engine = engine if kind == "kvorum" else None
+        self.host = HOST
         self.port = port or free_port()
         self.prefix = list(prefix)
         # Another build than the one under test.
@@ -254,6 +297,11 @@ class Server:
     def name(self) -> str:
         """What reports call this server."""
         return f"kvorum {self.engine or 'default'}" if self.kind == "kvorum" else "redis"
+
+    @property
+    def address(self) -> str:
+        """Where clients reach it."""
+        return f"{self.host}:{self.port}"
 
     def command(self) -> list:
         """The command line."""
@@ -283,7 +331,7 @@ class Server:
             if self.process.poll() is not None:
                 raise RuntimeError(f"{self.name} ended with {self.process.returncode} at its start:\n{self.log_tail()}")
             try:
-                with Client(self.port, timeout_s=5) as client:
+                with self.client(5) as client:
                     if client.call("PING") == "PONG":
                         return self
             except (OSError, Disconnected, ReplyError):
@@ -327,7 +375,12 @@ class Server:
 
     def client(self, timeout_s: float = 30.0) -> Client:
         """A new connection."""
-        return Client(self.port, timeout_s)
+        return Client(self.port, timeout_s, self.host)
+
+    def call(self, *args, timeout_s: float = 30.0):
+        """One command on a connection of its own."""
+        with self.client(timeout_s) as client:
+            return client.call(*args)
 
     def cpu_seconds(self) -> float:
         """CPU time of all the process's threads since its start."""
@@ -359,13 +412,13 @@ class Cluster:
 
     def addresses(self) -> list:
         """Where clients reach the nodes."""
-        return [f"{HOST}:{node.port}" for node in self.nodes]
+        return [node.address for node in self.nodes]
 
     def cli(self, *args, within_s: float = 120.0) -> str:
         """Runs `kvorum cluster …` and returns what it prints; raises RuntimeError with its error."""
         command = [kvorum_binary(), "cluster", *map(str, args)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=within_s, stdin=subprocess.DEVNULL)
-        if done.returncode != 0:
+        if done.returncode != 0 and (args[0], done.returncode) != ("status", NOT_HEALTHY):
             raise RuntimeError(done.stderr.strip())
         return done.stdout
 
@@ -377,7 +430,7 @@ class Cluster:
     def status(self, node=None) -> dict:
         """What a node that runs says of the cluster."""
         node = node or next(node for node in self.nodes if node.alive)
-        return json.loads(self.cli("status", "--node", f"{HOST}:{node.port}", "--json"))
+        return json.loads(self.cli("status", "--node", node.address, "--json"))
 
     def wait_healthy(self, within_s: float = 60.0, lag: int = 0) -> dict:
         """Waits until all nodes are up, every shard has a leader, and no replica lacks more than `lag` entries."""
@@ -402,7 +455,7 @@ class Cluster:
         while True:
             seen = {}
             for node in self.nodes:
-                with node.client() as client:
+                with node.client(max(30.0, within_s)) as client:
                     for shard, applied, digest in client.call("DEBUG", "DIGEST", "REPLICAS"):
                         seen.setdefault(shard, []).append((applied, digest))
             if all(len({applied for applied, _ in replicas}) == 1 for replicas in seen.values()):

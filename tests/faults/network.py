@@ -1,0 +1,178 @@
+"""The bus between the nodes of a cluster, through proxies that can cut, delay and reset it."""
+
+import random
+import socket
+import struct
+import threading
+import time
+
+from harness import HOST, Cluster
+
+# What a stream waits before it sends again what was lost (RFC 6298's minimum, as Linux has it).
+RETRANSMIT_S = 0.2
+# Of a frame on the bus (`src/bus/frame.rs`): its header, and the length field, which does not count itself.
+HEADER_BYTES, LENGTH_BYTES = 20, 4
+PROOF_BYTES = 32
+
+
+def bus_number(name: str) -> int:
+    """The number by which the bus and raft know the node with this id."""
+    return int(name[:16], 16)
+
+
+def dialler(sent: bytes):
+    """The id of the node that dials, once it has introduced itself (`src/bus/greeting.rs`): in its second frame, behind
+    its proofs and its cluster."""
+    if len(sent) < LENGTH_BYTES:
+        return None
+    proofs_at = LENGTH_BYTES + struct.unpack_from("<I", sent)[0] + HEADER_BYTES
+    if len(sent) <= proofs_at:
+        return None
+    node_at = proofs_at + 1 + PROOF_BYTES * sent[proofs_at] + 16
+    return struct.unpack_from("<Q", sent, node_at)[0] if len(sent) >= node_at + 8 else None
+
+
+class Network:
+    """The bus between the nodes: a proxy before each, which knows who dials."""
+
+    def __init__(self, nodes):
+        self.nodes = list(nodes)
+        self.names = {}  # node id of the bus -> index
+        self.blocked = set()  # ordered pairs of indexes
+        self.held_back = False  # whether a cut has ever kept anything from arriving
+        self.delay_s = 0.0
+        self.loss = 0.0
+        self.connections = set()
+        self.lock = threading.Lock()
+        self.closed = False
+        self.listeners = []
+        for index, node in enumerate(nodes):
+            listener = socket.create_server((HOST, 0))
+            self.listeners.append(listener)
+            # Otherwise the node tells the others its own port, and they dial past the proxy.
+            node.settings["cluster-announce-bus-port"] = self.port(index)
+            threading.Thread(target=self._accept, args=(index, listener, node), daemon=True).start()
+
+    def port(self, index: int) -> int:
+        """Where a node's bus is to be dialled."""
+        return self.listeners[index].getsockname()[1]
+
+    def introduce(self, node) -> list:
+        """Learns the id of a running node. Returns its id, host, port and bus port, as CLUSTER CREATE takes them."""
+        described, index = node.call("CLUSTER", "DESCRIBE"), self.nodes.index(node)
+        name = dict(zip(described[::2], described[1::2]))[b"id"].decode()
+        self.names[bus_number(name)] = index
+        return [name, HOST, node.port, self.port(index)]
+
+    def _accept(self, index, listener, node):
+        while True:
+            try:
+                inside, _ = listener.accept()
+            except OSError:
+                return
+            threading.Thread(target=self._connect, args=(index, node, inside), daemon=True).start()
+
+    def _connect(self, index, node, inside):
+        try:
+            outside = socket.create_connection((HOST, int(node.settings["cluster-port"])), timeout=2)
+            outside.settimeout(None)
+        except OSError:
+            inside.close()
+            return
+        for end in (inside, outside):
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        pair = (inside, outside)
+        with self.lock:
+            self.connections.add(pair)
+        who = [None]
+        threading.Thread(target=self._copy, args=(inside, outside, who, index, True, pair), daemon=True).start()
+        self._copy(outside, inside, who, index, False, pair)
+
+    def _copy(self, source, sink, who, index, forward, pair):
+        first = b""
+        try:
+            while data := source.recv(1 << 16):
+                # Both sides speak before it is known who dials; nothing but the greeting passes a cut so.
+                if forward and who[0] is None:
+                    first += data
+                    if (node := dialler(first)) is not None:
+                        who[0] = self.names.get(node, -1)
+                direction = (who[0], index) if forward else (index, who[0])
+                if self.delay_s:
+                    time.sleep(self.delay_s)
+                wait_s = RETRANSMIT_S
+                while random.random() < self.loss:
+                    time.sleep(wait_s)
+                    wait_s *= 2
+                while direction in self.blocked and not self.closed:
+                    self.held_back = True
+                    time.sleep(0.002)
+                sink.sendall(data)
+        except OSError:
+            pass
+        with self.lock:
+            self.connections.discard(pair)
+        for end in pair:
+            try:
+                end.shutdown(socket.SHUT_RDWR)
+            except OSError:
+                pass
+            end.close()
+
+    def cut(self, pairs):
+        """Holds back everything between ordered pairs."""
+        self.blocked = set(pairs)
+
+    def reset(self):
+        """Ends all connections."""
+        with self.lock:
+            pairs = list(self.connections)
+        for pair in pairs:
+            for end in pair:
+                try:
+                    end.shutdown(socket.SHUT_RDWR)
+                except OSError:
+                    pass
+
+    def heal(self):
+        """Lets everything pass at once."""
+        self.blocked = set()
+        self.delay_s = self.loss = 0.0
+
+    def close(self):
+        """Ends the proxies."""
+        self.closed = True
+        self.heal()
+        for listener in self.listeners:
+            # A thread that waits in accept keeps the port open until it is woken.
+            try:
+                listener.shutdown(socket.SHUT_RDWR)
+            except OSError:
+                pass
+            listener.close()
+        self.reset()
+
+
+def isolate(network, chance, count):
+    """One node hears nobody and is heard by nobody."""
+    alone = chance.randrange(count)
+    network.cut((a, b) for a in range(count) for b in range(count) if (a == alone) != (b == alone))
+
+
+def one_way(network, chance, count):
+    """One node is not heard, or does not hear."""
+    deaf = chance.randrange(count)
+    pairs = [(deaf, other) for other in range(count) if other != deaf]
+    network.cut(pairs if chance.random() < 0.5 else [(b, a) for a, b in pairs])
+
+
+def bridge(network, chance, count):
+    """Two nodes do not hear each other; another hears both."""
+    a, b = chance.sample(range(count), 2)
+    network.cut([(a, b), (b, a)])
+
+
+def make(cluster: Cluster, network: Network):
+    """Makes one cluster of nodes that know each other by their proxies."""
+    words = [word for node in cluster.nodes for word in network.introduce(node.start())]
+    cluster.nodes[0].call("CLUSTER", "CREATE", cluster.shards, cluster.replicas, *words, timeout_s=60)
