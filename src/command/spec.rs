@@ -153,8 +153,8 @@ pub enum Growth {
 }
 
 impl Growth {
-    /// An upper estimate of the bytes beyond those of the arguments, where all data take `used_bytes`.
-    pub fn bytes(self, args: &[&[u8]], used_bytes: u64) -> u64 {
+    /// An upper estimate of the bytes beyond those of the arguments. That of a copy has no bound.
+    pub fn bytes(self, args: &[&[u8]]) -> u64 {
         let number = |text: &[u8]| parse_i64(text).and_then(|number| u64::try_from(number).ok());
         // BITFIELD counts `#N` in fields, of 64 bits at most.
         let offset = |arg: &&[u8]| match arg {
@@ -168,7 +168,7 @@ impl Growth {
                 let offsets = args.iter().skip(2).rev().skip(1).filter_map(offset);
                 offsets.max().unwrap_or(0) / u64::from(per_byte)
             }
-            Self::Copy => used_bytes,
+            Self::Copy => u64::MAX,
         }
     }
 }

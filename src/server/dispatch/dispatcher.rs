@@ -526,15 +526,12 @@ impl<'s> Dispatcher<'s> {
         full(batches)
     }
 
-    /// Counts the memory that a write may add, and answers whether the batches may exceed `maxmemory` then. They have to
-    /// end there, because nothing in the log can be refused.
+    /// Counts the memory that a write may add, and answers whether the batches may add much beside `maxmemory`. They have
+    /// to end then, because nothing in the log can be refused.
     #[cold]
-    fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    pub(super) fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let max = self.server.limits.memory_max_bytes.load(Ordering::Relaxed);
-        let used = self.server.used_memory.load(Ordering::Relaxed);
-        // A copy may be one of what an earlier command of these batches adds.
-        let planned = used.saturating_add(batches.add_growth(0));
-        max > 0 && used.saturating_add(batches.add_growth(spec.growth.bytes(args, planned))) > max
+        max > 0 && batches.add_growth(spec.growth.bytes(args)) > max / crate::limits::BATCH_GROWTH_DIVISOR
     }
 
     /// Adds a write to the batches of several shards.

@@ -240,11 +240,8 @@ impl MultiShardRead {
     pub(super) async fn random_key(self) -> LateReply {
         let counting =
             self.positions.iter().map(|&position| self.server.keys_of_shard(&self.router, position, self.db));
-        let counts: Vec<u64> = futures_util::future::join_all(counting)
-            .await
-            .into_iter()
-            .map(|keys| keys.unwrap_or_default().keys)
-            .collect();
+        let counted = futures_util::future::join_all(counting).await;
+        let counts: Vec<u64> = counted.iter().map(|keys| keys.as_ref().map_or(0, |keys| keys.keys)).collect();
         let total: u64 = counts.iter().sum();
         let mut rng = Rng::new(self.server.counters.next_read_seed());
         let mut chosen = if total == 0 { 0 } else { rng.below(total) };
@@ -257,7 +254,8 @@ impl MultiShardRead {
         let args = borrowed(&self.args);
         for step in 0..self.positions.len() {
             let index = (first.unwrap_or(0) + step) % self.positions.len();
-            if step > 0 && counts[index] == 0 {
+            // A shard that could not be counted may have keys.
+            if step > 0 && counts[index] == 0 && counted[index].is_ok() {
                 continue;
             }
             match self.part(self.positions[index], &args, self.reply_max_bytes()).await {

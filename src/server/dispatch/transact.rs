@@ -421,7 +421,8 @@ impl Dispatcher<'_> {
             let policies = commands.iter().map(|(spec, db, args)| self.policy_in(*db, session, spec, args));
             batches.demand(plan.position, policies.reduce(ReadPolicy::stricter).unwrap_or_default());
             Timed { spec, started, server: self.server, client: &session.client }.over(args, false);
-            return full(batches);
+            let is_last = commands.iter().any(|(spec, _, args)| self.may_use_up_memory(batches, spec, args));
+            return if is_last { Outcome::Submit } else { full(batches) };
         }
         let batch = if plan.lost { None } else { self.block(session, &transaction, &plan) };
         let keyed = transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
