@@ -61,6 +61,9 @@ const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
 /// How long the leader of before may be silent, once another is known, until its answer is given up.
 const GRACE: Duration = Duration::from_millis(500);
 
+/// The first pause before a batch is sent again. A hand-over takes a few of them.
+const FIRST_RETRY: Duration = Duration::from_millis(1);
+
 /// How long a batch of reads may have been under way and be sent again.
 const SHORT_READ: Duration = Duration::from_secs(1);
 
@@ -293,7 +296,7 @@ pub async fn execute(
     let only_reads = batch.is_read_only();
     let is_long_read = only_reads && !batch.is_short();
     let mut encoded: Option<Bytes> = None;
-    let mut avoid = None;
+    let (mut avoid, mut pause) = (None, FIRST_RETRY);
     // A replica that has come to this node after the table of routes was made.
     let mut opened_since: Option<Arc<Shard>> = None;
     // A replica that does not lead may refuse for long: it lacks what others have, or waits to be made anew.
@@ -369,7 +372,8 @@ pub async fn execute(
         if Instant::now() >= deadline {
             return Replies::error(NO_LEADER, commands, options.protocol);
         }
-        tokio::time::sleep(FORWARD_RETRY).await;
+        tokio::time::sleep(pause).await;
+        pause = FORWARD_RETRY.min(pause * 2);
         opened_since = node.shard(target.id());
     }
 }

@@ -14,10 +14,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
-use super::ask;
 use super::node::ClusterNode;
+use super::reports::Report;
+use super::state::ClusterState;
+use super::{ask, services};
 use crate::clock;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
+use crate::level::Level;
 use crate::raft::log::OnlyVoter;
 use crate::raft::note_damage;
 use crate::raft::rebuild::{self, Promise};
@@ -67,11 +70,17 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Whether no other node has a shard's data. The target of a move has them once it votes. `None` while that node cannot
-    /// tell, unless it is away and an operator accepts the loss.
+    /// Whether no other node has a shard's data. The target of a move has them once it votes. `None` while the metadata or
+    /// that node cannot tell, unless the node is away and an operator accepts the loss.
     pub(super) async fn has_only_copy(&self, shard: ShardId) -> Option<bool> {
-        let state = self.state()?;
-        if state.shards.get(&shard).is_none_or(|record| record.replicas != [self.number]) {
+        let is_alone =
+            |state: &ClusterState| state.shards.get(&shard).is_some_and(|record| record.replicas == [self.number]);
+        // Old metadata may be of a time when the cluster had one node.
+        let state = match self.state()? {
+            state if is_alone(&state) => self.current_state().await.ok()?,
+            state => state,
+        };
+        if !is_alone(&state) {
             return Some(false);
         }
         let Some(to) = state.moves.get(&shard).and_then(|record| record.planned.to) else { return Some(true) };
@@ -136,13 +145,13 @@ impl ClusterNode {
     /// The other of two voters, if its replica is sound. Neither can lead alone, and each has everything that was ever
     /// committed. The other must know these two as the voters: no change can have begun without it.
     async fn other_of_two(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let state = self.state().unwrap_or_default();
-        // One that leaves may have missed the end of its change.
-        let leaver = state.moves.get(&group).and_then(|record| {
-            record.planned.from.filter(|_| record.planned.applied_to(&state.shards[&group].replicas).len() == 1)
-        });
-        let other = *voters.iter().find(|node| **node != self.number && Some(**node) != leaver)?;
+        let other = *voters.iter().find(|node| **node != self.number)?;
         let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;
+        // It may have missed the end of a joint change, after which this node committed alone.
+        let may_be_joint = self.bus.newest_level_of(other)? >= Level::MEMBERSHIP && !self.accepts_losses();
+        if may_be_joint && self.call::<_, Report>(other, services::REPORT, &()).await.ok()?.joint.contains(&group) {
+            return None;
+        }
         let promise = self.ask_all(&[other], &ask::Question::Promise { group: group.0 }).await.remove(&other)?;
         let are_two =
             matches!(promise, ask::Reply::Promise { voters, .. } if voters == [self.number.0, other.0].into());

@@ -21,7 +21,7 @@ use crate::types::{NodeId, ShardId};
 
 /// So much later than the replica before it one closes that is to be copied anew.
 const GIVE_UP_STEP: Duration = Duration::from_secs(1);
-const UNKNOWN_COPY: &str = "its log is damaged or gone, and the node that it was moving to cannot tell yet what it has";
+const UNKNOWN_COPY: &str = "its log is damaged or gone, and it is not known yet whether another node has a replica";
 
 /// Closes what has stopped, and opens what is missing and due. Returns at once.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
