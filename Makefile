@@ -169,6 +169,7 @@ crash: setup build ## the long crash loop (CRASH_ROUNDS=50), losses of power (PO
 .PHONY: cluster-tests
 cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=hash|lsm|btree|all)
 	tests/cluster/run --engines $(if $(filter all,$(ENGINE)),hash lsm btree,$(ENGINE)) $(ARGS)
+	tests/cluster/membership
 	redis-tests/run --cluster proxy
 	redis-tests/run --cluster redirect
 

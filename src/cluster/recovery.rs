@@ -61,7 +61,8 @@ impl ClusterNode {
             anyhow::ensure!(clock::instant() < deadline, "there are no metadata yet: {}", self.troubles().join("; "));
             tokio::time::sleep(LOOK).await;
         }
-        for id in self.log.damaged() {
+        // The rest is accepted when their replicas are next tried.
+        for id in self.log.damaged().into_iter().take_while(|_| clock::instant() < deadline) {
             if self.has_only_copy(id).await == Some(true) {
                 self.accept_damage(id).await?;
             }
@@ -75,11 +76,19 @@ impl ClusterNode {
     pub(super) async fn has_only_copy(&self, shard: ShardId) -> Option<bool> {
         let is_alone =
             |state: &ClusterState| state.shards.get(&shard).is_some_and(|record| record.replicas == [self.number]);
+        let ends_alone = |state: &ClusterState| {
+            let under_way = state.moves.get(&shard).zip(state.shards.get(&shard));
+            under_way.is_some_and(|(it, record)| it.planned.applied_to(&record.replicas) == [self.number])
+        };
         // Old metadata may be of a time when the cluster had one node.
         let state = match self.state()? {
-            state if is_alone(&state) => self.current_state().await.ok()?,
+            state if is_alone(&state) || ends_alone(&state) => self.current_state().await.ok()?,
             state => state,
         };
+        if ends_alone(&state) {
+            // The voters may have changed although the metadata do not know yet.
+            return Some(self.voters(shard, &state.holders(shard)).await == [self.number].into());
+        }
         if !is_alone(&state) {
             return Some(false);
         }
@@ -134,6 +143,9 @@ impl ClusterNode {
         }
         let voters = self.voters(group, replicas).await;
         let source = match self.wait_for_others(group, replicas, &voters).await {
+            Err(Lack::Leader) if self.accepts_losses() => {
+                self.any_of_all_sound(group, &voters).await.ok_or(Lack::Leader)
+            }
             Err(Lack::Leader) => self.other_of_two(group, &voters).await.ok_or(Lack::Leader),
             found => found,
         };
@@ -142,14 +154,22 @@ impl ClusterNode {
         rebuild::empty_replica(&self.log, group, dir).await.map_err(|error| error.to_string())
     }
 
+    /// One of the other voters, if all of them are sound. In a joint change they may need this one's vote to elect.
+    async fn any_of_all_sound(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let others: Vec<NodeId> = voters.iter().copied().filter(|node| *node != self.number).collect();
+        let answers = self.ask_all(&others, &ask::Question::Replicas).await;
+        let with_data = answers.values().filter_map(|reply| sound(reply, group)).filter(|replica| replica.last_log > 0);
+        (with_data.count() == others.len()).then_some(*others.first()?)
+    }
+
     /// The other of two voters, if its replica is sound. Neither can lead alone, and each has everything that was ever
     /// committed. The other must know these two as the voters: no change can have begun without it.
     async fn other_of_two(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let other = *voters.iter().find(|node| **node != self.number)?;
         let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;
         // It may have missed the end of a joint change, after which this node committed alone.
-        let may_be_joint = self.bus.newest_level_of(other)? >= Level::MEMBERSHIP && !self.accepts_losses();
-        if may_be_joint && self.call::<_, Report>(other, services::REPORT, &()).await.ok()?.joint.contains(&group) {
+        let may_be_joint = self.bus.newest_level_of(other)? >= Level::MEMBERSHIP;
+        if may_be_joint && !self.call::<_, Report>(other, services::REPORT, &()).await.ok()?.uniform.contains(&group) {
             return None;
         }
         let promise = self.ask_all(&[other], &ask::Question::Promise { group: group.0 }).await.remove(&other)?;

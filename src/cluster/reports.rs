@@ -37,8 +37,8 @@ pub(super) struct Report {
     pub(super) bytes: BTreeMap<ShardId, u64>,
     /// It has files of replicas, be they open or not.
     pub(super) has_files: bool,
-    /// The groups whose last membership here is a joint one.
-    pub(super) joint: BTreeSet<ShardId>,
+    /// The open groups whose last membership here is not a joint one.
+    pub(super) uniform: BTreeSet<ShardId>,
     /// The groups that it leads.
     pub(super) led: BTreeMap<ShardId, LedGroup>,
     /// The moves that it has brought to their end as a leader, with the voters after each.
@@ -91,7 +91,7 @@ impl Report {
             led: of_shards.chain(of_metadata.map(|led| (METADATA_GROUP, led))).collect(),
             bytes: shards.iter().map(|shard| (shard.id(), shard.bytes_about())).collect(),
             has_files: !node.closed.known().is_empty(),
-            joint: groups.filter(|group| group.status().is_changing).map(Group::id).collect(),
+            uniform: groups.filter(|group| !group.status().is_changing).map(Group::id).collect(),
             finished,
             away,
             is_over_memory: node.over_memory.load(Relaxed),
