@@ -200,8 +200,8 @@ pub const APPEND_TARGET_BYTES: usize = 4 * 1024 * 1024;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks of one snapshot that may be unanswered at a time.
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// The part of `maxmemory` that the batches of one connection may add by offsets and copies before they end.
-pub const BATCH_GROWTH_DIVISOR: u64 = 8;
+/// Bytes that the batches of one connection may add by offsets and copies before they end, where `maxmemory` may apply.
+pub const BATCH_GROWTH_MAX_BYTES: u64 = 128 * 1024 * 1024;
 /// Moves of replicas that one node sends at a time, and that it receives at a time.
 pub const NODE_MOVES_MAX: usize = 2;
 /// Jobs that stay in the metadata after their end, for operators to look at.

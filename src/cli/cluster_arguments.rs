@@ -88,7 +88,7 @@ pub(super) fn cluster_command() -> Command {
             asking("jobs", "Shows the jobs with their progress and the time left").args([json, watch]),
             asking("cancel", "Gives a job up; replicas that have moved stay where they are")
                 .arg(operand("JOB", "Its number").value_parser(clap::value_parser!(u64))),
-            asking("pause", "Lets no further moves begin, those of repairs neither"),
+            asking("pause", "Lets no further moves begin, not even repairs"),
             asking("resume", "Lets moves begin again"),
         ])
 }

@@ -1,7 +1,6 @@
 //! The errors that clients are answered with where another node leads the shard, or a command concerns several shards.
 
-/// The answer to commands that may need memory when there is too little.
-pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub use crate::command::error::OUT_OF_MEMORY;
 
 /// The answer when a shard has no leader for too long.
 pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";

@@ -43,7 +43,7 @@ impl Merge {
 
     /// How replies to a KEYRANGE are put together; its options are checked by the shards.
     pub fn range(args: &[&[u8]]) -> Self {
-        let has = |word: &[u8]| args.iter().skip(3).position(|arg| arg.eq_ignore_ascii_case(word));
+        let has = |word: &[u8]| args.iter().skip(3).rposition(|arg| arg.eq_ignore_ascii_case(word));
         let limit = has(b"LIMIT").and_then(|index| args.get(index + 4)).and_then(|arg| parse_u64(arg));
         let limit = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
         Self::Range { limit, reverse: has(b"REV").is_some(), with_values: has(b"WITHVALUES").is_some() }
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn options_of_a_range() {
-        let args: Vec<&[u8]> = "KEYRANGE - + limit 7 Rev".split(' ').map(str::as_bytes).collect();
+        let args: Vec<&[u8]> = "KEYRANGE - + LIMIT 100 limit 7 Rev".split(' ').map(str::as_bytes).collect();
         assert_eq!(Merge::range(&args), Merge::Range { limit: 7, reverse: true, with_values: false });
     }
 }

@@ -79,8 +79,6 @@ pub struct ClusterNode {
     pub(super) obeyed: Mutex<BTreeMap<String, String>>,
     /// Most bytes of the replies to a batch that another node sends.
     pub replies_max_bytes: AtomicUsize,
-    /// This node uses more memory than `maxmemory`.
-    pub over_memory: AtomicBool,
     /// Batches that were sent to other nodes.
     pub forwarded: AtomicU64,
     /// What the controller could not do in its last round.
@@ -117,7 +115,6 @@ impl ClusterNode {
             telling_founded: AtomicBool::new(false),
             obeyed: Mutex::default(),
             replies_max_bytes: AtomicUsize::new(0),
-            over_memory: AtomicBool::new(false),
             forwarded: AtomicU64::new(0),
             troubles: Mutex::default(),
         }

@@ -59,7 +59,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 }
 
 fn led_by(node: &ClusterNode) -> Vec<u8> {
-    let mut led = vec![u8::from(node.over_memory.load(Relaxed))];
+    let mut led = vec![u8::from(node.factory.counters.over_memory.load(Relaxed))];
     for (id, shard) in &*node.shards.read() {
         let now = *shard.leadership().borrow();
         if now.role == Role::Leader {

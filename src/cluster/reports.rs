@@ -94,7 +94,7 @@ impl Report {
             uniform: groups.filter(|group| !group.status().is_changing).map(Group::id).collect(),
             finished,
             away,
-            is_over_memory: node.over_memory.load(Relaxed),
+            is_over_memory: node.factory.counters.over_memory.load(Relaxed),
             is_disk_full: node.log.is_stalled().is_some(),
             clock_ahead_ms: clock::ahead_ms(),
             troubles: node.troubles(),

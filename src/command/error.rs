@@ -48,6 +48,8 @@ impl CommandOutcome {
 
 /// `ERR syntax error`
 pub const SYNTAX: CommandError = CommandError::Static("ERR syntax error");
+/// The answer to commands that may need memory when there is too little.
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// `ERR value is not an integer or out of range`
 pub const NOT_INTEGER: CommandError = CommandError::Static("ERR value is not an integer or out of range");
 /// `ERR value is not a valid float`

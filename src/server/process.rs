@@ -217,9 +217,7 @@ impl Server {
         let max = self.limits.memory_max_bytes.load(Ordering::Relaxed);
         let is_over = max > 0 && used > max;
         self.over_memory.store(is_over, Ordering::Relaxed);
-        if let Some(node) = &self.cluster {
-            node.over_memory.store(is_over, Ordering::Relaxed);
-        }
+        self.counters.over_memory.store(is_over, Ordering::Relaxed);
     }
 
     /// Pauses clients until a time, in ms since the Unix epoch.

@@ -31,6 +31,7 @@ use super::outcome::conclude;
 use super::proposer::clock_seed;
 use super::queue::{CrossEngineWrite, Proposal};
 use super::{Replies, Shard, proposer};
+use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{
     CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, WriteContext, keys_of,
 };
@@ -73,6 +74,8 @@ enum Stop {
     Asks(BTreeSet<Key>),
     /// In words.
     Fails(String),
+    /// It would bring a value from a disk into memory, of which there is too little.
+    OutOfMemory,
 }
 
 /// The values that a dry run works on.
@@ -192,6 +195,10 @@ impl Shard {
                 // Those before it are decided without it. What it did is on the scratch store, so they begin anew.
                 Err((position, _)) if position > 0 => waiting = &waiting[..position],
                 Err((_, Stop::Asks(more))) => asked.extend(more),
+                Err((_, Stop::OutOfMemory)) => {
+                    let refusal = Replies::error(OUT_OF_MEMORY, 1, waiting[0].submitted.protocol);
+                    return Plan { replies: vec![refusal], ..Plan::default() };
+                }
                 Err((_, Stop::Fails(text))) => {
                     why = text;
                     break;
@@ -257,6 +264,12 @@ impl Shard {
             let more: BTreeSet<Key> = more.into_iter().filter(|key| !scene.before.contains_key(key)).collect();
             if !more.is_empty() {
                 return Err(stops(Stop::Asks(more)));
+            }
+            // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
+            if self.counters.over_memory.load(Ordering::Relaxed)
+                && changes.keys.iter().any(|key| scene.is_kept_in_memory(key))
+            {
+                return Err(stops(Stop::OutOfMemory));
             }
             scene.changed.extend(changes.keys);
             plan.replies.push(Replies::single(replies, outcome));
@@ -335,6 +348,12 @@ impl Scene<'_> {
         }
         self.before.insert(key, value);
         Ok(())
+    }
+
+    /// Whether a key has a value on the scratch store that the hash engine is to keep.
+    fn is_kept_in_memory(&self, (db, key): &Key) -> bool {
+        self.store.is_in_memory(*db, key)
+            && self.scratch.hash_engine().object(Address::new(*db, key), self.now).is_ok_and(|value| value.is_some())
     }
 
     /// What makes the store of what it was before into what the scratch store is.

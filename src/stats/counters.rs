@@ -79,6 +79,8 @@ pub struct Counters {
     pub errors: ErrorStats,
     /// Whether durations are counted (`latency-tracking`).
     track_latency: AtomicBool,
+    /// The process used more memory than `maxmemory` when it was measured last.
+    pub over_memory: AtomicBool,
     /// Keys that were looked up and found.
     pub hits: AtomicU64,
     /// Keys that were looked up and not found.
@@ -124,6 +126,7 @@ impl Default for Counters {
                 .collect(),
             errors: ErrorStats::default(),
             track_latency: AtomicBool::new(true),
+            over_memory: AtomicBool::new(false),
             hits: AtomicU64::default(),
             misses: AtomicU64::default(),
             expired: AtomicU64::default(),

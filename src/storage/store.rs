@@ -282,6 +282,11 @@ impl Store {
         self.placement.engine_for(one.db, one.key) == self.placement.engine_for(other.db, other.key)
     }
 
+    /// Whether the hash engine keeps a key.
+    pub fn is_in_memory(&self, db: Db, key: &[u8]) -> bool {
+        self.placement.engine_for(db, key) == EngineKind::Hash
+    }
+
     /// The engine that keeps a key.
     #[inline]
     pub fn engine(&self, db: Db, key: &[u8]) -> &dyn Engine {

@@ -263,6 +263,10 @@ impl Connection {
             authenticated: self.server.admits(&self.session.client),
         };
         self.read_ahead.clear();
+        // A client that goes on sending while it is blocked may never have an empty input.
+        if self.parser.consumed() > READ_CHUNK_BYTES.max(self.input.len() / 2) {
+            self.drop_consumed();
+        }
         // Authentication changes what the parser lets through, so until then requests come one by one.
         let most = if limits.authenticated { LOOK_AHEAD_COMMANDS_MAX } else { 1 };
         while self.read_ahead.len() < most {
@@ -457,12 +461,7 @@ impl Connection {
         if self.input.capacity() == 0 {
             self.input = fresh_buffer();
         }
-        let consumed = self.parser.consumed();
-        // Requests that wait to be dispatched are ranges of the input.
-        if consumed > 0 && self.read_ahead.is_empty() {
-            self.input.drain(..consumed);
-            self.parser.discard(consumed);
-        }
+        self.drop_consumed();
         // A large argument is given room as it arrives, not for what was announced. Room that is not
         // filled costs no memory, every move to a larger place leaves the smaller one to be reclaimed.
         if self.input.capacity() - self.input.len() < READ_CHUNK_BYTES {
@@ -508,6 +507,16 @@ impl Connection {
             self.session.batch_heavy_max = 1;
         }
         Ok(())
+    }
+
+    /// Drops the requests that were dispatched from the input.
+    fn drop_consumed(&mut self) {
+        let consumed = self.parser.consumed();
+        // Requests that wait to be dispatched are ranges of the input.
+        if consumed > 0 && self.read_ahead.is_empty() {
+            self.input.drain(..consumed);
+            self.parser.discard(consumed);
+        }
     }
 
     /// Gives the input buffer back when nothing is left in it.

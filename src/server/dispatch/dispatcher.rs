@@ -531,7 +531,9 @@ impl<'s> Dispatcher<'s> {
     #[cold]
     pub(super) fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let max = self.server.limits.memory_max_bytes.load(Ordering::Relaxed);
-        max > 0 && batches.add_growth(spec.growth.bytes(args)) > max / crate::limits::BATCH_GROWTH_DIVISOR
+        // The shard's leader may have a limit although this node has none.
+        (max > 0 || self.server.cluster.is_some())
+            && batches.add_growth(spec.growth.bytes(args)) >= crate::limits::BATCH_GROWTH_MAX_BYTES
     }
 
     /// Adds a write to the batches of several shards.
