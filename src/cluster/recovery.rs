@@ -87,7 +87,8 @@ impl ClusterNode {
         };
         if ends_alone(&state) {
             // The voters may have changed although the metadata do not know yet.
-            return Some(self.voters(shard, &state.holders(shard)).await == [self.number].into());
+            let voters = self.voters(shard, &state.holders(shard)).await;
+            return (!voters.is_empty()).then(|| voters == [self.number].into());
         }
         if !is_alone(&state) {
             return Some(false);

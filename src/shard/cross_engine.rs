@@ -267,7 +267,7 @@ impl Shard {
             }
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
             if self.counters.over_memory.load(Ordering::Relaxed)
-                && changes.keys.iter().any(|key| scene.is_kept_in_memory(key))
+                && changes.keys.iter().any(|key| scene.grows_in_memory(key))
             {
                 return Err(stops(Stop::OutOfMemory));
             }
@@ -350,10 +350,16 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Whether a key has a value on the scratch store that the hash engine is to keep.
-    fn is_kept_in_memory(&self, (db, key): &Key) -> bool {
-        self.store.is_in_memory(*db, key)
-            && self.scratch.hash_engine().object(Address::new(*db, key), self.now).is_ok_and(|value| value.is_some())
+    /// Whether a key of the hash engine is new on the scratch store, or larger than it was.
+    fn grows_in_memory(&self, key: &Key) -> bool {
+        let size = |value: &Value| {
+            let mut bytes = Vec::new();
+            value.iter().for_each(|(object, _)| object.encode(&mut bytes));
+            bytes.len()
+        };
+        let after = self.scratch.hash_engine().object(Address::new(key.0, &key.1), self.now);
+        self.store.is_in_memory(key.0, &key.1)
+            && after.is_ok_and(|after| size(&after) > self.before.get(key).map_or(0, size))
     }
 
     /// What makes the store of what it was before into what the scratch store is.

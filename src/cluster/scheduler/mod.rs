@@ -19,9 +19,9 @@ mod tests;
 /// Makes `state` what the metadata should be after this round.
 pub(super) fn schedule(state: &mut ClusterState, survey: &Survey, detector: &Detector) {
     end_moves(state, survey);
+    abort_moves(state, survey);
     let mut view = survey.view(state);
     let plan = plan_moves(&view);
-    abort_moves(state, survey, &plan);
     if !state.is_paused {
         begin_moves(state, survey, &plan);
     }
@@ -46,7 +46,8 @@ fn end_moves(state: &mut ClusterState, survey: &Survey) {
 
 /// Gives up moves whose target has failed or leaves, repairs of replicas that are healthy again, and moves that
 /// keep a repair of their shard waiting.
-fn abort_moves(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
+fn abort_moves(state: &mut ClusterState, survey: &Survey) {
+    let plan = std::cell::LazyCell::new(|| plan_moves(&survey.view(state)));
     let is_in_vain = |under_way: &Move| match under_way.to {
         Some(to) => {
             let details = state.details(to);
@@ -63,6 +64,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
         None => plan.iter().any(|planned| planned.shard == under_way.shard && planned.reason <= Reason::Broken),
     };
     let in_vain: Vec<Move> = state.moves.values().map(|record| record.planned).filter(is_in_vain).collect();
+    drop(plan);
     for planned in in_vain {
         state.moves.entry(planned.shard).and_modify(|record| record.is_aborted = true);
     }
