@@ -117,8 +117,6 @@ test-servers:
 	$(step) "connections: endings" tests/connections/endings
 	$(step) "connections: turns" tests/connections/turns
 	$(step) "connections: divided commands" tests/connections/divided
-	$(step) "nodes come and go" tests/cluster/membership
-	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
 
 test-clusters:
 	$(step) "redis's own tests, cluster" redis-tests/run --cluster proxy $(PROXIED_UNITS)
@@ -132,6 +130,8 @@ test-clusters:
 	$(step) "voters after a loss of power" tests/cluster/loss_of_power
 	$(step) "length of a cluster's log" tests/cluster/log_length
 	$(step) "strangers on the bus" tests/bus/strangers
+	$(step) "nodes come and go" tests/cluster/membership
+	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
 	$(step) "faults" tests/faults/run --rounds 16
 	$(step) "clocks that jump" tests/faults/clocks
 	$(step) "planted defects" $(MAKE) faults-planted
