@@ -88,7 +88,7 @@ impl ClusterNode {
         if ends_alone(&state) {
             // The voters may have changed although the metadata do not know yet.
             let voters = self.voters(shard, &state.holders(shard)).await;
-            return (!voters.is_empty()).then(|| voters == [self.number].into());
+            return (!voters.is_empty() || self.accepts_losses()).then(|| voters == [self.number].into());
         }
         if !is_alone(&state) {
             return Some(false);

@@ -94,7 +94,7 @@ struct Scene<'a> {
 pub(super) struct Changes {
     count: u64,
     /// The keys that count as changed, by the rules of [key events](super::key_events).
-    keys: Vec<Key>,
+    keys: BTreeSet<Key>,
 }
 
 /// Whether a command may read one engine and change another. `databases` is how many there are.
@@ -357,9 +357,9 @@ impl Scene<'_> {
             value.iter().for_each(|(object, _)| object.encode(&mut bytes));
             bytes.len()
         };
-        let after = self.scratch.hash_engine().object(Address::new(key.0, &key.1), self.now);
+        let after = || self.scratch.hash_engine().object(Address::new(key.0, &key.1), self.now);
         self.store.is_in_memory(key.0, &key.1)
-            && after.is_ok_and(|after| size(&after) > self.before.get(key).map_or(0, size))
+            && after().is_ok_and(|after| size(&after) > self.before.get(key).map_or(0, size))
     }
 
     /// What makes the store of what it was before into what the scratch store is.
