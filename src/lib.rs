@@ -9,6 +9,7 @@
 //! | [`datadir`] | a node's directory: whose it is, and what may open it |
 //! | [`bus`] | connections between nodes |
 //! | [`resp`] | bytes to requests, replies to bytes |
+//! | [`pubsub`] | pushes to clients: messages of channels, invalidations of cached keys |
 //! | [`storage`] | a shard's typed store, with three engines |
 //! | [`command`] | the table of all commands and their handlers |
 //! | [`raft`] | the shared write-ahead log and raft groups |
@@ -33,6 +34,7 @@ pub mod datadir;
 pub mod fail_point;
 pub mod level;
 pub mod limits;
+pub mod pubsub;
 pub mod raft;
 pub mod resp;
 pub mod runtime;

@@ -104,6 +104,15 @@ pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(60);
 /// drop the last replies.
 pub const LINGER_MAX: Duration = Duration::from_secs(1);
 
+/// Bytes of pushes that may wait for a client's connection to take them, unless an output limit says otherwise.
+pub const INBOX_MAX_BYTES: usize = 1 << 30;
+/// Bytes of messages, or of invalidations, that may wait for another node. Further ones are dropped.
+pub const PEER_QUEUE_MAX_BYTES: usize = 32 * 1024 * 1024;
+/// Bytes of those at which a chunk for the bus is closed.
+pub const PEER_CHUNK_BYTES: usize = 256 * 1024;
+/// How long a node that does not answer is offered the same messages. Then all that wait for it are dropped.
+pub const PUBLISH_RETRY_MAX: Duration = Duration::from_secs(10);
+
 /// Smallest size of a log segment that may be configured, in bytes.
 pub const LOG_SEGMENT_MIN_BYTES: u64 = 4 * 1024;
 /// Default size at which the shared raft log starts a new segment, in bytes.

@@ -34,6 +34,7 @@ async fn open(dir: &Path, rules: KeyspaceRules) -> Node {
         snapshot_log_bytes: u64::MAX,
         snapshot_log_entries: u64::MAX,
         counters: Arc::default(),
+        pubsub: Arc::default(),
         cluster: None,
     })
     .await

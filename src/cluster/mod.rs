@@ -63,6 +63,7 @@ mod observer;
 pub mod orders;
 pub mod plan;
 mod progress;
+mod publishing;
 pub mod records;
 mod recovery;
 pub mod remote_wait;

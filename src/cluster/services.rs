@@ -22,3 +22,5 @@ pub(super) const ANNOUNCE: u8 = SERVICE_FIRST_FREE + 7;
 pub(super) const MEMBERSHIP: u8 = SERVICE_FIRST_FREE + 8;
 /// Are you an empty node, and which? See `join`.
 pub(super) const IDENTIFY: u8 = SERVICE_FIRST_FREE + 9;
+/// Messages for subscribers; see `publishing`.
+pub(super) const PUBLISH: u8 = SERVICE_FIRST_FREE + 10;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::command::Shared;
 use crate::limits::DATABASES_MAX;
+use crate::pubsub::PubSub;
 use crate::raft::{ClusterOptions, SharedLog};
 use crate::settings::descriptors::Descriptors;
 use crate::settings::{Setting, Settings};
@@ -34,6 +35,8 @@ pub struct ShardFactory {
     pub rules: Arc<KeyspaceRules>,
     /// Where commands are counted.
     pub counters: Arc<Counters>,
+    /// The subscribers of the process.
+    pub pubsub: Arc<PubSub>,
 }
 
 impl ShardFactory {
@@ -123,6 +126,7 @@ impl ShardFactory {
             snapshot_log_bytes: self.settings.unsigned(Setting::SnapshotLogBytes),
             snapshot_log_entries: snapshot_log_entries(&self.settings),
             counters: Arc::clone(&self.counters),
+            pubsub: Arc::clone(&self.pubsub),
             cluster,
         }
     }

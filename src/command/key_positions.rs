@@ -28,6 +28,7 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
     const INVALID: CommandError = CommandError::Static("ERR Invalid arguments specified for command");
     let index = |value: i16| usize::from(value.unsigned_abs());
     let (first, end, step, access) = match *spec {
+        KeySpec::Range { access: Access::Channel, .. } => return Ok(()),
         KeySpec::Range { first, last, step, access } => {
             let end = if last < 0 { (args.len() + 1).saturating_sub(index(last)) } else { index(last) + 1 };
             (index(first), end, index(step), access)

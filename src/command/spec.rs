@@ -284,6 +284,10 @@ pub enum ServerCommand {
     Pfselftest,
     Multi,
     Ping,
+    Psubscribe,
+    Publish,
+    Pubsub,
+    Punsubscribe,
     Quit,
     Readonly,
     Readwrite,
@@ -293,7 +297,12 @@ pub enum ServerCommand {
     Select,
     Shutdown,
     Slowlog,
+    Spublish,
+    Ssubscribe,
+    Subscribe,
+    Sunsubscribe,
     Time,
+    Unsubscribe,
     Unwatch,
     Wait,
     Watch,
@@ -363,6 +372,8 @@ impl Flags {
     /// Later commands of the connection build on it. Were it refused and they executed, half a transaction might be, or a
     /// write in another database. AUTH is not stateful: without it they are refused too. Not shown to clients.
     pub const STATEFUL: Self = Self(1 << 25);
+    /// It is no write, but other nodes may see its effect: `CLIENT PAUSE WRITE` holds it up. Not shown to clients.
+    pub const MAY_REPLICATE: Self = Self(1 << 26);
 
     /// Both sets.
     pub const fn or(self, other: Self) -> Self {
@@ -387,6 +398,7 @@ pub enum Group {
     Hash,
     Hyperloglog,
     List,
+    Pubsub,
     Server,
     SortedSet,
     Stream,
@@ -407,6 +419,7 @@ impl Group {
             Self::Hash => "hash",
             Self::Hyperloglog => "hyperloglog",
             Self::List => "list",
+            Self::Pubsub => "pubsub",
             Self::Server => "server",
             Self::SortedSet => "sorted-set",
             Self::Stream => "stream",
@@ -447,6 +460,8 @@ pub enum Access {
     /// `RW ACCESS UPDATE VARIABLE_FLAGS`: the arguments decide between [`Self::ReadWrite`] and
     /// [`Self::Overwrite`], as in SET with and without GET.
     Variable,
+    /// `NOT_KEY`: a shard channel. Clients choose a node by it, and [`keys_of`](super::keys_of) leaves it out.
+    Channel,
 }
 
 /// Where keys are among a command's arguments; index 0 is the command's name.

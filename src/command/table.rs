@@ -32,6 +32,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     ranges::COMMANDS,
     server::CONNECTION_COMMANDS,
     server::CLUSTER_COMMANDS,
+    server::PUBSUB_COMMANDS,
     server::PROCESS_COMMANDS,
     server::DIAGNOSIS_COMMANDS,
     server::TRANSACTION_COMMANDS,

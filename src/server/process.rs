@@ -20,6 +20,7 @@ use crate::cluster::router::{Router, Target};
 use crate::cluster::subscriber::Subscriber;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand};
 use crate::datadir::DataDir;
+use crate::pubsub::PubSub;
 use crate::raft::SharedLog;
 use crate::settings::{Origin, SettingError, Settings};
 use crate::shard::DISK_FULL;
@@ -35,15 +36,13 @@ pub struct HotLimits {
     pub bulk_max_bytes: AtomicI64,
     /// `client-query-buffer-limit`
     pub query_bytes: AtomicUsize,
-    /// Hard limit of `client-output-buffer-limit normal`; 0 for none.
-    pub output_hard_bytes: AtomicUsize,
+    /// `client-output-buffer-limit normal`
+    pub normal_output: OutputLimit,
+    /// `client-output-buffer-limit pubsub`
+    pub pubsub_output: OutputLimit,
     /// Most bytes of replies that are made before any is sent: the hard limit or, without one, half of the
     /// memory that the process may use.
     pub replies_max_bytes: AtomicUsize,
-    /// Soft limit of `client-output-buffer-limit normal`; 0 for none.
-    pub output_soft_bytes: AtomicUsize,
-    /// How long the soft limit may be exceeded.
-    pub output_soft_ms: AtomicI64,
     /// `maxmemory`; 0 for none.
     pub memory_max_bytes: AtomicU64,
     /// `maxclients`
@@ -56,6 +55,24 @@ pub struct HotLimits {
     pub redirects: AtomicBool,
     /// The number of `read-policy`.
     pub read_policy: AtomicU8,
+}
+
+impl HotLimits {
+    /// The output limit of a client's class.
+    pub fn output_of(&self, client: &Client) -> &OutputLimit {
+        if client.inbox.is_subscribed() { &self.pubsub_output } else { &self.normal_output }
+    }
+}
+
+/// The unsent bytes that a class of clients may have.
+#[derive(Default)]
+pub struct OutputLimit {
+    /// The hard limit; 0 for none.
+    pub hard_bytes: AtomicUsize,
+    /// The soft limit; 0 for none.
+    pub soft_bytes: AtomicUsize,
+    /// How long the soft limit may be exceeded.
+    pub soft_ms: AtomicI64,
 }
 
 /// Which commands a pause holds up (`CLIENT PAUSE`).
@@ -91,6 +108,8 @@ pub struct Data {
     pub rules: Arc<KeyspaceRules>,
     /// Where all shards count commands.
     pub counters: Arc<Counters>,
+    /// Where all shards publish.
+    pub pubsub: Arc<PubSub>,
     /// This node's part in a cluster, if it has one.
     pub cluster: Option<Arc<ClusterNode>>,
 }
@@ -120,6 +139,8 @@ pub struct Server {
     pub clients: Clients,
     /// Clients that are shown all commands.
     pub monitors: Monitors,
+    /// Clients that are sent pushes.
+    pub pubsub: Arc<PubSub>,
     /// Counters.
     pub stats: Stats,
     /// 40 hex digits that change with every start.
@@ -148,7 +169,7 @@ impl Server {
     /// Puts the parts together.
     pub fn new(
         settings: Arc<Settings>,
-        Data { router, rules, counters, cluster }: Data,
+        Data { router, rules, counters, pubsub, cluster }: Data,
         log: Arc<SharedLog>,
         data_dir: DataDir,
         port: u16,
@@ -171,6 +192,7 @@ impl Server {
             data_dir,
             clients: Clients::default(),
             monitors: Monitors::default(),
+            pubsub,
             stats: Stats::default(),
             run_id,
             started_ms: clock::now().0,
@@ -293,7 +315,7 @@ impl Server {
                 false
             }
             Some((PauseMode::All, _)) => true,
-            Some((PauseMode::Write, _)) => spec.flags.has(Flags::WRITE),
+            Some((PauseMode::Write, _)) => spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::MAY_REPLICATE),
         }
     }
 
@@ -323,18 +345,19 @@ impl Server {
     }
 
     /// Wakes the clients that seem to have been idle for longer than `timeout`, or to have left many replies unread: each
-    /// connection looks for itself. Who waits for a key, for the end of a pause, or for commands to show is not idle.
+    /// connection looks for itself. Who waits for a key, for the end of a pause, or for pushes is not idle.
     pub fn wake_silent_clients(&self) {
         let idle_ms = self.limits.idle_ms.load(Ordering::Relaxed);
-        let soft_bytes = self.limits.output_soft_bytes.load(Ordering::Relaxed);
-        if idle_ms == 0 && soft_bytes == 0 {
+        let soft_bytes = self.limits.normal_output.soft_bytes.load(Ordering::Relaxed);
+        if idle_ms == 0 && soft_bytes == 0 && !self.pubsub.has_subscribers() {
             return;
         }
         let now = clock::now().0;
         for client in self.clients.all() {
             let has = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
             let silent_ms = now - client.active_ms.load(Ordering::Relaxed);
-            let is_idle = idle_ms > 0 && silent_ms > idle_ms && !has(&client.blocked) && !has(&client.monitor);
+            let is_idle = idle_ms > 0 && silent_ms > idle_ms && !has(&client.blocked) && !client.is_listening();
+            let soft_bytes = self.limits.output_of(&client).soft_bytes.load(Ordering::Relaxed);
             if is_idle || (soft_bytes > 0 && client.output_bytes.load(Ordering::Relaxed) > soft_bytes) {
                 client.mailbox.poke();
             }

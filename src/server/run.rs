@@ -162,7 +162,9 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
         log: Arc::clone(&log),
         rules: Arc::clone(&rules),
         counters: Arc::clone(&counters),
+        pubsub: Arc::default(),
     };
+    let pubsub = Arc::clone(&factory.pubsub);
     let (router, alone, cluster) = if settings.bool(Setting::ClusterEnabled) {
         let listener = listen_to_peers(&settings, port)?;
         let options = ClusterNodeOptions { listener, port, access, factory, raft };
@@ -173,7 +175,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     };
     let applied: u64 = router.shards().map(|shard| shard.applied_index().0).sum();
     tracing::info!(seconds = started.elapsed().as_secs_f64(), shards = router.len(), applied, "data is loaded");
-    let data = Data { router, rules, counters, cluster };
+    let data = Data { router, rules, counters, pubsub, cluster };
     Ok((Server::new(settings, data, log, data_dir, port, startup_memory), alone))
 }
 

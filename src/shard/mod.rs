@@ -63,6 +63,7 @@ pub use watch::{REMOTE_WATCH_LASTS, WatchId};
 
 use crate::clock;
 use crate::command::{CommandOutcome, Shared};
+use crate::pubsub::PubSub;
 use crate::raft::{ClusterOptions, FsyncPolicy, Group, GroupOptions, GroupStatus, Role, SharedLog, SnapshotError};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -105,6 +106,8 @@ pub struct ShardOptions {
     pub snapshot_log_entries: u64,
     /// Where commands are counted.
     pub counters: Arc<Counters>,
+    /// The subscribers of the process.
+    pub pubsub: Arc<PubSub>,
     /// What the shard's group needs to have peers; `None` for the only replica there is.
     pub cluster: Option<ClusterOptions>,
 }
@@ -183,6 +186,8 @@ pub struct Shard {
     tasks: Tasks,
     /// What all shards of the process count together.
     pub counters: Arc<Counters>,
+    /// The subscribers of the process.
+    pub pubsub: Arc<PubSub>,
     /// Its own counters.
     pub stats: ShardStats,
 }
@@ -247,6 +252,7 @@ impl Shard {
             engine_full: AtomicBool::new(false),
             tasks: Tasks::default(),
             counters: options.counters,
+            pubsub: options.pubsub,
             stats: ShardStats::default(),
         });
         let machine = apply::Machine::new(Arc::clone(&shard));

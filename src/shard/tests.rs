@@ -24,6 +24,7 @@ async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
         snapshot_log_bytes: u64::MAX,
         snapshot_log_entries: u64::MAX,
         counters: Arc::default(),
+        pubsub: Arc::default(),
         cluster: None,
     };
     Shard::open(options).await.expect("the shard opens")

@@ -82,6 +82,7 @@ pub(super) fn access_flags(access: Access) -> &'static [&'static str] {
         Access::Note => &["RW", "access"],
         Access::ReadInsert => &["RW", "access", "insert"],
         Access::Variable => &["RW", "access", "update", "variable_flags"],
+        Access::Channel => &["not_key"],
     }
 }
 

@@ -5,10 +5,12 @@ mod cluster;
 mod connection;
 mod diagnosis;
 mod process;
+mod pubsub;
 mod transactions;
 
 pub(super) use cluster::COMMANDS as CLUSTER_COMMANDS;
 pub(super) use connection::COMMANDS as CONNECTION_COMMANDS;
 pub(super) use diagnosis::COMMANDS as DIAGNOSIS_COMMANDS;
 pub(super) use process::COMMANDS as PROCESS_COMMANDS;
+pub(super) use pubsub::COMMANDS as PUBSUB_COMMANDS;
 pub(super) use transactions::COMMANDS as TRANSACTION_COMMANDS;

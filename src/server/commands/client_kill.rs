@@ -65,7 +65,7 @@ impl Filter {
             wanted.as_ref().is_none_or(|wanted| found.to_string().as_bytes() == wanted)
         };
         self.id.is_none_or(|id| id == client.id)
-            && self.class.is_none_or(|class| class == Class::Normal)
+            && self.class.is_none_or(|class| class == Class::of(client))
             && is(&self.address, client.peer)
             && is(&self.local_address, client.local)
             && self.age_seconds_min.is_none_or(|age| (now_ms - client.created_ms) / 1000 >= age)

@@ -8,6 +8,7 @@ use super::call::{Call, Executed};
 use crate::clock;
 use crate::command::error::SYNTAX;
 use crate::command::{CommandError, find_subcommand, table};
+use crate::pubsub::Subscription;
 use crate::server::connection::clients::Client;
 use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
@@ -15,21 +16,29 @@ use crate::types::number::parse_i64;
 /// Output that fits into a client's fixed buffer in Redis, which its fields tell from the rest.
 const FIXED_OUTPUT_BYTES: usize = 16 * 1024;
 
-/// The classes of clients by which LIST and KILL choose; all of ours are [`Class::Normal`].
+/// The classes of clients by which LIST and KILL choose.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     /// Sends commands and reads replies.
     Normal,
+    /// Has a subscription.
+    Pubsub,
     /// A class that Redis has and we have no members of.
     Other,
 }
 
 impl Class {
+    /// The class of a client.
+    pub(super) fn of(client: &Client) -> Self {
+        if client.inbox.is_subscribed() { Self::Pubsub } else { Self::Normal }
+    }
+
     /// Reads the name of a class.
     pub(super) fn named(name: &[u8]) -> Result<Self, CommandError> {
         match lossy(name).to_ascii_lowercase().as_str() {
             "normal" => Ok(Self::Normal),
-            "master" | "replica" | "slave" | "pubsub" => Ok(Self::Other),
+            "pubsub" => Ok(Self::Pubsub),
+            "master" | "replica" | "slave" => Ok(Self::Other),
             _ => Err(CommandError::Text(format!("ERR Unknown client type '{}'", lossy(name)))),
         }
     }
@@ -49,10 +58,8 @@ pub(super) fn list(call: &mut Call<'_>) -> Executed {
     let clients = if call.args.len() == 2 {
         call.server.clients.all()
     } else if call.args.len() == 4 && call.is_word(2, "type") {
-        match Class::named(call.args[3])? {
-            Class::Normal => call.server.clients.all(),
-            Class::Other => Vec::new(),
-        }
+        let class = Class::named(call.args[3])?;
+        call.server.clients.all().into_iter().filter(|client| Class::of(client) == class).collect()
     } else if call.args.len() > 3 && call.is_word(2, "id") {
         let (mut clients, mut named) = (Vec::new(), BTreeSet::new());
         for arg in &call.args[3..] {
@@ -93,6 +100,7 @@ fn describe(text: &mut String, client: &Client, now_ms: i64) {
     let mut flags = String::new();
     for (flag, set) in [
         ('O', client.monitor.load(Relaxed)),
+        ('P', client.inbox.is_subscribed()),
         ('x', client.queued.load(Relaxed) >= 0),
         ('b', client.blocked.load(Relaxed)),
         ('A', client.is_killed()),
@@ -112,11 +120,12 @@ fn describe(text: &mut String, client: &Client, now_ms: i64) {
     let (query, query_free) = (client.query_bytes.load(Relaxed), client.query_free_bytes.load(Relaxed));
     let arguments = client.argument_bytes.load(Relaxed);
     let total = query + query_free + arguments + output + size_of::<Client>();
+    let [sub, psub, ssub] = Subscription::ALL.map(|kind| client.inbox.count(kind));
     let labels = client.labels.lock().clone();
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub=0 psub=0 ssub=0 multi={} \
+        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} multi={} \
          qbuf={query} qbuf-free={query_free} argv-mem={arguments} multi-mem={} rbs={FIXED_OUTPUT_BYTES} rbp={fixed} \
          obl={fixed} oll={nodes} omem={listed} tot-mem={total} events={} cmd={} user=default redir=-1 resp={} \
          lib-name={} lib-ver={}",

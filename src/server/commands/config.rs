@@ -167,17 +167,20 @@ impl Server {
         let bulk_max_bytes = settings.int(Setting::ProtoMaxBulkLen);
         limits.bulk_max_bytes.store(bulk_max_bytes, Ordering::Relaxed);
         limits.query_bytes.store(size(settings.unsigned(Setting::ClientQueryBufferLimit)), Ordering::Relaxed);
-        let output = settings.output_buffer_limits().normal;
-        limits.output_hard_bytes.store(size(output.hard_bytes), Ordering::Relaxed);
-        let replies_max_bytes = match output.hard_bytes {
+        let output = settings.output_buffer_limits();
+        for (limit, set) in [(&limits.normal_output, output.normal), (&limits.pubsub_output, output.pubsub)] {
+            limit.hard_bytes.store(size(set.hard_bytes), Ordering::Relaxed);
+            limit.soft_bytes.store(size(set.soft_bytes), Ordering::Relaxed);
+            let soft_ms = i64::try_from(set.soft_seconds.saturating_mul(1000)).unwrap_or(i64::MAX);
+            limit.soft_ms.store(soft_ms, Ordering::Relaxed);
+        }
+        self.pubsub.set_limit(size(output.pubsub.hard_bytes));
+        let replies_max_bytes = match output.normal.hard_bytes {
             0 => memory::allowed_total() / 2,
             // As in Redis, what fits into the first buffer may always be made; otherwise nobody could see what is wrong.
             bytes => bytes.max(OUTPUT_CHUNK_BYTES as u64),
         };
         limits.replies_max_bytes.store(size(replies_max_bytes), Ordering::Relaxed);
-        limits.output_soft_bytes.store(size(output.soft_bytes), Ordering::Relaxed);
-        let soft_ms = i64::try_from(output.soft_seconds.saturating_mul(1000)).unwrap_or(i64::MAX);
-        limits.output_soft_ms.store(soft_ms, Ordering::Relaxed);
         limits.memory_max_bytes.store(settings.unsigned(Setting::Maxmemory), Ordering::Relaxed);
         limits.clients_max.store(size(settings.unsigned(Setting::Maxclients)), Ordering::Relaxed);
         limits.idle_ms.store(settings.int(Setting::Timeout).saturating_mul(1000), Ordering::Relaxed);

@@ -9,6 +9,7 @@ use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::command::{CommandError, database};
 use crate::resp::Protocol;
 use crate::server::Server;
+use crate::server::connection::session::ReplyMode;
 use crate::server::replies::lossy;
 use crate::server::version::REDIS_VERSION;
 use crate::settings::Setting;
@@ -106,6 +107,10 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
     }
     if let Some(protocol) = protocol {
         call.session.set_protocol(protocol);
+        if call.session.reply_mode == ReplyMode::On {
+            // Those in the old version belong before the reply.
+            call.session.take_pushes(call.server, call.out);
+        }
     }
     let id = client::id(call.session);
     let mode = if call.server.cluster.is_some() { "cluster" } else { "standalone" };
@@ -139,6 +144,13 @@ pub(super) fn echo(call: &mut Call<'_>) -> Executed {
 /// `PING [message]`
 pub(super) fn ping(call: &mut Call<'_>) -> Executed {
     match *call.args {
+        [_] | [_, _] if call.session.only_listens() => {
+            let message = call.args.get(1).copied().unwrap_or_default();
+            let mut reply = call.reply();
+            reply.array(2);
+            reply.bulk(b"pong");
+            reply.bulk(message);
+        }
         [_] => call.reply().simple("PONG"),
         [_, message] => call.reply().bulk(message),
         _ => return Err(arity_error("ping")),
@@ -160,6 +172,7 @@ pub(super) fn monitor(call: &mut Call<'_>) -> Executed {
 
 /// `RESET`
 pub(super) fn reset(call: &mut Call<'_>) -> Executed {
+    call.session.end_pushes(call.server);
     call.server.monitors.remove(&call.session.client);
     let authenticated = !call.server.limits.password_required.load(Ordering::Relaxed);
     call.session.unwatch(call.server);

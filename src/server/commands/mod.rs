@@ -25,6 +25,7 @@ mod memory;
 mod memory_report;
 mod misc;
 mod persistence;
+mod pubsub;
 mod slowlog;
 mod transaction;
 
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use super::Server;
 use super::connection::session::Session;
 use crate::command::{ServerCommand, find, find_subcommand};
+use crate::pubsub::Subscription;
 use crate::resp::ReplyBuffer;
 use call::Call;
 pub use call::Executed;
@@ -70,6 +72,10 @@ pub fn execute(
         ServerCommand::Monitor => connection::monitor(call),
         ServerCommand::Pfselftest => misc::pfselftest(call),
         ServerCommand::Ping => connection::ping(call),
+        ServerCommand::Psubscribe => pubsub::subscribe(call, Subscription::Pattern),
+        ServerCommand::Publish => pubsub::publish(call),
+        ServerCommand::Pubsub => pubsub::pubsub(call),
+        ServerCommand::Punsubscribe => pubsub::unsubscribe(call, Subscription::Pattern),
         ServerCommand::Quit => connection::quit(call),
         ServerCommand::Readonly => cluster::readonly(call),
         ServerCommand::Readwrite => cluster::readwrite(call),
@@ -79,7 +85,12 @@ pub fn execute(
         ServerCommand::Select => connection::select(call),
         ServerCommand::Shutdown => persistence::shutdown(call),
         ServerCommand::Slowlog => slowlog::slowlog(call),
+        ServerCommand::Spublish => pubsub::spublish(call),
+        ServerCommand::Ssubscribe => pubsub::subscribe(call, Subscription::ShardChannel),
+        ServerCommand::Subscribe => pubsub::subscribe(call, Subscription::Channel),
+        ServerCommand::Sunsubscribe => pubsub::unsubscribe(call, Subscription::ShardChannel),
         ServerCommand::Time => misc::time(call),
+        ServerCommand::Unsubscribe => pubsub::unsubscribe(call, Subscription::Channel),
         ServerCommand::Wait => misc::wait(call),
         // The dispatcher executes them; UNWATCH comes here from a transaction.
         ServerCommand::Discard

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::waiter::Waiter;
 use crate::command::CommandSpec;
 use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
+use crate::pubsub::Inbox;
 use crate::shard::Mailbox;
 
 /// What others may see and change of a connection.
@@ -70,6 +71,8 @@ pub struct Client {
     pub monitor: AtomicBool,
     /// Lines for a monitor that its connection has not taken yet.
     pub feed: Mutex<Vec<u8>>,
+    /// Its subscriptions, and the pushes that its connection has not taken yet.
+    pub inbox: Arc<Inbox>,
     /// It is to be closed.
     killed: AtomicBool,
     /// Its name and its library's.
@@ -94,6 +97,7 @@ impl Client {
     pub fn new(id: u64, peer: SocketAddr, local: SocketAddr, fd: i32, now_ms: i64, authenticated: bool) -> Arc<Self> {
         let mailbox = Mailbox::new();
         mailbox.set_origin(crate::stats::slowlog::Origin { address: peer.to_string(), name: String::new() });
+        let woken = Arc::clone(&mailbox);
         Arc::new(Self {
             id,
             peer,
@@ -123,6 +127,7 @@ impl Client {
             waiter: Mutex::default(),
             monitor: AtomicBool::new(false),
             feed: Mutex::default(),
+            inbox: Inbox::new(id, move || woken.poke()),
             killed: AtomicBool::new(false),
             labels: Mutex::default(),
             mailbox,
@@ -138,6 +143,11 @@ impl Client {
     /// Whether it was ordered to close.
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
+    }
+
+    /// Is true for a monitor or a subscriber. Such a client may be silent for any time.
+    pub fn is_listening(&self) -> bool {
+        self.monitor.load(Ordering::Relaxed) || self.inbox.is_subscribed()
     }
 
     /// Changes the client's name.

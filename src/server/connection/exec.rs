@@ -58,10 +58,12 @@ impl BlockReplies {
 }
 
 /// Is true if nobody can tell that the block was executed before the commands in front of it. Then a block that is refused
-/// leaves the whole transaction unexecuted.
+/// leaves the whole transaction unexecuted. Messages belong behind the block: their receivers must find its writes.
 fn may_begin_with_block(commands: &[Queued]) -> bool {
-    use ServerCommand::{Echo, Ping, Select};
-    let first = commands.iter().find(|queued| !matches!(queued.spec.handler, Handler::Server(Echo | Ping | Select)));
+    use ServerCommand::{Echo, Ping, Publish, Select, Spublish};
+    let first = commands
+        .iter()
+        .find(|queued| !matches!(queued.spec.handler, Handler::Server(Echo | Ping | Select | Publish | Spublish)));
     first.is_none_or(|queued| !matches!(queued.spec.handler, Handler::Server(_)))
 }
 
@@ -79,7 +81,9 @@ impl Connection {
     pub(super) async fn exec(&mut self, transaction: Exec) -> Result<(), End> {
         let is_silent = self.session.reply_mode != ReplyMode::On;
         let mut audience = Audience { gone: None, is_silent };
+        self.session.is_in_exec = true;
         self.execute_commands(transaction, &mut audience).await;
+        self.session.is_in_exec = false;
         self.session.unwatch(&self.server);
         if is_silent && self.session.reply_mode == ReplyMode::SkipNext {
             // EXEC was the command whose reply is skipped.
@@ -109,13 +113,22 @@ impl Connection {
         let protocol = self.session.protocol;
         self.answer(audience, |out| out.reply(protocol).array(commands.len()));
         let mut turn_began = clock::instant();
+        let mut has_failed = false;
         for queued in &commands {
-            if let Handler::Server(command) = queued.spec.handler {
+            let needs_block = match queued.spec.handler {
+                Handler::Server(command) => matches!(command, ServerCommand::Publish | ServerCommand::Spublish),
+                _ => true,
+            };
+            if let Some(block) = block.take_if(|_| needs_block) {
+                let replies = self.execute_block(block, audience).await;
+                has_failed = !is_executed(&replies.outcome);
+                block_replies = BlockReplies::of(replies);
+            }
+            if let Handler::Server(command) = queued.spec.handler
+                && !(needs_block && has_failed)
+            {
                 self.serve_queued(queued, command, audience).await;
             } else {
-                if let Some(block) = block.take() {
-                    block_replies = BlockReplies::of(self.execute_block(block, audience).await);
-                }
                 self.answer(audience, |out| {
                     out.reply(protocol).raw(block_replies.next());
                     out.close_large();

@@ -8,6 +8,7 @@ pub mod buffers;
 pub mod clients;
 mod exec;
 pub mod monitor;
+pub mod pushes;
 pub mod read_ahead;
 pub mod serve;
 pub mod session;

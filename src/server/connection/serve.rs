@@ -93,6 +93,7 @@ pub async fn serve(server: Arc<Server>, stream: TcpStream, client: Arc<Client>) 
 impl Drop for Connection {
     /// Also after a panic, so that no client is listed that is not there.
     fn drop(&mut self) {
+        self.session.end_pushes(&self.server);
         let client = &self.session.client;
         if std::thread::panicking() {
             tracing::error!(client = %client.peer, id = client.id, "a defect of the server ends a connection: its last command panicked");
@@ -179,6 +180,9 @@ impl Connection {
         self.session.reply_start = usize::MAX;
         dispatcher.finish();
         self.release_input();
+        if matches!(step, Step::Drained | Step::Yield) && self.batches.is_empty() {
+            self.session.take_pushes(&server, &mut self.socket.output);
+        }
         // What a monitor does not take stays in its feed, which has a bound of its own.
         if self.session.client.monitor.load(Ordering::Relaxed) && self.socket.output.unsent() < OUTPUT_TURN_BYTES {
             let feed = std::mem::take(&mut *self.session.client.feed.lock());
@@ -408,6 +412,13 @@ impl Connection {
                 return Poll::Ready(end);
             }
         }
+        if reads && self.session.client.inbox.has_pushes() {
+            self.session.take_pushes(&self.server, &mut self.socket.output);
+            if let Err(end) = self.flush() {
+                return Poll::Ready(end);
+            }
+            self.note_buffers();
+        }
         if let Poll::Ready(end) = self.socket.poll_send(cx) {
             return Poll::Ready(end);
         }
@@ -451,7 +462,14 @@ impl Connection {
             if read || client.is_killed() || client.monitor.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            self.socket.look_after()?;
+            if client.inbox.has_pushes() {
+                // Publishers that are ready go first, so that one write has all their messages.
+                tokio::task::yield_now().await;
+                self.session.take_pushes(&self.server, &mut self.socket.output);
+                self.flush()?;
+            } else {
+                self.socket.look_after()?;
+            }
         }
     }
 

@@ -42,6 +42,10 @@ pub struct Session {
     pub asking: bool,
     /// Close after the replies so far were sent.
     pub closing: bool,
+    /// The client has a subscription.
+    pub is_subscribed: bool,
+    /// The reply to EXEC is being made. No push may come between its elements.
+    pub is_in_exec: bool,
     /// What was queued since MULTI, if a transaction is open.
     pub transaction: Option<Box<Transaction>>,
     pub(in crate::server) watches: Watches,
@@ -62,6 +66,8 @@ impl Session {
             read_policy: None,
             asking: false,
             closing: false,
+            is_subscribed: false,
+            is_in_exec: false,
             transaction: None,
             watches: Watches::default(),
             client,
@@ -94,6 +100,7 @@ impl Session {
     /// Chooses the RESP version.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
+        self.client.inbox.set_protocol(protocol);
         let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
         self.client.protocol.store(version, Ordering::Relaxed);
     }

@@ -101,15 +101,15 @@ impl Socket {
         let client = &self.client;
         let feed = if client.monitor.load(Ordering::Relaxed) { client.feed.lock().len() } else { 0 };
         let waiting = self.output.held() + feed;
-        let limits = &self.server.limits;
-        let hard = limits.output_hard_bytes.load(Ordering::Relaxed);
-        let soft = limits.output_soft_bytes.load(Ordering::Relaxed);
+        let limit = self.server.limits.output_of(client);
+        let hard = limit.hard_bytes.load(Ordering::Relaxed);
+        let soft = limit.soft_bytes.load(Ordering::Relaxed);
         let mut over = self.output.is_cut() || (hard > 0 && waiting > hard);
         over |= waiting > UNAUTHENTICATED_OUTPUT_MAX_BYTES && !self.server.admits(client);
         if soft > 0 && waiting > soft {
             let now = clock::now().0;
             let since = *self.soft_limit_since.get_or_insert(now);
-            over |= now - since >= limits.output_soft_ms.load(Ordering::Relaxed);
+            over |= now - since >= limit.soft_ms.load(Ordering::Relaxed);
         } else {
             self.soft_limit_since = None;
         }
@@ -129,7 +129,7 @@ impl Socket {
     pub(super) fn look_after(&mut self) -> Result<(), End> {
         let idle_ms = self.server.limits.idle_ms.load(Ordering::Relaxed);
         let silent_ms = clock::now().0 - self.client.active_ms.load(Ordering::Relaxed);
-        if idle_ms > 0 && silent_ms > idle_ms && !self.client.monitor.load(Ordering::Relaxed) {
+        if idle_ms > 0 && silent_ms > idle_ms && !self.client.is_listening() {
             tracing::debug!(client = %self.client.peer, "closing an idle client");
             return Err(End::Gone);
         }

@@ -29,6 +29,7 @@ use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::commands;
 use crate::server::connection::clients::Client;
+use crate::server::connection::pushes::check_listener;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::redact::redacted;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, Pending};
@@ -147,6 +148,9 @@ impl<'s> Dispatcher<'s> {
         args: &[&[u8]],
         out: &mut ReplyBuffer,
     ) -> Outcome {
+        if batches.is_empty() {
+            session.take_pushes(self.server, out);
+        }
         session.reply_start = out.len();
         if session.reply_mode == ReplyMode::On {
             self.dispatch_loudly(session, batches, args, out)
@@ -234,6 +238,9 @@ impl<'s> Dispatcher<'s> {
         }
         if !session.authenticated && !spec.flags.has(Flags::NO_AUTH) && !self.server.admits(&session.client) {
             return Err(NO_AUTH);
+        }
+        if session.only_listens() {
+            check_listener(spec, args)?;
         }
         Ok(spec)
     }

@@ -8,6 +8,7 @@
 //! Commands about the session or the process (PING, SELECT, CONFIG, INFO …) are executed here, one after the other, those
 //! before the first read or write of the transaction before the block, all others after it. When keys are watched the
 //! block is first, for it decides whether anything is executed. It is also first if only SELECT, PING and ECHO are before it.
+//! PUBLISH and SPUBLISH always come after the block, and only if it was executed.
 //! SELECT decides the database of what follows it, as if all were executed in order.
 //!
 //! All keys of a transaction, watched ones included, are in one slot, unless the server has one shard only. The commands

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Writer;
+use crate::pubsub::Subscription;
 use crate::server::Server;
 use crate::settings::Setting;
 use crate::stats::counters::{BUCKETS, bucket_bound};
@@ -38,10 +39,10 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     ]);
     out.field("keyspace_hits", shard.hits.load(Relaxed));
     out.field("keyspace_misses", shard.misses.load(Relaxed));
+    out.field("pubsub_channels", server.pubsub.count(Subscription::Channel));
+    out.field("pubsub_patterns", server.pubsub.count(Subscription::Pattern));
+    out.field("pubsubshard_channels", server.pubsub.count(Subscription::ShardChannel));
     out.zeros(&[
-        "pubsub_channels",
-        "pubsub_patterns",
-        "pubsubshard_channels",
         "latest_fork_usec",
         "total_forks",
         "migrate_cached_sockets",

@@ -1,0 +1,122 @@
+//! Carries published messages to the other nodes.
+//!
+//! Each peer has its own queue and task, so a slow peer holds up nobody else. The task has one chunk under way at a time,
+//! and the next gathers meanwhile. It repeats a chunk whose answer was lost. The peer knows a repetition by its number.
+//!
+//! ```text
+//! request  the sender's process u64 | number of the chunk u64 | records, see `pubsub::channels`
+//! answer   empty
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use super::node::ClusterNode;
+use super::services;
+use crate::bus::{Body, Bus, Class, Incoming};
+use crate::clock;
+use crate::codec::{DecodeError, Reader};
+use crate::level::Level;
+use crate::limits::PUBLISH_RETRY_MAX;
+use crate::pubsub::{PeerQueue, PubSub};
+use crate::types::NodeId;
+
+/// The pause before a chunk is repeated.
+const RETRY: Duration = Duration::from_millis(50);
+/// Losses of one peer are logged at most once in this time.
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
+
+/// By sender, the process and the number of the last chunk that was delivered.
+type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
+
+/// Delivers the messages of other nodes, and sends them this node's.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let (weak, delivered) = (Arc::downgrade(node), Arc::<Delivered>::default());
+    node.bus.serve(
+        services::PUBLISH,
+        Arc::new(move |incoming| {
+            let (weak, delivered) = (weak.clone(), Arc::clone(&delivered));
+            Box::pin(async move {
+                let node = weak.upgrade().ok_or("the node is going down")?;
+                let pubsub = Arc::clone(&node.factory.pubsub);
+                let delivering = async move {
+                    deliver(&pubsub, &delivered, &incoming).map(|()| Body::default()).map_err(|error| error.to_string())
+                };
+                node.on_workers(delivering).await
+            })
+        }),
+    );
+    tokio::spawn(follow_peers(Arc::clone(node)));
+}
+
+fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Result<(), DecodeError> {
+    let mut reader = Reader::new(&incoming.payload, "published messages");
+    let (process, number) = (reader.u64()?, reader.u64()?);
+    // Held to the end: the answer to a repetition must not let the next chunk overtake the original.
+    let mut delivered = delivered.lock();
+    if delivered.get(&incoming.node).is_some_and(|last| last.0 == process && last.1 >= number) {
+        return Ok(());
+    }
+    delivered.insert(incoming.node, (process, number));
+    pubsub.receive(reader.take_rest())
+}
+
+/// Keeps a queue and a task for each other node of the metadata.
+async fn follow_peers(node: Arc<ClusterNode>) {
+    let mut states = loop {
+        let joined = node.joined.notified();
+        match node.metadata() {
+            Some(metadata) => break metadata.watch(),
+            None => joined.await,
+        }
+    };
+    let mut peers: BTreeMap<NodeId, (Arc<PeerQueue>, JoinHandle<()>)> = BTreeMap::new();
+    loop {
+        let state = Arc::clone(&states.borrow_and_update());
+        peers.extract_if(.., |peer, _| !state.nodes.contains_key(peer)).for_each(|(_, (_, task))| task.abort());
+        for &peer in state.nodes.keys().filter(|&&peer| peer != node.number) {
+            peers.entry(peer).or_insert_with(|| {
+                let queue = Arc::<PeerQueue>::default();
+                let sending = send_forever(Arc::clone(&node.bus), node.process, peer, Arc::clone(&queue));
+                (queue, node.bus.runtime().spawn(sending))
+            });
+        }
+        node.factory.pubsub.set_peers(peers.values().map(|(queue, _)| Arc::clone(queue)).collect());
+        if states.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn send_forever(bus: Arc<Bus>, process: u64, peer: NodeId, queue: Arc<PeerQueue>) {
+    let mut quiet_until = clock::instant();
+    for number in 0..u64::MAX {
+        let records = Bytes::from(queue.next().await);
+        if !Level::MEMBERSHIP.is_in_force() {
+            continue;
+        }
+        let head = [process.to_le_bytes(), number.to_le_bytes()].concat();
+        let begun = clock::instant();
+        loop {
+            let mut body = Body::from(head.clone());
+            body.push(records.clone());
+            if bus.call(&peer.into(), Class::Forward, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await.is_ok() {
+                break;
+            }
+            if begun.elapsed() >= PUBLISH_RETRY_MAX {
+                queue.clear();
+                break;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        if begun >= quiet_until && queue.take_dropped() {
+            quiet_until = begun + WARNING_PAUSE;
+            tracing::warn!(node = peer.0, "a node is away or too slow: its subscribers have missed messages");
+        }
+    }
+}

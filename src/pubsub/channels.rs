@@ -1,0 +1,165 @@
+//! Channels and patterns with their subscribers.
+//!
+//! A message for another node is this record:
+//!
+//! ```text
+//! 1 for a shard channel, else 0: u8 | length varint, channel | length varint, message
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::inbox::{Inbox, Subscription};
+use super::peer_queue::PeerQueue;
+use crate::codec::{DecodeError, Reader, push_sized};
+use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
+use crate::resp::{Protocol, Reply};
+use crate::types::glob::Pattern;
+
+/// The subscriptions of all clients of the process.
+#[derive(Default)]
+pub struct PubSub {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// By kind of subscription.
+    topics: [HashMap<Vec<u8>, Topic>; 3],
+    peers: Vec<Arc<PeerQueue>>,
+    /// The hard output limit of subscribers; 0 for none.
+    limit_bytes: usize,
+    /// Room for the push that is being delivered.
+    encoded: Vec<u8>,
+}
+
+/// A channel or a pattern that has subscribers.
+struct Topic {
+    pattern: Option<Box<Pattern>>,
+    subscribers: BTreeMap<u64, Arc<Inbox>>,
+}
+
+impl PubSub {
+    /// Publishes a message on all nodes. Answers how many subscriptions of this node got it.
+    pub fn publish(&self, channel: &[u8], message: &[u8]) -> usize {
+        self.state.lock().publish(false, channel, message)
+    }
+
+    /// The same for a shard channel.
+    pub fn publish_sharded(&self, channel: &[u8], message: &[u8]) -> usize {
+        self.state.lock().publish(true, channel, message)
+    }
+
+    /// Delivers the messages that another node has published.
+    ///
+    /// # Errors
+    /// When a record is damaged. Those before it are delivered.
+    pub fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
+        let mut reader = Reader::new(records, "published messages");
+        while reader.remaining() > 0 {
+            let (is_sharded, channel, message) = (reader.flag()?, reader.sized()?, reader.sized()?);
+            self.state.lock().deliver(is_sharded, channel, message);
+        }
+        Ok(())
+    }
+
+    /// Replaces the queues to the other nodes.
+    pub fn set_peers(&self, peers: Vec<Arc<PeerQueue>>) {
+        self.state.lock().peers = peers;
+    }
+
+    /// Sets the bytes of messages at which an inbox overflows; 0 for [`INBOX_MAX_BYTES`].
+    pub fn set_limit(&self, bytes: usize) {
+        self.state.lock().limit_bytes = bytes;
+    }
+
+    /// Adds a subscription. `confirm` is called when the inbox counts it, and before the first message can arrive.
+    pub fn subscribe(&self, inbox: &Arc<Inbox>, kind: Subscription, name: &[u8], confirm: impl FnOnce()) {
+        inbox.change(kind, |names| names.insert(name.to_vec()));
+        confirm();
+        let pattern = (kind == Subscription::Pattern).then(|| Box::new(Pattern::new(name, false)));
+        let new = Topic { pattern, subscribers: BTreeMap::new() };
+        let topics = &mut self.state.lock().topics[kind as usize];
+        topics.entry(name.to_vec()).or_insert(new).subscribers.insert(inbox.id, Arc::clone(inbox));
+    }
+
+    /// Removes a subscription, if the client has it. No message of it arrives afterwards.
+    pub fn unsubscribe(&self, inbox: &Inbox, kind: Subscription, name: &[u8]) {
+        inbox.change(kind, |names| names.remove(name));
+        let topics = &mut self.state.lock().topics[kind as usize];
+        let Some(topic) = topics.get_mut(name) else { return };
+        topic.subscribers.remove(&inbox.id);
+        if topic.subscribers.is_empty() {
+            topics.remove(name);
+            // Each message walks the table of patterns, with its empty places.
+            topics.shrink_to(4 * topics.len());
+        }
+    }
+
+    /// Removes all subscriptions of a client.
+    pub fn unsubscribe_all(&self, inbox: &Inbox) {
+        for kind in Subscription::ALL {
+            inbox.subscriptions(kind).iter().for_each(|name| self.unsubscribe(inbox, kind, name));
+        }
+    }
+
+    /// The channels or patterns that have subscribers.
+    pub fn names(&self, kind: Subscription) -> Vec<Vec<u8>> {
+        self.state.lock().topics[kind as usize].keys().cloned().collect()
+    }
+
+    /// Number of channels or patterns that have subscribers.
+    pub fn count(&self, kind: Subscription) -> usize {
+        self.state.lock().topics[kind as usize].len()
+    }
+
+    /// Is true if any client of this node has a subscription.
+    pub fn has_subscribers(&self) -> bool {
+        self.state.lock().topics.iter().any(|topics| !topics.is_empty())
+    }
+
+    /// Number of subscribers of a channel or pattern.
+    pub fn subscribers(&self, kind: Subscription, name: &[u8]) -> usize {
+        self.state.lock().topics[kind as usize].get(name).map_or(0, |topic| topic.subscribers.len())
+    }
+}
+
+impl State {
+    fn publish(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
+        for peer in &self.peers {
+            peer.push(|records| {
+                records.push(is_sharded.into());
+                push_sized(records, channel);
+                push_sized(records, message);
+            });
+        }
+        self.deliver(is_sharded, channel, message)
+    }
+
+    fn deliver(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
+        let Self { topics: [channels, patterns, shard_channels], limit_bytes, encoded, .. } = self;
+        let max_bytes = if *limit_bytes == 0 { INBOX_MAX_BYTES } else { *limit_bytes };
+        let mut send = |topic: &Topic, parts: &[&[u8]]| {
+            let mut reply = Reply::new(encoded, Protocol::Resp2);
+            reply.array(parts.len());
+            parts.iter().for_each(|part| reply.bulk(part));
+            topic.subscribers.values().for_each(|inbox| inbox.push_encoded(encoded, max_bytes));
+            encoded.clear();
+            encoded.shrink_to(POOLED_BUFFER_MAX_BYTES);
+            topic.subscribers.len()
+        };
+        if is_sharded {
+            return shard_channels.get(channel).map_or(0, |topic| send(topic, &[b"smessage", channel, message]));
+        }
+        let mut receivers = channels.get(channel).map_or(0, |topic| send(topic, &[b"message", channel, message]));
+        for (name, topic) in &*patterns {
+            if topic.pattern.as_ref().is_some_and(|pattern| pattern.matches(channel)) {
+                receivers += send(topic, &[b"pmessage", name, channel, message]);
+            }
+        }
+        receivers
+    }
+}

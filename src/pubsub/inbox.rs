@@ -1,0 +1,150 @@
+//! A client as a receiver of pushes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+
+use crate::limits::INBOX_MAX_BYTES;
+use crate::resp::{Protocol, Reply};
+
+/// Room that an empty inbox takes for its first push, so that the next few need no more.
+const FIRST_ROOM_BYTES: usize = 1024;
+
+/// The kinds of subscription. Each has its own names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subscription {
+    /// `SUBSCRIBE`
+    Channel,
+    /// `PSUBSCRIBE`
+    Pattern,
+    /// `SSUBSCRIBE`
+    ShardChannel,
+}
+
+impl Subscription {
+    /// All kinds.
+    pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
+}
+
+/// An inbox has exceeded its limit and lost pushes. Its connection has to end.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Overflow;
+
+/// The subscriptions of a client, and the pushes that its connection has not taken yet.
+pub struct Inbox {
+    /// The client's id.
+    pub(super) id: u64,
+    state: Mutex<State>,
+    /// Changed only while `state` is locked.
+    has_pushes: AtomicBool,
+    is_subscribed: AtomicBool,
+    /// By kind of subscription.
+    names: Mutex<[BTreeSet<Vec<u8>>; 3]>,
+    wake: Box<dyn Fn() + Send + Sync>,
+}
+
+#[derive(Default)]
+struct State {
+    bytes: Vec<u8>,
+    protocol: Protocol,
+    has_overflowed: bool,
+}
+
+impl Inbox {
+    /// An empty inbox. It calls `wake` when it ceases to be empty.
+    pub fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            state: Mutex::default(),
+            has_pushes: AtomicBool::new(false),
+            is_subscribed: AtomicBool::new(false),
+            names: Mutex::default(),
+            wake: Box::new(wake),
+        })
+    }
+
+    /// Chooses the RESP version of the pushes to come.
+    pub fn set_protocol(&self, protocol: Protocol) {
+        self.state.lock().protocol = protocol;
+    }
+
+    /// Is true if [`take`](Self::take) has something to say.
+    #[inline]
+    pub fn has_pushes(&self) -> bool {
+        self.has_pushes.load(Relaxed)
+    }
+
+    /// Takes all pushes.
+    ///
+    /// # Errors
+    /// When some were lost.
+    pub fn take(&self) -> Result<Vec<u8>, Overflow> {
+        let mut state = self.state.lock();
+        self.has_pushes.store(false, Relaxed);
+        if state.has_overflowed { Err(Overflow) } else { Ok(std::mem::take(&mut state.bytes)) }
+    }
+
+    /// Appends a push that is made for this client alone.
+    pub fn push(&self, write: impl FnOnce(&mut Reply<'_>)) {
+        self.append(INBOX_MAX_BYTES, |bytes, protocol| write(&mut Reply::new(bytes, protocol)));
+    }
+
+    /// Appends a push that is encoded as an array of strings. The RESP versions differ only in its first byte.
+    pub(super) fn push_encoded(&self, array: &[u8], max_bytes: usize) {
+        self.append(max_bytes, |bytes, protocol| {
+            let start = bytes.len();
+            bytes.extend_from_slice(array);
+            if protocol == Protocol::Resp3 {
+                bytes[start] = b'>';
+            }
+        });
+    }
+
+    #[inline]
+    fn append(&self, max_bytes: usize, write: impl FnOnce(&mut Vec<u8>, Protocol)) {
+        let mut state = self.state.lock();
+        if state.has_overflowed {
+            return;
+        }
+        let (is_first, protocol) = (!self.has_pushes(), state.protocol);
+        if is_first {
+            state.bytes.reserve(FIRST_ROOM_BYTES);
+            self.has_pushes.store(true, Relaxed);
+        }
+        write(&mut state.bytes, protocol);
+        if state.bytes.len() > max_bytes {
+            (state.bytes, state.has_overflowed) = (Vec::new(), true);
+        }
+        drop(state);
+        if is_first {
+            (self.wake)();
+        }
+    }
+
+    /// Is true if the client has a subscription of any kind.
+    #[inline]
+    pub fn is_subscribed(&self) -> bool {
+        self.is_subscribed.load(Relaxed)
+    }
+
+    /// The channels or patterns that the client has subscribed to.
+    pub fn subscriptions(&self, kind: Subscription) -> Vec<Vec<u8>> {
+        self.names.lock()[kind as usize].iter().cloned().collect()
+    }
+
+    /// Number of subscriptions of a kind.
+    pub fn count(&self, kind: Subscription) -> usize {
+        self.names.lock()[kind as usize].len()
+    }
+
+    /// Changes the client's own list of subscriptions.
+    pub(super) fn change<T>(&self, kind: Subscription, change: impl FnOnce(&mut BTreeSet<Vec<u8>>) -> T) -> T {
+        let mut names = self.names.lock();
+        let result = change(&mut names[kind as usize]);
+        self.is_subscribed.store(names.iter().any(|names| !names.is_empty()), Relaxed);
+        result
+    }
+}

@@ -1,0 +1,18 @@
+//! Pushes: the messages of channels, which a client gets without asking for each.
+//!
+//! A publisher encodes a message once and appends it to the [`Inbox`] of each subscriber. The subscriber's connection sends
+//! all that has gathered there with one write. The publisher also appends the message to a [`PeerQueue`] for each other
+//! node, which the cluster layer empties.
+//!
+//! # Invariants
+//! - Nothing here waits for a socket or locks a store. So the state machine may publish.
+//! - All subscribers of a node see messages in the same order.
+//! - Messages are not in the log. A subscriber gets each at most once.
+
+mod channels;
+mod inbox;
+mod peer_queue;
+
+pub use channels::PubSub;
+pub use inbox::{Inbox, Overflow, Subscription};
+pub use peer_queue::PeerQueue;

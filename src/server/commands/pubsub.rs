@@ -1,0 +1,103 @@
+//! The commands that subscribe and publish, and `PUBSUB`.
+
+use std::sync::Arc;
+
+use super::call::{Call, DONE, Executed};
+use crate::pubsub::Subscription::{self, Channel, Pattern, ShardChannel};
+use crate::resp::Reply;
+use crate::types::glob;
+
+/// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
+pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
+    let (server, args, inbox) = (call.server, call.args, Arc::clone(&call.session.client.inbox));
+    for name in &args[1..] {
+        server.pubsub.subscribe(&inbox, kind, name, || confirm(call, kind, Some(name)));
+    }
+    call.session.is_subscribed = true;
+    DONE
+}
+
+/// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
+pub(super) fn unsubscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
+    let inbox = Arc::clone(&call.session.client.inbox);
+    let names = match &call.args[1..] {
+        [] => inbox.subscriptions(kind),
+        named => named.iter().map(|name| name.to_vec()).collect(),
+    };
+    for name in &names {
+        call.server.pubsub.unsubscribe(&inbox, kind, name);
+        confirm(call, kind, Some(name));
+    }
+    if names.is_empty() {
+        confirm(call, kind, None);
+    }
+    call.session.is_subscribed = inbox.is_subscribed();
+    DONE
+}
+
+/// Confirms a change of subscriptions. The confirmation is a push: it keeps its place among the messages, and
+/// `CLIENT REPLY OFF` does not drop it. In a transaction it is an element of the reply to EXEC.
+fn confirm(call: &mut Call<'_>, kind: Subscription, name: Option<&[u8]>) {
+    let inbox = &call.session.client.inbox;
+    let count = match kind {
+        Channel | Pattern => inbox.count(Channel) + inbox.count(Pattern),
+        ShardChannel => inbox.count(ShardChannel),
+    };
+    let command = call.args[0].to_ascii_lowercase();
+    let write = |reply: &mut Reply<'_>| {
+        reply.push(3);
+        reply.bulk(&command);
+        match name {
+            Some(name) => reply.bulk(name),
+            None => reply.null(),
+        }
+        reply.integer(count as i64);
+    };
+    if call.session.is_in_exec { write(&mut call.reply()) } else { inbox.push(write) }
+}
+
+/// `PUBLISH channel message`
+pub(super) fn publish(call: &mut Call<'_>) -> Executed {
+    call.integer(call.server.pubsub.publish(call.args[1], call.args[2]) as i64)
+}
+
+/// `SPUBLISH shardchannel message`
+pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
+    call.integer(call.server.pubsub.publish_sharded(call.args[1], call.args[2]) as i64)
+}
+
+/// `PUBSUB subcommand …`
+pub(super) fn pubsub(call: &mut Call<'_>) -> Executed {
+    match call.subcommand().as_str() {
+        "CHANNELS" if call.args.len() <= 3 => channels(call, Channel),
+        "HELP" => call.help("PUBSUB"),
+        "NUMPAT" => call.integer(call.server.pubsub.count(Pattern) as i64),
+        "NUMSUB" => numsub(call, Channel),
+        "SHARDCHANNELS" if call.args.len() <= 3 => channels(call, ShardChannel),
+        "SHARDNUMSUB" => numsub(call, ShardChannel),
+        _ => Err(call.wrong_subcommand()),
+    }
+}
+
+fn channels(call: &mut Call<'_>, kind: Subscription) -> Executed {
+    let mut names = call.server.pubsub.names(kind);
+    if let Some(pattern) = call.args.get(2) {
+        let pattern = glob::Pattern::new(pattern, false);
+        names.retain(|name| pattern.matches(name));
+    }
+    let mut reply = call.reply();
+    reply.array(names.len());
+    names.iter().for_each(|name| reply.bulk(name));
+    DONE
+}
+
+fn numsub(call: &mut Call<'_>, kind: Subscription) -> Executed {
+    let (server, names) = (call.server, &call.args[2..]);
+    let mut reply = call.reply();
+    reply.array(2 * names.len());
+    for name in names {
+        reply.bulk(name);
+        reply.integer(server.pubsub.subscribers(kind, name) as i64);
+    }
+    DONE
+}

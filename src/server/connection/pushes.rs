@@ -1,0 +1,78 @@
+//! A session's side of pushes: they go from the client's inbox to its output between two replies.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::session::Session;
+use crate::command::{CommandError, CommandSpec, Handler, ServerCommand, find_subcommand};
+use crate::pubsub::Overflow;
+use crate::resp::{Protocol, ReplyBuffer};
+use crate::server::Server;
+
+impl Session {
+    /// Moves the pushes that have arrived behind the replies. The caller sees to it that no read waits for its reply.
+    #[inline]
+    pub(in crate::server) fn take_pushes(&self, server: &Server, out: &mut ReplyBuffer) {
+        if self.client.inbox.has_pushes() && !self.is_in_exec && !self.closing {
+            self.move_pushes(server, out);
+        }
+    }
+
+    fn move_pushes(&self, server: &Server, out: &mut ReplyBuffer) {
+        match self.client.inbox.take() {
+            Ok(mut pushes) => {
+                if !out.is_empty() {
+                    // Spare room counts against the output limit.
+                    pushes.shrink_to_fit();
+                }
+                if self.is_subscribed {
+                    // The socket enforces the limit of subscribers.
+                    out.limit(0);
+                }
+                out.push(pushes);
+                out.limit(server.limits.replies_max_bytes.load(Relaxed));
+            }
+            Err(Overflow) => {
+                tracing::warn!(client = %self.client.peer, id = self.client.id, "closing a client whose messages exceed its output limit");
+                server.stats.output_limit_disconnections.fetch_add(1, Relaxed);
+                self.client.kill();
+            }
+        }
+    }
+
+    /// Ends all pushes, and drops those that wait.
+    pub(in crate::server) fn end_pushes(&mut self, server: &Server) {
+        server.pubsub.unsubscribe_all(&self.client.inbox);
+        self.is_subscribed = false;
+        if self.client.inbox.take().is_err() {
+            self.client.kill();
+        }
+    }
+
+    /// Is true if the client could not tell a reply from a message: RESP2 has no type for pushes.
+    #[inline]
+    pub(in crate::server) fn only_listens(&self) -> bool {
+        self.is_subscribed && self.protocol == Protocol::Resp2
+    }
+}
+
+/// Refuses the commands that a subscriber may not send in RESP2.
+#[cold]
+pub(in crate::server) fn check_listener(spec: &CommandSpec, args: &[&[u8]]) -> Result<(), CommandError> {
+    use ServerCommand::{
+        Ping, Psubscribe, Punsubscribe, Quit, Reset, Ssubscribe, Subscribe, Sunsubscribe, Unsubscribe,
+    };
+    if let Handler::Server(
+        Subscribe | Psubscribe | Ssubscribe | Unsubscribe | Punsubscribe | Sunsubscribe | Ping | Quit | Reset,
+    ) = spec.handler
+    {
+        return Ok(());
+    }
+    let name = match args.get(1).and_then(|name| find_subcommand(spec, name)) {
+        Some(subcommand) => format!("{}|{}", spec.name, subcommand.name),
+        None => spec.name.to_owned(),
+    };
+    Err(CommandError::Text(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        name.to_ascii_lowercase()
+    )))
+}
