@@ -7,10 +7,11 @@
 //! | `node-id` | the name of the node, made once: 40 hexadecimal digits |
 //! | `CACHE` | only where nothing outlives the process (`appendonly no`): the data here may be deleted |
 //! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
+//! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/users.rs`) |
 //! | `BOOT` | the boot id of the machine at the last start |
 //! | `CLEAN` | only between a clean shutdown and the next start: the boot id of the machine |
 //!
-//! Each file but `cluster-id` is one line. `node-id` and `cluster-id` are a node's identity: with them it finds its cluster
+//! Each file but `cluster-id` and `cluster-users` is one line. `node-id` and `cluster-id` are a node's identity: with them it finds its cluster
 //! again, and gets back from it whatever else is lost. The operating system drops the lock with the process, however it ends, so
 //! a `LOCK` file that is there means nothing by itself.
 //!

@@ -12,6 +12,7 @@
 //! | [`pubsub`] | pushes to clients: messages of channels, invalidations of cached keys |
 //! | [`storage`] | a shard's typed store, with three engines |
 //! | [`command`] | the table of all commands and their handlers |
+//! | [`acl`] | users and their permissions |
 //! | [`raft`] | the shared write-ahead log and raft groups |
 //! | [`settings`] | the settings, their files and their checks |
 //! | [`stats`] | what is counted and timed |
@@ -24,6 +25,7 @@
 //!
 //! `ARCHITECTURE.md` tells how a request passes through them.
 
+pub mod acl;
 pub mod bus;
 pub mod cli;
 pub mod clock;

@@ -21,6 +21,12 @@ pub const BULK_MAX_BYTES_MAX: i64 = 4095 * 1024 * 1024;
 pub const UNAUTHENTICATED_MAX_ARGS: i64 = 10;
 /// Longest argument before authentication, in bytes (Redis: 16 KiB).
 pub const UNAUTHENTICATED_MAX_BULK_BYTES: i64 = 16 * 1024;
+/// Bytes that ACL LOG keeps of a key, of a name, and of the description of a client.
+pub const ACL_LOG_TEXT_MAX_BYTES: usize = 4096;
+/// Bytes of the rules of all users of a cluster. Each change writes them all to the metadata.
+pub const ACL_USERS_MAX_BYTES: usize = 1024 * 1024;
+/// Changes of a cluster's users that the nodes which made them can recognise afterwards.
+pub const ACL_CHANGES_KEPT: usize = 256;
 /// Bytes of requests that are kept of a client that has not authenticated (Redis: 1 MiB).
 pub const UNAUTHENTICATED_QUERY_MAX_BYTES: usize = 1024 * 1024;
 /// Bytes of unsent replies at which a client that has not authenticated is closed, as in Redis.

@@ -26,6 +26,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("pubsub", &["types", "resp"]),
     ("storage", &["types"]),
     ("command", &["types", "resp", "storage"]),
+    ("acl", &["types", "command"]),
     ("raft", &["types", "bus"]),
     ("settings", &["types", "datadir", "storage"]),
     ("stats", &["types", "clock", "command"]),
@@ -34,14 +35,14 @@ const LAYERS: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard",
+            "shard", "acl",
         ],
     ),
     (
         "server",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard", "cluster",
+            "shard", "acl", "cluster",
         ],
     ),
     ("cli", &["types", "clock", "resp", "storage", "settings", "server"]),
@@ -54,7 +55,7 @@ const LEAVES: &[&str] = &["codec", "fail_point", "level", "limits", "runtime"];
 const COMMAND_MAY_USE_OF_RESP: &[&str] = &["Reply", "ReplyBuffer", "Protocol"];
 
 /// Layers that compute the same on every replica.
-const PURE_LAYERS: &[&str] = &["types", "resp", "storage", "command"];
+const PURE_LAYERS: &[&str] = &["types", "resp", "storage", "command", "acl"];
 
 /// What would make replicas differ, or make these layers wait.
 const IMPURE: &[(&str, &str)] = &[

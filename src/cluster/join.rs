@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::ask;
 use super::node::ClusterNode;
 use super::services;
+use super::users::has_users;
 use crate::bus::Answer;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::keyspace_records::{first_values, wanted_value};
@@ -97,8 +98,7 @@ impl ClusterNode {
     /// Whether a node may join without an operator. An unguarded bus must not open a way around the clients' password.
     fn replaces_wiped_nodes(&self) -> bool {
         let settings = &self.factory.settings;
-        settings.bool(Setting::ReplaceWipedNodes)
-            && (self.bus.is_guarded() || settings.string(Setting::Requirepass).is_empty())
+        settings.bool(Setting::ReplaceWipedNodes) && (self.bus.is_guarded() || !has_users(self))
     }
 
     /// The name of the node whose bus listens at an address, if it is empty and may take the place of another.

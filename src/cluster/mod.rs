@@ -81,5 +81,6 @@ pub mod status;
 pub mod subscriber;
 mod surplus;
 mod survey;
+pub mod users;
 
 pub use node::ClusterNode;

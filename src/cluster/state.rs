@@ -7,6 +7,7 @@
 //! | name | value |
 //! |---|---|
 //! | `keyspace/…`, `keyspaces` | lists of keyspaces, see `keyspaces` |
+//! | `acl/users` | the users of all nodes, see `users` |
 //! | `cluster/id` | the cluster's number, 16 bytes |
 //! | `cluster/level` | the feature level in force, one byte; [`Level::FIRST`] when it is not there |
 //! | `cluster/paused` | nothing: no moves begin |

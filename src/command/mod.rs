@@ -11,6 +11,7 @@
 //! - Reads cannot change the store: [`ReadContext`] has no mutators.
 
 mod blocking;
+pub mod categories;
 pub mod context;
 pub mod cursor;
 pub mod docs;

@@ -262,6 +262,7 @@ pub enum Handler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is the command of its name")]
 pub enum ServerCommand {
+    Acl,
     Asking,
     Auth,
     Bgsave,

@@ -31,6 +31,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     databases::COMMANDS,
     ranges::COMMANDS,
     server::CONNECTION_COMMANDS,
+    server::ACL_COMMANDS,
     server::CLUSTER_COMMANDS,
     server::PUBSUB_COMMANDS,
     server::PROCESS_COMMANDS,

@@ -16,6 +16,7 @@ pub mod logging;
 pub mod memory;
 pub mod process;
 mod redact;
+pub mod registry;
 pub mod repair;
 pub mod replies;
 pub mod run;
@@ -23,6 +24,7 @@ pub mod save;
 mod signals;
 mod supervisor;
 mod threads;
+mod users;
 pub mod version;
 
 pub use process::Server;

@@ -12,6 +12,7 @@ use super::connection::monitor::Monitors;
 use super::ending::Ends;
 use super::keyspaces::KnownKeyspaces;
 use super::memory;
+use super::registry::Registry;
 use super::save::Saves;
 use crate::clock;
 use crate::cluster::errors::OUT_OF_MEMORY;
@@ -49,7 +50,7 @@ pub struct HotLimits {
     pub clients_max: AtomicUsize,
     /// `timeout` in ms; 0 for none.
     pub idle_ms: AtomicI64,
-    /// A password is set.
+    /// The default user has a password or is disabled.
     pub password_required: AtomicBool,
     /// Commands for keys that another node leads are not executed: `cluster-routing redirect`.
     pub redirects: AtomicBool,
@@ -86,6 +87,8 @@ pub enum PauseMode {
 
 /// How often a client looks for itself whether a pause is over: the clock by which it ends may be changed.
 const PAUSE_LOOK_MS: i64 = 1000;
+/// How often it looks whether the node has got its cluster's users.
+const USERS_LOOK: Duration = Duration::from_millis(10);
 
 /// A pause of clients.
 #[derive(Default)]
@@ -135,6 +138,8 @@ pub struct Server {
     pub log: Arc<SharedLog>,
     /// The data directory, locked.
     pub data_dir: DataDir,
+    /// The users.
+    pub acl: Registry,
     /// Connections.
     pub clients: Clients,
     /// Clients that are shown all commands.
@@ -190,6 +195,7 @@ impl Server {
             cluster,
             log,
             data_dir,
+            acl: Registry::default(),
             clients: Clients::default(),
             monitors: Monitors::default(),
             pubsub,
@@ -321,6 +327,9 @@ impl Server {
 
     /// Waits until a pause is over, or may be.
     pub async fn wait_unpaused(&self) {
+        if self.acl.is_awaited() {
+            return tokio::time::sleep(USERS_LOOK).await;
+        }
         let mut over = std::pin::pin!(self.pause.over.notified());
         // From here on no end of the pause is missed.
         over.as_mut().enable();

@@ -6,12 +6,16 @@ use crate::settings::Setting;
 /// What stands in a secret's place.
 const REDACTED: &[u8] = b"(redacted)";
 
-/// The arguments without their secrets, if the command has any: passwords of AUTH and HELLO, and
+/// The arguments without their secrets, if the command has any: passwords of AUTH and HELLO, users and their rules, and
 /// settings that are secret.
 pub(super) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut shown = args.to_vec();
     match command {
         ServerCommand::Auth => shown[1..].fill(REDACTED),
+        ServerCommand::Acl => match args.get(1)?.to_ascii_lowercase().as_slice() {
+            b"setuser" | b"getuser" | b"deluser" | b"dryrun" => shown[2..].fill(REDACTED),
+            _ => return None,
+        },
         ServerCommand::Hello => {
             let mut at = 2;
             while let Some(option) = args.get(at) {

@@ -66,6 +66,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
     let port = addresses.first().map_or(0, SocketAddr::port);
     let access = Access::load(&settings)?;
+    let users = super::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = DataDir::open(&settings.dir())?;
     let clean = data_dir.take_clean_marker()?.is_some();
@@ -95,6 +96,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     let loading = load(settings, Loading { data_dir, port, access, machine_went_down, startup_memory, raft });
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
+    server.start_users(users).map_err(anyhow::Error::msg)?;
     let facts = BannerFacts {
         addresses: &addresses,
         node_id: server.data_dir.node_id(),
@@ -108,7 +110,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {
             // A client that came before would be told that its slot is not served, or be sent to who does not lead.
-            let _ = tokio::time::timeout(LEADERS_TIMEOUT, server.knows_leaders()).await;
+            let informed = async { tokio::join!(server.knows_leaders(), server.acl.confirmed()) };
+            let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
         }
     }
     tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));

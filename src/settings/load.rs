@@ -121,7 +121,8 @@ fn check_data_are_found(file: &Path, usual: &Path, dir: &Path) -> Result<(), Loa
 
 fn hint(name: &str) -> String {
     match name {
-        "include" | "loadmodule" | "rename-command" | "user" => "; it exists in Redis only".to_owned(),
+        "include" | "loadmodule" | "rename-command" => "; it exists in Redis only".to_owned(),
+        "user" => "; the setting users takes lines of the form 'user NAME RULE …'".to_owned(),
         _ => {
             let known = SETTINGS.iter().filter(|spec| !spec.hidden);
             suggest::hint(name, known.flat_map(|spec| spec.names()))

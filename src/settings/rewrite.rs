@@ -7,6 +7,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use super::error::RewriteError;
 use super::load::text_of;
 use super::spec::{Kind, Value};
 use super::store::Settings;
-use super::table::SETTINGS;
+use super::table::{SETTINGS, Setting};
 
 impl Settings {
     /// Rewrites the file that the settings were read from.
@@ -38,7 +39,7 @@ impl Settings {
         let mut document: DocumentMut =
             text.parse().map_err(|error: toml_edit::TomlError| RewriteError::Syntax(error.message().to_owned()))?;
         self.update(&mut document);
-        replace(path, document.to_string().as_bytes())?;
+        replace_file(path, document.to_string().as_bytes())?;
         Ok(())
     }
 
@@ -66,7 +67,7 @@ impl Settings {
                 }
                 written = true;
             }
-            if !written && default != now && !spec.is_for_nodes_only() {
+            if !written && default != now && (!spec.is_for_nodes_only() || spec.setting == Setting::Users) {
                 document.insert(spec.name, Item::Value(toml_value(spec.kind, &now)));
             }
         }
@@ -91,8 +92,8 @@ fn toml_value(kind: Kind, value: &Value) -> TomlValue {
 }
 
 /// Replaces a file in one step that also survives a crash: a new file is written beside it, synced,
-/// and given its name.
-fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+/// and given its name. It has the permissions of the old file; without one, only its owner may read it.
+pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     // Through a symbolic link the file that it points to is replaced, not the link.
     let path = match path.canonicalize() {
         Ok(target) => target,
@@ -103,7 +104,7 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::IsADirectory))?;
     let temporary = directory.join(format!(".{}.{}.tmp", name.to_string_lossy(), std::process::id()));
     let write = || {
-        let mut file = File::create(&temporary)?;
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         if let Ok(old) = fs::metadata(&path) {
             file.set_permissions(old.permissions())?;
         }

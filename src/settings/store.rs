@@ -309,6 +309,11 @@ impl Settings {
         self.store_all(vec![(setting, Value::Number(i64::try_from(value).unwrap_or(i64::MAX)))]);
     }
 
+    /// Changes the setting `users`, so that CONFIG REWRITE writes the users in force.
+    pub fn set_users(&self, lines: String) {
+        self.store_all(vec![(Setting::Users, Value::Text(lines))]);
+    }
+
     /// Whether a setting of `no`, `yes` and `local` (such as `enable-debug-command`) allows a client.
     pub fn consents(&self, setting: Setting, origin: Origin) -> bool {
         match self.word(setting) {

@@ -240,12 +240,16 @@ settings! {
         EnableProtectedConfigs: "enable-protected-configs", CONSENT, "no", START;
         /// Who may load modules. There are no modules.
         EnableModuleCommand: "enable-module-command", CONSENT, "no", COMPAT_START;
-        /// File of users.
-        Aclfile: "aclfile", Kind::String, "", COMPAT_START;
+        /// File of users, for the start, ACL LOAD and ACL SAVE. A relative path begins in `dir`.
+        Aclfile: "aclfile", Kind::String, "", START;
+        /// Users, where there is no `aclfile`: a line `user NAME RULE …` for each.
+        Users: "users", Kind::String, "", START.sensitive();
+        /// With no, this node admits the users of its configuration in the place of its cluster's: the way in after a lost password.
+        ObeyClusterUsers: "obey-cluster-users", Kind::Bool, "yes", START;
         /// Entries kept by ACL LOG.
-        AcllogMaxLen: "acllog-max-len", COUNT, "128", COMPAT;
+        AcllogMaxLen: "acllog-max-len", COUNT, "128", RUNTIME;
         /// Channels that a new user may use.
-        AclPubsubDefault: "acl-pubsub-default", Kind::Enum(&["allchannels", "resetchannels"]), "resetchannels", COMPAT;
+        AclPubsubDefault: "acl-pubsub-default", Kind::Enum(&["allchannels", "resetchannels"]), "resetchannels", RUNTIME;
     }
     Observability {
         /// How much is logged.

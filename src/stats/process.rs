@@ -30,6 +30,14 @@ pub struct Stats {
     pub query_limit_disconnections: AtomicU64,
     /// AUTH failures.
     pub auth_failures: AtomicU64,
+    /// Requests whose user had no permission for a command.
+    pub denied_commands: AtomicU64,
+    /// Requests whose user had no permission for a key.
+    pub denied_keys: AtomicU64,
+    /// Requests whose user had no permission for a channel.
+    pub denied_channels: AtomicU64,
+    /// Requests whose user had no permission for a database.
+    pub denied_databases: AtomicU64,
     /// Largest `used_memory` seen, in bytes.
     pub peak_memory: AtomicU64,
     rates: Mutex<[Rate; 3]>,
@@ -113,6 +121,10 @@ impl Stats {
             &self.output_limit_disconnections,
             &self.query_limit_disconnections,
             &self.auth_failures,
+            &self.denied_commands,
+            &self.denied_keys,
+            &self.denied_channels,
+            &self.denied_databases,
         ] {
             counter.store(0, Ordering::Relaxed);
         }

@@ -1,5 +1,6 @@
 //! A command or a subcommand, seen alike.
 
+use crate::command::categories::CATEGORIES;
 use crate::command::spec::{Arg, Arity, CommandSpec, Deprecation, Flags, Group, KeySpec, Subcommand};
 
 /// What the table says of a command or a subcommand.
@@ -17,6 +18,7 @@ pub(super) struct Entry {
     pub(super) tips: &'static [&'static str],
     pub(super) deprecated: Option<Deprecation>,
     pub(super) subcommands: Vec<Entry>,
+    declaration: (&'static CommandSpec, Option<&'static Subcommand>),
 }
 
 impl Entry {
@@ -34,6 +36,7 @@ impl Entry {
             args: spec.args,
             tips: spec.tips,
             deprecated: spec.deprecated,
+            declaration: (spec, None),
             subcommands: spec.subcommands.iter().map(|subcommand| Self::of_subcommand(spec, subcommand)).collect(),
         }
     }
@@ -52,6 +55,7 @@ impl Entry {
             args: subcommand.args,
             tips: subcommand.tips,
             deprecated: None,
+            declaration: (container, Some(subcommand)),
             subcommands: Vec::new(),
         }
     }
@@ -67,34 +71,9 @@ impl Entry {
         crate::command::find_subcommand(spec, subcommand).map(|subcommand| Self::of_subcommand(spec, subcommand))
     }
 
-    /// The ACL categories, in Redis's order. Most follow from the flags and the family.
+    /// The ACL categories, in Redis's order.
     pub(super) fn categories(&self) -> Vec<&'static str> {
-        let has = |flag| self.flags.has(flag);
-        let admin = has(Flags::ADMIN);
-        [
-            ("@keyspace", has(Flags::KEYSPACE)),
-            ("@read", has(Flags::READONLY)),
-            ("@write", has(Flags::WRITE)),
-            ("@list", self.group == Group::List),
-            ("@sortedset", self.group == Group::SortedSet),
-            ("@set", self.group == Group::Set),
-            ("@hash", self.group == Group::Hash),
-            ("@string", self.group == Group::String),
-            ("@bitmap", self.group == Group::Bitmap),
-            ("@hyperloglog", self.group == Group::Hyperloglog),
-            ("@stream", self.group == Group::Stream),
-            ("@pubsub", has(Flags::PUBSUB)),
-            ("@admin", admin),
-            ("@fast", has(Flags::FAST)),
-            ("@slow", !has(Flags::FAST)),
-            ("@blocking", has(Flags::BLOCKING)),
-            ("@geo", self.group == Group::Geo),
-            ("@dangerous", admin || has(Flags::DANGEROUS)),
-            ("@connection", has(Flags::CONNECTION)),
-            ("@transaction", self.group == Group::Transactions),
-        ]
-        .into_iter()
-        .filter_map(|(name, member)| member.then_some(name))
-        .collect()
+        let (spec, subcommand) = self.declaration;
+        CATEGORIES.iter().filter(|category| category.contains(spec, subcommand)).map(|category| category.name).collect()
     }
 }

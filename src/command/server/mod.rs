@@ -1,6 +1,7 @@
 //! Declarations of the commands that the server runs, because they need the session, the settings or
 //! the process. What runs them is not here: [`Handler::Server`](super::Handler::Server) names it.
 
+mod acl;
 mod cluster;
 mod connection;
 mod diagnosis;
@@ -8,6 +9,7 @@ mod process;
 mod pubsub;
 mod transactions;
 
+pub(super) use acl::COMMANDS as ACL_COMMANDS;
 pub(super) use cluster::COMMANDS as CLUSTER_COMMANDS;
 pub(super) use connection::COMMANDS as CONNECTION_COMMANDS;
 pub(super) use diagnosis::COMMANDS as DIAGNOSIS_COMMANDS;

@@ -11,9 +11,6 @@ use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, Pending, lossy};
 use crate::settings::Origin;
 use crate::types::number::parse_i64;
 
-/// The only user there is.
-pub(super) const DEFAULT_USER: &[u8] = b"default";
-
 /// What a command comes to: its reply is written, or comes from the future, or is the error.
 pub type Executed = Result<Option<Pending>, CommandError>;
 

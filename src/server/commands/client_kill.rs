@@ -1,6 +1,6 @@
 //! `CLIENT KILL`.
 
-use super::call::{Call, DEFAULT_USER, Executed};
+use super::call::{Call, Executed};
 use super::client_list::Class;
 use crate::clock;
 use crate::command::CommandError;
@@ -16,6 +16,7 @@ struct Filter {
     address: Option<Vec<u8>>,
     local_address: Option<Vec<u8>>,
     age_seconds_min: Option<i64>,
+    user: Option<Vec<u8>>,
     skip_me: bool,
 }
 
@@ -26,7 +27,15 @@ impl Filter {
     }
 
     fn all() -> Self {
-        Self { id: None, class: None, address: None, local_address: None, age_seconds_min: None, skip_me: true }
+        Self {
+            id: None,
+            class: None,
+            address: None,
+            local_address: None,
+            age_seconds_min: None,
+            user: None,
+            skip_me: true,
+        }
     }
 
     fn parse(options: &[&[u8]]) -> Result<Self, CommandError> {
@@ -42,8 +51,7 @@ impl Filter {
                 "type" => filter.class = Some(Class::named(value)?),
                 "addr" => filter.address = Some(value.to_vec()),
                 "laddr" => filter.local_address = Some(value.to_vec()),
-                "user" if value == DEFAULT_USER => {}
-                "user" => return Err(CommandError::Text(format!("ERR No such user '{}'", lossy(value)))),
+                "user" => filter.user = Some(value.to_vec()),
                 "maxage" => {
                     let age =
                         parse_i64(value).ok_or(CommandError::Static("ERR maxage is not an integer or out of range"))?;
@@ -66,6 +74,7 @@ impl Filter {
         };
         self.id.is_none_or(|id| id == client.id)
             && self.class.is_none_or(|class| class == Class::of(client))
+            && self.user.as_ref().is_none_or(|user| *user == client.login.lock().user)
             && is(&self.address, client.peer)
             && is(&self.local_address, client.local)
             && self.age_seconds_min.is_none_or(|age| (now_ms - client.created_ms) / 1000 >= age)
@@ -76,6 +85,9 @@ impl Filter {
 pub(super) fn kill(call: &mut Call<'_>) -> Executed {
     let old_form = call.args.len() == 3;
     let filter = if old_form { Filter::address(call.args[2]) } else { Filter::parse(&call.args[2..])? };
+    if let Some(user) = filter.user.as_ref().filter(|user| call.server.acl.users().get(user).is_none()) {
+        return Err(CommandError::Text(format!("ERR No such user '{}'", lossy(user))));
+    }
     let now_ms = clock::now().0;
     let mut killed = 0;
     for client in call.server.clients.all() {
@@ -117,7 +129,6 @@ mod tests {
             assert_eq!(error(&format!("id {id}")), "ERR client-id should be greater than 0");
         }
         assert_eq!(error("type wrong_type"), "ERR Unknown client type 'wrong_type'");
-        assert_eq!(error("user wrong_user"), "ERR No such user 'wrong_user'");
         assert_eq!(error("skipme yes_or_no"), "ERR syntax error");
         assert_eq!(error("ADDR 1.2.3.4:5 LADDR 1.2.3.4:6 SKIPME no TYPE pubsub USER default"), "");
     }
@@ -132,6 +143,7 @@ mod tests {
         };
         assert!(fits("id 7"));
         assert!(!fits("id 8"));
+        assert!(!fits("user other"));
         assert!(fits("addr 127.0.0.1:1000 laddr 127.0.0.1:6379 type normal user default"));
         assert!(!fits("addr 127.0.0.1:1001"));
         assert!(!fits("type replica"));

@@ -96,7 +96,7 @@ fn note_own_request(call: &Call<'_>) {
 }
 
 /// Appends the line that describes a client.
-fn describe(text: &mut String, client: &Client, now_ms: i64) {
+pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64) {
     let mut flags = String::new();
     for (flag, set) in [
         ('O', client.monitor.load(Relaxed)),
@@ -122,12 +122,13 @@ fn describe(text: &mut String, client: &Client, now_ms: i64) {
     let total = query + query_free + arguments + output + size_of::<Client>();
     let [sub, psub, ssub] = Subscription::ALL.map(|kind| client.inbox.count(kind));
     let labels = client.labels.lock().clone();
+    let user = lossy(&client.login.lock().user).into_owned();
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} multi={} \
          qbuf={query} qbuf-free={query_free} argv-mem={arguments} multi-mem={} rbs={FIXED_OUTPUT_BYTES} rbp={fixed} \
-         obl={fixed} oll={nodes} omem={listed} tot-mem={total} events={} cmd={} user=default redir=-1 resp={} \
+         obl={fixed} oll={nodes} omem={listed} tot-mem={total} events={} cmd={} user={user} redir=-1 resp={} \
          lib-name={} lib-ver={}",
         client.id,
         client.peer,

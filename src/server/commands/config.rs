@@ -94,11 +94,20 @@ fn set(call: &mut Call<'_>) -> Executed {
     let cluster_wide: Vec<Setting> = named().filter(|setting| in_cluster && setting.spec().cluster_wide).collect();
     let is_to_be_told = |setting: &Setting| in_cluster || changed.contains(setting);
     let replicated: Vec<Setting> = named().filter(|set| REPLICATED.contains(set) && is_to_be_told(set)).collect();
-    if replicated.is_empty() && cluster_wide.is_empty() {
+    // An empty password that is only written back must not take away one that ACL SETUSER or another node has set.
+    let sets_password = changed.contains(&Setting::Requirepass)
+        || (named().any(|setting| setting == Setting::Requirepass)
+            && !server.settings.string(Setting::Requirepass).is_empty());
+    if replicated.is_empty() && cluster_wide.is_empty() && !sets_password {
         return call.ok();
     }
     let (server, protocol) = (Arc::clone(server), call.session.protocol);
+    let client = Arc::clone(&call.session.client);
     Ok(Some(Box::pin(async move {
+        if sets_password && let Err(problem) = server.obey_requirepass(&client).await {
+            let text = format!("ERR this node has stored the settings, but changing the password failed: {problem}");
+            return late_error(&server, protocol, &text);
+        }
         if let Some(node) = server.cluster.as_ref().filter(|_| !cluster_wide.is_empty()) {
             let value = |setting: &Setting| (setting.spec().name, server.settings.get(*setting));
             let values: Vec<_> = cluster_wide.iter().map(value).collect();
@@ -132,6 +141,9 @@ fn rewrite(call: &mut Call<'_>) -> Executed {
 
 /// Rewrites the configuration file, off the runtime's workers.
 pub(super) async fn rewritten(server: Arc<Server>, protocol: crate::resp::Protocol) -> LateReply {
+    if let Err(problem) = server.store_users_in_settings() {
+        return late_error(&server, protocol, &format!("ERR Rewriting config file: {problem}"));
+    }
     let settings = Arc::clone(&server.settings);
     match tokio::task::spawn_blocking(move || settings.rewrite_config_file()).await {
         Ok(Ok(())) => {
@@ -184,8 +196,6 @@ impl Server {
         limits.memory_max_bytes.store(settings.unsigned(Setting::Maxmemory), Ordering::Relaxed);
         limits.clients_max.store(size(settings.unsigned(Setting::Maxclients)), Ordering::Relaxed);
         limits.idle_ms.store(settings.int(Setting::Timeout).saturating_mul(1000), Ordering::Relaxed);
-        let password_required = !settings.string(Setting::Requirepass).is_empty();
-        limits.password_required.store(password_required, Ordering::Relaxed);
         let redirects = self.cluster.is_some() && settings.word(Setting::ClusterRouting) == "redirect";
         limits.redirects.store(redirects, Ordering::Relaxed);
         let policy = ReadPolicy::from_name(settings.word(Setting::ReadPolicy)).unwrap_or_default();

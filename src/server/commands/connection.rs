@@ -2,27 +2,23 @@
 
 use std::sync::atomic::Ordering;
 
-use super::call::{Call, DEFAULT_USER, DONE, Executed};
+use super::call::{Call, DONE, Executed};
 use super::client;
+use crate::acl::{Context, DEFAULT_USER, Denial, Reason};
 use crate::command::error::arity_error;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::command::{CommandError, database};
 use crate::resp::Protocol;
-use crate::server::Server;
 use crate::server::connection::session::ReplyMode;
 use crate::server::replies::lossy;
 use crate::server::version::REDIS_VERSION;
-use crate::settings::Setting;
 use crate::types::number::parse_i64;
-
-const WRONG_PASSWORD: CommandError =
-    CommandError::Static("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// `AUTH [username] password`
 pub(super) fn auth(call: &mut Call<'_>) -> Executed {
     let (user, password) = match *call.args {
         [_, password] => {
-            if !call.server.limits.password_required.load(Ordering::Relaxed) {
+            if call.server.acl.users().default_user().is_nopass() {
                 return Err(CommandError::Static(
                     "ERR AUTH <password> called without any password configured for the default user. \
                      Are you sure your configuration is correct?",
@@ -38,27 +34,12 @@ pub(super) fn auth(call: &mut Call<'_>) -> Executed {
 }
 
 fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), CommandError> {
-    if user != DEFAULT_USER || !is_password(call.server, password) {
-        call.server.stats.auth_failures.fetch_add(1, Ordering::Relaxed);
-        return Err(WRONG_PASSWORD);
+    if call.server.authenticate_if(call.session, user, |user| user.has_password(password)) {
+        return Ok(());
     }
-    call.session.set_authenticated(true);
-    Ok(())
-}
-
-/// Whether a password is right. Without one configured, any is.
-fn is_password(server: &Server, given: &[u8]) -> bool {
-    let configured = server.settings.string(Setting::Requirepass);
-    configured.is_empty() || equal_in_constant_time(configured.as_bytes(), given)
-}
-
-/// Compares in a time that does not tell where the difference is, only how long `given` is.
-fn equal_in_constant_time(secret: &[u8], given: &[u8]) -> bool {
-    let mut difference = secret.len() ^ given.len();
-    for (position, byte) in given.iter().enumerate() {
-        difference |= usize::from(byte ^ secret.get(position).copied().unwrap_or(0));
-    }
-    std::hint::black_box(difference) == 0
+    let denial = Denial::new(Reason::Auth, b"AUTH");
+    call.server.log_denial(&call.session.client, user, &denial, Context::TopLevel);
+    Err(CommandError::Text(denial.error(user)))
 }
 
 /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
@@ -167,6 +148,7 @@ pub(super) fn quit(call: &mut Call<'_>) -> Executed {
 /// `MONITOR`
 pub(super) fn monitor(call: &mut Call<'_>) -> Executed {
     call.server.monitors.add(&call.session.client);
+    call.server.check_again(&call.session.client, call.session.user_generation);
     call.ok()
 }
 
@@ -187,18 +169,4 @@ pub(super) fn select(call: &mut Call<'_>) -> Executed {
     let db = database(number, call.server.shared().databases)?;
     call.session.select(db);
     call.ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn passwords_are_compared_whole() {
-        assert!(equal_in_constant_time(b"secret", b"secret"));
-        assert!(equal_in_constant_time(b"", b""));
-        for wrong in [b"secre".as_slice(), b"secrets", b"secreT", b"", b"secret\0"] {
-            assert!(!equal_in_constant_time(b"secret", wrong));
-        }
-    }
 }

@@ -9,6 +9,7 @@
 //! - The store is read under [`crate::shard::Shard::read`], whose guard never lives across an await, and changed
 //!   only through the log.
 
+mod acl;
 mod call;
 mod client;
 mod client_kill;
@@ -53,6 +54,7 @@ pub fn execute(
     note_subcommand(session, args);
     let call = &mut Call { server, session, args, out };
     match command {
+        ServerCommand::Acl => acl::acl(call),
         ServerCommand::Asking => cluster::asking(call),
         ServerCommand::Auth => connection::auth(call),
         ServerCommand::Bgrewriteaof => persistence::bgrewriteaof(call),

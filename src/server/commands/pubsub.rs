@@ -14,6 +14,7 @@ pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
         server.pubsub.subscribe(&inbox, kind, name, || confirm(call, kind, Some(name)));
     }
     call.session.is_subscribed = true;
+    call.server.check_again(&call.session.client, call.session.user_generation);
     DONE
 }
 

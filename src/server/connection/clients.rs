@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, A
 use parking_lot::Mutex;
 
 use super::waiter::Waiter;
+use crate::acl::DEFAULT_USER;
 use crate::command::CommandSpec;
 use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
 use crate::pubsub::Inbox;
@@ -33,6 +34,8 @@ pub struct Client {
     pub protocol: AtomicU8,
     /// Whether it has authenticated or need not.
     pub authenticated: AtomicBool,
+    /// Its user.
+    pub login: Mutex<Login>,
     /// `CLIENT NO-EVICT`.
     pub no_evict: AtomicBool,
     /// `CLIENT NO-TOUCH`.
@@ -81,6 +84,17 @@ pub struct Client {
     pub mailbox: Arc<Mailbox>,
 }
 
+/// The user of a connection.
+#[derive(Debug, Default)]
+pub struct Login {
+    /// The user's name.
+    pub user: Vec<u8>,
+    /// A change of users has ended the connection's permission to stay.
+    pub is_revoked: bool,
+    /// The client waits for a change of users. It gets the reply before its connection is closed.
+    pub is_changing_users: bool,
+}
+
 /// What a client says of itself.
 #[derive(Clone, Debug, Default)]
 pub struct Labels {
@@ -108,6 +122,7 @@ impl Client {
             db: AtomicU16::new(0),
             protocol: AtomicU8::new(2),
             authenticated: AtomicBool::new(authenticated),
+            login: Mutex::new(Login { user: DEFAULT_USER.to_vec(), ..Login::default() }),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             last_command: AtomicUsize::new(0),

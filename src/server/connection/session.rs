@@ -1,14 +1,20 @@
 //! What a client has chosen on its connection.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 use super::clients::Client;
+use crate::acl::{Channels, DEFAULT_USER, User};
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
 use crate::resp::Protocol;
 use crate::server::dispatch::transaction::{Transaction, Watches};
 use crate::shard::ExecuteOptions;
 use crate::types::{Db, ReadPolicy};
+
+/// Stands for the default user until the dispatcher has looked that up. It may do nothing.
+static UNRESOLVED: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::new(DEFAULT_USER, Channels::None)));
+/// No list of users has this generation.
+const NO_GENERATION: u64 = u64::MAX;
 
 /// What happens to replies (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +37,10 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     /// Whether the client may run commands.
     pub authenticated: bool,
+    /// Its user. The dispatcher brings it up to date before each command.
+    pub user: Arc<User>,
+    /// The generation of the list of users that `user` is from.
+    pub(in crate::server) user_generation: u64,
     /// Where in the connection's replies that of the command being dispatched begins.
     pub reply_start: usize,
     /// Most commands of one batch that may be heavy: whose replies may be long, which are all made before any is sent, or
@@ -61,6 +71,8 @@ impl Session {
             protocol: Protocol::Resp2,
             reply_mode: ReplyMode::On,
             authenticated,
+            user: Arc::clone(&UNRESOLVED),
+            user_generation: NO_GENERATION,
             reply_start: usize::MAX,
             batch_heavy_max: BATCH_HEAVY_AT_FIRST,
             read_policy: None,
@@ -111,6 +123,13 @@ impl Session {
         self.client.authenticated.store(authenticated, Ordering::Relaxed);
     }
 
+    /// Changes the user.
+    pub(in crate::server) fn set_user(&mut self, user: Arc<User>) {
+        self.client.login.lock().user = user.name().to_vec();
+        self.user = user;
+        self.user_generation = NO_GENERATION;
+    }
+
     /// Whether look-ups leave a trace (`CLIENT NO-TOUCH`).
     pub fn touch(&self) -> bool {
         !self.client.no_touch.load(Ordering::Relaxed)
@@ -126,6 +145,7 @@ impl Session {
         self.select(Db(0));
         self.set_protocol(Protocol::Resp2);
         self.set_authenticated(authenticated);
+        self.set_user(Arc::clone(&UNRESOLVED));
         self.reply_mode = ReplyMode::On;
         self.read_policy = None;
         self.asking = false;

@@ -7,6 +7,8 @@ use crate::shard::CallOff;
 /// How CLIENT UNBLOCK ends a wait.
 #[derive(Default)]
 pub struct Waiter {
+    /// The command that waits, with its arguments.
+    pub(in crate::server) request: Vec<Vec<u8>>,
     pub(in crate::server) call_off: CallOff,
     /// The reply is an error.
     pub(in crate::server) with_error: AtomicBool,

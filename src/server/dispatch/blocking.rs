@@ -78,12 +78,14 @@ impl Dispatcher<'_> {
         }
         let server = Arc::clone(self.server);
         let (client, options) = (Arc::clone(&session.client), session.options());
+        let user_generation = session.user_generation;
         let deadline =
             waiting.timeout_ms.and_then(|millis| clock::instant().checked_add(Duration::from_millis(millis)));
         let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
         Outcome::Wait(Box::pin(async move {
-            let waiter = Arc::new(Waiter::default());
+            let waiter = Arc::new(Waiter { request: args, ..Waiter::default() });
             let shown = Shown::new(&client, &waiter);
+            server.check_again(&client, user_generation);
             let request = Request { server: &server, position, options, deadline };
             let end = request.wait(&mut batch, &waiter.call_off).await;
             drop(shown);
@@ -97,7 +99,7 @@ impl Dispatcher<'_> {
                 End::Failed(text) => Some(text),
             };
             // The shard counts those that it serves.
-            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            let args: Vec<&[u8]> = waiter.request.iter().map(Vec::as_slice).collect();
             let started = clock::instant();
             Timed { spec, started, server: &server, client: &client }.over(&args, error.is_some());
             if let Some(text) = error {

@@ -167,6 +167,7 @@ impl<'s> Dispatcher<'s> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         match self.checked(session, args) {
+            Ok(spec) if let Some(outcome) = self.authorize(session, batches, spec, args, out) => outcome,
             Ok(spec) if session.transaction.is_some() && !is_executed_at_once(spec) => {
                 self.queue(session, batches, spec, args, out)
             }

@@ -4,6 +4,7 @@
 //! gathers writes in [`pending`]. Reads of several shards are in [`gather`], MULTI and EXEC in [`transact`], BLPOP and its like in [`blocking`].
 
 pub mod all_shards;
+mod authorize;
 pub mod blocking;
 pub mod dispatcher;
 pub mod gather;

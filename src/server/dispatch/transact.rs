@@ -142,6 +142,9 @@ impl Dispatcher<'_> {
         }
         if !transaction.aborted {
             transaction.bytes += bytes;
+            if matches!(spec.handler, Handler::Server(ServerCommand::Select)) {
+                transaction.selected = selected(args, self.server.shared().databases).or(transaction.selected);
+            }
             transaction.commands.push(Queued { spec, args: args.iter().map(|arg| arg.to_vec()).collect() });
             session.note_transaction();
         }

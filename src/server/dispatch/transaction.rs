@@ -39,6 +39,8 @@ pub struct Transaction {
     pub(super) bytes: usize,
     /// A command was refused: EXEC will be.
     pub(super) aborted: bool,
+    /// The database of the next command, if a SELECT is queued.
+    pub(super) selected: Option<Db>,
 }
 
 /// The reads and writes of a transaction, which a shard executes at one moment.
@@ -144,7 +146,7 @@ impl Session {
 }
 
 /// The database that a SELECT among the commands leads to.
-pub(super) fn selected(args: &[Vec<u8>], databases: u16) -> Option<Db> {
-    let number = args.get(1).and_then(|arg| crate::types::number::parse_i64(arg))?;
+pub(super) fn selected(args: &[impl AsRef<[u8]>], databases: u16) -> Option<Db> {
+    let number = args.get(1).and_then(|arg| crate::types::number::parse_i64(arg.as_ref()))?;
     database(number, databases).ok()
 }

@@ -75,7 +75,10 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
         "instantaneous_eventloop_duration_usec",
     ]);
     out.field("acl_access_denied_auth", stats.auth_failures.load(Relaxed));
-    out.zeros(&["acl_access_denied_cmd", "acl_access_denied_key", "acl_access_denied_channel"]);
+    out.field("acl_access_denied_cmd", stats.denied_commands.load(Relaxed));
+    out.field("acl_access_denied_key", stats.denied_keys.load(Relaxed));
+    out.field("acl_access_denied_channel", stats.denied_channels.load(Relaxed));
+    out.field("acl_access_denied_db", stats.denied_databases.load(Relaxed));
 }
 
 pub(super) fn commandstats(out: &mut Writer, server: &Server) {

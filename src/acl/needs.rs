@@ -1,0 +1,130 @@
+//! The permissions that a request needs besides that for its command.
+//!
+//! Most follow from the command's declaration. This file knows the commands that reach further than their declared keys.
+//! Arguments that a handler will refuse need no permission.
+
+use smallvec::SmallVec;
+
+use super::denial::{Denial, Reason};
+use crate::command::{Access, CommandSpec, Databases, Flags, Handler, Subcommand, keys_of};
+use crate::limits::DATABASES_MAX;
+use crate::types::Db;
+use crate::types::number::parse_i64;
+
+/// The uses of a key that a pattern allows or a request makes. With neither, a request learns only that the key exists, and its
+/// type or size.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Rights {
+    pub(super) read: bool,
+    pub(super) write: bool,
+}
+
+impl Rights {
+    pub(super) const NONE: Self = Self { read: false, write: false };
+    pub(super) const READ: Self = Self { read: true, write: false };
+    pub(super) const WRITE: Self = Self { read: false, write: true };
+    pub(super) const BOTH: Self = Self { read: true, write: true };
+
+    pub(super) fn or(self, other: Self) -> Self {
+        Self { read: self.read || other.read, write: self.write || other.write }
+    }
+
+    fn of(access: Access) -> Self {
+        match access {
+            Access::ReadMeta => Self::NONE,
+            Access::Read | Access::Note => Self::READ,
+            Access::Update | Access::Overwrite | Access::Insert | Access::Delete | Access::Remove | Access::Create => {
+                Self::WRITE
+            }
+            _ => Self::BOTH,
+        }
+    }
+}
+
+/// One permission.
+#[derive(Clone, Copy)]
+pub(super) enum Need<'a> {
+    Database(Db),
+    AllDatabases,
+    Key(&'a [u8], Rights),
+    /// All keys between two bounds, as KEYRANGE writes them.
+    Range([&'a [u8]; 2], Rights),
+    /// To read any key, because of this pattern.
+    AllKeys(Reason, &'a [u8]),
+    Channel(&'a [u8]),
+    ChannelPattern(&'a [u8]),
+}
+
+impl Need<'_> {
+    pub(super) fn denial(self) -> Denial {
+        match self {
+            Self::Database(db) => Denial::new(Reason::Database, db.0.to_string().as_bytes()),
+            Self::AllDatabases => Denial::new(Reason::Database, b"*"),
+            Self::Key(key, _) => Denial::new(Reason::Key, key),
+            Self::Range(bounds, _) => Denial::new(Reason::Key, &bounds.join(&b' ')),
+            Self::AllKeys(reason, pattern) => Denial::new(reason, pattern),
+            Self::Channel(name) | Self::ChannelPattern(name) => Denial::new(Reason::Channel, name),
+        }
+    }
+}
+
+type Needs<'a> = SmallVec<[Need<'a>; 4]>;
+
+/// The needs of a request whose arity has been checked: databases first, then keys or channels.
+pub(super) fn needs_of<'a>(
+    spec: &CommandSpec,
+    subcommand: Option<&Subcommand>,
+    db: Db,
+    args: &[&'a [u8]],
+) -> Needs<'a> {
+    let mut needs = Needs::new();
+    // A shard channel is declared as a key only to be routed like one.
+    if !spec.flags.has(Flags::PUBSUB) {
+        add_declared(spec, db, args, &mut needs);
+    }
+    match (spec.name, subcommand.map_or("", |subcommand| subcommand.name)) {
+        ("PUBLISH" | "SPUBLISH", _) => needs.push(Need::Channel(args[1])),
+        ("SUBSCRIBE" | "SSUBSCRIBE", _) => needs.extend(args[1..].iter().copied().map(Need::Channel)),
+        ("PSUBSCRIBE", _) => needs.extend(args[1..].iter().copied().map(Need::ChannelPattern)),
+        ("SELECT", _) => {
+            let number = parse_i64(args[1]).and_then(|number| u16::try_from(number).ok());
+            needs.extend(number.map(Db).map(Need::Database));
+        }
+        ("SORT" | "SORT_RO", _) => add_sort_patterns(&args[2..], &mut needs),
+        ("KEYRANGE" | "KEYCOUNT", _) => {
+            let read = args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"withvalues"));
+            needs.push(Need::Range([args[1], args[2]], Rights { read, write: false }));
+        }
+        ("KEYSPACE", "INFO" | "LIST") => needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")]),
+        ("CLUSTER", "GETKEYSINSLOT" | "COUNTKEYSINSLOT") => needs.push(Need::Database(db)),
+        _ => {}
+    }
+    needs
+}
+
+fn add_declared<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]], needs: &mut Needs<'a>) {
+    let keys = keys_of(spec, args).unwrap_or_default();
+    match spec.databases {
+        Databases::Selected if keys.is_empty() && matches!(spec.handler, Handler::Server(_)) => {}
+        Databases::Selected => needs.push(Need::Database(db)),
+        Databases::Destination(destination) => {
+            needs.push(Need::Database(db));
+            needs.extend(destination(db, DATABASES_MAX, args).map(Need::Database));
+        }
+        Databases::Whole(changed) => needs.extend(changed(db, args).into_iter().map(Need::Database)),
+        Databases::All => needs.push(Need::AllDatabases),
+    }
+    needs.extend(keys.into_iter().map(|(index, access)| Need::Key(args[index], Rights::of(access))));
+}
+
+/// A pattern without a star names no key.
+fn add_sort_patterns<'a>(mut options: &[&'a [u8]], needs: &mut Needs<'a>) {
+    while let [option, value, ..] = *options {
+        let is = |word: &[u8]| option.eq_ignore_ascii_case(word);
+        let has_pattern = is(b"by") || is(b"get");
+        if has_pattern && value.contains(&b'*') {
+            needs.push(Need::AllKeys(if is(b"by") { Reason::SortBy } else { Reason::SortGet }, value));
+        }
+        options = &options[if has_pattern || is(b"store") { 2 } else { 1 }..];
+    }
+}

@@ -1,0 +1,107 @@
+//! All that a user may do, and the check of a request against it.
+
+use super::denial::{Denial, Reason};
+use super::needs::{Need, needs_of};
+use super::rule::{AclError, Applied, Channels, SYNTAX, apply_all, join, words};
+use super::selector::Selector;
+use crate::command::categories::full_name;
+use crate::command::{CommandSpec, Flags, find_subcommand};
+use crate::types::Db;
+
+/// All that a user may do.
+#[derive(Clone)]
+pub struct Permissions {
+    /// The first has the rules that stand outside of parentheses.
+    selectors: Vec<Selector>,
+    rules: Vec<u8>,
+    is_unrestricted: bool,
+}
+
+impl std::fmt::Debug for Permissions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.rules.escape_ascii())
+    }
+}
+
+impl Permissions {
+    pub(super) fn new(selectors: Vec<Selector>) -> Self {
+        let others = selectors[1..].iter().map(|selector| [b"(", selector.text().as_slice(), b")"].concat());
+        let rules = join(std::iter::once(selectors[0].text()).chain(others));
+        Self { is_unrestricted: selectors.iter().any(Selector::is_unrestricted), selectors, rules }
+    }
+
+    /// Reads rules, such as those of [`Self::rules`]. No rules allow nothing.
+    ///
+    /// # Errors
+    /// When a rule is wrong, or is about passwords.
+    pub fn parse(rules: &[u8]) -> Result<Self, AclError> {
+        let mut selectors = vec![Selector::new(Channels::None)];
+        apply_all(words(rules), |rule| apply(&mut selectors, rule, Channels::None))?;
+        Ok(Self::new(selectors))
+    }
+
+    /// Whether every request is allowed.
+    #[inline]
+    pub fn is_unrestricted(&self) -> bool {
+        self.is_unrestricted
+    }
+
+    /// The canonical text; never empty.
+    pub fn rules(&self) -> &[u8] {
+        &self.rules
+    }
+
+    /// The selectors. The first has the rules that stand outside of parentheses.
+    pub fn selectors(&self) -> &[Selector] {
+        &self.selectors
+    }
+
+    /// Checks a request in the selected database. Its arity has been checked.
+    ///
+    /// # Errors
+    /// The permission that is missing in the selector that comes closest.
+    pub fn check(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> Result<(), Denial> {
+        if self.is_unrestricted || spec.flags.has(Flags::NO_AUTH) {
+            return Ok(());
+        }
+        let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
+        let needs = needs_of(spec, subcommand, db, args);
+        let mut furthest = None;
+        for selector in self.selectors.iter().filter(|selector| selector.commands.allow(spec, subcommand, args)) {
+            match needs.iter().position(|&need| !selector.grants(need)) {
+                None => return Ok(()),
+                missing => furthest = furthest.max(missing),
+            }
+        }
+        Err(match furthest {
+            Some(missing) => needs[missing].denial(),
+            None => Denial::new(Reason::Command, full_name(spec, subcommand).as_bytes()),
+        })
+    }
+
+    /// Whether a client may stay subscribed to a channel or a pattern.
+    pub fn allows_subscription(&self, name: &[u8], is_pattern: bool) -> bool {
+        let need = if is_pattern { Need::ChannelPattern(name) } else { Need::Channel(name) };
+        self.selectors.iter().any(|selector| selector.grants(need))
+    }
+}
+
+/// Applies a rule to the selectors of a user.
+pub(super) fn apply(selectors: &mut Vec<Selector>, rule: &[u8], channels: Channels) -> Applied {
+    match rule {
+        [b'(', rules @ .., b')'] => {
+            let mut selector = Selector::new(channels);
+            for rule in words(rules) {
+                // In the canonical text this rule would end the selector.
+                if rule.ends_with(b")") {
+                    return Err(SYNTAX);
+                }
+                selector.apply(rule)?;
+            }
+            selectors.push(selector);
+        }
+        _ if rule.eq_ignore_ascii_case(b"clearselectors") => selectors.truncate(1),
+        _ => selectors[0].apply(rule)?,
+    }
+    Ok(())
+}

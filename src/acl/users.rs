@@ -1,0 +1,116 @@
+//! All users, and their text: the ACL file.
+//!
+//! ```text
+//! # a comment
+//! user NAME RULE RULE (RULE RULE) …
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::rule::{AclError, Channels, is_one_word, words};
+use super::user::{DEFAULT_USER, User};
+
+/// All users. The default user is always among them.
+#[derive(Clone)]
+pub struct Users(BTreeMap<Vec<u8>, Arc<User>>);
+
+impl Default for Users {
+    /// The default user alone, who needs no password and may do everything.
+    fn default() -> Self {
+        let mut users = Self(BTreeMap::new());
+        users.set(DEFAULT_USER, words(b"on nopass ~* +@all"), Channels::All).expect("the rules are right");
+        users
+    }
+}
+
+impl Users {
+    /// Reads an ACL file. If it has no default user, that one may do everything, with the password `requirepass`.
+    ///
+    /// # Errors
+    /// At the first line that is wrong.
+    pub fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
+        let mut named = Self(BTreeMap::new());
+        for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
+            named.add_line(line, channels).map_err(|why| AclError::Line { number, why })?;
+        }
+        let mut users = Self::default();
+        users.set_default_password(requirepass);
+        users.0.extend(named.0);
+        Ok(users)
+    }
+
+    fn add_line(&mut self, line: &[u8], channels: Channels) -> Result<(), String> {
+        let mut words = words(line);
+        match (words.next(), words.next()) {
+            (None | Some([b'#', ..]), _) => Ok(()),
+            (Some(b"user"), Some(name)) if self.0.contains_key(name) => {
+                Err(format!("Duplicate user '{}' found", String::from_utf8_lossy(name)))
+            }
+            (Some(b"user"), Some(name)) => self.set(name, words, channels).map_err(|error| match error {
+                AclError::Rule { rule, why } if rule.starts_with(['+', '-']) => format!("{why}: '{rule}'"),
+                AclError::Rule { why, .. } => why.to_owned(),
+                other => other.to_string(),
+            }),
+            _ => Err("a line begins with 'user' and a name".to_owned()),
+        }
+    }
+
+    /// The ACL file of these users.
+    pub fn text(&self) -> Vec<u8> {
+        self.all().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
+    }
+
+    /// The user of a name.
+    pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
+        self.0.get(name)
+    }
+
+    /// The default user.
+    pub fn default_user(&self) -> &Arc<User> {
+        &self.0[DEFAULT_USER]
+    }
+
+    /// All users, by name.
+    pub fn all(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
+        self.0.values()
+    }
+
+    /// Applies rules to a user, whom it creates if necessary.
+    ///
+    /// # Errors
+    /// When the name or a rule is wrong. Nothing has changed then.
+    pub fn set<'r>(
+        &mut self,
+        name: &[u8],
+        rules: impl IntoIterator<Item = &'r [u8]>,
+        channels: Channels,
+    ) -> Result<(), AclError> {
+        if name.is_empty() {
+            return Err(AclError::Other("Usernames can't be empty"));
+        }
+        if !is_one_word(name) {
+            return Err(AclError::Other("Usernames can't contain spaces or null characters"));
+        }
+        let user = self.get(name).map_or_else(|| User::new(name, channels), |user| User::clone(user));
+        self.0.insert(name.to_vec(), Arc::new(user.with(rules, channels)?));
+        Ok(())
+    }
+
+    /// Makes this the only password of the default user. With an empty one it needs none.
+    pub fn set_default_password(&mut self, password: &str) {
+        let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
+        self.set(DEFAULT_USER, [b"resetpass", rule.as_bytes()], Channels::None).expect("any password is a rule");
+    }
+
+    /// Deletes users, and answers how many of them there were.
+    ///
+    /// # Errors
+    /// When the default user is named. Nothing has changed then.
+    pub fn delete(&mut self, names: &[Vec<u8>]) -> Result<usize, AclError> {
+        if names.iter().any(|name| name == DEFAULT_USER) {
+            return Err(AclError::Other("The 'default' user cannot be removed"));
+        }
+        Ok(names.iter().filter_map(|name| self.0.remove(name)).count())
+    }
+}

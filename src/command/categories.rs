@@ -1,0 +1,80 @@
+//! The ACL categories. They follow from a command's flags and family, so a new command needs no entry here.
+
+use super::spec::{CommandSpec, Flags, Group, Subcommand};
+
+/// A set of commands that an ACL rule can name, such as `@read`.
+#[derive(Debug)]
+pub struct Category {
+    /// Its name, with the `@`.
+    pub name: &'static str,
+    /// Takes a command, and its flags or those of its subcommand.
+    test: fn(&CommandSpec, Flags) -> bool,
+}
+
+const fn category(name: &'static str, test: fn(&CommandSpec, Flags) -> bool) -> Category {
+    Category { name, test }
+}
+
+/// All categories, in Redis's order.
+pub static CATEGORIES: &[Category] = &[
+    category("@keyspace", |_, flags| flags.has(Flags::KEYSPACE)),
+    category("@read", |spec, flags| flags.has(Flags::READONLY) && !runs_script(spec)),
+    category("@write", |spec, flags| flags.has(Flags::WRITE) && !runs_script(spec)),
+    category("@set", |spec, _| spec.group == Group::Set || is_sort(spec)),
+    category("@sortedset", |spec, _| spec.group == Group::SortedSet || is_sort(spec)),
+    category("@list", |spec, _| spec.group == Group::List || is_sort(spec)),
+    category("@hash", |spec, _| spec.group == Group::Hash),
+    category("@string", |spec, _| spec.group == Group::String),
+    category("@bitmap", |spec, _| spec.group == Group::Bitmap),
+    category("@hyperloglog", |spec, _| spec.group == Group::Hyperloglog),
+    category("@geo", |spec, _| spec.group == Group::Geo),
+    category("@stream", |spec, _| spec.group == Group::Stream),
+    category("@pubsub", |_, flags| flags.has(Flags::PUBSUB)),
+    // Redis has these two in the category without the flag, which would hide them from MONITOR.
+    category("@admin", |spec, flags| flags.has(Flags::ADMIN) || matches!(spec.name, "LASTSAVE" | "ROLE")),
+    category("@fast", |_, flags| flags.has(Flags::FAST)),
+    category("@slow", |_, flags| !flags.has(Flags::FAST)),
+    category("@blocking", |_, flags| flags.has(Flags::BLOCKING)),
+    category("@dangerous", |_, flags| flags.has(Flags::ADMIN) || flags.has(Flags::DANGEROUS)),
+    category("@connection", |_, flags| flags.has(Flags::CONNECTION)),
+    category("@transaction", |spec, _| spec.group == Group::Transactions),
+    category("@scripting", |spec, _| is_scripting(spec)),
+];
+
+fn is_sort(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "SORT" | "SORT_RO")
+}
+
+fn is_scripting(spec: &CommandSpec) -> bool {
+    spec.group.name() == "scripting"
+}
+
+/// The permission to read or to write does not include scripts.
+fn runs_script(spec: &CommandSpec) -> bool {
+    is_scripting(spec) && spec.subcommands.is_empty()
+}
+
+impl Category {
+    /// The category of a name without the `@`, in any case.
+    pub fn find(name: &[u8]) -> Option<&'static Self> {
+        CATEGORIES.iter().find(|category| category.name.as_bytes()[1..].eq_ignore_ascii_case(name))
+    }
+
+    /// Whether a command, or this subcommand of it, is in the category.
+    pub fn contains(&self, spec: &CommandSpec, subcommand: Option<&Subcommand>) -> bool {
+        match subcommand {
+            Some(subcommand) => (self.test)(spec, subcommand.flags),
+            // A container that does nothing by itself.
+            None if !spec.subcommands.is_empty() && !spec.arity.accepts(1) => self.name == "@slow",
+            None => (self.test)(spec, spec.flags),
+        }
+    }
+}
+
+/// The name by which rules and errors know a command: `get`, `config|set`.
+pub fn full_name(spec: &CommandSpec, subcommand: Option<&Subcommand>) -> String {
+    match subcommand {
+        Some(subcommand) => format!("{}|{}", spec.name, subcommand.name).to_ascii_lowercase(),
+        None => spec.name.to_ascii_lowercase(),
+    }
+}

@@ -1,0 +1,261 @@
+//! `ACL`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ring::rand::{SecureRandom, SystemRandom};
+
+use super::call::{Call, DONE, Executed, late_error, late_ok};
+use super::client_list::describe;
+use crate::acl::{Context, Denial, Reason};
+use crate::clock;
+use crate::command::categories::{CATEGORIES, Category, full_name};
+use crate::command::error::arity_error;
+use crate::command::{CommandError, find, find_subcommand, table};
+use crate::resp::Reply;
+use crate::server::Server;
+use crate::server::connection::clients::Client;
+use crate::server::replies::{LateReply, lossy};
+use crate::server::users::{acl_file, default_channels, read_configured};
+use crate::settings::{Setting, replace_file};
+
+/// Entries that ACL LOG answers without a count.
+const LOG_DEFAULT_ENTRIES: i64 = 10;
+const GENPASS_DEFAULT_BITS: i64 = 256;
+const GENPASS_MAX_BITS: i64 = 4096;
+
+const NO_FILE: CommandError = CommandError::Static(
+    "ERR This Redis instance is not configured to use an ACL file. Name one in the setting aclfile, or let CONFIG \
+     REWRITE store the users in the configuration file.",
+);
+
+/// `ACL subcommand …`
+pub(super) fn acl(call: &mut Call<'_>) -> Executed {
+    let users = call.server.acl.users();
+    match (call.subcommand().as_str(), call.args.len()) {
+        ("CAT", 2) => list(call, CATEGORIES.iter().map(|category| &category.name[1..])),
+        ("CAT", 3) => cat(call),
+        ("DELUSER", _) => deluser(call),
+        ("DRYRUN", _) => dryrun(call),
+        ("GENPASS", 2 | 3) => genpass(call),
+        ("GETUSER", _) => getuser(call),
+        ("HELP", _) => call.help("ACL"),
+        ("LIST", _) => list(call, users.all().map(|user| user.line())),
+        ("LOAD", _) => load(call),
+        ("LOG", 2 | 3) => log(call),
+        ("SAVE", _) => save(call),
+        ("SETUSER", _) => setuser(call),
+        ("USERS", _) => list(call, users.all().map(|user| user.name())),
+        ("WHOAMI", _) => {
+            let user = Arc::clone(&call.session.user);
+            call.reply().bulk(user.name());
+            DONE
+        }
+        _ => Err(call.wrong_subcommand()),
+    }
+}
+
+fn list(call: &mut Call<'_>, items: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) -> Executed {
+    let mut reply = call.reply();
+    reply.array(items.len());
+    items.for_each(|item| reply.bulk(item.as_ref()));
+    DONE
+}
+
+fn fields(reply: &mut Reply<'_>, fields: &[(&str, impl AsRef<[u8]>)]) {
+    for (name, value) in fields {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value.as_ref());
+    }
+}
+
+/// Answers when some work is done. Its error has no code yet.
+fn later<F>(call: &Call<'_>, work: impl FnOnce(Arc<Server>, Arc<Client>) -> F) -> Executed
+where
+    F: Future<Output = Result<LateReply, String>> + Send + 'static,
+{
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let work = work(Arc::clone(&server), Arc::clone(&call.session.client));
+    Ok(Some(Box::pin(
+        async move { work.await.unwrap_or_else(|why| late_error(&server, protocol, &format!("ERR {why}"))) },
+    )))
+}
+
+fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    args.iter().map(|arg| arg.to_vec()).collect()
+}
+
+/// `ACL CAT category`
+fn cat(call: &mut Call<'_>) -> Executed {
+    let unknown = || CommandError::Text(format!("ERR Unknown category '{:.128}'", lossy(call.args[2])));
+    let category = Category::find(call.args[2]).ok_or_else(unknown)?;
+    let mut names = Vec::new();
+    for spec in table::all() {
+        let forms = std::iter::once(None).chain(spec.subcommands.iter().map(Some));
+        names.extend(forms.filter(|&form| category.contains(spec, form)).map(|form| full_name(spec, form)));
+    }
+    list(call, names.iter())
+}
+
+/// `ACL SETUSER username [rule …]`
+fn setuser(call: &Call<'_>) -> Executed {
+    let (name, rules) = (call.args[2].to_vec(), owned(&call.args[3..]));
+    later(call, |server, client| async move {
+        let channels = default_channels(&server.settings);
+        let changing = server.change_users(&client, |users| {
+            users.set(&name, rules.iter().map(Vec::as_slice), channels).map_err(|error| error.to_string())
+        });
+        changing.await.map(|()| late_ok())
+    })
+}
+
+/// `ACL DELUSER username …`
+fn deluser(call: &Call<'_>) -> Executed {
+    let (names, protocol) = (owned(&call.args[2..]), call.session.protocol);
+    later(call, |server, client| async move {
+        let count =
+            server.change_users(&client, |users| users.delete(&names).map_err(|error| error.to_string())).await?;
+        let mut bytes = Vec::new();
+        Reply::new(&mut bytes, protocol).integer(count as i64);
+        Ok(bytes.into())
+    })
+}
+
+/// `ACL LOAD`
+fn load(call: &Call<'_>) -> Executed {
+    acl_file(&call.server.settings).ok_or(NO_FILE)?;
+    later(call, |server, client| async move {
+        let settings = Arc::clone(&server.settings);
+        let read = tokio::task::spawn_blocking(move || read_configured(&settings)).await;
+        let read = read.map_err(|error| error.to_string())?.map_err(|why| format!("{why}. No user has changed."))?;
+        let changing = server.change_users(&client, |users| {
+            users.clone_from(&read);
+            Ok(())
+        });
+        changing.await.map(|()| late_ok())
+    })
+}
+
+/// `ACL SAVE`
+fn save(call: &Call<'_>) -> Executed {
+    let path = acl_file(&call.server.settings).ok_or(NO_FILE)?;
+    later(call, |server, _| async move {
+        let _turn = server.acl.changing.lock().await;
+        let text = server.acl.users().text();
+        let written = tokio::task::spawn_blocking(move || replace_file(&path, &text)).await;
+        written.map_err(std::io::Error::other).flatten().map_err(|error| format!("writing the ACL file: {error}"))?;
+        Ok(late_ok())
+    })
+}
+
+/// `ACL GETUSER username`
+fn getuser(call: &mut Call<'_>) -> Executed {
+    let user = call.server.acl.users().get(call.args[2]).cloned();
+    let mut reply = call.reply();
+    let Some(user) = user else {
+        reply.null();
+        return DONE;
+    };
+    let (flags, selectors) = (user.flags(), user.permissions().selectors());
+    let root = selectors[0].fields();
+    reply.map(3 + root.len());
+    reply.bulk(b"flags");
+    reply.set(flags.len());
+    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    reply.bulk(b"passwords");
+    reply.array(user.hashes().len());
+    user.hashes().iter().for_each(|hash| reply.bulk(hash.as_bytes()));
+    fields(&mut reply, &root);
+    reply.bulk(b"selectors");
+    reply.array(selectors.len() - 1);
+    for selector in &selectors[1..] {
+        let rules = selector.fields();
+        reply.map(rules.len());
+        fields(&mut reply, &rules);
+    }
+    DONE
+}
+
+/// `ACL DRYRUN username command [arg …]`, in the caller's database.
+fn dryrun(call: &mut Call<'_>) -> Executed {
+    let (name, request) = (call.args[2], &call.args[3..]);
+    let not_found = |kind: &str, name| CommandError::Text(format!("ERR {kind} '{:.128}' not found", lossy(name)));
+    let user = call.server.acl.users().get(name).cloned().ok_or_else(|| not_found("User", name))?;
+    let spec = find(request[0]).ok_or_else(|| not_found("Command", request[0]))?;
+    let subcommand = request.get(1).filter(|_| !spec.subcommands.is_empty());
+    let subcommand = subcommand
+        .map(|name| find_subcommand(spec, name).ok_or_else(|| not_found("Command", request[0])))
+        .transpose()?;
+    if !subcommand.map_or(spec.arity, |subcommand| subcommand.arity).accepts(request.len()) {
+        return Err(arity_error(&full_name(spec, subcommand)));
+    }
+    match user.permissions().check(spec, call.session.db, request) {
+        Ok(()) => call.reply().ok(),
+        Err(denial) => call.reply().bulk(denial.explanation(name).as_bytes()),
+    }
+    DONE
+}
+
+/// `ACL GENPASS [bits]`
+fn genpass(call: &mut Call<'_>) -> Executed {
+    let bits = if call.args.len() == 3 { call.integer_at(2)? } else { GENPASS_DEFAULT_BITS };
+    if !(1..=GENPASS_MAX_BITS).contains(&bits) {
+        return Err(CommandError::Text(format!(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
+             {GENPASS_MAX_BITS}"
+        )));
+    }
+    let mut digits = vec![0; (bits as usize).div_ceil(4)];
+    SystemRandom::new().fill(&mut digits).map_err(|_| CommandError::Static("ERR the system gives no random bytes"))?;
+    digits.iter_mut().for_each(|byte| *byte = b"0123456789abcdef"[usize::from(*byte % 16)]);
+    call.reply().bulk(&digits);
+    DONE
+}
+
+/// `ACL LOG [count | RESET]`
+fn log(call: &mut Call<'_>) -> Executed {
+    if call.is_word(2, "reset") {
+        call.server.acl.log.lock().truncate(0);
+        return call.ok();
+    }
+    let count = if call.args.len() == 3 { call.integer_at(2)? } else { LOG_DEFAULT_ENTRIES };
+    let entries = call.server.acl.log.lock().newest(usize::try_from(count).unwrap_or(0));
+    let integer = |reply: &mut Reply<'_>, name: &str, value| {
+        reply.bulk(name.as_bytes());
+        reply.integer(value);
+    };
+    let (now, reply) = (clock::now(), &mut call.reply());
+    reply.array(entries.len());
+    for entry in entries {
+        reply.map(10);
+        integer(reply, "count", entry.count);
+        fields(reply, &[("reason", entry.denial.reason.name()), ("context", entry.context.name())]);
+        fields(reply, &[("object", entry.denial.object), ("username", entry.user)]);
+        reply.bulk(b"age-seconds");
+        reply.double((now.0 - entry.updated.0).max(0) as f64 / 1000.0);
+        fields(reply, &[("client-info", entry.client)]);
+        integer(reply, "entry-id", entry.id);
+        integer(reply, "timestamp-created", entry.created.0);
+        integer(reply, "timestamp-last-updated", entry.updated.0);
+    }
+    DONE
+}
+
+impl Server {
+    /// Adds a denial to ACL LOG, and counts it for INFO.
+    pub fn log_denial(&self, client: &Client, user: &[u8], denial: &Denial, context: Context) {
+        let counter = match denial.reason {
+            Reason::Auth => &self.stats.auth_failures,
+            Reason::Command => &self.stats.denied_commands,
+            Reason::Database => &self.stats.denied_databases,
+            Reason::Key | Reason::SortBy | Reason::SortGet => &self.stats.denied_keys,
+            Reason::Channel => &self.stats.denied_channels,
+        };
+        counter.fetch_add(1, Relaxed);
+        let (now, mut described) = (clock::now(), String::new());
+        describe(&mut described, client, now.0);
+        let mut log = self.acl.log.lock();
+        log.add(denial, context, user, described.trim_end(), now);
+        log.truncate(usize::try_from(self.settings.unsigned(Setting::AcllogMaxLen)).unwrap_or(usize::MAX));
+    }
+}

@@ -1,0 +1,104 @@
+//! The one place where a request is checked against the permissions of its user.
+//!
+//! The node that the client is connected to checks. Nodes trust the commands that they forward to each other.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::dispatcher::{Dispatcher, NO_AUTH, Outcome};
+use super::pending::PendingBatches;
+use super::transaction::selected;
+use crate::acl::{Context, Denial};
+use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand};
+use crate::resp::ReplyBuffer;
+use crate::server::connection::session::Session;
+
+impl Dispatcher<'_> {
+    /// Answers `None` if the request may be executed or queued. For a user without restrictions that is one relaxed load.
+    #[inline]
+    pub(super) fn authorize(
+        &mut self,
+        session: &mut Session,
+        batches: &PendingBatches,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+        out: &mut ReplyBuffer,
+    ) -> Option<Outcome> {
+        let is_current = session.user_generation == self.server.acl.generation.load(Relaxed);
+        if is_current && session.user.permissions().is_unrestricted() {
+            return None;
+        }
+        self.authorize_by_rules(session, batches, spec, args, out)
+    }
+
+    #[inline(never)]
+    fn authorize_by_rules(
+        &mut self,
+        session: &mut Session,
+        batches: &PendingBatches,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+        out: &mut ReplyBuffer,
+    ) -> Option<Outcome> {
+        if session.user_generation != self.server.acl.generation.load(Relaxed)
+            && let Some(outcome) = self.refresh_user(session, batches)
+        {
+            return Some(outcome);
+        }
+        let is_admitted = spec.flags.has(Flags::NO_AUTH) || self.server.admits(&session.client);
+        let error = match self.check(session, spec, args) {
+            Ok(()) if is_admitted => return None,
+            _ if !batches.is_empty() => return Some(Outcome::FlushFirst),
+            Err(denial) if is_admitted => {
+                let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
+                session.client.note_command(spec);
+                self.server.log_denial(&session.client, session.user.name(), &denial, context);
+                CommandError::Text(denial.error(session.user.name()))
+            }
+            _ => NO_AUTH,
+        };
+        self.release();
+        let error = self.spoil_transaction(session, args[0], error);
+        self.note_rejection(args);
+        self.refuse(session, &error, out);
+        Some(Outcome::Done)
+    }
+
+    /// Gives the session its user as it is now. Answers an outcome if the request cannot go on.
+    fn refresh_user(&mut self, session: &mut Session, batches: &PendingBatches) -> Option<Outcome> {
+        self.release();
+        let acl = &self.server.acl;
+        let is_confirmed = acl.shared.get().is_none_or(|shared| shared.is_confirmed());
+        if acl.is_awaited() {
+            return Some(if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst });
+        }
+        let users = acl.users.read();
+        let Some(user) = users.get(session.user.name()).filter(|_| !session.client.login.lock().is_revoked) else {
+            session.closing = batches.is_empty();
+            return Some(if batches.is_empty() { Outcome::Done } else { Outcome::FlushFirst });
+        };
+        session.user = Arc::clone(user);
+        session.authenticated = session.client.authenticated.load(Relaxed);
+        if is_confirmed {
+            session.user_generation = acl.generation.load(Relaxed);
+        }
+        None
+    }
+
+    /// EXEC is allowed only if all its commands still are.
+    fn check(&self, session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> Result<(), Denial> {
+        let permissions = session.user.permissions();
+        let Some(transaction) = &session.transaction else { return permissions.check(spec, session.db, args) };
+        permissions.check(spec, transaction.selected.unwrap_or(session.db), args)?;
+        if matches!(spec.handler, Handler::Server(ServerCommand::Exec)) && !transaction.aborted {
+            let mut db = session.db;
+            for queued in &transaction.commands {
+                permissions.check(queued.spec, db, &queued.borrowed())?;
+                if matches!(queued.spec.handler, Handler::Server(ServerCommand::Select)) {
+                    db = selected(&queued.args, self.server.shared().databases).unwrap_or(db);
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,186 @@
+//! Puts users in force, authenticates sessions, and closes the connections that a change leaves without permission.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::connection::clients::Client;
+use super::connection::session::Session;
+use super::process::Server;
+use crate::acl::{Channels, DEFAULT_USER, User, Users};
+use crate::cluster::users::SharedUsers;
+use crate::command::find;
+use crate::level::Level;
+use crate::pubsub::Subscription::{Channel, Pattern, ShardChannel};
+use crate::settings::{Setting, Settings};
+use crate::types::Db;
+
+/// The channels that a new user may use.
+pub(super) fn default_channels(settings: &Settings) -> Channels {
+    if settings.word(Setting::AclPubsubDefault) == "allchannels" { Channels::All } else { Channels::None }
+}
+
+/// The ACL file, if there is one. A relative path begins in the data directory.
+pub(super) fn acl_file(settings: &Settings) -> Option<PathBuf> {
+    let name = settings.string(Setting::Aclfile);
+    (!name.is_empty()).then(|| settings.dir().join(&*name))
+}
+
+/// Reads the users that the settings `requirepass`, `users` and `aclfile` give.
+pub(super) fn read_configured(settings: &Settings) -> Result<Users, String> {
+    let lines = settings.string(Setting::Users);
+    let (source, text) = match acl_file(settings) {
+        None => ("setting users".to_owned(), Ok(lines.as_bytes().to_vec())),
+        Some(path) if lines.is_empty() => (format!("ACL file {}", path.display()), std::fs::read(path)),
+        Some(_) => return Err("the settings users and aclfile exclude each other".to_owned()),
+    };
+    let text = text.map_err(|error| format!("{source}: {error}"))?;
+    Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass))
+        .map_err(|error| format!("{source}, {error}"))
+}
+
+impl Server {
+    /// Puts the first users in force, before any client is served.
+    pub(super) fn start_users(self: &Arc<Self>, configured: Users) -> Result<(), String> {
+        self.set_users(configured, false);
+        if let Some(node) = &self.cluster {
+            let server = Arc::downgrade(self);
+            let obey = move |users, is_catching_up| {
+                if let Some(server) = server.upgrade().filter(|server| server.settings.bool(Setting::ObeyClusterUsers))
+                {
+                    server.set_users(users, is_catching_up);
+                    tracing::info!("this node obeys the cluster's list of users");
+                }
+            };
+            let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey))?);
+        }
+        let (password, users) = (self.settings.string(Setting::Requirepass), self.acl.users());
+        let default = users.default_user();
+        if !password.is_empty() && (default.is_nopass() || !default.has_password(password.as_bytes())) {
+            tracing::warn!("requirepass has no effect: the list of users defines the default user otherwise");
+        }
+        Ok(())
+    }
+
+    /// Puts users in force. A client stays when its password is taken away, as in Redis. On a node that is catching up it does
+    /// not: the cluster may have dropped the password before the client gave it.
+    fn set_users(&self, users: Users, is_catching_up: bool) {
+        let mut in_force = self.acl.users.write();
+        let before = std::mem::replace(&mut *in_force, Arc::new(users));
+        let default = in_force.default_user();
+        self.limits.password_required.store(!(default.is_enabled() && default.is_nopass()), Relaxed);
+        self.acl.generation.fetch_add(1, Relaxed);
+        for client in self.clients.all() {
+            let mut login = client.login.lock();
+            let stays = before.get(&login.user).zip(in_force.get(&login.user)).is_some_and(|(before, user)| {
+                if is_catching_up && !user.admits_all_of(before) && client.authenticated.load(Relaxed) {
+                    // One that has run no command yet may be about to give the right password.
+                    client.authenticated.store(false, Relaxed);
+                    return client.commands.load(Relaxed) == 0 && login.user == DEFAULT_USER;
+                }
+                user.permissions().rules() == before.permissions().rules() || may_go_on(&client, user)
+            });
+            login.is_revoked |= !stays || (client.inbox.is_subscribed() && !self.admits(&client));
+            if login.is_revoked && !login.is_changing_users {
+                client.kill();
+                self.clients.remove(client.id);
+            }
+        }
+    }
+
+    /// Checks a client that has just begun to wait or to listen. A change since the generation that allowed it has not seen that.
+    pub(super) fn check_again(&self, client: &Client, generation: u64) {
+        let users = self.acl.users.read();
+        if self.acl.generation.load(Relaxed) != generation
+            && !users.get(&client.login.lock().user).is_some_and(|user| may_go_on(client, user))
+        {
+            client.kill();
+        }
+    }
+
+    /// Changes users for a client; in a cluster on all nodes. `edit` may be called several times.
+    pub(super) async fn change_users<T>(
+        &self,
+        client: &Client,
+        edit: impl Fn(&mut Users) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let _turn = self.acl.changing.lock().await;
+        client.login.lock().is_changing_users = true;
+        let edit = |users: &mut Users| {
+            if client.login.lock().is_revoked {
+                Err("the user of this connection is no longer valid".to_owned())
+            } else {
+                edit(users)
+            }
+        };
+        let mut users = Users::clone(&self.acl.users());
+        let result = match self.acl.shared.get().filter(|shared| shared.is_member()) {
+            Some(shared) => shared.change(&users, edit).await,
+            None => edit(&mut users).inspect(|_| self.set_users(users, false)),
+        };
+        let mut login = client.login.lock();
+        login.is_changing_users = false;
+        if login.is_revoked {
+            client.kill();
+        }
+        result
+    }
+
+    /// Makes `requirepass` the password of the default user.
+    pub(super) async fn obey_requirepass(&self, client: &Client) -> Result<(), String> {
+        let edit = |users: &mut Users| {
+            users.set_default_password(&self.settings.string(Setting::Requirepass));
+            Ok(())
+        };
+        if self.acl.shared.get().is_some_and(|shared| shared.is_confirmed())
+            && self.cluster.as_ref().and_then(|node| node.state()).is_some_and(|state| state.level < Level::MEMBERSHIP)
+        {
+            // Among older builds each node has its own password.
+            let _turn = self.acl.changing.lock().await;
+            let mut users = Users::clone(&self.acl.users());
+            return edit(&mut users).map(|()| self.set_users(users, false));
+        }
+        self.change_users(client, edit).await
+    }
+
+    /// Makes the setting `users` say who is in force, for CONFIG REWRITE. Users of an ACL file stay there.
+    pub(super) fn store_users_in_settings(&self) -> Result<(), String> {
+        let (settings, text) = (&*self.settings, self.acl.users().text());
+        if acl_file(settings).is_none() && !read_configured(settings).is_ok_and(|users| users.text() == text) {
+            let text = String::from_utf8(text).map_err(|_| "a user's name or rule is not UTF-8; use an ACL file")?;
+            settings.set_users(text);
+        }
+        Ok(())
+    }
+
+    /// Authenticates a session that has proved otherwise who it is, as by a certificate. Answers false, and changes nothing, if
+    /// the user is unknown or disabled.
+    pub fn authenticate_as(&self, session: &mut Session, name: &[u8]) -> bool {
+        self.authenticate_if(session, name, |_| true)
+    }
+
+    /// Authenticates a session as an enabled user that passes a test.
+    pub(super) fn authenticate_if(&self, session: &mut Session, name: &[u8], test: impl FnOnce(&User) -> bool) -> bool {
+        // Under the lock, so that a change of users sees either the old login or the new one.
+        let users = self.acl.users.read();
+        let Some(user) = users.get(name).filter(|user| user.is_enabled() && test(user)) else { return false };
+        session.set_user(Arc::clone(user));
+        session.set_authenticated(true);
+        true
+    }
+}
+
+/// Whether a user is allowed the commands whose effect lasts on a connection.
+fn may_go_on(client: &Client, user: &User) -> bool {
+    let may_run = |args: &[&[u8]]| {
+        find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(client.db.load(Relaxed)), args).is_ok())
+    };
+    let may_listen = |kind| {
+        let names = client.inbox.subscriptions(kind);
+        names.iter().all(|name| user.permissions().allows_subscription(name, matches!(kind, Pattern)))
+    };
+    let waiter = client.waiter.lock().clone();
+    (!client.monitor.load(Relaxed) || may_run(&[b"monitor"]))
+        && waiter.is_none_or(|waiter| may_run(&waiter.request.iter().map(Vec::as_slice).collect::<Vec<_>>()))
+        && [Channel, Pattern, ShardChannel].into_iter().all(may_listen)
+}
