@@ -240,7 +240,12 @@ golden!(
     sets,
     dump,
     dump_collections,
-    dump_streams
+    dump_streams,
+    value_conditions,
+    increx,
+    bitop_operators,
+    geo_polygons,
+    streams_references
 );
 
 #[test]
@@ -251,6 +256,24 @@ fn keyspaces_in_several_engines() {
 #[test]
 fn ranges_of_an_ordered_engine() {
     check("ranges", EngineKind::BTree);
+}
+
+#[test]
+fn options_of_level_3_are_refused_before_it() {
+    let mut client = Client::new(EngineKind::Hash, Vec::new());
+    for line in [
+        "SET k v IFNE w",
+        "BITOP ONE d k",
+        "XADD s ACKED * a 1",
+        "XTRIM s MAXLEN 0 DELREF",
+        "GEOSEARCHSTORE d g BYPOLYGON 3 0 0 1 0 0 1",
+    ] {
+        for level in [Level::VALUE_CONDITIONS, Level::MEMBERSHIP] {
+            client.level = level;
+            let reply = client.request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+            assert_eq!(reply.starts_with(b"-ERR"), level < Level::MEMBERSHIP, "{line}");
+        }
+    }
 }
 
 /// A replay executes an entry as the build did that wrote it.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::command::Shared;
+use crate::command::events::EventFilter;
 use crate::limits::DATABASES_MAX;
 use crate::pubsub::PubSub;
 use crate::raft::{ClusterOptions, SharedLog};
@@ -164,6 +165,7 @@ pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Re
 /// The settings that handlers of commands obey.
 pub fn shared(settings: &Settings) -> Shared {
     Shared {
+        events: EventFilter::parse(&settings.string(Setting::NotifyKeyspaceEvents)),
         databases: u16::try_from(settings.int(Setting::Databases)).unwrap_or(u16::MAX),
         bulk_max_bytes: settings.int(Setting::ProtoMaxBulkLen),
         one_shard: !settings.bool(Setting::ClusterEnabled) && settings.int(Setting::Shards) == 1,

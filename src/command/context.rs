@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use super::error::{CommandError, STRING_TOO_LONG};
+use super::events::{EventClass, EventFilter, Notification};
 use crate::level::Level;
 use crate::storage::store::Store;
 use crate::storage::streams::StreamView;
@@ -12,7 +13,7 @@ use crate::storage::{
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot, UnixMs};
 
-/// Settings that handlers obey. For writes they are the same on every replica: the log has the first two, and the last
+/// Settings that handlers obey. For writes they are the same on every replica: the log has the first two, and the third
 /// cannot be changed.
 #[derive(Clone, Copy, Debug)]
 pub struct Shared {
@@ -22,6 +23,8 @@ pub struct Shared {
     pub bulk_max_bytes: i64,
     /// Whether the shard has all keys, so that a command may look at keys that its arguments do not name.
     pub one_shard: bool,
+    /// `notify-keyspace-events`. It differs between replicas, and decides nothing about the store.
+    pub events: EventFilter,
 }
 
 /// What a read sees: a store that cannot be changed, a time, and counters.
@@ -159,7 +162,7 @@ pub struct WriteContext<'a> {
     /// Where a command that names several keys changed one of them only: which. Else all count as changed that it may
     /// have changed by its declaration.
     pub only_changed: Option<Vec<u8>>,
-    /// Number of changes made, for `rdb_changes_since_last_save` and later for notifications.
+    /// Number of changes made, for `rdb_changes_since_last_save` and for key events.
     pub dirty: u64,
     /// Keys that were looked up and found.
     pub hits: u64,
@@ -167,6 +170,8 @@ pub struct WriteContext<'a> {
     pub misses: u64,
     /// A command that may wait has found nothing to pop or to read.
     pub found_nothing: bool,
+    /// The events that the handler has named, of all classes; none while notifications are off.
+    pub notifications: Vec<Notification>,
 }
 
 impl<'a> WriteContext<'a> {
@@ -186,6 +191,7 @@ impl<'a> WriteContext<'a> {
             hits: 0,
             misses: 0,
             found_nothing: false,
+            notifications: Vec::new(),
         }
     }
 
@@ -246,6 +252,52 @@ impl<'a> WriteContext<'a> {
         *counter += 1;
     }
 
+    /// Names an event of a key of the selected database.
+    #[inline]
+    pub fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
+        self.notify_in(self.db, class, name, key);
+    }
+
+    /// Names an event of a key of any database.
+    #[inline]
+    pub fn notify_in(&mut self, db: Db, class: EventClass, name: &'static str, key: &[u8]) {
+        if self.shared.events.is_on() {
+            self.notifications.push(Notification::new(class, name, db, key));
+        }
+    }
+
+    /// Names the miss of a key that the command would have changed. The shard finds those of keys that it only reads.
+    pub fn notify_miss(&mut self, key: &[u8]) {
+        self.notify(EventClass::KeyMiss, "keymiss", key);
+    }
+
+    /// Names an event that took elements from a collection, and `del` if they were the last.
+    #[inline]
+    pub fn notify_removal(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
+        self.notify(class, name, key);
+        if self.shared.events.has(EventClass::Generic) && matches!(self.meta(key), Ok(None)) {
+            self.notify(EventClass::Generic, "del", key);
+        }
+    }
+
+    /// Counts changes of a key, and names their event if there are any.
+    #[inline]
+    pub fn changed(&mut self, count: u64, class: EventClass, name: &'static str, key: &[u8]) {
+        self.dirty += count;
+        if count > 0 {
+            self.notify(class, name, key);
+        }
+    }
+
+    /// Counts elements that were taken from a collection, and names their events if there are any.
+    #[inline]
+    pub fn removed(&mut self, count: u64, class: EventClass, name: &'static str, key: &[u8]) {
+        self.dirty += count;
+        if count > 0 {
+            self.notify_removal(class, name, key);
+        }
+    }
+
     /// Creates or replaces a key with a string, and counts the change.
     pub fn set_string(&mut self, key: &[u8], value: &[u8], expiry: Expiry) -> StorageResult<()> {
         let (at, now) = (self.at(key), self.now);
@@ -254,11 +306,11 @@ impl<'a> WriteContext<'a> {
         Ok(())
     }
 
-    /// Removes a key, and counts the change if a live one was there.
+    /// Removes a key, and counts the change with its event if a live one was there.
     pub fn remove(&mut self, key: &[u8]) -> StorageResult<bool> {
         let (at, now) = (self.at(key), self.now);
         let removed = self.engine_mut(at).remove(at, now)?;
-        self.dirty += u64::from(removed);
+        self.changed(u64::from(removed), EventClass::Generic, "del", key);
         Ok(removed)
     }
 

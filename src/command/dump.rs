@@ -4,6 +4,7 @@ use super::context::{ReadContext, WriteContext};
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use crate::command::events::EventClass;
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::rdb::{self, RestoreError, SaveOptions};
@@ -144,7 +145,9 @@ fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
         let ago = UnixMs(now.0.saturating_sub(seconds.saturating_mul(MS_PER_SECOND)).max(0));
         ctx.engine(at).touch(at, ago);
     }
-    ctx.dirty += 1;
+    // In Redis the key is new also where it replaces one.
+    ctx.notify(EventClass::New, "new", at.key);
+    ctx.changed(1, EventClass::Generic, "restore", at.key);
     reply.ok();
     Ok(())
 }

@@ -43,14 +43,15 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
             let first = keyword(word, args, 1, false).ok_or(INVALID)? + 1;
             (first, first + (args.len() - first) / index(limit), 1, access)
         }
-        KeySpec::Counted { count_at, access } => {
+        KeySpec::Counted { count_at, access } | KeySpec::CountedPairs { count_at, access } => {
+            let step = if matches!(spec, KeySpec::CountedPairs { .. }) { 2 } else { 1 };
             let at = index(count_at);
             let count = args.get(at).and_then(|arg| crate::types::number::parse_i64(arg)).ok_or(INVALID)?;
             let count = usize::try_from(count).map_err(|_negative| INVALID)?;
-            if count > args.len().saturating_sub(at + 1) {
+            if count > args.len().saturating_sub(at + 1) / step {
                 return Err(INVALID);
             }
-            (at + 1, at + 1 + count, 1, access)
+            (at + 1, at + 1 + count * step, step, access)
         }
     };
     let access = if access == Access::Variable { variable_access(args) } else { access };
@@ -88,13 +89,14 @@ fn keyword(word: &str, args: &[&[u8]], from: usize, last: bool) -> Option<usize>
     found
 }
 
-/// What SET does with its key: with GET or IFEQ it also reads it. And BITFIELD: with nothing but GETs it only reads.
+/// What SET does with its key: with GET or a comparison it also reads it. And BITFIELD: with nothing but GETs it only reads.
 fn variable_access(args: &[&[u8]]) -> Access {
     if args[0].eq_ignore_ascii_case(b"bitfield") {
         let writes = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"set") || arg.eq_ignore_ascii_case(b"incrby");
         return if args.iter().skip(2).any(writes) { Access::ReadWrite } else { Access::Read };
     }
-    let reads = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get") || arg.eq_ignore_ascii_case(b"ifeq");
+    const READING: [&[u8]; 5] = [b"get", b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
+    let reads = |arg: &&[u8]| READING.iter().any(|word| arg.eq_ignore_ascii_case(word));
     let reads = args.iter().skip(3).any(reads);
     if reads { Access::ReadWrite } else { Access::Overwrite }
 }

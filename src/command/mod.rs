@@ -16,6 +16,7 @@ pub mod context;
 pub mod cursor;
 pub mod docs;
 pub mod error;
+pub mod events;
 pub mod key_positions;
 pub mod spec;
 pub mod table;

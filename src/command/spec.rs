@@ -492,6 +492,13 @@ pub enum KeySpec {
         /// What is done with them.
         access: Access,
     },
+    /// A count at index `count_at`, and that many keys after it, each followed by a value.
+    CountedPairs {
+        /// Index of the count.
+        count_at: i16,
+        /// What is done with them.
+        access: Access,
+    },
     /// A count at index `count_at`, and that many keys after it.
     Counted {
         /// Index of the count.

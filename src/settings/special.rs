@@ -156,7 +156,7 @@ pub(super) fn parse_output_buffer_limits(canonical: &str) -> OutputBufferLimits 
 }
 
 /// Classes that `A` stands for, in the order Redis reports them, then the others.
-const EVENT_CLASSES: (&str, &str) = ("g$lshzxetdn", "KEm");
+const EVENT_CLASSES: (&str, &str) = ("g$lshzxetd", "nKEm");
 
 pub(super) fn keyspace_events(_current: &str, asked: &str) -> Result<String, String> {
     let (all, others) = EVENT_CLASSES;
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn event_classes() {
-        for (asked, canonical) in [("", ""), ("KEA", "AKE"), ("Kx", "xK"), ("g$lshzxetdnK", "AK"), ("KEmlsl", "lsKEm")]
+        for (asked, canonical) in [("", ""), ("KEA", "AKE"), ("Kx", "xK"), ("g$lshzxetdnK", "AnK"), ("KEmlsl", "lsKEm")]
         {
             assert_eq!(keyspace_events("", asked).as_deref(), Ok(canonical));
         }

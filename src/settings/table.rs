@@ -298,7 +298,7 @@ settings! {
     Other {
         /// Classes of events that are published: `K` and `E` choose the channels, the others the events.
         NotifyKeyspaceEvents: "notify-keyspace-events",
-            one(special::keyspace_events, "letters of Ag$lshzxeKEtmdn"), "", COMPAT;
+            one(special::keyspace_events, "letters of Ag$lshzxeKEtmdn"), "", CLUSTER_WIDE;
         /// Milliseconds after which a running script makes the server answer BUSY.
         BusyReplyThreshold: "busy-reply-threshold" | "lua-time-limit", COUNT, "5000", COMPAT;
         /// Name of Redis's append-only file. This server's log has its own files.

@@ -17,12 +17,14 @@ use super::fault_injection::PlantedPanic;
 use super::key_events::{KeyEvent, changed_keys};
 use super::log_entry::{Header, Record, Records, fence_of};
 use super::moving::KEYS_ARE_MOVING;
+use super::notifications::AbsentKeys;
 use super::outcome::{LEFT_OUT, conclude, fail};
 use super::panics::Part;
 use super::queue::{Proposal, Settings};
 use super::store_lock::takes_long;
 use super::{Replies, Shard, proposer, snapshot};
 use crate::clock;
+use crate::command::events::{EventClass, EventFilter};
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared, WriteContext, table,
 };
@@ -140,6 +142,8 @@ fn execute(
 ) -> StorageResult<()> {
     let Entry { index, term, header, records, settings } = entry;
     let shared = Shared { databases: settings.databases, bulk_max_bytes: settings.bulk_max_bytes, ..*shard.shared() };
+    // Only the proposer publishes the events of an entry.
+    let shared = if shard.queue.is_own(&header) { shared } else { Shared { events: EventFilter::OFF, ..shared } };
     let mut store = shard.lock_for_machine();
     if store.begin_entry(index.0, term) {
         shard.set_rows_are_foreign(true);
@@ -258,7 +262,7 @@ pub(super) struct Execution<'a, 'p> {
 impl<'p> Execution<'_, 'p> {
     /// Executes an entry whose clients wait on this node.
     fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
-        let Proposal { batches, ops, local, answers, .. } = proposal;
+        let Proposal { batches, ops, local, answers, notifications, .. } = proposal;
         let mut local = Records::over(local);
         let (mut args, mut local_args) = (Vec::new(), Vec::new());
         let mut ops = ops.iter();
@@ -309,6 +313,9 @@ impl<'p> Execution<'_, 'p> {
             // Records that no client waits for may stand after the last command.
             None => self.replay(),
         };
+        if result.is_ok() {
+            self.shard.notify_all(self.shared.events, notifications);
+        }
         for (batch, mut replies) in std::mem::take(answers) {
             if result.is_err() {
                 replies = Replies::error(STOPPED_UNKNOWN, 1, batch.protocol);
@@ -420,6 +427,7 @@ impl<'p> Execution<'_, 'p> {
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
         context.first_argument = self.commands.first_argument();
         context.store.begin_command();
+        let absent = AbsentKeys::before(&context, spec, args);
         let planted = self.planted.as_ref();
         let result = catch_unwind(AssertUnwindSafe(|| {
             if let Some(planted) = planted {
@@ -434,6 +442,9 @@ impl<'p> Execution<'_, 'p> {
             }
             return Err(self.shard.note_panic(self.index, part, Some(spec), args));
         };
+        if let Some(absent) = absent {
+            self.shard.notify_all(self.shared.events, &absent.events(&context, result.is_ok()));
+        }
         let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
         let only = context.only_changed.take();
         self.tally.hits += hits;
@@ -479,11 +490,13 @@ impl<'p> Execution<'_, 'p> {
             }
             Record::Put { db, key, expires_at, object } => {
                 let at = Address::new(db, key);
+                self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
                 self.shard.tell(KeyEvent::Changed(db, key));
                 self.store.engine_mut(db, key).put_object(at, Object::decode(object)?, expires_at)
             }
             Record::Remove { db, key } => {
                 let at = Address::new(db, key);
+                self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
                 self.shard.tell(KeyEvent::Changed(db, key));
                 self.store.engine_mut(db, key).remove(at, UnixMs(i64::MIN)).map(|_removed| ())
             }
@@ -503,7 +516,7 @@ impl<'p> Execution<'_, 'p> {
     fn expire(&mut self, until: UnixMs, limit: usize) -> StorageResult<()> {
         let (mut expired, mut expired_fields) = (0, 0);
         let (shard, planted) = (self.shard, self.planted.as_ref());
-        let level = self.header.level;
+        let (level, filter) = (self.header.level, self.shared.events);
         self.store.for_each_engine(|kind, engine| {
             // Keys in memory do not wait for others that are on a disk.
             let is_memory = kind == EngineKind::Hash && level >= Level::VALUE_CONDITIONS;
@@ -514,10 +527,16 @@ impl<'p> Execution<'_, 'p> {
                     planted.panic_if_expiry_is_meant(key);
                 }
                 shard.tell(KeyEvent::Expired(db, key));
+                shard.notify(filter, EventClass::Expired, "expired", db, key);
             })?;
+            let mut hashes: Vec<(Db, Vec<u8>)> = Vec::new();
             let fields = engine.expire_fields_due(until, limit, &mut |db, key, _| {
                 shard.tell(KeyEvent::Changed(db, key));
+                if filter.is_on() && hashes.last().is_none_or(|last| last.0 != db || last.1 != key) {
+                    hashes.push((db, key.to_vec()));
+                }
             })?;
+            shard.notify_expired_fields(filter, engine, &hashes);
             if let Some(begun) = begun {
                 shard.queue.note_sweep(keys.max(fields), begun.elapsed());
             }

@@ -27,13 +27,15 @@ use super::command_batch::{Step, Submitted};
 use super::deciding::Header;
 use super::key_events::{ChangedKeys, KeyBefore, changed_keys};
 use super::log_entry::Encoder;
+use super::notifications::{AbsentKeys, misses_of_read};
 use super::outcome::conclude;
 use super::proposer::clock_seed;
 use super::queue::{CrossEngineWrite, Proposal};
 use super::{Replies, Shard, proposer};
 use crate::command::error::OUT_OF_MEMORY;
+use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{
-    CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, WriteContext, keys_of,
+    CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, Shared, WriteContext, keys_of,
 };
 use crate::level::Level;
 use crate::limits::{DRY_RUN_MAX_COMMANDS, ENTRY_TARGET_BYTES, OUTPUT_TURN_BYTES};
@@ -66,6 +68,7 @@ struct Plan {
     effects: Vec<Effect>,
     replies: Vec<Replies>,
     dirty: u64,
+    notifications: Vec<Notification>,
 }
 
 /// Why a dry run did not come to its end.
@@ -95,6 +98,7 @@ pub(super) struct Changes {
     count: u64,
     /// The keys that count as changed, by the rules of [key events](super::key_events).
     keys: BTreeSet<Key>,
+    notifications: Vec<Notification>,
 }
 
 /// Whether a command may read one engine and change another. `databases` is how many there are.
@@ -167,19 +171,23 @@ impl Shard {
             return None;
         };
         while !waiting.is_empty() {
-            let Plan { effects, replies, dirty } = {
+            let Plan { effects, replies, dirty, notifications } = {
                 let store = self.store.read();
                 self.dry_run(&store, header.1, header.2, term, waiting.make_contiguous())
             };
             let answers = waiting.drain(..replies.len()).map(|commands| commands.submitted).zip(replies);
             if effects.is_empty() {
+                self.notify_all(self.shared().events, &notifications);
                 answers.for_each(|(batch, reply)| answer(&batch, reply));
                 continue;
             }
             let answers = answers.collect();
             self.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
             self.queue.return_cross_engine(waiting);
-            return self.queue.close_decided(header, term, |encoder| encode(&effects, encoder), (answers, Vec::new()));
+            let payload =
+                self.queue.close_decided(header, term, |encoder| encode(&effects, encoder), (answers, Vec::new()));
+            self.queue.attach_notifications(notifications);
+            return payload;
         }
         None
     }
@@ -274,6 +282,7 @@ impl Shard {
             scene.changed.extend(changes.keys);
             plan.replies.push(Replies::single(replies, outcome));
             plan.dirty += changes.count;
+            plan.notifications.extend(changes.notifications);
             let waiting_bytes: usize = plan.replies.iter().map(|replies| replies.bytes.len()).sum();
             let value_bytes = scene.scratch.hash_engine().usage().memory_bytes;
             if value_bytes >= ENTRY_TARGET_BYTES as u64 || waiting_bytes >= OUTPUT_TURN_BYTES {
@@ -310,7 +319,11 @@ impl Shard {
                     }
                     let mut rng = Rng::new(seed.wrapping_add(ordinal));
                     let mut context = WriteContext::new(scratch, step.db, now, Level::in_force(), &shared, &mut rng);
+                    let absent = AbsentKeys::before(&context, step.spec, &args);
                     let result = handler(&mut context, &args, &mut reply);
+                    if let Some(absent) = absent {
+                        changes.notifications.extend(absent.events(&context, result.is_ok()));
+                    }
                     let WriteContext { dirty, only_changed, found_nothing, .. } = context;
                     before.retain(|key| dirty > 0 && key.is_changed(scratch, now, only_changed.as_deref()));
                     changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
@@ -318,12 +331,17 @@ impl Shard {
                     conclude(result, found_nothing, &mut reply, start)?
                 }
                 Handler::Read(_) => {
+                    let silent = Shared { events: EventFilter::OFF, ..*shared };
                     let context = ReadContext {
                         rng: std::cell::Cell::new(Rng::new(seed.wrapping_add(ordinal))),
-                        ..self.read_context(scratch, &shared, step.db, now)
+                        ..self.read_context(scratch, &silent, step.db, now)
                     };
-                    // A dry run may be repeated, so its look-ups do not count.
-                    self.execute_read(step.spec, &context, &args, &mut reply, &mut Tally::default())?
+                    // A dry run may be repeated, so its look-ups do not count and publish nothing.
+                    let read = self.execute_read(step.spec, &context, &args, &mut reply, &mut Tally::default())?;
+                    if shared.events.has(EventClass::KeyMiss) {
+                        changes.notifications.extend(misses_of_read(&context, step.spec, &args));
+                    }
+                    read
                 }
                 Handler::Server(_) => unreachable!("batches hold reads and writes"),
             };

@@ -26,6 +26,7 @@ mod image;
 mod key_events;
 pub mod log_entry;
 mod moving;
+mod notifications;
 mod outcome;
 mod panics;
 mod proposer;

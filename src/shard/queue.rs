@@ -19,6 +19,7 @@ use super::log_entry::{
 };
 use super::watch::WatchId;
 use super::{PlantedPanic, Refusal, Replies};
+use crate::command::events::Notification;
 use crate::level::Level;
 use crate::limits::{
     BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT, ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS,
@@ -45,6 +46,8 @@ pub(crate) struct Proposal {
     pub(crate) local: Vec<u8>,
     /// Replies that are known already, to be given when the entry is applied.
     pub(crate) answers: Answers,
+    /// The events of the commands that these replies belong to.
+    pub(crate) notifications: Vec<Notification>,
     /// Called after the entry was applied or failed.
     pub(crate) done: Vec<Done>,
 }
@@ -471,6 +474,13 @@ impl Queue {
         (entry.proposal.answers, entry.proposal.done) = (answers, done);
         self.in_flight.fetch_add(1, Ordering::AcqRel);
         Some(self.close(entry, header, term))
+    }
+
+    /// Has events published when the entry is applied that was closed last. To be called before that is proposed.
+    pub(crate) fn attach_notifications(&self, notifications: Vec<Notification>) {
+        if let Some(proposal) = self.under_way.lock().back_mut() {
+            proposal.notifications = notifications;
+        }
     }
 
     fn close(&self, entry: Waiting, (sequence, now, seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {

@@ -8,9 +8,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use super::notifications::misses_of_read;
 use super::outcome::{LEFT_OUT, conclude, fail};
 use super::{Mailbox, Shard};
 use crate::clock;
+use crate::command::events::EventClass;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
@@ -104,6 +106,9 @@ impl Shard {
         }));
         tally.hits += context.hits.get();
         tally.misses += context.misses.get();
+        if context.shared.events.has(EventClass::KeyMiss) {
+            self.notify_all(context.shared.events, &misses_of_read(context, spec, args));
+        }
         match result {
             Ok(result) => conclude(result, context.found_nothing.get(), reply, start),
             Err(_) => {

@@ -20,7 +20,7 @@ async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
         rules: Arc::new(KeyspaceRules::new(engine, Vec::new())),
         encoding: EncodingSettings::default(),
         rows: Default::default(),
-        shared: Shared { databases: 16, bulk_max_bytes: 1 << 29, one_shard: true },
+        shared: Shared { databases: 16, bulk_max_bytes: 1 << 29, one_shard: true, events: Default::default() },
         snapshot_log_bytes: u64::MAX,
         snapshot_log_entries: u64::MAX,
         counters: Arc::default(),

@@ -8,7 +8,7 @@
 //!
 //! Numbers of everyday size fit 128-bit integers; `num_bigint` does the others.
 
-use std::ops::Add;
+use std::ops::{Add, Neg};
 
 use num_bigint::BigUint;
 
@@ -49,6 +49,17 @@ impl LongDouble {
     /// Positive zero.
     pub const ZERO: Self =
         Self { negative: false, magnitude: Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN } };
+
+    /// The largest finite number.
+    pub const MAX: Self =
+        Self { negative: false, magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
+
+    /// Is true if it is less than another number.
+    pub fn is_below(self, other: Self) -> bool {
+        let difference = self + -other;
+        difference.negative
+            && matches!(difference.magnitude, Magnitude::Infinite | Magnitude::Finite { mantissa: 1.., .. })
+    }
 
     /// Reads a number as Redis's `string2ld`: all that `strtold` takes, infinities included, with no
     /// space around it, except NaN, a number too large for the format, one so small that it would become
@@ -131,6 +142,14 @@ impl From<f64> for LongDouble {
 }
 
 /// The sum, rounded as the x87 does; infinities of different sign give NaN.
+impl Neg for LongDouble {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
+}
+
 impl Add for LongDouble {
     type Output = Self;
 

@@ -9,6 +9,10 @@
 //! distances on every replica. One distance of a hundred differs from Redis's in its last digit, the seventeenth.
 //! Only log entries of feature level 1 are executed with [`Functions::Native`].
 
+mod polygon;
+
+pub use polygon::Polygon;
+
 /// Bits of each coordinate in a score.
 pub const STEPS: u8 = 26;
 /// Farthest north and south that can be a score: where the Mercator projection of web maps ends (EPSG:3857).

@@ -3,6 +3,7 @@
 use super::bit_offset;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::types::bits;
 
@@ -21,7 +22,7 @@ pub(super) fn setbit(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     if !reaches || before != on {
         let (at, now) = (ctx.at(args[1]), ctx.now);
         ctx.engine_mut(at).edit_string(at, now, &mut |bytes| bits::set(bytes, offset, on))?;
-        ctx.dirty += 1;
+        ctx.changed(1, EventClass::String, "setbit", args[1]);
     }
     reply.integer(i64::from(before));
     Ok(())

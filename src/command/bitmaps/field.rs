@@ -4,6 +4,7 @@ use super::bit_offset;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::types::bits::field::{FieldType, Overflow};
 use crate::types::number::parse_i64;
@@ -123,7 +124,7 @@ pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
         }
     })?;
     // A string that grew is another one, also where all writes were refused.
-    ctx.dirty += changes.max(u64::from(grows));
+    ctx.changed(changes.max(u64::from(grows)), EventClass::String, "setbit", args[1]);
     reply.array(answers.len());
     for answer in answers {
         match answer {

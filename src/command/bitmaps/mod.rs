@@ -91,7 +91,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         args: &[
             Arg::one_of(
                 "operation",
-                &[Arg::word("and", "AND"), Arg::word("or", "OR"), Arg::word("xor", "XOR"), Arg::word("not", "NOT")],
+                &[
+                    Arg::word("and", "AND"),
+                    Arg::word("or", "OR"),
+                    Arg::word("xor", "XOR"),
+                    Arg::word("not", "NOT"),
+                    Arg::word("diff", "DIFF"),
+                    Arg::word("diff1", "DIFF1"),
+                    Arg::word("andor", "ANDOR"),
+                    Arg::word("one", "ONE"),
+                ],
             ),
             Arg::key("destkey"),
             Arg::key_at("key", 1).multiple(),

@@ -109,7 +109,7 @@ fn key_spec(spec: &KeySpec, reply: &mut Reply<'_>) {
     };
     let (begin, access) = match *spec {
         KeySpec::Range { first, access, .. } => (first, access),
-        KeySpec::Counted { count_at, access } => (count_at, access),
+        KeySpec::Counted { count_at, access } | KeySpec::CountedPairs { count_at, access } => (count_at, access),
         KeySpec::Keyword { from, access, .. } => (from, access),
     };
     reply.map(3);
@@ -151,13 +151,13 @@ fn key_spec(spec: &KeySpec, reply: &mut Reply<'_>) {
             number(reply, "keystep", 1);
             number(reply, "limit", limit);
         }
-        KeySpec::Counted { .. } => {
+        KeySpec::Counted { .. } | KeySpec::CountedPairs { .. } => {
             reply.bulk(b"keynum");
             reply.bulk(b"spec");
             reply.map(3);
             number(reply, "keynumidx", 0);
             number(reply, "firstkey", 1);
-            number(reply, "keystep", 1);
+            number(reply, "keystep", if matches!(spec, KeySpec::CountedPairs { .. }) { 2 } else { 1 });
         }
     }
 }

@@ -28,12 +28,15 @@ const FROM: Arg = Arg::one_of(
         Arg::string("member").after("FROMMEMBER"),
         Arg::block("fromlonlat", &[Arg::double("longitude"), Arg::double("latitude")]).after("FROMLONLAT"),
     ],
-);
+)
+.optional();
+const VERTICES: Arg = Arg::block("vertices", &[Arg::double("longitude"), Arg::double("latitude")]).multiple();
 const BY: Arg = Arg::one_of(
     "by",
     &[
         Arg::block("circle", &[Arg::double("radius").after("BYRADIUS"), UNIT]),
         Arg::block("box", &[Arg::double("width").after("BYBOX"), Arg::double("height"), UNIT]),
+        Arg::block("polygon", &[Arg::integer("num-vertices").after("BYPOLYGON"), VERTICES]),
     ],
 );
 
@@ -208,7 +211,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         name: "GEOSEARCH",
         since: "6.2.0",
         arity: Arity::at_least(7),
-        summary: "Finds members within a circle or a rectangle.",
+        summary: "Finds members within a circle, a rectangle or a polygon.",
         complexity: RADIUS_COMPLEXITY,
         args: &[Arg::key("key"), FROM, BY, Arg::ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH],
         handler: Handler::Read(geosearch),
@@ -221,7 +224,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::one(2, Access::Read)],
-        summary: "Stores the members within a circle or a rectangle.",
+        summary: "Stores the members within a circle, a rectangle or a polygon.",
         complexity: RADIUS_COMPLEXITY,
         args: &[
             Arg::key("destination"),

@@ -1,4 +1,4 @@
-//! Finding the points within a circle or a rectangle.
+//! Finding the points within a circle, a rectangle or a polygon.
 
 use super::points::{parse_point, parse_unit, reply_degrees, reply_distance};
 use crate::command::context::{ReadContext, WriteContext};
@@ -8,8 +8,8 @@ use crate::command::zsets::store;
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{StorageResult, ZsetEdge, ZsetRead};
-use crate::types::geo::{self, Functions, Point, Shape};
-use crate::types::number::parse_f64;
+use crate::types::geo::{self, Functions, Point, Polygon, Shape};
+use crate::types::number::{parse_f64, parse_i64};
 
 /// Which of the commands it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +34,8 @@ impl Form {
 struct Query<'a> {
     center: Point,
     shape: Shape,
+    /// It takes the place of the shape.
+    polygon: Option<Polygon>,
     /// Meters in the unit of distances.
     unit: f64,
     with_dist: bool,
@@ -100,6 +102,17 @@ fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Shape, f64), C
     Ok((Shape::Rectangle { width: width * unit, height: height * unit }, unit))
 }
 
+/// A number of vertices, and their longitudes and latitudes.
+fn parse_polygon(cursor: &mut Cursor<'_>) -> Result<Polygon, CommandError> {
+    const NO_COUNT: CommandError = CommandError::Static("ERR invalid number of vertices");
+    const TOO_FEW: CommandError = CommandError::Static("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+    let count = parse_i64(cursor.required()?).and_then(|count| i32::try_from(count).ok()).ok_or(NO_COUNT)?;
+    if count < 3 || count as usize > cursor.remaining() / 2 {
+        return Err(TOO_FEW);
+    }
+    (0..count).map(|_| parse_point(cursor.required()?, cursor.required()?)).collect::<Result<_, _>>().map(Polygon)
+}
+
 impl<'a> Query<'a> {
     /// Reads a command. Without a set at the key the point of a member, and what follows from it, is left open.
     fn parse(
@@ -111,6 +124,7 @@ impl<'a> Query<'a> {
         let mut query = Self {
             center: Point { longitude: 0.0, latitude: 0.0 },
             shape: Shape::Circle(0.0),
+            polygon: None,
             unit: 1.0,
             with_dist: false,
             with_hash: false,
@@ -176,6 +190,14 @@ impl<'a> Query<'a> {
                 self.store = Some((cursor.required()?, Stored::Distances));
             } else if form == Form::SearchStore && cursor.accept("STOREDIST") {
                 self.store = Some((args[1], Stored::Distances));
+            } else if form.is_search()
+                && left >= 3
+                && !(from_member || from_point || by_radius || by_box)
+                && cursor.accept("BYPOLYGON")
+            {
+                self.center = self.polygon.insert(parse_polygon(&mut cursor)?).center();
+            } else if self.polygon.is_some() {
+                return Err(SYNTAX);
             } else if form.is_search() && left >= 2 && !from_point && cursor.accept("FROMMEMBER") {
                 let member = cursor.required()?;
                 if let Some(zset) = zset {
@@ -201,10 +223,10 @@ impl<'a> Query<'a> {
             let what = if form == Form::SearchStore { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             return told(format!("ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"));
         }
-        if form.is_search() && !(from_member || from_point) {
+        if form.is_search() && self.polygon.is_none() && !(from_member || from_point) {
             return told(format!("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"));
         }
-        if form.is_search() && !(by_radius || by_box) {
+        if form.is_search() && self.polygon.is_none() && !(by_radius || by_box) {
             return told(format!("ERR exactly one of BYRADIUS and BYBOX can be specified for {name}"));
         }
         if self.any && self.count == 0 {
@@ -217,7 +239,11 @@ impl<'a> Query<'a> {
     fn find(&self, zset: &ZsetRead<'_>, functions: Functions) -> StorageResult<Vec<Found>> {
         let limit = if self.any { self.count } else { usize::MAX };
         let mut found: Vec<Found> = Vec::new();
-        for area in self.shape.boxes(self.center, functions) {
+        let distance_within = |point| match &self.polygon {
+            Some(polygon) => polygon.contains(point).then(|| geo::distance(self.center, point, functions)),
+            None => self.shape.distance_within(self.center, point, functions),
+        };
+        for area in self.polygon.as_ref().map_or_else(|| self.shape.boxes(self.center, functions), Polygon::boxes) {
             if found.len() >= limit {
                 break;
             }
@@ -225,7 +251,7 @@ impl<'a> Query<'a> {
             let edge = |score| ZsetEdge::Score { score, after: false };
             zset.walk(zset.ranks(edge(from), edge(to))?, false, &mut |member, score| {
                 let point = geo::point_of(score);
-                if let Some(meters) = self.shape.distance_within(self.center, point, functions) {
+                if let Some(meters) = distance_within(point) {
                     found.push(Found { member: member.to_vec(), score, point, meters });
                 }
                 found.len() < limit
@@ -277,7 +303,7 @@ pub(super) fn georadiusbymember_ro(ctx: &ReadContext<'_>, args: &[&[u8]], reply:
     search(ctx, args, Form::RadiusOfMember, reply)
 }
 
-/// `GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
+/// `GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit|BYPOLYGON count longitude latitude ... [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
 pub(super) fn geosearch(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     search(ctx, args, Form::Search, reply)
 }
@@ -303,7 +329,7 @@ pub(super) fn georadiusbymember(ctx: &mut WriteContext<'_>, args: &[&[u8]], repl
     search_and_store(ctx, args, 1, Form::RadiusOfMember, reply)
 }
 
-/// `GEOSEARCHSTORE destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit [ASC|DESC] [COUNT count [ANY]] [STOREDIST]`
+/// `GEOSEARCHSTORE destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit|BYPOLYGON count longitude latitude ... [ASC|DESC] [COUNT count [ANY]] [STOREDIST]`
 pub(super) fn geosearchstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     search_and_store(ctx, args, 2, Form::SearchStore, reply)
 }
@@ -317,6 +343,9 @@ fn search_and_store(
 ) -> CommandResult {
     let zset = ctx.zset(args[key_at])?;
     let query = Query::parse(args, form, true, zset.as_ref())?;
+    if query.polygon.is_some() && ctx.level < Level::MEMBERSHIP {
+        return Err(SYNTAX);
+    }
     let functions = if ctx.level >= Level::VALUE_CONDITIONS { Functions::Portable } else { Functions::Native };
     let found = match &zset {
         Some(zset) => query.find(zset, functions)?,
@@ -333,5 +362,5 @@ fn search_and_store(
     };
     let members: Vec<(Vec<u8>, f64)> = found.into_iter().map(scored).collect();
     let changes = members.len() as u64;
-    store(ctx, key, members, changes, reply)
+    store(ctx, key, members, changes, if form.is_search() { "geosearchstore" } else { "georadiusstore" }, reply)
 }

@@ -2,6 +2,7 @@
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{HashRead, StorageResult};
 use crate::types::UnixMs;
@@ -132,6 +133,9 @@ fn expire(
         };
         reply.integer(done);
     }
+    if ctx.dirty > 0 {
+        notify_expiry(ctx, args[1], Some(time));
+    }
     Ok(())
 }
 
@@ -161,6 +165,15 @@ pub(super) fn set_or_remove(
     Ok(DONE)
 }
 
+/// Names the event of fields that [`set_or_remove`] has changed.
+pub(super) fn notify_expiry(ctx: &mut WriteContext<'_>, key: &[u8], expires_at: Option<UnixMs>) {
+    match expires_at {
+        None => ctx.notify(EventClass::Hash, "hpersist", key),
+        Some(time) if time <= ctx.now => ctx.notify_removal(EventClass::Hash, "hdel", key),
+        Some(_) => ctx.notify(EventClass::Hash, "hexpire", key),
+    }
+}
+
 /// `HPERSIST key FIELDS numfields field [field ...]`
 pub(super) fn hpersist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     ctx.hash(args[1])?;
@@ -179,7 +192,7 @@ pub(super) fn hpersist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
             }
         });
     }
-    ctx.dirty += u64::from(changed);
+    ctx.changed(u64::from(changed), EventClass::Hash, "hpersist", args[1]);
     Ok(())
 }
 

@@ -1,9 +1,12 @@
 //! `HGETDEL`, `HGETEX` and `HSETEX`: values and their expiries at once.
 
-use super::field_expiry::{NOT_POSITIVE, SECOND_MS, field_expiry, parse_expiry, parse_fields, set_or_remove};
+use super::field_expiry::{
+    NOT_POSITIVE, SECOND_MS, field_expiry, notify_expiry, parse_expiry, parse_fields, set_or_remove,
+};
 use crate::command::context::WriteContext;
 use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 use crate::types::UnixMs;
@@ -39,6 +42,9 @@ pub(super) fn hgetdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
             ctx.dirty += 1;
         }
     }
+    if ctx.dirty > 0 {
+        ctx.notify_removal(EventClass::Hash, "hdel", args[1]);
+    }
     Ok(())
 }
 
@@ -70,14 +76,19 @@ pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let fields = parse_fields(args, fields_at, NOT_POSITIVE)?;
     ctx.count(found);
     reply.array(fields.len());
+    let mut is_changed = false;
     for field in fields {
         if change.is_none() && reply.is_cut() {
             break;
         }
         let there = reply_value(ctx, args[1], field, reply)?;
         if let Some(expires_at) = change.filter(|_| there) {
+            is_changed = is_changed || expires_at.is_some() || field_expiry(ctx, args[1], field)? != Some(None);
             set_or_remove(ctx, args[1], field, expires_at)?;
         }
+    }
+    if is_changed {
+        notify_expiry(ctx, args[1], change.flatten());
     }
     Ok(())
 }
@@ -166,10 +177,12 @@ pub(super) fn hsetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         SetExpiry::Clear => ctx.engine_mut(at).hash_set(at, &pairs, now)?,
         SetExpiry::Keep | SetExpiry::At(_) => ctx.engine_mut(at).hash_update(at, &pairs, now)?,
     };
+    ctx.notify(EventClass::Hash, "hset", args[1]);
     if let SetExpiry::At(time) = options.expiry {
         for (field, _) in &pairs {
             set_or_remove(ctx, args[1], field, Some(time))?;
         }
+        notify_expiry(ctx, args[1], Some(time));
     }
     ctx.dirty = dirty;
     reply.integer(1);

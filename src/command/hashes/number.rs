@@ -3,6 +3,7 @@
 use super::write::update_field;
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, NOT_INTEGER};
+use crate::command::events::EventClass;
 use crate::command::strings::{NOT_FINITE, OVERFLOW};
 use crate::resp::Reply;
 use crate::types::decimal::LongDouble;
@@ -15,6 +16,7 @@ pub(super) fn hincrby(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
     let old = field(ctx, args[1], args[2], 0, |value| parse_i64(value).ok_or(VALUE))?;
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
     update_field(ctx, args[1], args[2], itoa::Buffer::new().format(new).as_bytes())?;
+    ctx.notify(EventClass::Hash, "hincrby", args[1]);
     reply.integer(new);
     Ok(())
 }
@@ -34,6 +36,7 @@ pub(super) fn hincrbyfloat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &m
     }
     let text = new.to_human_string();
     update_field(ctx, args[1], args[2], text.as_bytes())?;
+    ctx.notify(EventClass::Hash, "hincrbyfloat", args[1]);
     reply.bulk(text.as_bytes());
     Ok(())
 }

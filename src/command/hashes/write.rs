@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 use crate::command::context::WriteContext;
 use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult};
+use crate::command::events::EventClass;
 use crate::command::text::reply_len;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
@@ -30,7 +31,7 @@ fn set_pairs(ctx: &mut WriteContext<'_>, args: &[&[u8]], name: &str) -> Result<u
     let pairs: SmallVec<[(&[u8], &[u8]); 8]> = args[2..].chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let (at, now) = (ctx.at(args[1]), ctx.now);
     let added = ctx.engine_mut(at).hash_set(at, &pairs, now)?;
-    ctx.dirty += pairs.len() as u64;
+    ctx.changed(pairs.len() as u64, EventClass::Hash, "hset", args[1]);
     Ok(added)
 }
 
@@ -38,7 +39,7 @@ fn set_pairs(ctx: &mut WriteContext<'_>, args: &[&[u8]], name: &str) -> Result<u
 pub(super) fn set_field(ctx: &mut WriteContext<'_>, key: &[u8], field: &[u8], value: &[u8]) -> StorageResult<()> {
     let (at, now) = (ctx.at(key), ctx.now);
     ctx.engine_mut(at).hash_set(at, &[(field, value)], now)?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::Hash, "hset", key);
     Ok(())
 }
 
@@ -67,7 +68,7 @@ pub(super) fn hsetnx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 pub(super) fn hdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (at, now) = (ctx.at(args[1]), ctx.now);
     let removed = ctx.engine_mut(at).hash_remove(at, &args[2..], now)?;
-    ctx.dirty += removed as u64;
+    ctx.removed(removed as u64, EventClass::Hash, "hdel", args[1]);
     reply_len(removed, reply);
     Ok(())
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use super::context::{ReadContext, WriteContext};
 use super::error::{CommandError, CommandResult};
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::StringValue;
 use crate::types::hll::{self, Corrupt, Encoding, Registers};
@@ -155,7 +156,7 @@ fn pfadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> C
             changed
         }
     };
-    ctx.dirty += changed as u64;
+    ctx.changed(changed as u64, EventClass::String, "pfadd", key);
     reply.integer(i64::from(changed > 0));
     Ok(())
 }
@@ -203,7 +204,7 @@ fn pfmerge(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
     }
     hll::invalidate(&mut bytes);
     store(ctx, destination, bytes)?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::String, "pfadd", destination);
     reply.ok();
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
@@ -104,7 +105,7 @@ fn set(
     } else {
         let (at, now) = (ctx.at(args[1]), ctx.now);
         ctx.engine_mut(at).set_expiry(at, Some(time), now)?;
-        ctx.dirty += 1;
+        ctx.changed(1, EventClass::Generic, "expire", args[1]);
     }
     reply.integer(1);
     Ok(())
@@ -116,7 +117,7 @@ pub(super) fn persist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
     if expires {
         let (at, now) = (ctx.at(args[1]), ctx.now);
         ctx.engine_mut(at).set_expiry(at, None, now)?;
-        ctx.dirty += 1;
+        ctx.changed(1, EventClass::Generic, "persist", args[1]);
     }
     reply.integer(i64::from(expires));
     Ok(())

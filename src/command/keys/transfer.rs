@@ -3,6 +3,7 @@
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX, not_between};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{Address, StorageResult};
 use crate::types::Db;
@@ -46,6 +47,19 @@ fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take
     Ok(true)
 }
 
+/// Names the events of a transfer. In Redis the destination is new also where it replaces a key.
+fn notify(
+    ctx: &mut WriteContext<'_>,
+    from: Option<(&'static str, Address<'_>)>,
+    (name, to): (&'static str, Address<'_>),
+) {
+    ctx.notify_in(to.db, EventClass::New, "new", to.key);
+    if let Some((name, from)) = from {
+        ctx.notify_in(from.db, EventClass::Generic, name, from.key);
+    }
+    ctx.notify_in(to.db, EventClass::Generic, name, to.key);
+}
+
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     move_value(ctx, args[1], args[2], true)?;
@@ -69,7 +83,11 @@ fn move_value(ctx: &mut WriteContext<'_>, from: &[u8], to: &[u8], replace: bool)
     if !replace && exists(ctx, to)? {
         return if exists(ctx, from)? { Ok(false) } else { Err(NO_SUCH_KEY) };
     }
-    if transfer(ctx, from, to, true)? { Ok(true) } else { Err(NO_SUCH_KEY) }
+    if !transfer(ctx, from, to, true)? {
+        return Err(NO_SUCH_KEY);
+    }
+    notify(ctx, Some(("rename_from", from)), ("rename_to", to));
+    Ok(true)
 }
 
 /// What COPY is told to do.
@@ -112,6 +130,9 @@ pub(super) fn copy(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     let found = exists(ctx, from)?;
     ctx.count(found);
     let copied = found && (replace || !exists(ctx, to)?) && transfer(ctx, from, to, false)?;
+    if copied {
+        notify(ctx, None, ("copy_to", to));
+    }
     reply.integer(i64::from(copied));
     Ok(())
 }
@@ -121,6 +142,9 @@ pub(super) fn move_key(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     let db = move_destination(ctx.db, ctx.shared.databases, args)?;
     let (from, to) = (ctx.at(args[1]), Address::new(db, args[1]));
     let moved = exists(ctx, from)? && !exists(ctx, to)? && transfer(ctx, from, to, true)?;
+    if moved {
+        notify(ctx, Some(("move_from", from)), ("move_to", to));
+    }
     reply.integer(i64::from(moved));
     Ok(())
 }

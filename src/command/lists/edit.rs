@@ -7,6 +7,7 @@ use super::pop::list_len;
 use super::read::{absolute, clamp};
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX, not_between};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 use crate::types::number::parse_i64;
@@ -20,7 +21,7 @@ pub(super) fn lset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     let index = index.filter(|&index| index < len).ok_or(OUT_OF_RANGE)?;
     let (at, now) = (ctx.at(args[1]), ctx.now);
     ctx.engine_mut(at).list_set(at, index, args[3], now)?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::List, "lset", args[1]);
     reply.ok();
     Ok(())
 }
@@ -56,7 +57,7 @@ pub(super) fn linsert(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
         }
         index => ctx.engine_mut(at).list_insert(at, index, args[4], now)?,
     }
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::List, "linsert", args[1]);
     reply.integer(len.cast_signed() + 1);
     Ok(())
 }
@@ -85,6 +86,9 @@ pub(super) fn lrem(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         ranges.reverse();
     }
     remove(ctx, args[1], &ranges)?;
+    if found > 0 {
+        ctx.notify_removal(EventClass::List, "lrem", args[1]);
+    }
     reply.integer(found.cast_signed());
     Ok(())
 }
@@ -98,6 +102,7 @@ pub(super) fn ltrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
         let mut ranges = vec![0..kept.start, kept.end..len];
         ranges.retain(|range| !range.is_empty());
         remove(ctx, args[1], &ranges)?;
+        ctx.notify_removal(EventClass::List, "ltrim", args[1]);
     }
     reply.ok();
     Ok(())

@@ -4,6 +4,7 @@ use super::end_of;
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult};
 use crate::command::error::{NEGATIVE_COUNT, arity_error};
+use crate::command::events::EventClass;
 use crate::command::multi_pop::MultiPop;
 use crate::resp::Reply;
 use crate::storage::{ListEnd, StorageResult};
@@ -50,9 +51,14 @@ pub(super) fn list_len(ctx: &WriteContext<'_>, key: &[u8]) -> StorageResult<Opti
     Ok(ctx.list(key)?.map(|list| list.len()))
 }
 
+/// The name of the event of a pop.
+pub(super) fn pop_event(end: ListEnd) -> &'static str {
+    if end == ListEnd::Head { "lpop" } else { "rpop" }
+}
+
 /// Takes up to `count` elements from an end of a list, passing each to `popped`, and counts the changes; answers how many
 /// there were: none if there is no list.
-pub(super) fn pop(
+fn pop(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
     end: ListEnd,
@@ -61,7 +67,7 @@ pub(super) fn pop(
 ) -> StorageResult<u64> {
     let (at, now) = (ctx.at(key), ctx.now);
     let taken = ctx.engine_mut(at).list_pop(at, end, count, now, popped)?;
-    ctx.dirty += taken;
+    ctx.removed(taken, EventClass::List, pop_event(end), key);
     Ok(taken)
 }
 

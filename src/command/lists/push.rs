@@ -2,6 +2,7 @@
 
 use crate::command::context::WriteContext;
 use crate::command::error::CommandResult;
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{ListEnd, StorageResult};
 
@@ -25,11 +26,16 @@ pub(super) fn rpushx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     push_if_there(ctx, args, ListEnd::Tail, reply)
 }
 
+/// The name of the event of a push.
+pub(super) fn push_event(end: ListEnd) -> &'static str {
+    if end == ListEnd::Head { "lpush" } else { "rpush" }
+}
+
 /// Pushes elements one after the other, creating the list, and counts the changes; answers the length.
-pub(super) fn push(ctx: &mut WriteContext<'_>, key: &[u8], end: ListEnd, elements: &[&[u8]]) -> StorageResult<u64> {
+fn push(ctx: &mut WriteContext<'_>, key: &[u8], end: ListEnd, elements: &[&[u8]]) -> StorageResult<u64> {
     let (at, now) = (ctx.at(key), ctx.now);
     let len = ctx.engine_mut(at).list_push(at, end, elements, now)?;
-    ctx.dirty += elements.len() as u64;
+    ctx.changed(elements.len() as u64, EventClass::List, push_event(end), key);
     Ok(len)
 }
 

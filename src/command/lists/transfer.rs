@@ -1,8 +1,11 @@
 //! Moving an element from list to list.
 
-use super::{end_of, push};
+use super::end_of;
+use super::pop::pop_event;
+use super::push::push_event;
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandResult, SYNTAX};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{ListEnd, StorageResult};
 
@@ -28,7 +31,12 @@ fn move_and_reply(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     match move_element(ctx, source, destination)? {
-        Some(element) => reply.bulk(&element),
+        Some(element) => {
+            // Redis counts a move once, and names the push first.
+            ctx.changed(1, EventClass::List, push_event(destination.1), destination.0);
+            ctx.notify_removal(EventClass::List, pop_event(source.1), source.0);
+            reply.bulk(&element);
+        }
         None => {
             ctx.found_nothing = true;
             reply.null();
@@ -39,7 +47,7 @@ fn move_and_reply(
 
 /// Moves an element from an end of a list to an end of another, which may be the same and is created if it is not there;
 /// answers the element, `None` if there is no source.
-pub(super) fn move_element(
+fn move_element(
     ctx: &mut WriteContext<'_>,
     (source, from): (&[u8], ListEnd),
     (destination, to): (&[u8], ListEnd),
@@ -57,15 +65,13 @@ pub(super) fn move_element(
         element = list.get(index)?.map(std::borrow::Cow::into_owned);
         drop(list);
         if len == 1 {
-            ctx.dirty += 1;
             return Ok(element);
         }
     }
-    super::pop::pop(ctx, source, from, 1, &mut |popped| element = Some(popped.to_vec()))?;
+    let (source, destination, now) = (ctx.at(source), ctx.at(destination), ctx.now);
+    ctx.engine_mut(source).list_pop(source, from, 1, now, &mut |popped| element = Some(popped.to_vec()))?;
     if let Some(element) = &element {
-        push::push(ctx, destination, to, &[element])?;
-        // Redis counts a move once.
-        ctx.dirty -= 1;
+        ctx.engine_mut(destination).list_push(destination, to, &[element], now)?;
     }
     Ok(element)
 }

@@ -9,6 +9,7 @@ use super::basic::len;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
+use crate::command::events::EventClass;
 use crate::command::gathered::Gathered;
 use crate::command::portions::in_portions;
 use crate::command::text::reply_len;
@@ -171,7 +172,13 @@ pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>
 }
 
 /// Puts a set into the place of whatever was at the destination, and replies with its size.
-fn store(ctx: &mut WriteContext<'_>, key: &[u8], mut members: Vec<Vec<u8>>, reply: &mut Reply<'_>) -> CommandResult {
+fn store(
+    ctx: &mut WriteContext<'_>,
+    key: &[u8],
+    mut members: Vec<Vec<u8>>,
+    event: &'static str,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let count = members.len();
     if count == 0 {
         ctx.remove(key)?;
@@ -179,7 +186,7 @@ fn store(ctx: &mut WriteContext<'_>, key: &[u8], mut members: Vec<Vec<u8>>, repl
         arrange(ctx, key, &mut members)?;
         let at = ctx.at(key);
         ctx.engine_mut(at).put_set(at, members, None)?;
-        ctx.dirty += 1;
+        ctx.changed(1, EventClass::Set, event, key);
     }
     reply_len(count, reply);
     Ok(())
@@ -196,7 +203,7 @@ pub(super) fn sinter(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
 pub(super) fn sinterstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_written(ctx, &args[2..])?;
     let members = intersection(ctx, named, usize::MAX)?;
-    store(ctx, args[1], members, reply)
+    store(ctx, args[1], members, "sinterstore", reply)
 }
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
@@ -231,7 +238,7 @@ pub(super) fn sunion(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
 pub(super) fn sunionstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_written(ctx, &args[2..])?;
     let members = union(ctx, &named)?.into_members();
-    store(ctx, args[1], members, reply)
+    store(ctx, args[1], members, "sunionstore", reply)
 }
 
 /// `SDIFF key [key ...]`
@@ -245,5 +252,5 @@ pub(super) fn sdiff(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
 pub(super) fn sdiffstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_written(ctx, &args[2..])?;
     let members = difference(ctx, &named)?;
-    store(ctx, args[1], members, reply)
+    store(ctx, args[1], members, "sdiffstore", reply)
 }

@@ -2,6 +2,7 @@
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::CommandResult;
+use crate::command::events::EventClass;
 use crate::command::items::Items;
 use crate::command::scan::{Options, parse_cursor, reply_step};
 use crate::command::text::reply_len;
@@ -12,7 +13,7 @@ use crate::storage::SetRead;
 pub(super) fn sadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (at, now) = (ctx.at(args[1]), ctx.now);
     let added = ctx.engine_mut(at).set_add(at, &args[2..], now)?;
-    ctx.dirty += added as u64;
+    ctx.changed(added as u64, EventClass::Set, "sadd", args[1]);
     reply_len(added, reply);
     Ok(())
 }
@@ -21,7 +22,7 @@ pub(super) fn sadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
 pub(super) fn srem(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (at, now) = (ctx.at(args[1]), ctx.now);
     let removed = ctx.engine_mut(at).set_remove(at, &args[2..], now)?;
-    ctx.dirty += removed as u64;
+    ctx.removed(removed as u64, EventClass::Set, "srem", args[1]);
     reply_len(removed, reply);
     Ok(())
 }
@@ -43,7 +44,8 @@ pub(super) fn smove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
         let (from, to) = (ctx.at(source), ctx.at(destination));
         ctx.engine_mut(from).set_remove(from, &[member], now)?;
         let added = ctx.engine_mut(to).set_add(to, &[member], now)?;
-        ctx.dirty += 1 + added as u64;
+        ctx.removed(1, EventClass::Set, "srem", source);
+        ctx.changed(added as u64, EventClass::Set, "sadd", destination);
         if added == 0 {
             ctx.only_changed = Some(source.to_vec());
         }

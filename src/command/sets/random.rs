@@ -4,6 +4,7 @@ use super::algebra::arrange;
 use super::basic::len;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandResult, NEGATIVE_COUNT, SYNTAX};
+use crate::command::events::EventClass;
 use crate::command::gathered::Gathered;
 use crate::command::items::Items;
 use crate::command::random::{Count, distinct, reply_random};
@@ -51,7 +52,7 @@ fn pop_one(ctx: &mut WriteContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> Com
 fn remove(ctx: &mut WriteContext<'_>, key: &[u8], members: &[&[u8]]) -> StorageResult<()> {
     let (at, now) = (ctx.at(key), ctx.now);
     let removed = ctx.engine_mut(at).set_remove(at, members, now)?;
-    ctx.dirty += removed as u64;
+    ctx.removed(removed as u64, EventClass::Set, "spop", key);
     Ok(())
 }
 
@@ -73,7 +74,7 @@ fn pop_many(ctx: &mut WriteContext<'_>, key: &[u8], count: usize, reply: &mut Re
         drop(set);
         let (at, now) = (ctx.at(key), ctx.now);
         ctx.engine_mut(at).remove(at, now)?;
-        ctx.dirty += count as u64;
+        ctx.removed(count as u64, EventClass::Set, "spop", key);
     } else if count > staying.saturating_mul(MOVE_MIN_RATIO) {
         let mut kept = Gathered::with_capacity(staying);
         distinct(&set, staying as u64, &mut rng, &mut |member, _| kept.add(member))?;
@@ -90,7 +91,7 @@ fn pop_many(ctx: &mut WriteContext<'_>, key: &[u8], count: usize, reply: &mut Re
         let mut kept = kept.into_members();
         arrange(ctx, key, &mut kept)?;
         ctx.engine_mut(at).put_set(at, kept, expires_at)?;
-        ctx.dirty += count as u64;
+        ctx.removed(count as u64, EventClass::Set, "spop", key);
     } else if count > 0 {
         let mut popped = Vec::with_capacity(count);
         distinct(&set, count as u64, &mut rng, &mut |member, _| {

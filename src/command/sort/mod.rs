@@ -21,6 +21,7 @@ use super::context::{ReadContext, WriteContext};
 use super::error::{CommandError, CommandResult};
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 use super::text::reply_len;
+use crate::command::events::EventClass;
 use crate::level::Level;
 use crate::limits::EXPANDED_VALUE_MAX_BYTES;
 use crate::resp::Reply;
@@ -106,7 +107,7 @@ fn sort(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Co
     } else {
         let at = ctx.at(destination);
         ctx.engine_mut(at).put_object(at, Object::List(stored), None)?;
-        ctx.dirty += len as u64;
+        ctx.changed(len as u64, EventClass::List, "sortstore", destination);
     }
     reply_len(len, reply);
     Ok(())

@@ -1,17 +1,19 @@
 //! XADD, XTRIM, XDEL, XSETID: entries.
 
 use super::args::{AddOptions, edit, id_time, reply_id, strict_id};
+use super::references;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::streams::IdRange;
 use crate::storage::streams::weight::NODE_MAX_BYTES;
 use crate::types::StreamId;
 use crate::types::stream_id::NewId;
 
-/// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const ZERO: CommandError = CommandError::Static("ERR The ID specified in XADD must be greater than 0-0");
     const EXHAUSTED: CommandError =
@@ -19,7 +21,7 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     const TOO_SMALL: CommandError =
         CommandError::Static("ERR The ID specified in XADD is equal or smaller than the target stream top item");
     const TOO_LARGE: CommandError = CommandError::Static("ERR Elements are too large to be stored");
-    let options = AddOptions::parse(args, true)?;
+    let options = AddOptions::parse(args, true, ctx.level)?;
     let fields = args.get(options.fields_at..).unwrap_or_default();
     let (Some(new), false) = (options.id, fields.is_empty() || !fields.len().is_multiple_of(2)) else {
         return Err(arity_error("xadd"));
@@ -29,6 +31,8 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     }
     let is_too_large = fields.iter().map(|part| part.len() as u64).sum::<u64>() > NODE_MAX_BYTES;
     let now_ms = id_time(ctx.now);
+    let limit = options.trim.and_then(|trim| trim.limit(ctx.store.encoding()));
+    let mut trimmed = 0;
     let added = edit(ctx, args[1], !options.no_stream, |stream| {
         let last = stream.head().last;
         if last == StreamId::MAX {
@@ -40,13 +44,16 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         }
         stream.append(id, fields)?;
         if let Some(trim) = &options.trim {
-            stream.trim(trim)?;
+            trimmed = references::trim(stream, trim, limit, options.references.unwrap_or_default())?;
         }
         Ok((id, true))
     })?;
     match added {
         Some(id) => {
-            ctx.dirty += 1;
+            ctx.changed(1, EventClass::Stream, "xadd", args[1]);
+            if trimmed > 0 {
+                ctx.notify(EventClass::Stream, "xtrim", args[1]);
+            }
             reply_id(id, reply);
         }
         None => reply.null(),
@@ -54,14 +61,16 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub(super) fn xtrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let Some(trim) = AddOptions::parse(args, false)?.trim else { return Err(SYNTAX) };
+    let options = AddOptions::parse(args, false, ctx.level)?;
+    let trim = options.trim.ok_or(SYNTAX)?;
+    let limit = trim.limit(ctx.store.encoding());
     let removed = edit(ctx, args[1], false, |stream| {
-        let removed = stream.trim(&trim)?;
+        let removed = references::trim(stream, &trim, limit, options.references.unwrap_or_default())?;
         Ok((removed, removed > 0))
     })?;
-    reply_count(ctx, removed.unwrap_or(0), reply);
+    reply_count(ctx, removed.unwrap_or(0), "xtrim", args[1], reply);
     Ok(())
 }
 
@@ -75,13 +84,19 @@ pub(super) fn xdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         }
         Ok((removed, removed > 0))
     })?;
-    reply_count(ctx, removed.unwrap_or(0), reply);
+    reply_count(ctx, removed.unwrap_or(0), "xdel", args[1], reply);
     Ok(())
 }
 
-/// Answers a number of changes, and counts them.
-pub(super) fn reply_count(ctx: &mut WriteContext<'_>, count: u64, reply: &mut Reply<'_>) {
-    ctx.dirty += count;
+/// Answers a number of changes, and counts them with their event.
+pub(super) fn reply_count(
+    ctx: &mut WriteContext<'_>,
+    count: u64,
+    event: &'static str,
+    key: &[u8],
+    reply: &mut Reply<'_>,
+) {
+    ctx.changed(count, EventClass::Stream, event, key);
     reply.integer(i64::try_from(count).unwrap_or(i64::MAX));
 }
 
@@ -133,7 +148,7 @@ pub(super) fn xsetid(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         Ok(((), true))
     })?;
     set.ok_or(NO_SUCH_KEY)?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::Stream, "xsetid", args[1]);
     reply.ok();
     Ok(())
 }

@@ -1,8 +1,10 @@
 //! What the commands of streams have in common: ids, options, replies.
 
+use super::references::References;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, NOT_INTEGER, SYNTAX};
+use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::storage::streams::{Fields, IdRange, StreamEdit, StreamView, Threshold, Trim};
 use crate::types::number::parse_i64;
@@ -98,6 +100,8 @@ pub(super) struct AddOptions {
     pub(super) no_stream: bool,
     /// How to trim.
     pub(super) trim: Option<Trim>,
+    /// The treatment of references to trimmed entries.
+    pub(super) references: Option<References>,
     /// The id of XADD, `None` for XTRIM.
     pub(super) id: Option<NewId>,
     /// Where the fields of XADD begin.
@@ -106,7 +110,7 @@ pub(super) struct AddOptions {
 
 impl AddOptions {
     /// Reads the options, checked in Redis's order.
-    pub(super) fn parse(args: &[&[u8]], adds: bool) -> Result<Self, CommandError> {
+    pub(super) fn parse(args: &[&[u8]], adds: bool, level: Level) -> Result<Self, CommandError> {
         const TWO_STRATEGIES: CommandError =
             CommandError::Static("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
         const NO_STRATEGY: CommandError =
@@ -115,7 +119,7 @@ impl AddOptions {
             CommandError::Static("ERR syntax error, XTRIM must be called with a trimming strategy");
         const EXACT_LIMIT: CommandError =
             CommandError::Static("ERR syntax error, LIMIT cannot be used without the special ~ option");
-        let mut options = Self { no_stream: false, trim: None, id: None, fields_at: args.len() };
+        let mut options = Self { no_stream: false, trim: None, references: None, id: None, fields_at: args.len() };
         let mut limit = None;
         let mut at = 2;
         while at < args.len() {
@@ -143,6 +147,11 @@ impl AddOptions {
                 );
             } else if adds && is("NOMKSTREAM") {
                 options.no_stream = true;
+            } else if level >= Level::MEMBERSHIP
+                && options.references.is_none()
+                && let Some(references) = References::parse(args[at])
+            {
+                options.references = Some(references);
             } else if adds {
                 options.id = Some(StreamId::parse_new(args[at]).ok_or(INVALID_ID)?);
                 break;

@@ -5,6 +5,7 @@ use super::read::consumer_of;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::streams::{ConsumerId, GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
 use crate::types::number::parse_i64;
@@ -150,11 +151,12 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         if claimed.count() > 0 {
             stream.touch_consumer(group, consumer, None, Some(now))?;
         }
-        changes += u64::from(moves_on && changes == 0) + u64::from(is_new);
-        Ok(((claimed, changes), true))
+        changes += u64::from(moves_on && changes == 0);
+        Ok(((claimed, changes, is_new), true))
     })?;
-    let (claimed, changes) = done.ok_or_else(|| no_group(key, group))?;
+    let (claimed, changes, is_new) = done.ok_or_else(|| no_group(key, group))?;
     ctx.dirty += changes;
+    ctx.changed(u64::from(is_new), EventClass::Stream, "xgroup-createconsumer", key);
     claimed.finish(reply);
     Ok(())
 }
@@ -206,11 +208,12 @@ pub(super) fn xautoclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
             Some(start) => first_pending(&*stream, group, start)?,
             None => None,
         };
-        let changes = (auto.claimed.count() + auto.gone.len()) as u64 + u64::from(is_new);
-        Ok(((next, auto, changes), true))
+        let changes = (auto.claimed.count() + auto.gone.len()) as u64;
+        Ok(((next, auto, changes, is_new), true))
     })?;
-    let (next, auto, changes) = done.ok_or_else(|| no_group(key, group))?;
+    let (next, auto, changes, is_new) = done.ok_or_else(|| no_group(key, group))?;
     ctx.dirty += changes;
+    ctx.changed(u64::from(is_new), EventClass::Stream, "xgroup-createconsumer", key);
     reply.array(3);
     reply_id(next.unwrap_or(StreamId::MIN), reply);
     auto.claimed.finish(reply);

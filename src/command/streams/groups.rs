@@ -6,6 +6,7 @@ use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::docs::help;
 use crate::command::error::{CommandError, CommandResult, wrong_subcommand};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::types::StreamId;
 
@@ -74,7 +75,7 @@ fn create(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
         Ok(((), true))
     })?;
     created.ok_or(NO_KEY)?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::Stream, "xgroup-create", args[2]);
     reply.ok();
     Ok(())
 }
@@ -93,7 +94,7 @@ fn set_id(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
         Ok(((), true))
     })?;
     set.ok_or(NO_KEY)?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::Stream, "xgroup-setid", args[2]);
     reply.ok();
     Ok(())
 }
@@ -105,7 +106,7 @@ fn destroy(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
         stream.destroy_group(group, args[3])?;
         Ok((1, true))
     })?;
-    reply_count(ctx, destroyed.ok_or(NO_KEY)?, reply);
+    reply_count(ctx, destroyed.ok_or(NO_KEY)?, "xgroup-destroy", args[2], reply);
     Ok(())
 }
 
@@ -120,7 +121,7 @@ fn create_consumer(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         stream.create_consumer(group, args[4], now)?;
         Ok((1, true))
     })?;
-    reply_count(ctx, created.ok_or(NO_KEY)?, reply);
+    reply_count(ctx, created.ok_or(NO_KEY)?, "xgroup-createconsumer", args[2], reply);
     Ok(())
 }
 
@@ -132,7 +133,7 @@ fn delete_consumer(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         Ok((Some(stream.remove_consumer(group, consumer, args[4])?), true))
     })?;
     let deleted = deleted.ok_or(NO_KEY)?;
-    ctx.dirty += u64::from(deleted.is_some());
+    ctx.changed(u64::from(deleted.is_some()), EventClass::Stream, "xgroup-delconsumer", args[2]);
     reply.integer(i64::try_from(deleted.unwrap_or(0)).unwrap_or(i64::MAX));
     Ok(())
 }
@@ -148,6 +149,10 @@ pub(super) fn xack(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         }
         Ok((acknowledged, acknowledged > 0))
     })?;
-    reply_count(ctx, acknowledged.unwrap_or(0), reply);
+    match acknowledged {
+        Some(count) => ctx.dirty += count,
+        None => ctx.notify_miss(args[1]),
+    }
+    reply.integer(acknowledged.unwrap_or(0).cast_signed());
     Ok(())
 }

@@ -4,6 +4,7 @@ use super::args::{Gathered, INVALID_ID, count_option, edit, reply_entry, reply_i
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
+use crate::command::events::EventClass;
 use crate::resp::{Protocol, Reply};
 use crate::storage::streams::{ConsumerId, GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
 use crate::types::number::parse_i64;
@@ -232,10 +233,11 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
                 From::After(id) => (Some(history(stream, (group, consumer), id, &read, now, reply, is_unread)?), false),
                 From::Undelivered | From::Now => deliver(stream, group, consumer, &read, now, reply)?,
             };
-            Ok(((entries, u64::from(is_new) + u64::from(changed)), true))
+            Ok(((entries, u64::from(changed), is_new), true))
         })?;
-        let Some((entries, changes)) = served else { continue };
+        let Some((entries, changes, is_new)) = served else { continue };
         ctx.dirty += changes;
+        ctx.changed(u64::from(is_new), EventClass::Stream, "xgroup-createconsumer", key);
         if let Some(entries) = entries {
             streams.add(key, entries, reply);
         }

@@ -2,6 +2,7 @@
 
 use super::add::{xadd, xdel, xsetid, xtrim};
 use super::claim::{xautoclaim, xclaim};
+use super::delete::{xackdel, xdelex};
 use super::groups::{xack, xgroup};
 use super::info::xinfo;
 use super::pending::xpending;
@@ -10,6 +11,7 @@ use super::read::{xread, xreadgroup};
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, Subcommand, TimeoutArg, Waits,
 };
+use crate::level::Level;
 use crate::storage::Kind;
 
 const BLOCK: Arg = Arg::integer("milliseconds").after("BLOCK").optional();
@@ -24,6 +26,12 @@ const TRIM_PARTS: &[Arg] = &[
 const NEW_GROUP_ID: Arg = Arg::one_of("id-selector", &[Arg::string("ID").shown_as("id"), Arg::word("new-id", "$")]);
 const ENTRIES_READ: Arg = Arg::integer("entriesread").shown_as("entries-read").after("ENTRIESREAD").optional();
 const IDS: Arg = Arg::string("ID").shown_as("id").multiple();
+const COUNTED_IDS: Arg = Arg::block("ids", &[Arg::integer("numids"), IDS]).after("IDS");
+const REFERENCES: Arg = Arg::one_of(
+    "condition",
+    &[Arg::word("keepref", "KEEPREF"), Arg::word("delref", "DELREF"), Arg::word("acked", "ACKED")],
+)
+.optional();
 
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
@@ -41,6 +49,20 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         ..CommandSpec::BASE
     },
     CommandSpec {
+        name: "XACKDEL",
+        since: "8.2.0",
+        level: Level::MEMBERSHIP,
+        group: Group::Stream,
+        arity: Arity::at_least(6),
+        flags: Flags::WRITE.or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::Remove)],
+        summary: "Acknowledges entries for a group and removes them from the stream.",
+        complexity: "O(1) for each id and group",
+        args: &[Arg::key("key"), Arg::string("group"), REFERENCES, COUNTED_IDS],
+        handler: Handler::Write(xackdel),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
         name: "XADD",
         since: "5.0.0",
         group: Group::Stream,
@@ -52,6 +74,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         args: &[
             Arg::key("key"),
             Arg::word("nomkstream", "NOMKSTREAM").optional(),
+            REFERENCES,
             Arg::block("trim", TRIM_PARTS).optional(),
             Arg::one_of("id-selector", &[Arg::word("auto-id", "*"), Arg::string("ID").shown_as("id")]),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
@@ -119,6 +142,20 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key"), IDS],
         handler: Handler::Write(xdel),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
+        name: "XDELEX",
+        since: "8.2.0",
+        level: Level::MEMBERSHIP,
+        group: Group::Stream,
+        arity: Arity::at_least(5),
+        flags: Flags::WRITE.or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::Remove)],
+        summary: "Removes entries from a stream, with regard to the groups that refer to them.",
+        complexity: "O(1) for each id and group",
+        args: &[Arg::key("key"), REFERENCES, COUNTED_IDS],
+        handler: Handler::Write(xdelex),
         ..CommandSpec::BASE
     },
     CommandSpec {
@@ -273,7 +310,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         keys: &[KeySpec::one(1, Access::Remove)],
         summary: "Removes entries from the front of a stream.",
         complexity: "O(N)",
-        args: &[Arg::key("key"), Arg::block("trim", TRIM_PARTS)],
+        args: &[Arg::key("key"), Arg::block("trim", TRIM_PARTS), REFERENCES],
         tips: &["nondeterministic_output"],
         handler: Handler::Write(xtrim),
         ..CommandSpec::BASE

@@ -2,6 +2,7 @@
 
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
+use crate::command::events::EventClass;
 use crate::command::text::{reply_len, string_len};
 use crate::resp::Reply;
 use crate::storage::Expiry;
@@ -12,6 +13,7 @@ pub(super) fn append(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let (key, value) = (args[1], args[2]);
     let Some(old_len) = ctx.string(key)?.as_ref().map(string_len) else {
         ctx.set_string(key, value, Expiry::Clear)?;
+        ctx.notify(EventClass::String, "append", key);
         reply_len(value.len(), reply);
         return Ok(());
     };
@@ -19,7 +21,7 @@ pub(super) fn append(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     ctx.check_string_length(new_len as u64)?;
     let (at, now) = (ctx.at(key), ctx.now);
     ctx.engine_mut(at).edit_string(at, now, &mut |bytes| bytes.extend_from_slice(value))?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::String, "append", key);
     reply_len(new_len, reply);
     Ok(())
 }
@@ -45,7 +47,7 @@ pub(super) fn setrange(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
         }
         bytes[start..end].copy_from_slice(value);
     })?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::String, "setrange", key);
     reply_len(old_len.max(end), reply);
     Ok(())
 }

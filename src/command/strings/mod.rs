@@ -1,8 +1,10 @@
 //! Strings.
 //!
 //! [`set`] writes whole strings and expiries, [`read`] reads them, [`number`] counts, [`edit`] changes
-//! parts, and [`lcs`] compares two.
+//! parts, and [`lcs`] compares two. [`compare`] has conditions on a value, and [`bounded`] a counter with bounds.
 
+mod bounded;
+mod compare;
 mod edit;
 mod lcs;
 mod number;
@@ -13,14 +15,22 @@ use super::spec::{
     Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, Shards,
 };
 use crate::level::Level;
+use bounded::increx;
+use compare::{delex, delifeq, digest};
 use edit::{append, setrange};
 use lcs::lcs;
 pub(super) use number::{NOT_FINITE, OVERFLOW};
 use number::{decr, decrby, incr, incrby, incrbyfloat};
 use read::{get, getrange, mget, strlen};
-use set::{delifeq, getdel, getex, getset, mset, msetnx, psetex, set, setex, setnx};
+use set::{getdel, getex, getset, mset, msetex, msetnx, psetex, set, setex, setnx};
 
 const IFEQ: Arg = Arg::string("comparison-value").after("IFEQ");
+const IFNE: Arg = Arg::string("ifne-value").after("IFNE");
+const IFDEQ: Arg = Arg::string("ifdeq-digest").after("IFDEQ");
+const IFDNE: Arg = Arg::string("ifdne-digest").after("IFDNE");
+const NX: Arg = Arg::word("nx", "NX");
+const XX: Arg = Arg::word("xx", "XX");
+const BYFLOAT: Arg = Arg::double("float").after("BYFLOAT");
 const EX: Arg = Arg::integer("seconds").after("EX");
 const PX: Arg = Arg::integer("milliseconds").after("PX");
 const EXAT: Arg = Arg::unix_time("unix-time-seconds").after("EXAT");
@@ -68,6 +78,20 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ..CommandSpec::BASE
     },
     CommandSpec {
+        name: "DELEX",
+        since: "8.4.0",
+        level: Level::MEMBERSHIP,
+        group: Group::String,
+        arity: Arity::at_least(2),
+        flags: Flags::WRITE.or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::Take)],
+        summary: "Deletes a key if its string or the digest of that meets a condition.",
+        complexity: "O(1), and O(N) for a digest",
+        args: &[Arg::key("key"), Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE]).optional()],
+        handler: Handler::Write(delex),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
         name: "DELIFEQ",
         since: "9.0.0",
         level: Level::VALUE_CONDITIONS,
@@ -79,6 +103,20 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("value")],
         handler: Handler::Write(delifeq),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
+        name: "DIGEST",
+        since: "8.4.0",
+        level: Level::MEMBERSHIP,
+        group: Group::String,
+        arity: Arity::exactly(2),
+        flags: Flags::READONLY.or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::Read)],
+        summary: "Returns the XXH3 hash of a string.",
+        complexity: "O(N)",
+        args: &[Arg::key("key")],
+        handler: Handler::Read(digest),
         ..CommandSpec::BASE
     },
     CommandSpec {
@@ -190,6 +228,28 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ..CommandSpec::BASE
     },
     CommandSpec {
+        name: "INCREX",
+        since: "8.8.0",
+        level: Level::MEMBERSHIP,
+        group: Group::String,
+        arity: Arity::at_least(2),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::ReadWrite)],
+        summary: "Adds to the number at a key within bounds, and sets its expiry.",
+        complexity: "O(1)",
+        args: &[
+            Arg::key("key"),
+            Arg::one_of("increment", &[BYFLOAT, Arg::integer("integer").after("BYINT")]).optional(),
+            Arg::double("lowerbound").after("LBOUND").optional(),
+            Arg::double("upperbound").after("UBOUND").optional(),
+            Arg::word("saturate", "SATURATE").optional(),
+            Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]).optional(),
+            Arg::word("enx", "ENX").optional(),
+        ],
+        handler: Handler::Write(increx),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
         name: "LCS",
         since: "7.0.0",
         group: Group::String,
@@ -240,6 +300,25 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ..CommandSpec::BASE
     },
     CommandSpec {
+        name: "MSETEX",
+        since: "8.4.0",
+        level: Level::MEMBERSHIP,
+        group: Group::String,
+        arity: Arity::at_least(4),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS),
+        keys: &[KeySpec::CountedPairs { count_at: 1, access: Access::Overwrite }],
+        summary: "Sets several keys to strings with one expiry.",
+        complexity: "O(N)",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple(),
+            Arg::one_of("condition", &[NX, XX]).optional(),
+            Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]).optional(),
+        ],
+        handler: Handler::Write(msetex),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
         name: "MSETNX",
         since: "1.0.1",
         group: Group::String,
@@ -278,7 +357,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         args: &[
             Arg::key("key"),
             Arg::string("value"),
-            Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), IFEQ]).optional(),
+            Arg::one_of("condition", &[NX, XX, IFEQ, IFNE, IFDEQ, IFDNE]).optional(),
             Arg::word("get", "GET").optional(),
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]).optional(),
         ],

@@ -2,6 +2,7 @@
 
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, NOT_INTEGER};
+use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{Expiry, StringValue};
 use crate::types::decimal::LongDouble;
@@ -44,6 +45,7 @@ fn add(ctx: &mut WriteContext<'_>, key: &[u8], increment: i64, reply: &mut Reply
     };
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
     ctx.set_string(key, itoa::Buffer::new().format(new).as_bytes(), Expiry::Keep)?;
+    ctx.notify(EventClass::String, "incrby", key);
     reply.integer(new);
     Ok(())
 }
@@ -63,7 +65,7 @@ pub(super) fn incrbyfloat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mu
     // Redis keeps the sum as text, whole or not.
     let (at, now) = (ctx.at(args[1]), ctx.now);
     ctx.engine_mut(at).set_text(at, text.as_bytes(), Expiry::Keep, now)?;
-    ctx.dirty += 1;
+    ctx.changed(1, EventClass::String, "incrbyfloat", args[1]);
     reply.bulk(text.as_bytes());
     Ok(())
 }

@@ -1,14 +1,16 @@
 //! Writing whole strings.
 
+use super::compare::Comparison;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
-use crate::command::text::{is_string, reply_string};
+use crate::command::events::EventClass;
+use crate::command::text::reply_string;
 use crate::level::Level;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::Reply;
-use crate::storage::Expiry;
+use crate::storage::{Expiry, StorageResult};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
@@ -17,7 +19,7 @@ const SECOND_MS: i64 = 1000;
 
 /// How an expiry is written down.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unit {
+pub(super) enum Unit {
     Seconds,
     Milliseconds,
     UnixSeconds,
@@ -25,7 +27,8 @@ enum Unit {
 }
 
 impl Unit {
-    fn of(word: &[u8]) -> Option<Self> {
+    /// The unit that a word names.
+    pub(super) fn of(word: &[u8]) -> Option<Self> {
         const WORDS: [(&str, Unit); 4] = [
             ("EX", Unit::Seconds),
             ("PX", Unit::Milliseconds),
@@ -37,7 +40,7 @@ impl Unit {
     }
 
     /// The point in time that `arg` stands for in this unit.
-    fn time(self, arg: &[u8], now: UnixMs, invalid: CommandError) -> Result<UnixMs, CommandError> {
+    pub(super) fn time(self, arg: &[u8], now: UnixMs, invalid: CommandError) -> Result<UnixMs, CommandError> {
         let number = parse_i64(arg).ok_or(NOT_INTEGER)?;
         let absolute = match self {
             Self::Seconds => number.checked_mul(SECOND_MS).and_then(|ms| ms.checked_add(now.0)),
@@ -57,10 +60,10 @@ impl Unit {
 enum Condition<'a> {
     Absent,
     Present,
-    Equal(&'a [u8]),
+    Value(Comparison, &'a [u8]),
 }
 
-/// The options of SET and GETEX.
+/// The options of SET, MSETEX and GETEX.
 #[derive(Default)]
 struct Options<'a> {
     condition: Option<Condition<'a>>,
@@ -81,8 +84,10 @@ impl<'a> Options<'a> {
                 options.condition = Some(Condition::Absent);
             } else if may_be(Condition::Present) && cursor.accept("XX") {
                 options.condition = Some(Condition::Present);
-            } else if level >= Level::VALUE_CONDITIONS && options.condition.is_none() && cursor.accept("IFEQ") {
-                options.condition = Some(Condition::Equal(cursor.required()?));
+            } else if options.condition.is_none()
+                && let Some(comparison) = accept_comparison(&mut cursor, level)
+            {
+                options.condition = Some(Condition::Value(comparison, cursor.required()?));
             } else if cursor.accept("GET") {
                 options.get = true;
             } else if options.expire.is_none() && cursor.accept("KEEPTTL") {
@@ -108,6 +113,15 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
+    /// The expiry of the strings that are set.
+    fn expiry(&self, now: UnixMs, invalid: CommandError) -> Result<Expiry, CommandError> {
+        Ok(match self.expire {
+            Some((unit, time)) => Expiry::At(unit.time(time, now, invalid)?),
+            None if self.keep_ttl => Expiry::Keep,
+            None => Expiry::Clear,
+        })
+    }
+
     fn expire(&mut self, cursor: &mut Cursor<'a>) -> Result<(), CommandError> {
         let unit = Unit::of(cursor.required()?).ok_or(SYNTAX)?;
         let other = self.expire.is_some_and(|(earlier, _)| earlier != unit);
@@ -119,29 +133,36 @@ impl<'a> Options<'a> {
     }
 }
 
-/// `SET key value [NX|XX|IFEQ value] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]`
+/// Consumes the word of a comparison that the level knows.
+fn accept_comparison(cursor: &mut Cursor<'_>, level: Level) -> Option<Comparison> {
+    let since = |comparison| if comparison == Comparison::Equal { Level::VALUE_CONDITIONS } else { Level::MEMBERSHIP };
+    let accepted = Comparison::WORDS.into_iter().find(|&(word, it)| level >= since(it) && cursor.accept(word));
+    accepted.map(|(_, comparison)| comparison)
+}
+
+/// Sets a key to a string, with the events of SET.
+#[inline]
+fn store(ctx: &mut WriteContext<'_>, key: &[u8], value: &[u8], expiry: Expiry) -> StorageResult<()> {
+    ctx.set_string(key, value, expiry)?;
+    ctx.notify(EventClass::String, "set", key);
+    if let Expiry::At(_) = expiry {
+        ctx.notify(EventClass::Generic, "expire", key);
+    }
+    Ok(())
+}
+
+/// `SET key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]`
 pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     if args.len() == 3 {
-        ctx.set_string(args[1], args[2], Expiry::Clear)?;
+        store(ctx, args[1], args[2], Expiry::Clear)?;
         reply.ok();
         return Ok(());
     }
     const INVALID: CommandError = CommandError::Static("ERR invalid expire time in 'set' command");
     let options = Options::of_set(args, 3, ctx.level)?;
-    let expiry = match options.expire {
-        Some((unit, time)) => Expiry::At(unit.time(time, ctx.now, INVALID)?),
-        None if options.keep_ttl => Expiry::Keep,
-        None => Expiry::Clear,
-    };
+    let expiry = options.expiry(ctx.now, INVALID)?;
     let found = if options.get {
-        let old = ctx.string(args[1])?;
-        match &old {
-            Some(value) => reply_string(value, reply),
-            None => reply.null(),
-        }
-        let found = old.is_some();
-        ctx.count(found);
-        found
+        reply_old(ctx, args[1], reply)?
     } else {
         options.condition.is_some() && ctx.meta(args[1])?.is_some()
     };
@@ -149,10 +170,10 @@ pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
         None => true,
         Some(Condition::Absent) => !found,
         Some(Condition::Present) => found,
-        Some(Condition::Equal(value)) => ctx.string(args[1])?.is_some_and(|old| is_string(&old, value)),
+        Some(Condition::Value(comparison, argument)) => comparison.holds(ctx.string(args[1])?, argument)?,
     };
     if allowed {
-        ctx.set_string(args[1], args[2], expiry)?;
+        store(ctx, args[1], args[2], expiry)?;
     }
     match (options.get, allowed) {
         (true, _) => {}
@@ -166,7 +187,7 @@ pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
 pub(super) fn setnx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let absent = ctx.meta(args[1])?.is_none();
     if absent {
-        ctx.set_string(args[1], args[2], Expiry::Clear)?;
+        store(ctx, args[1], args[2], Expiry::Clear)?;
     }
     reply.integer(i64::from(absent));
     Ok(())
@@ -192,7 +213,7 @@ fn set_expiring(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let expires_at = unit.time(args[2], ctx.now, invalid)?;
-    ctx.set_string(args[1], args[3], Expiry::At(expires_at))?;
+    store(ctx, args[1], args[3], Expiry::At(expires_at))?;
     reply.ok();
     Ok(())
 }
@@ -200,7 +221,7 @@ fn set_expiring(
 /// `GETSET key value`
 pub(super) fn getset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_old(ctx, args[1], reply)?;
-    ctx.set_string(args[1], args[2], Expiry::Clear)?;
+    store(ctx, args[1], args[2], Expiry::Clear)?;
     Ok(())
 }
 
@@ -209,16 +230,6 @@ pub(super) fn getdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     if reply_old(ctx, args[1], reply)? {
         ctx.remove(args[1])?;
     }
-    Ok(())
-}
-
-/// `DELIFEQ key value`
-pub(super) fn delifeq(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let is_equal = ctx.string(args[1])?.is_some_and(|old| is_string(&old, args[2]));
-    if is_equal {
-        ctx.remove(args[1])?;
-    }
-    reply.integer(i64::from(is_equal));
     Ok(())
 }
 
@@ -236,11 +247,11 @@ pub(super) fn getex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
             ctx.remove(args[1])?;
         } else {
             ctx.engine_mut(at).set_expiry(at, Some(expires_at), now)?;
-            ctx.dirty += 1;
+            ctx.changed(1, EventClass::Generic, "expire", args[1]);
         }
     } else if options.persist && ctx.meta(args[1])?.is_some_and(|meta| meta.expires_at.is_some()) {
         ctx.engine_mut(at).set_expiry(at, None, now)?;
-        ctx.dirty += 1;
+        ctx.changed(1, EventClass::Generic, "persist", args[1]);
     }
     Ok(())
 }
@@ -254,6 +265,9 @@ fn reply_old(ctx: &mut WriteContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> R
     }
     let found = old.is_some();
     ctx.count(found);
+    if !found {
+        ctx.notify_miss(key);
+    }
     Ok(found)
 }
 
@@ -283,11 +297,43 @@ pub(super) fn msetnx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     Ok(())
 }
 
+/// `MSETEX numkeys key value [key value ...] [NX|XX] [EX|PX|EXAT|PXAT time|KEEPTTL]`: all or none.
+pub(super) fn msetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    const NO_COUNT: CommandError = CommandError::Static("ERR invalid numkeys value");
+    const TOO_FEW: CommandError = CommandError::Static("ERR wrong number of key-value pairs");
+    const INVALID: CommandError = CommandError::Static("ERR invalid expire time in 'msetex' command");
+    let count = parse_i64(args[1]).filter(|count| (1..=i64::from(i32::MAX)).contains(count)).ok_or(NO_COUNT)?;
+    let (pairs, options) = args[2..].split_at_checked(2 * count as usize).ok_or(TOO_FEW)?;
+    let options = Options::of_set(options, 0, ctx.level)?;
+    if options.get || matches!(options.condition, Some(Condition::Value(..))) {
+        return Err(SYNTAX);
+    }
+    let expiry = options.expiry(ctx.now, INVALID)?;
+    if let Some(condition) = options.condition {
+        for key in pairs.iter().step_by(2) {
+            if ctx.meta(key)?.is_some() != (condition == Condition::Present) {
+                reply.integer(0);
+                return Ok(());
+            }
+        }
+    }
+    for pair in pairs.chunks_exact(2) {
+        ctx.set_string(pair[0], pair[1], expiry)?;
+        // Redis names the two events in another order than for SET.
+        if let Expiry::At(_) = expiry {
+            ctx.notify(EventClass::Generic, "expire", pair[0]);
+        }
+        ctx.notify(EventClass::String, "set", pair[0]);
+    }
+    reply.integer(1);
+    Ok(())
+}
+
 fn set_all(ctx: &mut WriteContext<'_>, args: &[&[u8]]) -> CommandResult {
     for pairs in args[1..].chunks(2 * LOOK_AHEAD_COMMANDS_MAX) {
         ctx.store.prefetch_all(ctx.db, pairs.iter().step_by(2).copied());
         for pair in pairs.chunks_exact(2) {
-            ctx.set_string(pair[0], pair[1], Expiry::Clear)?;
+            store(ctx, pair[0], pair[1], Expiry::Clear)?;
         }
     }
     Ok(())

@@ -126,6 +126,7 @@ fn check_keys(name: &str, specs: &[KeySpec], arity: usize) {
                 first
             }
             KeySpec::Counted { count_at, .. } => count_at + 1,
+            KeySpec::CountedPairs { count_at, .. } => count_at + 1,
             // It need not be there.
             KeySpec::Keyword { from, limit: 0, .. } => {
                 assert!(from > 0, "{name}");

@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, SYNTAX};
+use crate::command::events::EventClass;
 use crate::command::text::reply_len;
 use crate::resp::Reply;
 use crate::storage::{ScoreRule, ZaddOutcome};
@@ -100,7 +101,7 @@ pub(in crate::command) fn add_all(
     if outcome.not_a_number {
         return Err(CommandError::Static("ERR resulting score is not a number (NaN)"));
     }
-    ctx.dirty += outcome.changed();
+    ctx.changed(outcome.changed(), EventClass::SortedSet, if rule.increment { "zincr" } else { "zadd" }, key);
     Ok(outcome)
 }
 
@@ -121,7 +122,7 @@ pub(in crate::command) fn reply_added(outcome: ZaddOutcome, options: AddOptions,
 pub(super) fn zrem(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (at, now) = (ctx.at(args[1]), ctx.now);
     let removed = ctx.engine_mut(at).zset_remove(at, &args[2..], now)?;
-    ctx.dirty += removed;
+    ctx.removed(removed, EventClass::SortedSet, "zrem", args[1]);
     reply_len(super::out::length(removed), reply);
     Ok(())
 }

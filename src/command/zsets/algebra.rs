@@ -358,5 +358,10 @@ fn store_result(
 ) -> CommandResult {
     let place = Place { store: ctx.store, db: ctx.db, now: ctx.now, counters: None };
     let members = Query::parse(place, args, 2, operation, Form::Store)?.evaluate()?;
-    store(ctx, args[1], members, 1, reply)
+    let event = match operation {
+        Operation::Union => "zunionstore",
+        Operation::Intersection => "zinterstore",
+        Operation::Difference => "zdiffstore",
+    };
+    store(ctx, args[1], members, 1, event, reply)
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult};
+use crate::command::events::EventClass;
 use crate::command::items::{Companion, Pairs};
 use crate::resp::Reply;
 use crate::storage::{StorageResult, ZsetRead};
@@ -41,6 +42,7 @@ pub(in crate::command) fn store(
     key: &[u8],
     mut members: Vec<(Vec<u8>, f64)>,
     changes: u64,
+    event: &'static str,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if members.is_empty() {
@@ -52,7 +54,7 @@ pub(in crate::command) fn store(
     let count = members.len();
     let at = ctx.at(key);
     ctx.engine_mut(at).put_zset(at, members, None).map_err(CommandError::from)?;
-    ctx.dirty += changes;
+    ctx.changed(changes, EventClass::SortedSet, event, key);
     crate::command::text::reply_len(count, reply);
     Ok(())
 }

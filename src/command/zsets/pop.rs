@@ -3,6 +3,7 @@
 use super::out::length;
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NEGATIVE_COUNT, SYNTAX};
+use crate::command::events::EventClass;
 use crate::command::items::Pairs;
 use crate::command::multi_pop::MultiPop;
 use crate::resp::{Protocol, Reply};
@@ -125,7 +126,7 @@ fn pop_first(
             reply.bulk(member);
             reply.double(score);
         })?;
-        ctx.dirty += removed;
+        ctx.removed(removed, EventClass::SortedSet, if end == End::Min { "zpopmin" } else { "zpopmax" }, key);
         ctx.only_changed = (keys.len() > 1).then(|| key.to_vec());
         return Ok(true);
     }

@@ -6,6 +6,7 @@ use super::out::{length, reply_ranks, store};
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
+use crate::command::events::EventClass;
 use crate::command::text::reply_len;
 use crate::resp::Reply;
 use crate::storage::{StorageResult, ZsetEdge, ZsetRead};
@@ -212,25 +213,31 @@ pub(super) fn zrangestore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mu
             true
         })?;
     }
-    store(ctx, args[1], members, 1, reply)
+    store(ctx, args[1], members, 1, "zrangestore", reply)
 }
 
 /// `ZREMRANGEBYRANK key start stop`
 pub(super) fn zremrangebyrank(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    remove(ctx, args[1], rank_limits(args[2], args[3])?, reply)
+    remove(ctx, args[1], rank_limits(args[2], args[3])?, "zremrangebyrank", reply)
 }
 
 /// `ZREMRANGEBYSCORE key min max`
 pub(super) fn zremrangebyscore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    remove(ctx, args[1], score_limits(args[2], args[3])?, reply)
+    remove(ctx, args[1], score_limits(args[2], args[3])?, "zremrangebyscore", reply)
 }
 
 /// `ZREMRANGEBYLEX key min max`
 pub(super) fn zremrangebylex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    remove(ctx, args[1], lex_limits(args[2], args[3])?, reply)
+    remove(ctx, args[1], lex_limits(args[2], args[3])?, "zremrangebylex", reply)
 }
 
-fn remove(ctx: &mut WriteContext<'_>, key: &[u8], limits: Limits<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn remove(
+    ctx: &mut WriteContext<'_>,
+    key: &[u8],
+    limits: Limits<'_>,
+    event: &'static str,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let ranks = match ctx.zset(key)? {
         Some(zset) => limits.ranks(&zset)?,
         None => 0..0,
@@ -240,7 +247,7 @@ fn remove(ctx: &mut WriteContext<'_>, key: &[u8], limits: Limits<'_>, reply: &mu
         let (at, now) = (ctx.at(key), ctx.now);
         removed = ctx.engine_mut(at).zset_remove_range(at, ranks, false, now, &mut |_, _| {})?;
     }
-    ctx.dirty += removed;
+    ctx.removed(removed, EventClass::SortedSet, event, key);
     reply_len(length(removed), reply);
     Ok(())
 }

@@ -33,7 +33,7 @@ pub struct Trim {
 
 impl Trim {
     /// Most entries to remove, or `None` for any number.
-    fn limit(&self, settings: &EncodingSettings) -> Option<u64> {
+    pub fn limit(&self, settings: &EncodingSettings) -> Option<u64> {
         if !self.approximate {
             return None;
         }

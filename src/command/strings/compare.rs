@@ -1,0 +1,89 @@
+//! Conditions on the value of a string, and the commands that only compare: DIGEST, DELEX and DELIFEQ.
+
+use twox_hash::XxHash3_64;
+
+use crate::command::context::{ReadContext, WriteContext};
+use crate::command::error::{CommandError, CommandResult, arity_error};
+use crate::command::text::is_string;
+use crate::resp::Reply;
+use crate::storage::{Kind, StringValue};
+
+/// A digest is written with so many hexadecimal digits.
+const DIGEST_DIGITS: usize = 16;
+
+/// A way to compare a stored string with an argument.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Equal,
+    NotEqual,
+    DigestEqual,
+    DigestNotEqual,
+}
+
+impl Comparison {
+    /// Each comparison with the word that asks for it.
+    pub(super) const WORDS: [(&str, Self); 4] = [
+        ("IFEQ", Self::Equal),
+        ("IFNE", Self::NotEqual),
+        ("IFDEQ", Self::DigestEqual),
+        ("IFDNE", Self::DigestNotEqual),
+    ];
+
+    /// Compares. An absent string differs from every argument.
+    pub(super) fn holds(self, stored: Option<StringValue<'_>>, argument: &[u8]) -> Result<bool, CommandError> {
+        const NO_DIGEST: CommandError = CommandError::Static("ERR must be exactly 16 hexadecimal characters");
+        let is_equal = match (self, stored) {
+            (_, None) => false,
+            (Self::Equal | Self::NotEqual, Some(stored)) => is_string(&stored, argument),
+            _ if argument.len() != DIGEST_DIGITS => return Err(NO_DIGEST),
+            (_, Some(stored)) => digest_of(stored).as_bytes().eq_ignore_ascii_case(argument),
+        };
+        Ok(is_equal == matches!(self, Self::Equal | Self::DigestEqual))
+    }
+}
+
+fn digest_of(value: StringValue<'_>) -> String {
+    format!("{:0DIGEST_DIGITS$x}", XxHash3_64::oneshot(&value.into_bytes()))
+}
+
+/// `DIGEST key`
+pub(super) fn digest(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    match ctx.string(args[1])? {
+        Some(value) => reply.bulk(digest_of(value).as_bytes()),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+/// `DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]`
+pub(super) fn delex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    const NO_STRING: CommandError =
+        CommandError::Static("ERR Key should be of string type if conditions are specified");
+    const UNKNOWN: CommandError = CommandError::Static("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
+    let key = args[1];
+    let is_allowed = match args[2..] {
+        [] => true,
+        [word, argument] => match ctx.meta(key)?.map(|meta| meta.kind) {
+            None => {
+                ctx.notify_miss(key);
+                false
+            }
+            Some(Kind::String) => {
+                let named = Comparison::WORDS.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+                let (_, comparison) = named.ok_or(UNKNOWN)?;
+                comparison.holds(ctx.string(key)?, argument)?
+            }
+            Some(_) => return Err(NO_STRING),
+        },
+        _ => return Err(arity_error("delex")),
+    };
+    reply.integer(i64::from(is_allowed && ctx.remove(key)?));
+    Ok(())
+}
+
+/// `DELIFEQ key value`
+pub(super) fn delifeq(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    let is_equal = Comparison::Equal.holds(ctx.string(args[1])?, args[2])?;
+    reply.integer(i64::from(is_equal && ctx.remove(args[1])?));
+    Ok(())
+}
