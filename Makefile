@@ -22,6 +22,7 @@ ENGINE ?= hash
 # Units of Redis's suite, such as "unit/type/string unit/expire"; empty for all that apply.
 UNITS ?=
 FUZZ_SECONDS ?= 600
+RANDOM_SECONDS ?= 1800
 CRASH_ROUNDS ?= 50
 POWER_ROUNDS ?= 100
 FAULT_ROUNDS ?= 200
@@ -109,6 +110,8 @@ test-servers:
 	$(step) "RDB both ways" tests/rdb/run --cluster
 	$(step) "damaged payloads" tests/rdb/corrupt
 	$(step) "robustness" tests/robustness/run
+	$(step) "random commands" tests/robustness/random_commands
+	$(step) "keyspace notifications" tests/notifications/run
 	$(step) "file descriptors" tests/operations/descriptors
 	$(step) "the process" tests/operations/process
 	$(step) "a slow read in a cluster" tests/operations/slow_read
@@ -231,6 +234,10 @@ complexity: setup-build ## docs/complexity.md: what every command costs on each 
 differential: setup build ## ten million random commands against redis-server and every engine (COMMANDS=)
 	scripts/cargo-tests build --release --locked --example differential
 	tests/differential/run --commands $(COMMANDS) $(ARGS)
+
+.PHONY: random
+random: setup build ## every command with random arguments, on three engines side by side (RANDOM_SECONDS=1800)
+	tests/robustness/random_commands --seconds $(RANDOM_SECONDS) $(ARGS)
 
 .PHONY: fuzz
 fuzz: setup-fuzz ## every fuzz target, FUZZ_SECONDS (600) each
