@@ -118,6 +118,7 @@ test-servers:
 	$(step) "the log of a cluster" tests/operations/away
 	$(step) "connections: replies" tests/connections/replies
 	$(step) "connections: endings" tests/connections/endings
+	$(step) "connections: TLS" tests/connections/tls
 	$(step) "connections: turns" tests/connections/turns
 	$(step) "connections: divided commands" tests/connections/divided
 

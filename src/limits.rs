@@ -217,6 +217,12 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
 /// Bytes that the batches of one connection may add by offsets and copies before they end, where `maxmemory` may apply.
 pub const BATCH_GROWTH_MAX_BYTES: u64 = 128 * 1024 * 1024;
+/// TLS handshakes of clients under way. One more ends the oldest of the address that has most.
+pub const TLS_HANDSHAKES_MAX: u64 = 1024;
+/// The time that a client has for its TLS handshake.
+pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes of a connection's replies that are encrypted before the socket takes them.
+pub const TLS_OUTPUT_MAX_BYTES: usize = 64 * 1024;
 /// Moves of replicas that one node sends at a time, and that it receives at a time.
 pub const NODE_MOVES_MAX: usize = 2;
 /// Jobs that stay in the metadata after their end, for operators to look at.

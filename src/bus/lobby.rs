@@ -1,4 +1,4 @@
-//! Places for connections of whom nobody knows whether they are from a node: they are few, and nobody keeps one for long.
+//! Places for connections of whom nobody knows yet where they are from: they are few, and nobody keeps one for long.
 //!
 //! Whoever comes is let in, so that no crowd of strangers keeps a node out: when all places are taken, one who is there has
 //! to go. That is the one who has been there for longest, of those who come from the address that has most places.
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The places.
-pub(super) struct Lobby {
+pub(crate) struct Lobby {
     places_max: usize,
     stay_max: Duration,
     /// In the order in which they came.
@@ -26,19 +26,19 @@ struct Visitor {
 }
 
 /// A place that is taken; dropped, it is free.
-pub(super) struct Place {
+pub(crate) struct Place {
     lobby: Arc<Lobby>,
     leave: Arc<Notify>,
     until: Instant,
 }
 
 impl Lobby {
-    pub(super) fn new(places_max: usize, stay_max: Duration) -> Arc<Self> {
+    pub(crate) fn new(places_max: usize, stay_max: Duration) -> Arc<Self> {
         Arc::new(Self { places_max, stay_max, visitors: Mutex::default() })
     }
 
     /// Takes a place, another's if need be.
-    pub(super) fn enter(self: &Arc<Self>, from: IpAddr) -> Place {
+    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Place {
         let leave = Arc::new(Notify::new());
         let mut visitors = self.visitors.lock();
         if visitors.len() >= self.places_max {
@@ -62,7 +62,7 @@ fn one_of_the_largest_crowd(visitors: &[Visitor]) -> usize {
 
 impl Place {
     /// Waits until the visitor has to go.
-    pub(super) async fn is_lost(&self) {
+    pub(crate) async fn is_lost(&self) {
         // Whichever comes first.
         let _ = tokio::time::timeout_at(self.until, self.leave.notified()).await;
     }

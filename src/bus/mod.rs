@@ -70,9 +70,11 @@ use tokio::time::Instant;
 
 pub use frame::Body;
 pub use link::PendingCall;
+pub(crate) use lobby::Lobby;
 pub use outbox::Urgency;
 pub use secret::Secrets;
 pub use socket::Listener;
+pub(crate) use tls::certificates;
 pub use tls::{Tls, TlsError};
 
 use crate::level::Level;

@@ -38,7 +38,7 @@ impl BusStream {
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 // Names are not checked; see `tls`.
                 let name = ServerName::from(stream.peer_addr()?.ip());
-                Ok(BusStream::Tls(Box::new(tls.connector.connect(name, stream).await?.into())))
+                Ok(BusStream::Tls(Box::new(tls.connector().connect(name, stream).await?.into())))
             }
             #[cfg(test)]
             Socket::Simulated(stream) => Ok(BusStream::Simulated(stream)),
@@ -51,7 +51,7 @@ impl BusStream {
             Socket::Os(stream) => {
                 tune(&stream)?;
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
-                let mut accepting = pin!(tls.acceptor.accept(stream));
+                let mut accepting = pin!(tls.acceptor().accept(stream));
                 // It costs a signature, and whoever comes may ask for many: heartbeats do not wait for them.
                 let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await?;
                 Ok(BusStream::Tls(Box::new(stream.into())))

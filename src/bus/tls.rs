@@ -2,11 +2,12 @@
 //!
 //! A peer is who it says it is when its certificate was signed by the authority of the cluster. The names in a certificate are
 //! not compared with addresses: nodes move, are reached by several addresses, and the greeting says which node it is. So an
-//! authority that signs certificates of nodes must sign nothing else.
+//! authority that signs certificates of nodes must sign nothing else, unless the nodes have a secret too.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -36,14 +37,25 @@ pub enum TlsError {
     Together(String),
 }
 
-/// What a node shows to its peers and demands of them.
+/// What a node shows to its peers and demands of them. Clones are handles to the same.
 #[derive(Clone)]
-pub struct Tls {
-    pub(super) connector: TlsConnector,
-    pub(super) acceptor: TlsAcceptor,
-}
+pub struct Tls(Arc<RwLock<(TlsConnector, TlsAcceptor)>>);
 
 impl Tls {
+    pub(super) fn connector(&self) -> TlsConnector {
+        self.0.read().0.clone()
+    }
+
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        self.0.read().1.clone()
+    }
+
+    /// Uses other certificates for the connections that are made from now on.
+    pub fn replace(&self, other: &Self) {
+        let new = other.0.read().clone();
+        *self.0.write() = new;
+    }
+
     /// Reads PEM files: this node's certificate with those that lead to the authority, its private key, and the
     /// certificates of the authority.
     ///
@@ -74,7 +86,7 @@ impl Tls {
             .with_custom_certificate_verifier(Arc::new(SignedByAuthority::new(roots, provider)?))
             .with_client_auth_cert(chain, key)
             .map_err(together)?;
-        Ok(Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
+        Ok(Self(Arc::new(RwLock::new((Arc::new(client).into(), Arc::new(server).into())))))
     }
 }
 
@@ -82,7 +94,8 @@ fn file(setting: &'static str, path: &Path, why: &dyn std::fmt::Display) -> TlsE
     TlsError::File { setting, path: path.to_owned(), why: why.to_string() }
 }
 
-fn certificates(setting: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+/// Reads the certificates of a PEM file, which a setting names.
+pub(crate) fn certificates(setting: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match read {
         Ok(found) if found.is_empty() => Err(file(setting, path, &"there is no certificate in it")),

@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use super::connection::{self, AdminError, Connection, Value};
+use super::credentials::Credentials;
 use super::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
 use crate::clock;
 
@@ -24,7 +25,7 @@ pub struct ClusterOptions {
     pub(super) command: ClusterCommand,
     /// `HOST:PORT` of the node that is asked.
     pub(super) node: String,
-    pub(super) password: Option<String>,
+    pub(super) credentials: Credentials,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +64,7 @@ impl ClusterOptions {
         let order = |args: &[&str], done: &str| self.call(args, CHANGE_TIMEOUT).map(|_| (format!("{done}\n"), EXIT_OK));
         match &self.command {
             ClusterCommand::Create { nodes, shards, replicas } => {
-                Ok((create(nodes, *shards, *replicas, self.password.as_deref())?, EXIT_OK))
+                Ok((create(nodes, *shards, *replicas, &self.credentials)?, EXIT_OK))
             }
             ClusterCommand::Status { json, watch: true } => self.watch("STATUS", *json),
             ClusterCommand::Jobs { json, watch: true } => self.watch("JOBS", *json),
@@ -82,7 +83,7 @@ impl ClusterOptions {
     }
 
     fn call(&self, args: &[&str], timeout: Duration) -> Result<Value, AdminError> {
-        Connection::open(&self.node, self.password.as_deref(), timeout)?.call(&[&["CLUSTER"], args].concat())
+        Connection::open(&self.node, &self.credentials, timeout)?.call(&[&["CLUSTER"], args].concat())
     }
 
     fn show(&self, subcommand: &str, json: bool) -> Result<String, AdminError> {
@@ -122,7 +123,7 @@ impl ClusterOptions {
             Change::Replace { old, new } => ("REPLACE-NODE", std::slice::from_ref(old), std::slice::from_ref(new)),
             Change::Drain(node) => ("DRAIN", std::slice::from_ref(node), &[][..]),
         };
-        let newcomers = describe_all(newcomers, self.password.as_deref())?;
+        let newcomers = describe_all(newcomers, &self.credentials)?;
         let mut args = vec![subcommand];
         if mode == Mode::DryRun {
             args.push("DRY-RUN");
@@ -163,7 +164,8 @@ impl ClusterOptions {
             };
             let mut nodes = answer["nodes"].as_array().into_iter().flatten();
             let staying = nodes.find(|node| node["up"] == true && node["state"] != "leaving");
-            member = staying.and_then(|node| node["address"].as_str()).map(str::to_owned);
+            let field = if self.credentials.uses_tls { "tls_address" } else { "plain_address" };
+            member = staying.and_then(|node| node[field].as_str().or(node["address"].as_str())).map(str::to_owned);
             let own: Vec<_> = all.iter().filter(|job| numbers.iter().any(|number| job["job"] == *number)).collect();
             let text: String =
                 own.iter().filter_map(|job| job["text"].as_str()).flat_map(|line| [line, "\n"]).collect();
@@ -202,9 +204,9 @@ struct Described<'a> {
     zone: String,
 }
 
-fn describe_all<'a>(addresses: &'a [String], password: Option<&str>) -> Result<Vec<Described<'a>>, AdminError> {
+fn describe_all<'a>(addresses: &'a [String], credentials: &Credentials) -> Result<Vec<Described<'a>>, AdminError> {
     let describe = |address: &'a String| {
-        let mut connection = Connection::open(address, password, ANSWER_TIMEOUT)?;
+        let mut connection = Connection::open(address, credentials, ANSWER_TIMEOUT)?;
         let Value::Array(fields) = connection.call(&["CLUSTER", "DESCRIBE"])? else {
             return Err(connection.strange("its description is no map"));
         };
@@ -223,8 +225,8 @@ fn describe_all<'a>(addresses: &'a [String], password: Option<&str>) -> Result<V
     addresses.iter().map(describe).collect()
 }
 
-fn create(nodes: &[String], shards: u16, replicas: u16, password: Option<&str>) -> Result<String, AdminError> {
-    let described = describe_all(nodes, password)?;
+fn create(nodes: &[String], shards: u16, replicas: u16, credentials: &Credentials) -> Result<String, AdminError> {
+    let described = describe_all(nodes, credentials)?;
     // All of those that are in a cluster must be in the same.
     let mut members = described.iter().filter_map(|node| Some((node.address, node.cluster.as_ref()?)));
     let first = members.next();
@@ -241,8 +243,9 @@ fn create(nodes: &[String], shards: u16, replicas: u16, password: Option<&str>) 
     let (shards, replicas) = (shards.to_string(), replicas.to_string());
     let mut args = vec!["CLUSTER", "CREATE", &shards, &replicas];
     args.extend(described.iter().flat_map(|node| &node.record).map(String::as_str));
-    let mut connection = Connection::open(maker, password, CHANGE_TIMEOUT)?;
+    let mut connection = Connection::open(maker, credentials, CHANGE_TIMEOUT)?;
     connection.call(&args)?;
     let status = connection.call(&["CLUSTER", "STATUS"])?.text();
-    Ok(format!("{status}\nconnect with: redis-cli -p {}\n", connection::split(&nodes[0])?.1))
+    let tls = if credentials.uses_tls { " --tls" } else { "" };
+    Ok(format!("{status}\nconnect with: redis-cli{tls} -p {}\n", connection::split(&nodes[0])?.1))
 }

@@ -3,6 +3,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::cluster::{Change, ClusterCommand, ClusterOptions, Mode};
+use super::credentials::Credentials;
 
 const AFTER: &str = "\
 Examples:
@@ -39,13 +40,6 @@ fn changing(name: &'static str, about: &'static str) -> Command {
 }
 
 pub(super) fn cluster_command() -> Command {
-    let password = Arg::new("password")
-        .long("password")
-        .value_name("PASSWORD")
-        .env("KVORUM_PASSWORD")
-        .hide_env_values(true)
-        .help("Password of the nodes (their setting requirepass)")
-        .global(true);
     let nodes = Arg::new("nodes")
         .long("nodes")
         .value_name("HOST:PORT,…")
@@ -67,7 +61,7 @@ pub(super) fn cluster_command() -> Command {
         .after_help(AFTER)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .arg(password)
+        .args(Credentials::arguments())
         .subcommands([
             Command::new("create")
                 .about("Makes a cluster of one node or more; returns when every shard has a leader")
@@ -94,7 +88,7 @@ pub(super) fn cluster_command() -> Command {
 }
 
 pub(super) fn cluster_options(matches: &ArgMatches) -> ClusterOptions {
-    let password = matches.get_one::<String>("password").cloned();
+    let credentials = Credentials::of(matches);
     let (name, matches) = matches.subcommand().expect("clap insists on a subcommand");
     let words = |name| matches.get_many::<String>(name).into_iter().flatten().cloned().collect::<Vec<_>>();
     let word = |name| matches.get_one::<String>(name).cloned().expect("it is required or has a default");
@@ -120,5 +114,5 @@ pub(super) fn cluster_options(matches: &ArgMatches) -> ClusterOptions {
         "resume" => ClusterCommand::Resume,
         _ => unreachable!("clap knows no other subcommand"),
     };
-    ClusterOptions { command, node: word(if name == "create" { "nodes" } else { "node" }), password }
+    ClusterOptions { command, node: word(if name == "create" { "nodes" } else { "node" }), credentials }
 }

@@ -5,6 +5,8 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use super::credentials::{Credentials, Transport};
+
 /// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node is waited for that loads its data, and how often it is asked meanwhile.
@@ -75,7 +77,7 @@ impl Value {
 /// A connection to a node.
 pub struct Connection {
     address: String,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Transport>>,
 }
 
 /// Host and port of an address.
@@ -94,7 +96,7 @@ impl Connection {
     ///
     /// # Errors
     /// When the node cannot be reached or refuses.
-    pub fn open(address: &str, password: Option<&str>, timeout: Duration) -> Result<Self, AdminError> {
+    pub fn open(address: &str, credentials: &Credentials, timeout: Duration) -> Result<Self, AdminError> {
         let io_error = |source| AdminError::Io { address: address.to_owned(), source };
         let (host, port) = split(address)?;
         let mut problem = std::io::Error::new(std::io::ErrorKind::NotFound, "the host has no address");
@@ -103,9 +105,13 @@ impl Connection {
                 Ok(stream) => {
                     stream.set_read_timeout(Some(timeout)).map_err(io_error)?;
                     stream.set_write_timeout(Some(timeout)).map_err(io_error)?;
+                    let stream = credentials.secure(host, stream).map_err(io_error)?;
                     let mut connection = Self { address: address.to_owned(), stream: BufReader::new(stream) };
-                    if let Some(password) = password {
-                        connection.call(&["AUTH", password])?;
+                    if let Some(password) = &credentials.password {
+                        match &credentials.user {
+                            Some(user) => connection.call(&["AUTH", user, password])?,
+                            None => connection.call(&["AUTH", password])?,
+                        };
                     }
                     return Ok(connection);
                 }
@@ -116,7 +122,7 @@ impl Connection {
     }
 
     /// The connection itself.
-    pub(super) fn into_stream(self) -> BufReader<TcpStream> {
+    pub(super) fn into_stream(self) -> BufReader<Box<dyn Transport>> {
         self.stream
     }
 
@@ -209,7 +215,8 @@ mod tests {
             assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
             stream.write_all(b"*3\r\n$2\r\nhi\r\n:7\r\n$-1\r\n-ERR no\r\n").expect("writes");
         });
-        let mut connection = Connection::open(&address, None, Duration::from_secs(5)).expect("connects");
+        let mut connection =
+            Connection::open(&address, &Credentials::default(), Duration::from_secs(5)).expect("connects");
         let reply = connection.call(&["PING"]).expect("a reply");
         assert_eq!(reply.text(), "hi 7 ");
         let error = connection.read().expect_err("an error").to_string();

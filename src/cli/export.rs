@@ -63,7 +63,7 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
         let message = "it is there already; --force replaces it".to_owned();
         return Err(AdminError::File { path: options.file.clone(), message });
     }
-    let mut node = Pipeline::open(&options.node.address, options.node.password.as_deref())?;
+    let mut node = Pipeline::open(&options.node.address, &options.node.credentials)?;
     if is_set(&mut node, b"cluster-enabled", b"yes")? && is_set(&mut node, b"cluster-routing", b"redirect")? {
         let message = "each node of this cluster shows its own keys only: export after 'CONFIG SET cluster-routing proxy', and \
             set it back to redirect afterwards";

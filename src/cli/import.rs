@@ -164,7 +164,7 @@ pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
     if options.check {
         return check(options, reader, size);
     }
-    let mut node = Pipeline::open(&options.node.address, options.node.password.as_deref())?;
+    let mut node = Pipeline::open(&options.node.address, &options.node.credentials)?;
     let value_bytes_max = value_bytes_max(&mut node)?;
     let mut import = Import {
         node,

@@ -6,6 +6,7 @@ pub mod arguments;
 mod cluster;
 mod cluster_arguments;
 mod connection;
+mod credentials;
 mod export;
 mod import;
 mod pipeline;
@@ -14,6 +15,7 @@ mod transfer_arguments;
 
 pub use cluster::ClusterOptions;
 pub use connection::{AdminError, Connection, Value};
+pub use credentials::Credentials;
 pub use export::{ExportOptions, export};
 pub use import::{ImportOptions, import};
 
@@ -31,6 +33,6 @@ pub const EXIT_UNHEALTHY: u8 = 3;
 pub struct Node {
     /// `HOST:PORT`
     pub address: String,
-    /// Its password.
-    pub password: Option<String>,
+    /// User, password and TLS.
+    pub credentials: Credentials,
 }

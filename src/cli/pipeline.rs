@@ -1,9 +1,9 @@
 //! A connection on which many requests are under way, with arguments and replies of any bytes.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
+use super::credentials::{Credentials, Transport};
 use super::{AdminError, Connection};
 
 /// How long a reply may take: that of a huge value takes long to make.
@@ -31,14 +31,14 @@ pub(super) enum Reply {
 /// A connection to a node.
 pub(super) struct Pipeline {
     address: String,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Transport>>,
     unsent: Vec<u8>,
 }
 
 impl Pipeline {
     /// Connects, and authenticates if there is a password.
-    pub(super) fn open(address: &str, password: Option<&str>) -> Result<Self, AdminError> {
-        let stream = Connection::open(address, password, REPLY_TIMEOUT)?.into_stream();
+    pub(super) fn open(address: &str, credentials: &Credentials) -> Result<Self, AdminError> {
+        let stream = Connection::open(address, credentials, REPLY_TIMEOUT)?.into_stream();
         Ok(Self { address: address.to_owned(), stream, unsent: Vec::new() })
     }
 
@@ -154,7 +154,7 @@ mod tests {
             assert_eq!(&request, b"*2\r\n$3\r\nGET\r\n$2\r\n\xff\0\r\n");
             stream.write_all(b"*4\r\n$2\r\n\r\n\r\n:7\r\n$-1\r\n-ERR no\r\n-ERR again\r\n").expect("writes");
         });
-        let mut pipeline = Pipeline::open(&address, None).expect("connects");
+        let mut pipeline = Pipeline::open(&address, &Credentials::default()).expect("connects");
         let reply = pipeline.call(&[b"GET", b"\xff\0"]).expect("a reply");
         let expected = [
             Reply::Bytes(b"\r\n".to_vec()),

@@ -6,7 +6,7 @@ use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::arguments::Invocation;
-use crate::cli::{ExportOptions, ImportOptions, Node};
+use crate::cli::{Credentials, ExportOptions, ImportOptions, Node};
 
 const IMPORT_AFTER: &str = "\
 Examples:
@@ -35,15 +35,9 @@ fn common(command: Command) -> Command {
         .default_value("6379")
         .value_parser(clap::value_parser!(u16).range(1..))
         .help("Its port for clients");
-    let password = Arg::new("password")
-        .long("password")
-        .value_name("PASSWORD")
-        .env("KVORUM_PASSWORD")
-        .hide_env_values(true)
-        .help("Its password (setting requirepass)");
     let db =
         Arg::new("db").long("db").value_name("N").value_parser(clap::value_parser!(u16)).help("Only this database");
-    command.arg(file).args([host, port, password, db])
+    command.arg(file).args([host, port, db]).args(Credentials::arguments())
 }
 
 /// `kvorum import`
@@ -73,7 +67,7 @@ fn node(matches: &ArgMatches) -> Node {
     let host = matches.get_one::<String>("host").expect("it has a default");
     let port = matches.get_one::<u16>("port").expect("it has a default");
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    Node { address, password: matches.get_one::<String>("password").cloned() }
+    Node { address, credentials: Credentials::of(matches) }
 }
 
 /// What an `import` asks for.

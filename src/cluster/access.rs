@@ -64,7 +64,7 @@ fn load_secrets(settings: &Settings) -> anyhow::Result<Secrets> {
 }
 
 /// How nodes encrypt what they send each other; `None` when they do not.
-fn load_tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
+pub(crate) fn load_tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
     if !settings.bool(Setting::TlsCluster) {
         return Ok(None);
     }

@@ -34,7 +34,7 @@ struct Directory {
 /// This node's endpoint.
 pub(super) fn endpoint(node: &ClusterNode) -> Endpoint {
     let settings = &node.factory.settings;
-    let port = |setting| u16::try_from(settings.int(setting)).ok().filter(|port| *port != 0);
+    let port = |setting| settings.port(setting);
     let host = settings.string(Setting::ClusterAnnounceIp).split_whitespace().next().map(str::to_owned);
     Endpoint {
         ip: own_ip(node).map(|ip| ip.to_string()).unwrap_or_default(),
@@ -43,6 +43,8 @@ pub(super) fn endpoint(node: &ClusterNode) -> Endpoint {
         announced_host: host,
         announced_port: port(Setting::ClusterAnnouncePort),
         announced_bus_port: port(Setting::ClusterAnnounceBusPort),
+        tls_port: port(Setting::TlsPort),
+        announced_tls_port: port(Setting::ClusterAnnounceTlsPort),
     }
 }
 

@@ -114,7 +114,9 @@ fn names(word: &str, node: NodeId, address: &str) -> bool {
 }
 
 fn member(state: &ClusterState, word: &str) -> Result<NodeId, String> {
-    let mut found = state.nodes.iter().filter(|(node, record)| names(word, **node, &record.client_address()));
+    let is_at = |node| [false, true].iter().any(|&is_tls| state.client_address(node, is_tls).as_deref() == Some(word));
+    let mut found =
+        state.nodes.iter().filter(|(node, record)| names(word, **node, &record.client_address()) || is_at(**node));
     match (found.next(), found.next()) {
         (Some((node, _)), None) => Ok(*node),
         (Some((_, one)), Some((_, other))) => Err(format!("{word} is ambiguous: say {} or {}", one.name, other.name)),

@@ -17,7 +17,7 @@ pub struct NodeRecord {
     pub name: String,
     /// Where clients reach it.
     pub host: String,
-    /// The port for clients.
+    /// The port for clients by which it was added, with or without TLS.
     pub port: u16,
     /// The port of the bus.
     pub bus_port: u16,
@@ -65,7 +65,7 @@ pub struct ShardRecord {
 pub struct Endpoint {
     /// Its IP address; empty if it cannot tell.
     pub ip: String,
-    /// The port on which it listens for clients.
+    /// The port on which it listens for clients; that for TLS if it has no other.
     pub port: u16,
     /// The port on which its bus listens.
     pub bus_port: u16,
@@ -75,6 +75,25 @@ pub struct Endpoint {
     pub announced_port: Option<u16>,
     /// The setting `cluster-announce-bus-port`.
     pub announced_bus_port: Option<u16>,
+    /// The setting `tls-port`.
+    pub tls_port: Option<u16>,
+    /// The setting `cluster-announce-tls-port`.
+    pub announced_tls_port: Option<u16>,
+}
+
+impl Endpoint {
+    fn is_for_tls(&self, port: u16) -> bool {
+        self.tls_port == Some(self.port) || [self.tls_port, self.announced_tls_port].contains(&Some(port))
+    }
+
+    /// The port for clients with or without TLS, if the node has one. The port of its record may be of either kind.
+    pub fn client_port(&self, recorded: u16, is_tls: bool) -> Option<u16> {
+        match (is_tls, self.is_for_tls(recorded)) {
+            (true, true) | (false, false) => Some(recorded),
+            (true, false) => self.announced_tls_port.or(self.tls_port),
+            (false, true) => (self.tls_port != Some(self.port)).then(|| self.announced_port.unwrap_or(self.port)),
+        }
+    }
 }
 
 impl NodeRecord {
@@ -86,10 +105,16 @@ impl NodeRecord {
             announced.unwrap_or(if recorded == before { now } else { recorded })
         }
         let ip = if now.ip.is_empty() { &before.ip } else { &now.ip };
+        let port = match (before.tls_port.filter(|_| before.is_for_tls(self.port)), now.tls_port) {
+            (Some(old), Some(new)) => follow(self.port, old, new, now.announced_tls_port),
+            (Some(_), None) => now.announced_port.unwrap_or(now.port),
+            (None, Some(only)) if only == now.port => now.announced_tls_port.unwrap_or(only),
+            (None, _) => follow(self.port, before.port, now.port, now.announced_port),
+        };
         Self {
             name: self.name.clone(),
             host: follow(&self.host, &before.ip, ip, now.announced_host.as_ref()).clone(),
-            port: follow(self.port, before.port, now.port, now.announced_port),
+            port,
             bus_port: follow(self.bus_port, before.bus_port, now.bus_port, now.announced_bus_port),
         }
     }
@@ -258,6 +283,24 @@ pub struct Job {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_is_told_the_port_of_its_kind() {
+        let endpoint = |port, tls_port| Endpoint { port, tls_port, ..Endpoint::default() };
+        let ports = |port, before: &Endpoint, now: &Endpoint| {
+            let record = NodeRecord { name: String::new(), host: String::new(), port, bus_port: 0 }.at(before, now);
+            [false, true].map(|is_tls| now.client_port(record.port, is_tls))
+        };
+        let (plain, both, only) = (endpoint(1, None), endpoint(1, Some(2)), endpoint(2, Some(2)));
+        for (recorded, before) in [(1, &plain), (1, &both), (2, &both), (2, &only)] {
+            assert_eq!(ports(recorded, before, &endpoint(3, Some(4))), [Some(3), Some(4)]);
+            assert_eq!(ports(recorded, before, &plain), [Some(1), None]);
+            assert_eq!(ports(recorded, before, &only), [None, Some(2)]);
+            let announced = Endpoint { announced_port: Some(5), announced_tls_port: Some(6), ..both.clone() };
+            assert_eq!(ports(recorded, before, &announced), [Some(5), Some(6)]);
+        }
+        assert_eq!(ports(9, &only, &only), [None, Some(9)], "a mapped port stays");
+    }
 
     #[test]
     fn an_address_follows_its_node_unless_it_is_a_name_or_mapped() {

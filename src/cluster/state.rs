@@ -251,6 +251,22 @@ impl ClusterState {
         Some(self.nodes.get(&node)?.at(self.details(node).endpoint.as_ref().unwrap_or(endpoint), endpoint))
     }
 
+    /// A node's port for clients with or without TLS, if it has reported one.
+    pub fn client_port(&self, node: NodeId, is_tls: bool) -> Option<u16> {
+        self.details(node).endpoint.as_ref()?.client_port(self.nodes.get(&node)?.port, is_tls)
+    }
+
+    /// The same with its host.
+    pub fn client_address(&self, node: NodeId, is_tls: bool) -> Option<String> {
+        Some(super::records::address(&self.nodes.get(&node)?.host, self.client_port(node, is_tls)?))
+    }
+
+    /// A node's record as a client with or without TLS is told it.
+    pub fn record_for(&self, node: NodeId, is_tls: bool) -> Option<NodeRecord> {
+        let record = self.nodes.get(&node)?;
+        Some(NodeRecord { port: self.client_port(node, is_tls).unwrap_or(record.port), ..record.clone() })
+    }
+
     /// A node's address for clients; its number if it has no record.
     pub fn address(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| format!("node {:016x}", node.0), NodeRecord::client_address)

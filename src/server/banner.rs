@@ -30,7 +30,8 @@ pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
     let mut line = |label: &str, fact: &str| {
         writeln!(text, "  {label:<12} {fact}").expect("writing to a string does not fail");
     };
-    let addresses: Vec<String> = facts.addresses.iter().map(SocketAddr::to_string).collect();
+    let kind = |port| if settings.port(Setting::TlsPort) == Some(port) { " (TLS)" } else { "" };
+    let addresses: Vec<String> = facts.addresses.iter().map(|at| format!("{at}{}", kind(at.port()))).collect();
     line("listening", &addresses.join(", "));
     let threads = settings.io_threads();
     let plural = if threads == 1 { "" } else { "s" };

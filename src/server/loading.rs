@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Server;
 use super::connection::accept::{TOO_MANY_CLIENTS, welcome};
 use super::connection::serve;
+use super::connection::stream::Stream;
 use crate::command::{Flags, Handler, ServerCommand, find};
 use crate::limits::{LINGER_MAX, LOADING_REQUEST_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, Protocol, Reply, RequestParser};
@@ -47,10 +47,10 @@ impl Entrance {
     }
 
     /// Answers a client until the server can.
-    pub(super) fn wait_with(self, stream: TcpStream, peer: SocketAddr) {
+    pub(super) fn wait_with(self, mut stream: Stream, peer: SocketAddr) {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= self.clients_max {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
-            return serve::refuse(&stream, TOO_MANY_CLIENTS);
+            return serve::refuse(&mut stream, TOO_MANY_CLIENTS);
         }
         tokio::spawn(async move {
             let waiting = Arc::clone(&self.waiting);
@@ -64,7 +64,7 @@ impl Entrance {
 
     /// Answers requests. The server gets the connection between two of them, unless a request was refused that the next
     /// ones build on: then it ends, and the client begins anew.
-    async fn answer(mut self, mut stream: TcpStream) -> Option<(Arc<Server>, TcpStream)> {
+    async fn answer(mut self, mut stream: Stream) -> Option<(Arc<Server>, Stream)> {
         let mut input = Vec::new();
         let mut lacks_state = false;
         let mut half_sent_until = None;
@@ -103,7 +103,7 @@ impl Entrance {
 }
 
 /// Ends a connection. If what the client sends were left unread, the system would drop the last replies.
-async fn say_goodbye(mut stream: TcpStream) {
+async fn say_goodbye(mut stream: Stream) {
     let _ = stream.shutdown().await;
     let mut dropped = vec![0; 4096];
     let dropping = async { while matches!(stream.read(&mut dropped).await, Ok(1..)) {} };

@@ -24,6 +24,7 @@ pub mod save;
 mod signals;
 mod supervisor;
 mod threads;
+pub mod tls;
 mod users;
 pub mod version;
 

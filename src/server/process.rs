@@ -14,6 +14,7 @@ use super::keyspaces::KnownKeyspaces;
 use super::memory;
 use super::registry::Registry;
 use super::save::Saves;
+use super::tls::Tls;
 use crate::clock;
 use crate::cluster::errors::OUT_OF_MEMORY;
 use crate::cluster::node::ClusterNode;
@@ -156,8 +157,10 @@ pub struct Server {
     pub startup_memory: u64,
     /// Bytes in use, sampled ten times a second.
     pub used_memory: AtomicU64,
-    /// The port that clients connect to.
+    /// The port that clients connect to; that for TLS if there is no other.
     pub port: u16,
+    /// Certificates, and the port for TLS.
+    pub tls: Arc<Tls>,
     over_memory: AtomicBool,
     /// An RDB file is being written.
     pub(super) saving: AtomicBool,
@@ -178,6 +181,7 @@ impl Server {
         log: Arc<SharedLog>,
         data_dir: DataDir,
         port: u16,
+        tls: Arc<Tls>,
         startup_memory: u64,
     ) -> Arc<Self> {
         let random = [clock::entropy(), clock::entropy(), clock::entropy()];
@@ -205,6 +209,7 @@ impl Server {
             startup_memory,
             used_memory: AtomicU64::new(startup_memory),
             port,
+            tls,
             over_memory: AtomicBool::new(false),
             saving: AtomicBool::new(false),
             rewriting: AtomicBool::new(false),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::banner::{BannerFacts, banner};
 use super::connection::accept::accept_forever;
@@ -15,6 +16,7 @@ use super::process::{Data, Server};
 use super::repair;
 use super::signals::Signals;
 use super::supervisor::{self, State};
+use super::tls::Tls;
 use super::{logging, memory};
 use crate::clock;
 use crate::clock::file::ClockFile;
@@ -67,6 +69,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let port = addresses.first().map_or(0, SocketAddr::port);
     let access = Access::load(&settings)?;
     let users = super::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
+    let tls = Tls::open(&settings, &access)?;
+    tokio::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
     let startup_memory = memory::allocator().allocated;
     let data_dir = DataDir::open(&settings.dir())?;
     let clean = data_dir.take_clean_marker()?.is_some();
@@ -92,9 +96,10 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let (server_ready, entrance) =
         Entrance::new(usize::try_from(settings.unsigned(Setting::Maxclients)).unwrap_or(usize::MAX));
     for listener in listeners {
-        tokio::spawn(accept_forever(entrance.clone(), listener));
+        let tls = tls.serves(listener.local_addr()?).then(|| Arc::clone(&tls));
+        tokio::spawn(accept_forever(entrance.clone(), listener, tls));
     }
-    let loading = load(settings, Loading { data_dir, port, access, machine_went_down, startup_memory, raft });
+    let loading = load(settings, Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft });
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
     server.start_users(users).map_err(anyhow::Error::msg)?;
     let facts = BannerFacts {
@@ -134,6 +139,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
 struct Loading {
     data_dir: DataDir,
     port: u16,
+    tls: Arc<Tls>,
     access: Access,
     machine_went_down: bool,
     startup_memory: u64,
@@ -142,7 +148,7 @@ struct Loading {
 
 /// Reads the log and the snapshots. Answers with the metadata of a server that is in no cluster.
 async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Server>, Option<Arc<Metadata>>)> {
-    let Loading { data_dir, port, access, machine_went_down, startup_memory, raft } = what;
+    let Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft } = what;
     let started = clock::instant();
     let has_copies = data_dir.has_peers()?;
     let log = tokio::task::spawn_blocking({
@@ -179,7 +185,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     let applied: u64 = router.shards().map(|shard| shard.applied_index().0).sum();
     tracing::info!(seconds = started.elapsed().as_secs_f64(), shards = router.len(), applied, "data is loaded");
     let data = Data { router, rules, counters, pubsub, cluster };
-    Ok((Server::new(settings, data, log, data_dir, port, startup_memory), alone))
+    Ok((Server::new(settings, data, log, data_dir, port, tls, startup_memory), alone))
 }
 
 /// Opens the metadata and all shards of a server that is in no cluster.
@@ -209,8 +215,21 @@ fn open_log(settings: &Settings, machine_went_down: bool, has_copies: bool) -> a
     repair::open_log(&settings.dir(), options)
 }
 
+/// Listens for clients; the listeners for TLS are the last.
 fn listen(settings: &Settings) -> anyhow::Result<Vec<TcpListener>> {
-    let port = u16::try_from(settings.int(Setting::Port)).expect("the table bounds it");
+    let has_tls = settings.port(Setting::TlsPort).is_some();
+    let mut listeners = Vec::new();
+    if !has_tls || settings.port(Setting::Port).is_some() {
+        listeners = listen_at(settings, Setting::Port)?;
+    }
+    if has_tls {
+        listeners.extend(listen_at(settings, Setting::TlsPort)?);
+    }
+    Ok(listeners)
+}
+
+fn listen_at(settings: &Settings, setting: Setting) -> anyhow::Result<Vec<TcpListener>> {
+    let (port, name) = (settings.port(setting).unwrap_or(0), setting.spec().name);
     let backlog = u32::try_from(settings.int(Setting::TcpBacklog)).unwrap_or(511);
     let mut hosts: Vec<(String, bool)> =
         settings.bind_addresses().into_iter().map(|address| (address.host, address.optional)).collect();
@@ -232,7 +251,7 @@ fn listen(settings: &Settings) -> anyhow::Result<Vec<TcpListener>> {
             }
             Err(error) => {
                 return Err(error)
-                    .with_context(|| format!("cannot listen on {host} port {port} (settings bind and port)"));
+                    .with_context(|| format!("cannot listen on {host} port {port} (settings bind and {name})"));
             }
         }
     }

@@ -9,7 +9,9 @@ use std::sync::OnceLock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{Setting, Settings};
-use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX, BUS_CONNECTIONS_MAX, LSM_FILES_MAX};
+use crate::limits::{
+    ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX, BUS_CONNECTIONS_MAX, LSM_FILES_MAX, TLS_HANDSHAKES_MAX,
+};
 use crate::storage::EngineKind;
 
 /// For the log, snapshots, listeners, the runtime and whatever is open for a moment.
@@ -32,6 +34,8 @@ pub struct Descriptors {
     pub limit: u64,
     /// For the files of all LSM engines together.
     lsm: u64,
+    /// For TLS handshakes under way.
+    pub handshakes: usize,
     /// What is left for clients.
     clients: u64,
 }
@@ -52,8 +56,9 @@ impl Descriptors {
         };
         let lsm = if has_lsm { (limit / PART).min(LSM_FILES_MAX * shards) } else { 0 };
         let administrators = (ADMINISTRATORS_MAX + ADMINISTRATORS_UNKNOWN_MAX) as u64;
-        let others = PROCESS + administrators + SHARD * shards + lsm + bus;
-        Self { limit, lsm, clients: limit.saturating_sub(others).max(1) }
+        let handshakes = settings.port(Setting::TlsPort).map_or(0, |_| (limit / PART / 2).clamp(1, TLS_HANDSHAKES_MAX));
+        let others = PROCESS + administrators + SHARD * shards + lsm + bus + handshakes;
+        Self { limit, lsm, handshakes: handshakes as usize, clients: limit.saturating_sub(others).max(1) }
     }
 
     /// Files that each of so many LSM engines may have open.

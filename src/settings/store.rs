@@ -188,6 +188,11 @@ impl Settings {
         special::parse_bind(&self.string(Setting::Bind))
     }
 
+    /// The value of a port's setting, unless it is 0.
+    pub fn port(&self, setting: Setting) -> Option<u16> {
+        u16::try_from(self.int(setting)).ok().filter(|port| *port != 0)
+    }
+
     /// The data directory, absolute.
     pub fn dir(&self) -> PathBuf {
         PathBuf::from(&*self.string(Setting::Dir))

@@ -79,7 +79,7 @@ settings! {
         /// IPv6 address; an address with a leading `-` may be missing on the machine.
         Bind: "bind", words(special::bind, "up to 16 addresses"),
             "127.0.0.1 -::1", START;
-        /// TCP port to listen on; 0 takes any free one.
+        /// TCP port to listen on; 0 takes any free one, or none if there is a `tls-port`.
         Port: "port", Kind::Int { min: 0, max: 65535 }, "6379", START;
         /// Refuses clients from other machines while no password is set.
         ProtectedMode: "protected-mode", Kind::Bool, "yes", RUNTIME;
@@ -92,7 +92,7 @@ settings! {
         IoThreads: "io-threads", Kind::Int { min: 0, max: 128 }, "0", START;
         /// Whether this server is a node of a cluster; `kvorum cluster create` makes one of several such nodes.
         ClusterEnabled: "cluster-enabled", Kind::Bool, "no", START;
-        /// TCP port for the other nodes of the cluster; 0 is 10000 above `port`.
+        /// TCP port for the other nodes of the cluster; 0 is 10000 above `port`, or above `tls-port` without one.
         ClusterPort: "cluster-port", Kind::Int { min: 0, max: 65535 }, "0", START;
         /// Secret that the nodes of a cluster have in common: none talks to another that does not know it. Two,
         /// while it is changed: nodes talk that have one in common. Needed, unless there is `tls-cluster`, when other
@@ -104,13 +104,27 @@ settings! {
         /// Whether nodes encrypt what they send each other, and let in only nodes with a certificate that the cluster's
         /// authority signed. Needs the three files below, on every node.
         TlsCluster: "tls-cluster", Kind::Bool, "no", START;
-        /// This node's certificate, and those between it and the authority's, in PEM. If it names purposes, they
-        /// are both server and client. Names in it are not compared with addresses.
-        TlsCertFile: "tls-cert-file", Kind::String, "", START;
+        /// This node's certificate, and those between it and the authority's, in PEM. With `tls-cluster` its purposes,
+        /// if it names any, are both server and client. Setting any `tls-` setting reads all three files again.
+        TlsCertFile: "tls-cert-file", Kind::String, "", RUNTIME;
         /// The private key of this node's certificate, in PEM.
-        TlsKeyFile: "tls-key-file", Kind::String, "", START;
-        /// The certificates of the authority that signs those of nodes, and of nothing else, in PEM.
-        TlsCaCertFile: "tls-ca-cert-file", Kind::String, "", START;
+        TlsKeyFile: "tls-key-file", Kind::String, "", RUNTIME;
+        /// The certificates of the authority that signs those of nodes and clients, and of nothing else, in PEM.
+        TlsCaCertFile: "tls-ca-cert-file", Kind::String, "", RUNTIME;
+        /// TCP port for clients with TLS; 0 is none.
+        TlsPort: "tls-port", Kind::Int { min: 0, max: 65535 }, "0", START;
+        /// Demands a certificate of clients on `tls-port`; `optional` checks one only if the client shows it.
+        TlsAuthClients: "tls-auth-clients", Kind::Enum(&["no", "yes", "optional"]), "yes", RUNTIME;
+        /// With `CN`, a client is logged in as the user that the common name of its certificate names.
+        TlsAuthClientsUser: "tls-auth-clients-user", Kind::Enum(&["off", "CN"]), "off", RUNTIME;
+        /// Versions that clients may use, of `TLSv1.2 TLSv1.3`; empty allows both.
+        TlsProtocols: "tls-protocols", Kind::String, "", RUNTIME;
+        /// Chooses the cipher by the server's order of preference instead of the client's.
+        TlsPreferServerCiphers: "tls-prefer-server-ciphers", Kind::Bool, "no", RUNTIME;
+        /// Lets clients resume sessions, with `tls-auth-clients no`.
+        TlsSessionCaching: "tls-session-caching", Kind::Bool, "yes", RUNTIME;
+        /// Seconds after which the certificates are read again; with 0 only SIGHUP and CONFIG SET read them.
+        TlsAutoReloadInterval: "tls-auto-reload-interval", SMALL_COUNT, "0", RUNTIME;
         /// What a node does with commands for keys that another leads: `proxy` has the other execute them, so that
         /// any client sees one server; `redirect` answers MOVED, as Redis Cluster does, for clients that know it.
         ClusterRouting: "cluster-routing", Kind::Enum(&["proxy", "redirect"]), "proxy", CLUSTER_WIDE;
@@ -139,6 +153,8 @@ settings! {
         ClusterAnnounceIp: "cluster-announce-ip", Kind::String, "", RUNTIME;
         /// Port at which clients reach this node, if that is not `port`.
         ClusterAnnouncePort: "cluster-announce-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
+        /// Port at which clients with TLS reach this node, if that is not `tls-port`.
+        ClusterAnnounceTlsPort: "cluster-announce-tls-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
         /// Port at which other nodes reach this one, if that is not `cluster-port`.
         ClusterAnnounceBusPort: "cluster-announce-bus-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
     }

@@ -48,6 +48,8 @@ fn node(facts: &Facts, id: NodeId) -> Value {
     json!({
         "id": record.name,
         "address": record.client_address(),
+        "plain_address": facts.state.client_address(id, false),
+        "tls_address": facts.state.client_address(id, true),
         "host": record.host,
         "port": record.port,
         "bus_port": record.bus_port,

@@ -219,16 +219,20 @@ fn describe(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
 /// What this node knows: the metadata, and who leads.
 struct View {
     state: Arc<ClusterState>,
+    /// The nodes, with the ports that suit the client's connection.
+    nodes: BTreeMap<NodeId, NodeRecord>,
     leaders: BTreeMap<ShardId, NodeId>,
 }
 
 impl View {
-    fn of(server: &Server, node: &ClusterNode) -> Option<Self> {
+    fn of(call: &Call<'_>, node: &ClusterNode) -> Option<Self> {
         let state = node.state()?;
-        let router = server.router();
+        let is_tls = call.server.tls.serves(call.session.client.local);
+        let nodes = state.nodes.keys().filter_map(|&node| Some((node, state.record_for(node, is_tls)?))).collect();
+        let router = call.server.router();
         let leaders =
             router.targets().iter().filter_map(|target| Some((target.id(), target.known_leader()?))).collect();
-        Some(Self { state, leaders })
+        Some(Self { state, nodes, leaders })
     }
 
     /// Ranges of slots in order, each with what `owner` says of its shard. Neighbours of one owner are one range.
@@ -278,15 +282,14 @@ impl View {
             }
             _ => record.replicas.clone(),
         };
-        let mut nodes: Vec<_> =
-            numbers.iter().filter_map(|number| Some((*number, self.state.nodes.get(number)?))).collect();
+        let mut nodes: Vec<_> = numbers.iter().filter_map(|number| Some((*number, self.nodes.get(number)?))).collect();
         nodes.sort_by_key(|(number, _)| (Some(number) != leader, *number));
         nodes
     }
 }
 
 fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
-    let view = View::of(call.server, node);
+    let view = View::of(call, node);
     let (assigned, led, known, size, epoch) = view.as_ref().map_or((0, 0, 1, 0, 0), |view| {
         let ranges = view.ranges(|shard| shard);
         let slots = |(first, last, _): &(u16, u16, ShardId)| u32::from(last - first) + 1;
@@ -319,7 +322,7 @@ fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
 }
 
 fn my_shard(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
-    let view = View::of(call.server, node);
+    let view = View::of(call, node);
     let name = view.as_ref().and_then(|view| {
         let led = view.state.shards.keys().find(|shard| view.leaders.get(shard) == Some(&node.number));
         let kept = || view.state.shards.iter().find(|(_, record)| record.replicas.contains(&node.number));
@@ -331,14 +334,15 @@ fn my_shard(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
 }
 
 fn nodes(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
-    let Some(view) = View::of(call.server, node) else {
-        let text = format!("{} :{}@{} myself,master - 0 0 0 connected\n", node.name, node.port, node.bus_port);
+    let Some(view) = View::of(call, node) else {
+        let port = call.session.client.local.port();
+        let text = format!("{} :{port}@{} myself,master - 0 0 0 connected\n", node.name, node.bus_port);
         return call.text(&text);
     };
     let ranges = view.ranges(|shard| view.leaders.get(&shard));
     let now = clock::now().0;
     let mut text = String::new();
-    for (number, record) in &view.state.nodes {
+    for (number, record) in &view.nodes {
         let flags = if *number == node.number { "myself,master" } else { "master" };
         let link = if node.is_connected(*number) { "connected" } else { "disconnected" };
         text += &format!(
@@ -356,7 +360,7 @@ fn nodes(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
 }
 
 fn slots(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
-    let Some(view) = View::of(call.server, node) else {
+    let Some(view) = View::of(call, node) else {
         call.reply().array(0);
         return DONE;
     };
@@ -379,7 +383,7 @@ fn slots(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
 }
 
 fn shards(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
-    let Some(view) = View::of(call.server, node) else {
+    let Some(view) = View::of(call, node) else {
         call.reply().array(0);
         return DONE;
     };
@@ -416,11 +420,17 @@ fn describe_replica(
     let role = if view.leaders.get(&shard) == Some(&number) { "master" } else { "replica" };
     let health = if node.is_connected(number) { "online" } else { "fail" };
     let offset = node.shard(shard).map_or(0, |shard| shard.applied_index().0);
-    reply.map(7);
+    let tls_port = view.state.client_port(number, true);
+    let port = view.state.client_port(number, false).or(tls_port.is_none().then_some(record.port));
+    reply.map(6 + port.iter().chain(&tls_port).count());
     reply.bulk(b"id");
     reply.bulk(record.name.as_bytes());
-    reply.bulk(b"port");
-    reply.integer(i64::from(record.port));
+    for (field, port) in [("port", port), ("tls-port", tls_port)] {
+        if let Some(port) = port {
+            reply.bulk(field.as_bytes());
+            reply.integer(port.into());
+        }
+    }
     for (field, value) in [("ip", record.host.as_str()), ("endpoint", record.host.as_str()), ("role", role)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());

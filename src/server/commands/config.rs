@@ -80,6 +80,7 @@ fn set(call: &mut Call<'_>) -> Executed {
             if changed.contains(&Setting::Maxclients) {
                 server.check_maxclients()?;
             }
+            server.reload_tls(&texts)?;
             server.apply_settings();
             Ok(())
         })
@@ -159,6 +160,14 @@ pub(super) async fn rewritten(server: Arc<Server>, protocol: crate::resp::Protoc
 }
 
 impl Server {
+    /// Reads the certificates again if a setting of TLS is named. Its value may be the old one, and the file new.
+    fn reload_tls(&self, pairs: &[(&str, &str)]) -> Result<(), (Setting, String)> {
+        let mut named = pairs.iter().filter_map(|(name, _)| Setting::named(name));
+        let Some(setting) = named.find(|setting| setting.spec().name.starts_with("tls-")) else { return Ok(()) };
+        let reloaded = crate::runtime::block_in_place(|| self.tls.reload());
+        reloaded.map_err(|error| (setting, format!("Unable to update TLS configuration: {error:#}")))
+    }
+
     /// Refuses more clients than there are file descriptors for.
     fn check_maxclients(&self) -> Result<(), (Setting, String)> {
         let asked = self.settings.unsigned(Setting::Maxclients);

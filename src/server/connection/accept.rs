@@ -8,10 +8,12 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::clients::Client;
+use super::stream::Stream;
 use super::{administrators, serve};
 use crate::clock;
 use crate::server::Server;
 use crate::server::loading::Entrance;
+use crate::server::tls::Tls;
 use crate::settings::Setting;
 
 /// Pause after the operating system refused to accept.
@@ -26,12 +28,21 @@ const PROTECTED: &str = "DENIED kvorum is running in protected mode because prot
     protected-mode no' sent from the same machine, or start the server with '--protected-mode no'.";
 
 /// Accepts connections until the process ends.
-pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpListener) {
+pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpListener, tls: Option<Arc<Tls>>) {
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => match entrance.server() {
-                Some(server) => welcome(&server, stream, peer),
-                None => entrance.clone().wait_with(stream, peer),
+            Ok((tcp, peer)) => match &tls {
+                None => enter(&entrance, tcp.into(), peer),
+                Some(tls) => {
+                    let (entrance, handshake) = (entrance.clone(), Arc::clone(tls).accept(tcp, peer));
+                    tokio::spawn(async move {
+                        if let Some(stream) = handshake.await {
+                            enter(&entrance, stream, peer);
+                        }
+                    });
+                    // A handshake costs a signature. A crowd waits in the backlog, and connected clients have their turns.
+                    tokio::task::yield_now().await;
+                }
             },
             Err(error) => {
                 // Out of file descriptors, most likely: closing connections will mend it.
@@ -42,21 +53,28 @@ pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpL
     }
 }
 
+fn enter(entrance: &Entrance, stream: Stream, peer: SocketAddr) {
+    match entrance.server() {
+        Some(server) => welcome(&server, stream, peer),
+        None => entrance.clone().wait_with(stream, peer),
+    }
+}
+
 /// Serves a new connection, if there is a place for it.
-pub(in crate::server) fn welcome(server: &Arc<Server>, stream: TcpStream, peer: SocketAddr) {
+pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer: SocketAddr) {
     server.stats.connections.fetch_add(1, Ordering::Relaxed);
     let password_required = server.limits.password_required.load(Ordering::Relaxed);
     let loopback = peer.ip().to_canonical().is_loopback();
     if server.settings.bool(Setting::ProtectedMode) && !password_required && !loopback {
         server.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
-        serve::refuse(&stream, PROTECTED);
+        serve::refuse(&mut stream, PROTECTED);
         return;
     }
-    if let Err(error) = prepare_socket(&stream, server.settings.int(Setting::TcpKeepalive)) {
+    if let Err(error) = prepare_socket(stream.tcp(), server.settings.int(Setting::TcpKeepalive)) {
         tracing::debug!(%peer, %error, "setting socket options failed");
     }
-    let Ok(local) = stream.local_addr() else { return };
-    let fd = std::os::fd::AsRawFd::as_raw_fd(&stream);
+    let Ok(local) = stream.tcp().local_addr() else { return };
+    let fd = std::os::fd::AsRawFd::as_raw_fd(stream.tcp());
     let client = Client::new(server.clients.next_id(), peer, local, fd, clock::now().0, !password_required);
     let clients_max = server.limits.clients_max.load(Ordering::Relaxed);
     if server.clients.insert(Arc::clone(&client), clients_max)
@@ -69,7 +87,7 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, stream: TcpStream, peer: 
         tokio::spawn(administrators::serve(Arc::clone(server), stream, client));
     } else {
         server.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
-        serve::refuse(&stream, TOO_MANY_CLIENTS);
+        serve::refuse(&mut stream, TOO_MANY_CLIENTS);
     }
 }
 

@@ -9,11 +9,10 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
-
 use super::accept::TOO_MANY_CLIENTS;
 use super::clients::Client;
 use super::serve;
+use super::stream::Stream;
 use crate::command::{Flags, table};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::server::Server;
@@ -26,17 +25,17 @@ const LOOK: Duration = Duration::from_millis(50);
 const FIRST_BYTES: usize = 4096;
 
 /// Serves a connection beyond the limit for as long as it is an administrator's.
-pub(super) async fn serve(server: Arc<Server>, stream: TcpStream, client: Arc<Client>) {
+pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<Client>) {
     let begins = tokio::select! {
-        begins = tokio::time::timeout(TIMEOUT, begins_as_administrator(&stream)) => matches!(begins, Ok(true)),
+        begins = tokio::time::timeout(TIMEOUT, begins_as_administrator(&mut stream)) => matches!(begins, Ok(true)),
         () = until_killed(&client) => false,
     };
     if !begins {
         server.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
         server.clients.remove(client.id);
-        serve::refuse(&stream, TOO_MANY_CLIENTS);
+        serve::refuse(&mut stream, TOO_MANY_CLIENTS);
         // A socket with unread input is reset when it is closed, and the client may lose the reply.
-        let _ = stream.try_read(&mut [0; FIRST_BYTES]);
+        let _ = stream.tcp().try_read(&mut [0; FIRST_BYTES]);
         return;
     }
     let mut serving = std::pin::pin!(serve::serve(server, stream, Arc::clone(&client)));
@@ -68,7 +67,7 @@ async fn until_killed(client: &Client) {
 }
 
 /// Looks at the first request without taking it from the socket.
-async fn begins_as_administrator(stream: &TcpStream) -> bool {
+async fn begins_as_administrator(stream: &mut Stream) -> bool {
     let mut first = [0; FIRST_BYTES];
     loop {
         match stream.peek(&mut first).await {

@@ -13,4 +13,5 @@ pub mod read_ahead;
 pub mod serve;
 pub mod session;
 pub mod socket;
+pub mod stream;
 pub mod waiter;

@@ -9,13 +9,13 @@ use std::time::Instant;
 
 use smallvec::SmallVec;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 use super::buffers::{fresh_buffer, recycle};
 use super::clients::Client;
 use super::read_ahead::ReadAhead;
 use super::session::{ReplyMode, Session};
 use super::socket::{End, Socket};
+use super::stream::Stream;
 use crate::clock;
 use crate::cluster::router::Router;
 use crate::limits::{
@@ -69,7 +69,7 @@ pub(super) struct Connection {
 }
 
 /// Serves a connection until it ends.
-pub async fn serve(server: Arc<Server>, stream: TcpStream, client: Arc<Client>) {
+pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
     let authenticated = client.authenticated.load(Ordering::Relaxed);
     let mut connection = Connection {
         socket: Socket::new(&server, &client, stream),
@@ -555,7 +555,7 @@ impl Connection {
 }
 
 /// Refuses a connection with an error, as far as the socket takes it at once.
-pub fn refuse(stream: &TcpStream, text: &str) {
+pub fn refuse(stream: &mut Stream, text: &str) {
     let mut reply = Vec::new();
     Reply::new(&mut reply, Protocol::Resp2).error(text);
     let _ = stream.try_write(&reply);

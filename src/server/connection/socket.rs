@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::buffers::recycle;
 use super::clients::Client;
+use super::stream::Stream;
 use crate::clock;
 use crate::limits::{FAREWELL_TIMEOUT, LINGER_MAX, OUTPUT_CHUNKS_PER_WRITE, UNAUTHENTICATED_OUTPUT_MAX_BYTES};
 use crate::resp::ReplyBuffer;
@@ -27,7 +27,7 @@ pub(super) enum End {
 
 /// A socket with the replies that it has not taken yet.
 pub(super) struct Socket {
-    pub(super) stream: TcpStream,
+    pub(super) stream: Stream,
     /// Replies that are not sent.
     pub(super) output: ReplyBuffer,
     server: Arc<Server>,
@@ -39,7 +39,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub(super) fn new(server: &Arc<Server>, client: &Arc<Client>, stream: TcpStream) -> Self {
+    pub(super) fn new(server: &Arc<Server>, client: &Arc<Client>, stream: Stream) -> Self {
         Self {
             stream,
             output: ReplyBuffer::default(),
@@ -79,7 +79,7 @@ impl Socket {
                     self.is_dead = true;
                     self.output = ReplyBuffer::default();
                     // Nothing is to come any more that nobody gets a reply to.
-                    let _ = socket2::SockRef::from(&self.stream).shutdown(Shutdown::Both);
+                    self.stream.close(Shutdown::Both);
                 }
             }
         }
@@ -90,7 +90,7 @@ impl Socket {
 
     /// Writes several chunks with one system call.
     #[cold]
-    fn write_chunks(&self) -> io::Result<usize> {
+    fn write_chunks(&mut self) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); OUTPUT_CHUNKS_PER_WRITE];
         let count = self.output.slices(&mut slices);
         self.stream.try_write_vectored(&slices[..count])
@@ -197,7 +197,7 @@ impl Socket {
             }
         }
         if self.output.unsent() == 0 && !self.client.is_killed() && (expects_input || self.has_input()) {
-            let _ = socket2::SockRef::from(&self.stream).shutdown(Shutdown::Write);
+            self.stream.close(Shutdown::Write);
             let lingering = std::future::poll_fn(|cx| {
                 // Somebody else may have its place already.
                 let is_over = self.client.mailbox.poll_poked(cx).is_ready() && self.client.is_killed();
@@ -209,17 +209,17 @@ impl Socket {
 
     /// Whether the client has sent something that was not read; some of it is dropped.
     fn has_input(&self) -> bool {
-        matches!(self.stream.try_read(&mut [0; 64]), Ok(1..))
+        matches!(self.stream.tcp().try_read(&mut [0; 64]), Ok(1..))
     }
 
     /// Drops what the client sends. Ready when it sends no more.
     fn poll_drop_input(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut scratch = [0; 4096];
         loop {
-            if std::task::ready!(self.stream.poll_read_ready(cx)).is_err() {
+            if std::task::ready!(self.stream.tcp().poll_read_ready(cx)).is_err() {
                 return Poll::Ready(());
             }
-            match self.stream.try_read(&mut scratch) {
+            match self.stream.tcp().try_read(&mut scratch) {
                 Ok(1..) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Ok(0) | Err(_) => return Poll::Ready(()),

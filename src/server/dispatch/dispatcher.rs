@@ -296,7 +296,7 @@ impl<'s> Dispatcher<'s> {
         let redirects = self.server.limits.redirects.load(Ordering::Relaxed);
         if redirects {
             let asking = std::mem::take(&mut session.asking);
-            if let Some(error) = self.redirection(policy, spec, args, asking) {
+            if let Some(error) = self.redirection(session, policy, spec, args, asking) {
                 if !batches.is_empty() {
                     return Outcome::FlushFirst;
                 }
@@ -376,6 +376,7 @@ impl<'s> Dispatcher<'s> {
     #[cold]
     pub(super) fn redirection(
         &self,
+        session: &Session,
         policy: ReadPolicy,
         spec: &'static CommandSpec,
         args: &[&[u8]],
@@ -400,9 +401,10 @@ impl<'s> Dispatcher<'s> {
             return None;
         }
         let node = self.server.cluster.as_ref()?;
+        let is_tls = self.server.tls.serves(session.client.local);
         let address = target
             .leader(node.number, None)
-            .and_then(|leader| node.state()?.nodes.get(&leader).map(|record| record.client_address()));
+            .and_then(|leader| node.state()?.record_for(leader, is_tls).map(|record| record.client_address()));
         Some(match address {
             Some(address) => CommandError::Text(format!("MOVED {} {address}", slot.0)),
             None => CommandError::Static("CLUSTERDOWN The cluster is down"),

@@ -169,7 +169,7 @@ impl Dispatcher<'_> {
             return Some(error);
         }
         if self.server.limits.redirects.load(Ordering::Relaxed)
-            && let Some(error) = self.redirection(self.policy(session, spec, args), spec, args, false)
+            && let Some(error) = self.redirection(session, self.policy(session, spec, args), spec, args, false)
         {
             return Some(error);
         }
@@ -240,7 +240,7 @@ impl Dispatcher<'_> {
             Some(CommandError::Static(CROSS_SLOT))
         } else if self.server.limits.redirects.load(Ordering::Relaxed) {
             // Only the leader knows what changes a key.
-            self.redirection(ReadPolicy::Lease, spec, args, false)
+            self.redirection(session, ReadPolicy::Lease, spec, args, false)
         } else {
             None
         };
@@ -367,7 +367,7 @@ impl Dispatcher<'_> {
             let mut keyed = commands.zip(&plan.databases).filter(|(queued, _)| !queued.spec.keys.is_empty());
             return keyed.find_map(|(queued, &db)| {
                 let args = queued.borrowed();
-                self.redirection(self.policy_in(db, session, queued.spec, &args), queued.spec, &args, false)
+                self.redirection(session, self.policy_in(db, session, queued.spec, &args), queued.spec, &args, false)
             });
         }
         None

@@ -26,6 +26,7 @@ const fn section(name: &'static str, default: bool, write: fn(&mut Writer, &Serv
 /// All sections in the order of the reply.
 const SECTIONS: &[Section] = &[
     section("server", true, process::server),
+    section("tls", true, process::tls),
     section("clients", true, process::clients),
     section("memory", true, process::memory),
     section("persistence", true, data::persistence),

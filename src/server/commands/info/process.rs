@@ -38,7 +38,8 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
     let supervised = std::env::var_os("NOTIFY_SOCKET").is_some();
     out.field("process_supervised", if supervised { "systemd" } else { "no" });
     out.field("run_id", &server.run_id);
-    out.field("tcp_port", server.port);
+    let plain_port = Some(server.port).filter(|port| server.tls.port() != Some(*port));
+    out.field("tcp_port", plain_port.unwrap_or(0));
     out.field("server_time_usec", micros);
     out.field("clock_source", clock::source());
     out.field("clock_ahead_ms", clock::ahead_ms());
@@ -52,12 +53,24 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
     out.field("executable", path(executable.as_deref()));
     out.field("config_file", path(server.settings.config_file()));
     out.field("io_threads_active", u8::from(server.settings.io_threads() > 1));
-    for (number, address) in server.settings.bind_addresses().iter().enumerate() {
-        out.field(
-            format_args!("listener{number}"),
-            format_args!("name=tcp,bind={},port={}", address.host, server.port),
-        );
+    let addresses = server.settings.bind_addresses();
+    let ports = plain_port.map(|port| ("tcp", port)).into_iter().chain(server.tls.port().map(|port| ("tls", port)));
+    let listeners = ports.flat_map(|port| addresses.iter().map(move |address| (port, &address.host)));
+    for (number, ((name, port), host)) in listeners.enumerate() {
+        out.field(format_args!("listener{number}"), format_args!("name={name},bind={host},port={port}"));
     }
+}
+
+/// The fields about certificates have Valkey's names.
+pub(super) fn tls(out: &mut Writer, server: &Server) {
+    out.title("TLS");
+    for (file, expiry) in server.tls.expiries() {
+        let left_seconds = expiry.as_ref().map_or(0, |expiry| (expiry.unix_seconds - clock::now().0 / 1000).max(0));
+        out.field(format_args!("tls_{file}_cert_serial"), expiry.as_ref().map_or("none", |expiry| &expiry.serial));
+        out.field(format_args!("tls_{file}_cert_expires_in_seconds"), left_seconds);
+    }
+    out.field("tls_failed_handshakes", server.tls.failed_handshakes.load(Relaxed));
+    out.field("tls_failed_reloads", server.tls.failed_reloads.load(Relaxed));
 }
 
 pub(super) fn clients(out: &mut Writer, server: &Server) {

@@ -1,0 +1,96 @@
+//! The options by which every command gets into a node: user, password and TLS. They have redis-cli's names.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::builder::{FalseyValueParser, ValueParser};
+use clap::{Arg, ArgAction, ArgMatches};
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+/// The authorities that Debian and its relatives trust.
+const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// A connection, with or without TLS.
+pub(super) trait Transport: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Transport for T {}
+
+/// The means to be let in.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Credentials {
+    pub(super) user: Option<String>,
+    pub(super) password: Option<String>,
+    pub(super) uses_tls: bool,
+    authority: Option<PathBuf>,
+    /// The files of the certificate and of its key.
+    identity: Option<(PathBuf, PathBuf)>,
+    server_name: Option<String>,
+}
+
+impl Credentials {
+    /// The options of the command line.
+    pub(super) fn arguments() -> [Arg; 7] {
+        let option = |name: &'static str, help: &'static str| {
+            let variable = format!("KVORUM_{}", name.to_ascii_uppercase());
+            Arg::new(name).long(name).env(variable).hide_env_values(true).help(help).global(true)
+        };
+        let file = |name, help| option(name, help).value_name("FILE").value_parser(ValueParser::path_buf());
+        [
+            option("user", "The user, if not the default one").value_name("NAME").requires("password"),
+            option("password", "The user's password").value_name("PASSWORD"),
+            option("tls", "Connect with TLS; the options below imply it")
+                .action(ArgAction::SetTrue)
+                .value_parser(FalseyValueParser::new()),
+            file("cacert", "The authority of the nodes' certificates, if not one of the system's"),
+            file("cert", "A certificate to show to the nodes").requires("key"),
+            file("key", "The private key of that certificate").requires("cert"),
+            option("sni", "The name in the nodes' certificates, if not their host").value_name("NAME"),
+        ]
+    }
+
+    /// The values of those options.
+    pub(super) fn of(matches: &ArgMatches) -> Self {
+        let text = |name| matches.get_one::<String>(name).cloned();
+        let file = |name| matches.get_one::<PathBuf>(name).cloned();
+        let (authority, identity, server_name) = (file("cacert"), file("cert").zip(file("key")), text("sni"));
+        let uses_tls = matches.get_flag("tls") || authority.is_some() || identity.is_some() || server_name.is_some();
+        Self { user: text("user"), password: text("password"), uses_tls, authority, identity, server_name }
+    }
+
+    /// Puts TLS on a connection to a host, if that is asked for.
+    pub(super) fn secure(&self, host: &str, tcp: TcpStream) -> io::Result<Box<dyn Transport>> {
+        if !self.uses_tls {
+            return Ok(Box::new(tcp));
+        }
+        let mut roots = RootCertStore::empty();
+        roots
+            .add_parsable_certificates(certificates(self.authority.as_deref().unwrap_or(SYSTEM_AUTHORITIES.as_ref()))?);
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder =
+            builder.with_safe_default_protocol_versions().map_err(io::Error::other)?.with_root_certificates(roots);
+        let config = match &self.identity {
+            None => builder.with_no_client_auth(),
+            Some((certificate, key)) => {
+                let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, &error))?;
+                builder.with_client_auth_cert(certificates(certificate)?, key).map_err(io::Error::other)?
+            }
+        };
+        let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host)).map_err(io::Error::other)?;
+        let session = ClientConnection::new(Arc::new(config), name.to_owned()).map_err(io::Error::other)?;
+        tcp.set_nodelay(true)?;
+        Ok(Box::new(StreamOwned::new(session, tcp)))
+    }
+}
+
+fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, &error))
+}
+
+fn unreadable(path: &Path, error: &pem::Error) -> io::Error {
+    io::Error::other(format!("{}: {error}", path.display()))
+}
