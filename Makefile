@@ -127,6 +127,7 @@ test-clusters:
 	$(step) "redis's own tests, cluster that redirects" redis-tests/run --cluster redirect $(REDIRECTED_UNITS)
 	$(step) "transactions" tests/transactions/run
 	$(step) "commands across engines" tests/transactions/across_engines
+	$(step) "pub/sub and client-side caching" tests/pubsub/run
 	$(step) "cluster" tests/cluster/run
 	$(step) "nodes without a replica" tests/cluster/outsiders
 	$(step) "rolling upgrade" tests/cluster/upgrade
@@ -206,6 +207,10 @@ bench: setup build ## throughput, CPU and memory beside redis-server; writes ben
 .PHONY: bench-cluster
 bench-cluster: setup build ## what a cluster costs, beside standalone and etcd; writes benches/cluster/RESULTS.md
 	benches/cluster/run.py $(ARGS)
+
+.PHONY: bench-pubsub
+bench-pubsub: setup build ## PUBLISH and GET with tracking beside redis-server
+	benches/pubsub/run.py $(ARGS)
 
 .PHONY: bench-members
 bench-members: setup build ## what growing, shrinking and repair cost; writes benches/membership/RESULTS.md

@@ -118,6 +118,10 @@ pub const PEER_QUEUE_MAX_BYTES: usize = 32 * 1024 * 1024;
 pub const PEER_CHUNK_BYTES: usize = 256 * 1024;
 /// How long a node that does not answer is offered the same messages. Then all that wait for it are dropped.
 pub const PUBLISH_RETRY_MAX: Duration = Duration::from_secs(10);
+/// How long a node may hear nothing from a shard's leader before it empties the caches of its clients.
+pub const TRACKING_SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Prefixes that one client may track. Each changed key is compared with all of them.
+pub const TRACKING_PREFIXES_MAX: usize = 1024;
 
 /// Smallest size of a log segment that may be configured, in bytes.
 pub const LOG_SEGMENT_MIN_BYTES: u64 = 4 * 1024;

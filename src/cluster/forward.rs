@@ -7,6 +7,7 @@
 //! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood
 //!          read policy u8 | commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
 //!          length varint, records of the writes | length varint, records of the reads
+//!          with flag 128: the client's tracker u64
 //! answer   version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
 //!          code 1 not leader  leader u64, 0 if unknown
@@ -14,7 +15,7 @@
 //!          code 3 took long   nanoseconds of work: varint | then as code 0
 //! ```
 //!
-//! A build ignores flags that it does not know, so code 3 needs no feature level.
+//! A build ignores flags that it does not know, so code 3 needs no feature level. No client has a tracker before level 3.
 //!
 //! # What is executed how often
 //! A batch that surely was not executed (the request was not sent, or its receiver does not lead) goes to whoever
@@ -40,6 +41,7 @@ use crate::cluster::router::Target;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_varint};
 use crate::command::{CommandError, CommandOutcome};
 use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies, Shard};
 use crate::types::{NodeId, ReadPolicy, ShardId};
@@ -54,6 +56,7 @@ const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
 const FLAG_WORK: u8 = 4;
+const FLAG_TRACKER: u8 = 128;
 
 /// Most bytes of commands that are read where the connections between nodes are served.
 const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
@@ -93,6 +96,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.has_row_engines();
                 let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
                 let mailbox = Mailbox::new();
+                mailbox.set_tracker(batch.tracker);
                 mailbox.limit_replies(node.replies_max_bytes.load(Ordering::Relaxed));
                 let wants_work = incoming.payload[FLAGS_AT] & FLAG_WORK != 0;
                 let executing = async move {
@@ -128,6 +132,10 @@ pub(crate) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
     let mut out = Vec::with_capacity(batch.bytes() + batch.len() * 4 + 32);
     out.extend_from_slice(&[VERSION, protocol, flags, options.policy as u8]);
     batch.encode(&mut out);
+    if batch.tracker != TrackerId::NONE {
+        out[FLAGS_AT] |= FLAG_TRACKER;
+        out.extend_from_slice(&batch.tracker.0.to_le_bytes());
+    }
     out
 }
 
@@ -145,7 +153,10 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
     let (touch, count) = (flags & FLAG_TOUCH != 0, flags & FLAG_COUNT != 0);
     let policy = reader.u8()?;
     let policy = ReadPolicy::from_number(policy).ok_or_else(|| reader.error("an unknown read policy"))?;
-    let batch = CommandBatch::decode(&mut reader)?;
+    let mut batch = CommandBatch::decode(&mut reader)?;
+    if flags & FLAG_TRACKER != 0 {
+        batch.tracker = TrackerId(reader.u64()?);
+    }
     reader.end()?;
     Ok((batch, ExecuteOptions { protocol, touch, policy, count }))
 }
@@ -292,6 +303,7 @@ pub async fn execute(
     options: ExecuteOptions,
 ) -> Replies {
     let deadline = Instant::now() + FORWARD_TIMEOUT;
+    batch.tracker = mailbox.tracker();
     let commands = batch.len();
     let only_reads = batch.is_read_only();
     let is_long_read = only_reads && !batch.is_short();

@@ -50,6 +50,7 @@ mod detector;
 pub mod errors;
 pub mod forward;
 mod founding;
+mod invalidations;
 pub mod join;
 pub mod keyspace_records;
 mod keyspaces;

@@ -24,5 +24,7 @@ pub(super) const MEMBERSHIP: u8 = SERVICE_FIRST_FREE + 8;
 pub(super) const IDENTIFY: u8 = SERVICE_FIRST_FREE + 9;
 /// Messages for subscribers; see `publishing`.
 pub(super) const PUBLISH: u8 = SERVICE_FIRST_FREE + 10;
+/// Which keys have changed? See `invalidations`.
+pub(super) const INVALIDATIONS: u8 = SERVICE_FIRST_FREE + 11;
 /// Obey the newest users; see `users`.
 pub(super) const USERS: u8 = SERVICE_FIRST_FREE + 13;

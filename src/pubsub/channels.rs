@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
+use super::tracking::Tracking;
 use crate::codec::{DecodeError, Reader, push_sized};
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
 use crate::resp::{Protocol, Reply};
@@ -23,6 +24,8 @@ use crate::types::glob::Pattern;
 #[derive(Default)]
 pub struct PubSub {
     state: Mutex<State>,
+    /// The clients that cache keys.
+    pub tracking: Tracking,
 }
 
 #[derive(Default)]

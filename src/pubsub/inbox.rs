@@ -41,6 +41,7 @@ pub struct Inbox {
     /// Changed only while `state` is locked.
     has_pushes: AtomicBool,
     is_subscribed: AtomicBool,
+    is_closed: AtomicBool,
     /// By kind of subscription.
     names: Mutex<[BTreeSet<Vec<u8>>; 3]>,
     wake: Box<dyn Fn() + Send + Sync>,
@@ -61,6 +62,7 @@ impl Inbox {
             state: Mutex::default(),
             has_pushes: AtomicBool::new(false),
             is_subscribed: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             names: Mutex::default(),
             wake: Box::new(wake),
         })
@@ -69,6 +71,15 @@ impl Inbox {
     /// Chooses the RESP version of the pushes to come.
     pub fn set_protocol(&self, protocol: Protocol) {
         self.state.lock().protocol = protocol;
+    }
+
+    /// Notes that the connection ends, for the clients that redirect invalidations to it.
+    pub fn close(&self) {
+        self.is_closed.store(true, Relaxed);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Relaxed)
     }
 
     /// Is true if [`take`](Self::take) has something to say.

@@ -1,4 +1,4 @@
-//! Pushes: the messages of channels, which a client gets without asking for each.
+//! Pushes: the messages of channels, and the invalidations of keys that clients cache ([`Tracking`]).
 //!
 //! A publisher encodes a message once and appends it to the [`Inbox`] of each subscriber. The subscriber's connection sends
 //! all that has gathered there with one write. The publisher also appends the message to a [`PeerQueue`] for each other
@@ -12,7 +12,12 @@
 mod channels;
 mod inbox;
 mod peer_queue;
+mod tracked_keys;
+mod tracker;
+mod tracking;
 
 pub use channels::PubSub;
 pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
+pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions};
+pub use tracking::{Tracking, TrackingCounts};

@@ -244,8 +244,8 @@ settings! {
         ClientOutputBufferLimit: "client-output-buffer-limit",
             words(special::output_buffer_limits, "groups of class, hard limit, soft limit and seconds"),
             "normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60", RUNTIME;
-        /// Keys remembered for client-side caching.
-        TrackingTableMaxKeys: "tracking-table-max-keys", COUNT, "1000000", COMPAT;
+        /// Keys remembered for client-side caching. Beyond them, random ones are invalidated; 0 for no limit.
+        TrackingTableMaxKeys: "tracking-table-max-keys", COUNT, "1000000", RUNTIME;
     }
     Security {
         /// Password of the default user; empty asks for none.

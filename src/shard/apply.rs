@@ -30,6 +30,7 @@ use crate::command::{
 };
 use crate::level::Level;
 use crate::limits::EXPIRE_SWEEP_MAX_KEYS;
+use crate::pubsub::TrackerId;
 use crate::raft::{SnapshotJob, StateMachine};
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -149,6 +150,7 @@ fn execute(
         shard.set_rows_are_foreign(true);
     }
     store.set_encoding(&settings.encoding);
+    shard.begin_invalidations();
     let mut execution = Execution {
         shard,
         store: &mut store,
@@ -306,6 +308,7 @@ impl<'p> Execution<'_, 'p> {
                 batch.mailbox.put_ends(ends);
             }
             batch.mailbox.note_work(self.begun - begun);
+            self.shard.invalidations.report(batch.mailbox.tracker());
             wakers.extend(batch.deliver(replies, outcome));
         }
         let result = match failure {
@@ -364,7 +367,10 @@ impl<'p> Execution<'_, 'p> {
         loop {
             match self.commands.next(self.store, args)? {
                 Some(Record::Command { db }) => return Ok(db),
-                Some(other) => self.internal(other)?,
+                Some(other) => {
+                    self.internal(other)?;
+                    self.shard.invalidations.report(TrackerId::NONE);
+                }
                 None => {
                     let detail = "it holds fewer commands than were put into it".to_owned();
                     return Err(StorageError::Corrupt { what: "log entry", detail });
@@ -395,6 +401,7 @@ impl<'p> Execution<'_, 'p> {
                 other => self.internal(other)?,
             }
         }
+        self.shard.invalidations.report(TrackerId::NONE);
         Ok(())
     }
 
@@ -422,6 +429,7 @@ impl<'p> Execution<'_, 'p> {
             return Ok(fail(CommandError::Static(KEYS_ARE_MOVING), reply, start));
         }
         let mut rng = Rng::new(self.header.seed.wrapping_add(self.ordinal));
+        self.shard.invalidations.note_write(spec);
         let changed = || changed_keys(spec, db, self.shared.databases, args);
         let before = self.shard.before_write(self.store, self.header.now, changed);
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);

@@ -520,6 +520,7 @@ impl Shard {
         reply_max_bytes: usize,
     ) -> (Place<'a>, Stage) {
         let mailbox = Mailbox::new();
+        mailbox.set_tracker(batch.tracker);
         mailbox.limit_replies(reply_max_bytes);
         let is_read = batch.is_read_only();
         let wake = Arc::new(Notify::new());

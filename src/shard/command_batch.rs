@@ -14,6 +14,7 @@ use crate::codec::{DecodeError, Reader, push_sized, push_varint};
 use crate::command::{
     Access, CommandError, CommandOutcome, CommandSpec, Flags, Group, Handler, KeySpec, find, keys_of,
 };
+use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::stats::slowlog::Origin;
 use crate::storage::Kind;
@@ -61,6 +62,8 @@ pub struct CommandBatch {
     pub(crate) wants_ends: bool,
     /// It is not all of its transaction: what is executed elsewhere comes behind it.
     pub(super) is_part: bool,
+    /// The client's tracker, where the batch travels without the client's mailbox.
+    pub(crate) tracker: TrackerId,
 }
 
 impl CommandBatch {
@@ -406,6 +409,8 @@ pub struct Mailbox {
     replies_max_bytes: AtomicUsize,
     /// How long the execution of the last batch took.
     worked_ns: AtomicU64,
+    /// The client's [`TrackerId`].
+    tracker: AtomicU64,
 }
 
 #[derive(Default)]
@@ -433,7 +438,7 @@ impl Mailbox {
     pub fn sibling(&self) -> Arc<Self> {
         let origin = Arc::clone(&self.origin);
         let replies_max_bytes = self.replies_max_bytes.load(Ordering::Relaxed).into();
-        Arc::new(Self { origin, replies_max_bytes, ..Self::default() })
+        Arc::new(Self { origin, replies_max_bytes, tracker: self.tracker().0.into(), ..Self::default() })
     }
 
     /// Sets how many bytes the replies of a batch may have; 0 for no limit. Replies beyond it are cut.
@@ -450,6 +455,17 @@ impl Mailbox {
     /// Notes how long the execution of a batch took; to be called before its replies are delivered.
     pub(crate) fn note_work(&self, time: Duration) {
         self.worked_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Names the tracker of the client, which may not want to hear of its own writes.
+    pub fn set_tracker(&self, tracker: TrackerId) {
+        self.tracker.store(tracker.0, Ordering::Relaxed);
+    }
+
+    /// The tracker of the client.
+    #[inline]
+    pub fn tracker(&self) -> TrackerId {
+        TrackerId(self.tracker.load(Ordering::Relaxed))
     }
 
     /// Says who is behind this mailbox, for the slow log.

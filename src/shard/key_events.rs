@@ -52,7 +52,7 @@ pub(super) trait KeySubscriber {
 
 /// A key that a write may change, as it was before the write.
 pub(super) struct KeyBefore {
-    was_there: bool,
+    pub(super) was_there: bool,
     pub(super) db: Db,
     pub(super) key: Vec<u8>,
 }
@@ -72,8 +72,8 @@ impl KeyBefore {
 impl Shard {
     /// All subscribers, in the order in which they are told.
     #[inline]
-    fn subscribers(&self) -> [&dyn KeySubscriber; 2] {
-        [&self.watches, &self.blocked]
+    fn subscribers(&self) -> [&dyn KeySubscriber; 3] {
+        [&self.watches, &self.blocked, &self.invalidations]
     }
 
     /// Tells the subscribers of an event.
@@ -106,7 +106,9 @@ impl Shard {
             ChangedKeys::Databases(databases) => self.wanted_keys(&|db| databases.contains(&db)),
             ChangedKeys::All => self.wanted_keys(&|_| true),
         };
-        keys.into_iter().map(|(db, key)| KeyBefore::new(store, now, db, key)).collect()
+        let before: Vec<_> = keys.into_iter().map(|(db, key)| KeyBefore::new(store, now, db, key)).collect();
+        self.invalidations.note_expired(store, &before);
+        before
     }
 
     /// The keys of some databases that any subscriber wants, in order and each once.

@@ -23,6 +23,7 @@ mod entry_times;
 mod fault_injection;
 mod history;
 mod image;
+mod invalidations;
 mod key_events;
 pub mod log_entry;
 mod moving;
@@ -142,6 +143,8 @@ pub struct Shard {
     watches: Watches,
     /// Clients that wait for a key.
     blocked: BlockedClients,
+    /// Changed keys that clients may have cached.
+    invalidations: invalidations::Invalidations,
     group: std::sync::OnceLock<Group>,
     log: Arc<SharedLog>,
     /// The time of the last applied entry, in ms.
@@ -225,6 +228,7 @@ impl Shard {
             queue,
             watches: Watches::new(clock::entropy()),
             blocked: BlockedClients::default(),
+            invalidations: invalidations::Invalidations::new(Arc::clone(&options.pubsub)),
             group: std::sync::OnceLock::new(),
             log: Arc::clone(&options.log),
             applied_now: AtomicI64::new(0),

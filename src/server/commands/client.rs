@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::call::{Call, DONE, Executed, late_ok};
-use super::{client_kill, client_list, cluster};
+use super::{client_kill, client_list, client_tracking, cluster};
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
@@ -15,17 +15,12 @@ use crate::server::process::PauseMode;
 use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
 
-/// CACHING is about tracking, which is always off.
-const CACHING_WITHOUT_TRACKING: CommandError = CommandError::Static(
-    "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
-);
-
 /// `CLIENT subcommand …`
 pub(super) fn client(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
-        "CACHING" => Err(CACHING_WITHOUT_TRACKING),
+        "CACHING" => client_tracking::caching(call),
         "GETNAME" => getname(call),
-        "GETREDIR" => call.integer(-1),
+        "GETREDIR" => client_tracking::getredir(call),
         "HELP" => call.help("CLIENT"),
         "ID" => {
             let id = id(call.session);
@@ -41,8 +36,8 @@ pub(super) fn client(call: &mut Call<'_>) -> Executed {
         "REPLY" => reply(call),
         "SETINFO" => setinfo(call),
         "SETNAME" => setname(call),
-        "TRACKING" => tracking(call),
-        "TRACKINGINFO" => trackinginfo(call),
+        "TRACKING" => client_tracking::tracking(call),
+        "TRACKINGINFO" => client_tracking::trackinginfo(call),
         "UNBLOCK" => unblock(call),
         "UNPAUSE" => {
             call.server.unpause();
@@ -191,38 +186,6 @@ fn unblock(call: &mut Call<'_>) -> Executed {
         waiter.end(call.is_word(3, "error"));
     }
     call.integer(i64::from(waiter.is_some()))
-}
-
-fn tracking(call: &mut Call<'_>) -> Executed {
-    let mut index = 3;
-    while index < call.args.len() {
-        let takes_value = call.is_word(index, "redirect") || call.is_word(index, "prefix");
-        let known = takes_value || ["bcast", "optin", "optout", "noloop"].iter().any(|word| call.is_word(index, word));
-        index += if takes_value { 2 } else { 1 };
-        if !known || index > call.args.len() {
-            return Err(SYNTAX);
-        }
-    }
-    if call.is_word(2, "off") {
-        return call.ok();
-    }
-    if call.is_word(2, "on") {
-        return Err(CommandError::Static("ERR CLIENT TRACKING ON is not supported: this server invalidates no caches"));
-    }
-    Err(SYNTAX)
-}
-
-fn trackinginfo(call: &mut Call<'_>) -> Executed {
-    let mut reply = call.reply();
-    reply.map(3);
-    reply.bulk(b"flags");
-    reply.set(1);
-    reply.bulk(b"off");
-    reply.bulk(b"redirect");
-    reply.integer(-1);
-    reply.bulk(b"prefixes");
-    reply.array(0);
-    DONE
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::call::{Call, Executed};
 use crate::clock;
 use crate::command::error::SYNTAX;
 use crate::command::{CommandError, find_subcommand, table};
-use crate::pubsub::Subscription;
+use crate::pubsub::{Subscription, TrackingMode};
 use crate::server::connection::clients::Client;
 use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
@@ -97,12 +97,17 @@ fn note_own_request(call: &Call<'_>) {
 
 /// Appends the line that describes a client.
 pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64) {
+    let tracking = client.tracker.lock().as_ref().map(|tracker| tracker.options());
+    let redirect = client.redirect();
     let mut flags = String::new();
     for (flag, set) in [
         ('O', client.monitor.load(Relaxed)),
         ('P', client.inbox.is_subscribed()),
         ('x', client.queued.load(Relaxed) >= 0),
         ('b', client.blocked.load(Relaxed)),
+        ('t', tracking.is_some()),
+        ('R', tracking.as_ref().is_some_and(|options| options.is_redirect_broken)),
+        ('B', tracking.as_ref().is_some_and(|options| options.mode == TrackingMode::Broadcast)),
         ('A', client.is_killed()),
         ('e', client.no_evict.load(Relaxed)),
         ('T', client.no_touch.load(Relaxed)),
@@ -128,7 +133,7 @@ pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64) {
         text,
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} multi={} \
          qbuf={query} qbuf-free={query_free} argv-mem={arguments} multi-mem={} rbs={FIXED_OUTPUT_BYTES} rbp={fixed} \
-         obl={fixed} oll={nodes} omem={listed} tot-mem={total} events={} cmd={} user={user} redir=-1 resp={} \
+         obl={fixed} oll={nodes} omem={listed} tot-mem={total} events={} cmd={} user={user} redir={redirect} resp={} \
          lib-name={} lib-ver={}",
         client.id,
         client.peer,

@@ -196,6 +196,7 @@ impl Server {
             limit.soft_ms.store(soft_ms, Ordering::Relaxed);
         }
         self.pubsub.set_limit(size(output.pubsub.hard_bytes));
+        self.pubsub.tracking.set_keys_max(size(settings.unsigned(Setting::TrackingTableMaxKeys)));
         let replies_max_bytes = match output.normal.hard_bytes {
             0 => memory::allowed_total() / 2,
             // As in Redis, what fits into the first buffer may always be made; otherwise nobody could see what is wrong.

@@ -142,6 +142,7 @@ pub(super) fn ping(call: &mut Call<'_>) -> Executed {
 /// `QUIT`
 pub(super) fn quit(call: &mut Call<'_>) -> Executed {
     call.session.closing = true;
+    call.session.client.inbox.close();
     call.ok()
 }
 

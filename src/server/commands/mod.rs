@@ -14,6 +14,7 @@ mod call;
 mod client;
 mod client_kill;
 mod client_list;
+mod client_tracking;
 mod cluster;
 mod cluster_orders;
 mod config;

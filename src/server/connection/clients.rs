@@ -11,7 +11,7 @@ use super::waiter::Waiter;
 use crate::acl::DEFAULT_USER;
 use crate::command::CommandSpec;
 use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
-use crate::pubsub::Inbox;
+use crate::pubsub::{Inbox, Tracker};
 use crate::shard::Mailbox;
 
 /// What others may see and change of a connection.
@@ -76,6 +76,8 @@ pub struct Client {
     pub feed: Mutex<Vec<u8>>,
     /// Its subscriptions, and the pushes that its connection has not taken yet.
     pub inbox: Arc<Inbox>,
+    /// `CLIENT TRACKING`, if it is on.
+    pub tracker: Mutex<Option<Arc<Tracker>>>,
     /// It is to be closed.
     killed: AtomicBool,
     /// Its name and its library's.
@@ -143,6 +145,7 @@ impl Client {
             monitor: AtomicBool::new(false),
             feed: Mutex::default(),
             inbox: Inbox::new(id, move || woken.poke()),
+            tracker: Mutex::default(),
             killed: AtomicBool::new(false),
             labels: Mutex::default(),
             mailbox,
@@ -158,6 +161,11 @@ impl Client {
     /// Whether it was ordered to close.
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
+    }
+
+    /// The id of the client that gets its invalidations: 0 for itself, -1 if it does not track.
+    pub fn redirect(&self) -> i64 {
+        self.tracker.lock().as_ref().map_or(-1, |tracker| tracker.redirect())
     }
 
     /// Is true for a monitor or a subscriber. Such a client may be silent for any time.

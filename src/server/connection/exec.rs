@@ -139,6 +139,7 @@ impl Connection {
                 turn_began = clock::instant();
             }
         }
+        self.session.track_late(&commands);
     }
 
     /// Executes the reads and writes of a transaction, at one moment.

@@ -14,4 +14,5 @@ pub mod serve;
 pub mod session;
 pub mod socket;
 pub mod stream;
+mod tracking;
 pub mod waiter;

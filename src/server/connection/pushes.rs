@@ -41,6 +41,7 @@ impl Session {
 
     /// Ends all pushes, and drops those that wait.
     pub(in crate::server) fn end_pushes(&mut self, server: &Server) {
+        self.stop_tracking(server);
         server.pubsub.unsubscribe_all(&self.client.inbox);
         self.is_subscribed = false;
         if self.client.inbox.take().is_err() {

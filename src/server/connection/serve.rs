@@ -93,6 +93,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
 impl Drop for Connection {
     /// Also after a panic, so that no client is listed that is not there.
     fn drop(&mut self) {
+        self.session.client.inbox.close();
         self.session.end_pushes(&self.server);
         let client = &self.session.client;
         if std::thread::panicking() {
@@ -163,6 +164,9 @@ impl Connection {
     fn process(&mut self) -> Step {
         if self.session.client.is_killed() {
             return Step::Close;
+        }
+        if let Some(tracker) = self.session.tracker.as_ref().filter(|_| self.batches.is_empty()) {
+            tracker.invalidate_untracked();
         }
         let now = clock::now();
         let server = Arc::clone(&self.server);
@@ -412,7 +416,7 @@ impl Connection {
                 return Poll::Ready(end);
             }
         }
-        if reads && self.session.client.inbox.has_pushes() {
+        if reads && self.session.client.inbox.has_pushes() && !self.session.holds_pushes() {
             self.session.take_pushes(&self.server, &mut self.socket.output);
             if let Err(end) = self.flush() {
                 return Poll::Ready(end);

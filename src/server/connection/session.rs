@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use super::clients::Client;
 use crate::acl::{Channels, DEFAULT_USER, User};
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
+use crate::pubsub::Tracker;
 use crate::resp::Protocol;
 use crate::server::dispatch::transaction::{Transaction, Watches};
 use crate::shard::ExecuteOptions;
@@ -56,6 +57,10 @@ pub struct Session {
     pub is_subscribed: bool,
     /// The reply to EXEC is being made. No push may come between its elements.
     pub is_in_exec: bool,
+    /// `CLIENT TRACKING`, if it is on.
+    pub tracker: Option<Arc<Tracker>>,
+    /// `CLIENT CACHING` makes an exception of the next command.
+    pub has_opted: bool,
     /// What was queued since MULTI, if a transaction is open.
     pub transaction: Option<Box<Transaction>>,
     pub(in crate::server) watches: Watches,
@@ -80,6 +85,8 @@ impl Session {
             closing: false,
             is_subscribed: false,
             is_in_exec: false,
+            tracker: None,
+            has_opted: false,
             transaction: None,
             watches: Watches::default(),
             client,

@@ -72,6 +72,7 @@ impl Dispatcher<'_> {
         self.begin(session, spec, args);
         self.release();
         let mut batch = CommandBatch::default();
+        batch.tracker = session.client.mailbox.tracker();
         match spec.handler {
             Handler::Read(_) => batch.push_read(spec, session.db, args),
             _ => batch.push_write(spec, session.db, args),

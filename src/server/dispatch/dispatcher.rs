@@ -152,11 +152,15 @@ impl<'s> Dispatcher<'s> {
             session.take_pushes(self.server, out);
         }
         session.reply_start = out.len();
-        if session.reply_mode == ReplyMode::On {
+        let outcome = if session.reply_mode == ReplyMode::On {
             self.dispatch_loudly(session, batches, args, out)
         } else {
             self.dispatch_silently(session, batches, args, out)
+        };
+        if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::Paused) {
+            session.spend_caching(args[0]);
         }
+        outcome
     }
 
     fn dispatch_loudly(
@@ -259,6 +263,9 @@ impl<'s> Dispatcher<'s> {
     #[inline]
     pub(super) fn begin(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
         session.client.note_command(spec);
+        if session.tracker.is_some() {
+            session.track(self.server, spec, args);
+        }
         if self.server.monitors.any() {
             self.server.monitors.show(&session.client, session.db, spec, args);
         }
@@ -434,9 +441,9 @@ impl<'s> Dispatcher<'s> {
             None if self.server.rules.has_read_policies() => self.policy_of_keys(db, spec, args),
             None => self.server.read_policy(),
         };
-        // What is read after WATCH is what EXEC relies on.
+        // What is read after WATCH is what EXEC relies on. A stale value in a cache would stay: its invalidation is past.
         let is_watching = session.client.watched_keys.load(Ordering::Relaxed) > 0;
-        if is_watching { policy.stricter(ReadPolicy::Follower) } else { policy }
+        if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }
     }
 
     fn policy_of_keys(&self, db: Db, spec: &'static CommandSpec, args: &[&[u8]]) -> ReadPolicy {

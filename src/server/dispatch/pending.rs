@@ -337,6 +337,7 @@ impl PendingBatches {
             let own = || how.mailbox.sibling();
             let mailbox = if index == 0 { how.mailbox } else { part.mailbox.get_or_insert_with(own) };
             mailbox.limit_replies(self.replies_max_bytes);
+            mailbox.set_tracker(how.mailbox.tracker());
             part.state = submit(&mut part.batch, how, part.position, mailbox, ordered).await;
         }
         if !ordered {

@@ -53,11 +53,12 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
         "active_defrag_key_misses",
         "total_active_defrag_time",
         "current_active_defrag_time",
-        "tracking_total_keys",
-        "tracking_total_items",
-        "tracking_total_prefixes",
-        "unexpected_error_replies",
     ]);
+    let tracking = server.pubsub.tracking.counts();
+    out.field("tracking_total_keys", tracking.keys);
+    out.field("tracking_total_items", tracking.items);
+    out.field("tracking_total_prefixes", tracking.prefixes);
+    out.zeros(&["unexpected_error_replies"]);
     out.field("total_error_replies", shard.errors.total());
     out.zeros(&["dump_payload_sanitizations"]);
     out.field("total_reads_processed", stats.reads.load(Relaxed));

@@ -84,7 +84,7 @@ pub(super) fn clients(out: &mut Writer, server: &Server) {
     out.field("client_recent_max_input_buffer", input.max().unwrap_or(0));
     out.field("client_recent_max_output_buffer", output.max().unwrap_or(0));
     out.field("blocked_clients", clients.iter().filter(|client| client.blocked.load(Relaxed)).count());
-    out.zeros(&["tracking_clients"]);
+    out.field("tracking_clients", server.pubsub.tracking.counts().clients);
     out.field("pubsub_clients", clients.iter().filter(|client| client.inbox.is_subscribed()).count());
     let watched: Vec<usize> = clients.iter().map(|client| client.watched_keys.load(Relaxed)).collect();
     out.field("watching_clients", watched.iter().filter(|keys| **keys > 0).count());

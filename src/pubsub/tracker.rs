@@ -1,0 +1,140 @@
+//! A client that caches keys, and the pushes that invalidate them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
+
+use super::inbox::Inbox;
+use crate::resp::Protocol;
+
+/// Names a tracker in the whole cluster. The client's writes carry it, so that the client can tell them from others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TrackerId(pub u64);
+
+impl TrackerId {
+    /// Stands for the server, and for any client that does not track.
+    pub const NONE: Self = Self(0);
+}
+
+/// The keys that a client hears of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TrackingMode {
+    /// All that it has read.
+    #[default]
+    Reads,
+    /// Those that it has read after `CLIENT CACHING YES`.
+    OptIn,
+    /// All that it has read, except after `CLIENT CACHING NO`.
+    OptOut,
+    /// All that have one of its prefixes.
+    Broadcast,
+}
+
+/// The options of `CLIENT TRACKING ON`.
+#[derive(Clone, Default)]
+pub struct TrackingOptions {
+    /// The keys that the client hears of.
+    pub mode: TrackingMode,
+    /// The client that gets the invalidations instead.
+    pub redirect: Option<Arc<Inbox>>,
+    /// An invalidation has found that client gone.
+    pub is_redirect_broken: bool,
+    /// The client does not hear of its own writes.
+    pub no_loop: bool,
+    /// The prefixes of [`TrackingMode::Broadcast`].
+    pub prefixes: Vec<Vec<u8>>,
+}
+
+/// A client from `CLIENT TRACKING ON` to `OFF`.
+pub struct Tracker {
+    /// Its name in the cluster.
+    pub id: TrackerId,
+    inbox: Arc<Inbox>,
+    pub(super) options: Mutex<TrackingOptions>,
+    /// Counts the writes that the client has begun.
+    pub(super) writes: AtomicU64,
+    /// The client has been told that tracking is on, so it may have a cache.
+    pub has_begun: AtomicBool,
+    /// The client's current command has caused an invalidation, which belongs behind the reply.
+    pub holds_pushes: AtomicBool,
+    /// Keys that the current command reads and the table cannot follow.
+    untracked: Mutex<Vec<Vec<u8>>>,
+}
+
+impl Tracker {
+    pub(super) fn new(id: TrackerId, inbox: Arc<Inbox>) -> Self {
+        Self {
+            id,
+            inbox,
+            options: Mutex::default(),
+            writes: AtomicU64::new(0),
+            has_begun: AtomicBool::new(false),
+            holds_pushes: AtomicBool::new(false),
+            untracked: Mutex::default(),
+        }
+    }
+
+    /// A copy of its options.
+    pub fn options(&self) -> TrackingOptions {
+        self.options.lock().clone()
+    }
+
+    /// The keys that it hears of.
+    pub fn mode(&self) -> TrackingMode {
+        self.options.lock().mode
+    }
+
+    /// The id of the client that gets its invalidations, or 0.
+    pub fn redirect(&self) -> i64 {
+        self.options.lock().redirect.as_ref().map_or(0, |inbox| inbox.id as i64)
+    }
+
+    /// Notes that the client begins a write.
+    pub fn note_write(&self) {
+        self.writes.fetch_add(1, Relaxed);
+    }
+
+    /// Notes keys that the client must not cache from the next reply.
+    pub fn note_untracked<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.untracked.lock().extend(keys.map(<[u8]>::to_vec));
+    }
+
+    /// Invalidates those keys. To be called when the reply is made.
+    pub fn invalidate_untracked(&self) {
+        let keys = std::mem::take(&mut *self.untracked.lock());
+        keys.iter().for_each(|key| self.invalidate(Some(&[key])));
+    }
+
+    /// Tells the client to drop some keys, or with `None` all.
+    pub(super) fn invalidate(&self, keys: Option<&[&[u8]]>) {
+        let options = &mut *self.options.lock();
+        let receiver = options.redirect.as_ref().unwrap_or(&self.inbox);
+        if options.redirect.is_some() && receiver.is_closed() {
+            options.is_redirect_broken = true;
+            return self.inbox.push(|reply| {
+                if reply.protocol() == Protocol::Resp3 {
+                    reply.push(2);
+                    reply.bulk(b"tracking-redir-broken");
+                    reply.integer(receiver.id as i64);
+                }
+            });
+        }
+        receiver.push(|reply| {
+            let head: &[&[u8]] = match reply.protocol() {
+                Protocol::Resp3 => &[b"invalidate"],
+                Protocol::Resp2 if options.redirect.is_some() && receiver.is_subscribed() => {
+                    &[b"message", b"__redis__:invalidate"]
+                }
+                // The client would take a push for a reply.
+                Protocol::Resp2 => return,
+            };
+            reply.push(head.len() + 1);
+            head.iter().for_each(|word| reply.bulk(word));
+            let Some(keys) = keys else { return reply.null() };
+            reply.array(keys.len());
+            keys.iter().for_each(|key| reply.bulk(key));
+        });
+    }
+}

@@ -1,0 +1,237 @@
+//! Client-side caching: the clients of this node that cache keys, and the other nodes that have such clients.
+//!
+//! A connection notes a key *before* the read is executed, and takes invalidations only *behind* its reply. So a write
+//! that races with the read costs a needless invalidation at worst.
+//!
+//! A shard's leader reports changed keys. Another node with trackers gets all of them through its *feed*, as these records:
+//!
+//! ```text
+//! all keys   0 u8
+//! some keys  1 u8 | the writer's tracker u64 | keys: varint | for each: length varint, key
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::inbox::Inbox;
+use super::peer_queue::PeerQueue;
+use super::tracked_keys::{KeyReader, TrackedKeys};
+use super::tracker::{Tracker, TrackerId, TrackingOptions};
+use crate::codec::{DecodeError, Reader, push_sized, push_varint};
+
+/// The trackers of the process and their keys.
+#[derive(Default)]
+pub struct Tracking {
+    state: Mutex<State>,
+    is_wanted: AtomicBool,
+    /// Signalled for each new tracker.
+    pub demand: Notify,
+    /// Is true while this node of a cluster hears from the leaders of all shards.
+    pub hears_all_leaders: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+struct State {
+    trackers: BTreeMap<TrackerId, Arc<Tracker>>,
+    keys: TrackedKeys,
+    /// `tracking-table-max-keys`; 0 for no limit.
+    keys_max: usize,
+    prefixes: BTreeMap<Vec<u8>, BTreeMap<TrackerId, Arc<Tracker>>>,
+    feeds: Vec<Arc<PeerQueue>>,
+}
+
+/// The figures of INFO.
+pub struct TrackingCounts {
+    /// Clients that track.
+    pub clients: usize,
+    /// Keys that they have read.
+    pub keys: usize,
+    /// Pairs of such a key and a client.
+    pub items: usize,
+    /// Different prefixes.
+    pub prefixes: usize,
+}
+
+impl Tracking {
+    /// Adds a tracker with the default options.
+    pub fn start(&self, id: TrackerId, inbox: &Arc<Inbox>) -> Arc<Tracker> {
+        let tracker = Arc::new(Tracker::new(id, Arc::clone(inbox)));
+        let mut state = self.state.lock();
+        state.trackers.insert(id, Arc::clone(&tracker));
+        self.note_demand(&state);
+        self.demand.notify_one();
+        tracker
+    }
+
+    /// Replaces the options of a tracker. The prefixes must include those that it has.
+    pub fn configure(&self, tracker: &Arc<Tracker>, options: TrackingOptions) {
+        let mut state = self.state.lock();
+        for prefix in &options.prefixes {
+            state.prefixes.entry(prefix.clone()).or_default().insert(tracker.id, Arc::clone(tracker));
+        }
+        *tracker.options.lock() = options;
+    }
+
+    /// Removes a tracker. Its keys stay in the table until they change, are evicted, or nobody tracks.
+    pub fn stop(&self, tracker: &Tracker) {
+        let mut state = self.state.lock();
+        state.trackers.remove(&tracker.id);
+        for prefix in &tracker.options.lock().prefixes {
+            let Some(trackers) = state.prefixes.get_mut(prefix) else { continue };
+            trackers.remove(&tracker.id);
+            if trackers.is_empty() {
+                state.prefixes.remove(prefix);
+            }
+        }
+        if state.trackers.is_empty() {
+            state.keys = TrackedKeys::default();
+        }
+        self.note_demand(&state);
+    }
+
+    /// Replaces the feeds of the other nodes.
+    pub fn set_feeds(&self, feeds: Vec<Arc<PeerQueue>>) {
+        let mut state = self.state.lock();
+        state.feeds = feeds;
+        self.note_demand(&state);
+    }
+
+    fn note_demand(&self, state: &State) {
+        self.is_wanted.store(!state.trackers.is_empty() || !state.feeds.is_empty(), Relaxed);
+    }
+
+    /// Applies `tracking-table-max-keys`.
+    pub fn set_keys_max(&self, keys_max: usize) {
+        let mut state = self.state.lock();
+        state.keys_max = keys_max;
+        state.evict();
+    }
+
+    /// Notes keys that a client is about to read.
+    pub fn note_read<'k>(&self, tracker: &Tracker, keys: impl Iterator<Item = &'k [u8]>) {
+        let reader = KeyReader { tracker: tracker.id, writes: tracker.writes.load(Relaxed) };
+        let state = &mut *self.state.lock();
+        for key in keys {
+            state.keys.insert(key, reader, |id| state.trackers.contains_key(&id));
+            state.evict();
+        }
+    }
+
+    /// Is true if anybody wants to hear of changed keys.
+    #[inline]
+    pub fn is_wanted(&self) -> bool {
+        self.is_wanted.load(Relaxed)
+    }
+
+    /// Is true if anybody wants to hear of this key.
+    pub fn wants(&self, key: &[u8]) -> bool {
+        let state = self.state.lock();
+        !state.feeds.is_empty()
+            || state.keys.contains(key)
+            || state.prefixes.keys().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Tells the trackers of all nodes that keys have changed.
+    pub fn invalidate(&self, writer: TrackerId, keys: &[&[u8]]) {
+        let mut state = self.state.lock();
+        for feed in &state.feeds {
+            feed.push(|records| {
+                records.push(1);
+                records.extend_from_slice(&writer.0.to_le_bytes());
+                push_varint(records, keys.len() as u64);
+                keys.iter().for_each(|key| push_sized(records, key));
+            });
+        }
+        if let Some(writer) = state.trackers.get(&writer) {
+            writer.holds_pushes.store(true, Relaxed);
+        }
+        state.invalidate(writer, keys, true);
+    }
+
+    /// Tells the trackers of all nodes that any key may have changed.
+    pub fn invalidate_all(&self) {
+        self.state.lock().feeds.iter().for_each(|feed| feed.push(|records| records.push(0)));
+        self.invalidate_all_here();
+    }
+
+    /// The same for the trackers of this node alone.
+    pub fn invalidate_all_here(&self) {
+        let mut state = self.state.lock();
+        let _freed_without_the_lock = std::mem::take(&mut state.keys);
+        for tracker in state.trackers.values().filter(|tracker| tracker.has_begun.load(Relaxed)) {
+            tracker.invalidate(None);
+        }
+        drop(state);
+    }
+
+    /// Tells this node's trackers what another node has put into this node's feed.
+    ///
+    /// # Errors
+    /// When a record is damaged.
+    pub fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
+        let mut reader = Reader::new(records, "invalidations");
+        while reader.remaining() > 0 {
+            if reader.flag()? {
+                let writer = TrackerId(reader.u64()?);
+                let keys = (0..reader.varint()?).map(|_| reader.sized()).collect::<Result<Vec<_>, _>>()?;
+                self.state.lock().invalidate(writer, &keys, false);
+            } else {
+                self.invalidate_all_here();
+            }
+        }
+        Ok(())
+    }
+
+    /// The figures of INFO.
+    pub fn counts(&self) -> TrackingCounts {
+        let State { trackers, keys, prefixes, .. } = &*self.state.lock();
+        TrackingCounts { clients: trackers.len(), keys: keys.len(), items: keys.readers(), prefixes: prefixes.len() }
+    }
+}
+
+impl State {
+    /// `is_local` says that this node has executed the write. Only then it is sure that the writer's later reads see it: a
+    /// forwarded write with an unknown outcome may be executed late.
+    fn invalidate(&mut self, writer: TrackerId, keys: &[&[u8]], is_local: bool) {
+        let is_deaf = |tracker: &Tracker| tracker.id == writer && tracker.options.lock().no_loop;
+        for &key in keys {
+            self.keys.retain(key, |reader| {
+                let Some(tracker) = self.trackers.get(&reader.tracker) else { return false };
+                let reads_behind = is_local && tracker.id == writer && reader.writes == tracker.writes.load(Relaxed);
+                // A reader that is not told must stay: it may have the key in its cache.
+                let stays = reads_behind || is_deaf(tracker);
+                if !stays {
+                    tracker.invalidate(Some(&[key]));
+                }
+                stays
+            });
+        }
+        for (prefix, trackers) in &self.prefixes {
+            let mut matching: Vec<&[u8]> = keys.iter().copied().filter(|key| key.starts_with(prefix)).collect();
+            matching.sort_unstable();
+            matching.dedup();
+            if !matching.is_empty() {
+                trackers
+                    .values()
+                    .filter(|tracker| !is_deaf(tracker))
+                    .for_each(|tracker| tracker.invalidate(Some(&matching)));
+            }
+        }
+    }
+
+    /// Invalidates keys until the table is within its limit.
+    fn evict(&mut self) {
+        while self.keys_max > 0
+            && self.keys.len() > self.keys_max
+            && let Some(evicted) = self.keys.remove_any()
+        {
+            let trackers = evicted.readers.iter().filter_map(|reader| self.trackers.get(&reader.tracker));
+            trackers.for_each(|tracker| tracker.invalidate(Some(&[&evicted.key])));
+        }
+    }
+}

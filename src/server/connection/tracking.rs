@@ -1,0 +1,88 @@
+//! A session's side of client-side caching: it notes the keys that its client reads.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::session::Session;
+use crate::command::{CommandSpec, Handler, ServerCommand, Waiting, keys_of};
+use crate::pubsub::{Tracker, TrackerId, TrackingMode};
+use crate::server::Server;
+use crate::server::dispatch::transaction::Queued;
+
+/// The keys on which the reply to a command depends, if a client may cache that reply.
+fn cached_keys<'a>(spec: &CommandSpec, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let is_cached = matches!(spec.handler, Handler::Read(_));
+    let keys = if is_cached { keys_of(spec, args).unwrap_or_default() } else { Default::default() };
+    keys.into_iter().map(|(index, _)| args[index])
+}
+
+impl Session {
+    /// Notes a command that begins, if the client tracks.
+    pub(in crate::server) fn track(&self, server: &Server, spec: &'static CommandSpec, args: &[&[u8]]) {
+        let Some(tracker) = &self.tracker else { return };
+        tracker.holds_pushes.store(false, Relaxed);
+        if self.tracks_reads(tracker) {
+            if Waiting::of(spec, args).is_some() {
+                // A client that waits gets pushes, so an invalidation could overtake the reply.
+                tracker.note_untracked(cached_keys(spec, args));
+            } else {
+                server.pubsub.tracking.note_read(tracker, cached_keys(spec, args));
+            }
+        }
+        if matches!(spec.handler, Handler::Write(_)) {
+            tracker.note_write();
+        }
+    }
+
+    fn tracks_reads(&self, tracker: &Tracker) -> bool {
+        match tracker.mode() {
+            TrackingMode::Reads => true,
+            TrackingMode::OptIn => self.has_opted,
+            TrackingMode::OptOut => !self.has_opted,
+            TrackingMode::Broadcast => false,
+        }
+    }
+
+    /// Ends the effect of `CLIENT CACHING` after a command. It outlasts other CLIENT commands, and covers a whole transaction.
+    pub(in crate::server) fn spend_caching(&mut self, name: &[u8]) {
+        self.has_opted &= self.transaction.is_some() || name.eq_ignore_ascii_case(b"client");
+    }
+
+    /// Invalidates the reads of a transaction that has itself turned tracking on. They began before that, so the table
+    /// lacks their keys.
+    pub(super) fn track_late(&mut self, commands: &[Queued]) {
+        let Some(tracker) = &self.tracker else { return };
+        let turns_on = |queued: &Queued| {
+            let is = |word: &[u8]| queued.borrowed()[1].eq_ignore_ascii_case(word);
+            matches!(queued.spec.handler, Handler::Server(ServerCommand::Client)) && (is(b"tracking") || is(b"caching"))
+        };
+        if self.tracks_reads(tracker) {
+            for queued in commands.iter().skip_while(|queued| !turns_on(queued)) {
+                tracker.note_untracked(cached_keys(queued.spec, &queued.borrowed()));
+            }
+        }
+        self.has_opted = false;
+    }
+
+    /// Is true if the pushes that have arrived belong behind the reply for which the client waits.
+    pub(super) fn holds_pushes(&self) -> bool {
+        self.client.waits.load(Relaxed)
+            && self.tracker.as_ref().is_some_and(|tracker| tracker.holds_pushes.load(Relaxed))
+    }
+
+    /// Gives the session a tracker, or none.
+    pub(in crate::server) fn set_tracker(&mut self, tracker: Option<Arc<Tracker>>) {
+        self.client.mailbox.set_tracker(tracker.as_ref().map_or(TrackerId::NONE, |tracker| tracker.id));
+        self.client.tracker.lock().clone_from(&tracker);
+        self.tracker = tracker;
+    }
+
+    /// Turns tracking off.
+    pub(in crate::server) fn stop_tracking(&mut self, server: &Server) {
+        if let Some(tracker) = &self.tracker {
+            server.pubsub.tracking.stop(tracker);
+            self.set_tracker(None);
+            self.has_opted = false;
+        }
+    }
+}
