@@ -109,6 +109,7 @@ test-servers:
 	$(step) "lists of keyspaces that change" tests/keyspaces/lists_that_change
 	$(step) "RDB both ways" tests/rdb/run --cluster
 	$(step) "damaged payloads" tests/rdb/corrupt
+	$(step) "eviction" tests/eviction/run
 	$(step) "robustness" tests/robustness/run
 	$(step) "random commands" tests/robustness/random_commands
 	$(step) "keyspace notifications" tests/notifications/run

@@ -55,6 +55,22 @@ pub const KEYSPACE_STEP_MAX_KEYS: usize = 4096;
 pub const EXPIRE_SWEEP_MAX_KEYS: u32 = 1000;
 /// How long such a sweep may hold the store before the next ones are given fewer keys.
 pub const EXPIRE_SWEEP_MAX: std::time::Duration = std::time::Duration::from_millis(5);
+/// Keys that one round of eviction removes.
+pub const EVICTION_ROUND_MAX_KEYS: usize = 2048;
+/// Keys that one round of eviction means to compare.
+pub const EVICTION_SAMPLES_MAX: u64 = 16 * 1024;
+/// Records of a database after which a leader ends its search for such keys with the next that it finds.
+pub const EVICTION_LOOKS_MAX: usize = 64 * 1024;
+/// Bytes below a limit at which eviction begins, at most.
+pub const EVICTION_SLACK_MAX_BYTES: u64 = 4 * 1024 * 1024;
+/// How long a write waits for an eviction that makes no progress.
+pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a leader's writers wait after a follower has said that it is far above its limit.
+pub const EVICTION_HOLD: Duration = Duration::from_millis(100);
+/// The least that `maxmemory-clients` allows, as in Redis.
+pub const CLIENTS_MEMORY_MIN_BYTES: u64 = 128 * 1024;
+/// Bytes of each client that `maxmemory-clients` does not count, so that an administrator's short commands always get through.
+pub const CLIENT_UNCOUNTED_BYTES: usize = 1024;
 /// Commands that are looked at together, so that the memory their keys are in is read for all at once.
 pub const LOOK_AHEAD_COMMANDS_MAX: usize = 16;
 /// Rows of dead values that are removed under one hold of the store's lock.
@@ -68,7 +84,9 @@ pub const ENTRIES_UNDER_WAY_MAX: u64 = (PROPOSALS_IN_FLIGHT_MAX + PROPOSAL_QUEUE
 pub const GARBAGE_STEPS_PER_TICK: usize = 8;
 /// Bytes of log in memory (`appendonly no`) at which it is let go at the latest.
 pub const MEMORY_LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
-/// The same while a replica is sent a copy of the state, and needs what follows.
+/// The least that `maxmemory` lowers this to.
+pub const MEMORY_LOG_MIN_BYTES: u64 = 1024 * 1024;
+/// Bytes of log in memory while a replica is sent a copy of the state, and needs what follows.
 pub const MEMORY_LOG_HELD_MAX_BYTES: u64 = 4 * MEMORY_LOG_MAX_BYTES;
 /// Bytes of memory that a value may take however short the command is that makes it. RESTORE is given compressed strings, items
 /// of two bytes, and names that stand once for many entries; SORT stores a string for each element that names it.

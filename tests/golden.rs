@@ -147,6 +147,7 @@ fn keyspaces(script: &str) -> Vec<KeyspaceRule> {
                 prefix: prefix.as_bytes().to_vec(),
                 engine: engine.parse().expect("the engine is one"),
                 read_policy: None,
+                memory: Default::default(),
             }
         })
         .collect()

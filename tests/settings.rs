@@ -307,8 +307,8 @@ fn keyspace_errors() {
             "6: keyspace 'a': read-policy cannot be 'any': it takes one of lease, read-index, follower, stale",
         ),
         (
-            "name = 'a'\nengine = 'lsm'\nmaxmemory = 5",
-            "6: a keyspace has no 'maxmemory'; settings stand above the first [[keyspace]]",
+            "name = 'a'\nengine = 'lsm'\nmaxclients = 5",
+            "6: a keyspace has no 'maxclients'; settings stand above the first [[keyspace]]",
         ),
         (
             "name = 'a'\nengine = 'lsm'\n[[keyspace]]\nname = 'a'\nengine = 'hash'",
@@ -528,7 +528,7 @@ fn settings_without_effect_are_named() {
     assert!(Settings::default().without_effect(all()).is_empty());
     let settings = [("pidfile", "/run/k.pid"), ("maxmemory-policy", "allkeys-lru"), ("maxmemory", "1gb"), ("hz", "10")];
     let settings = Settings::with(&settings).expect("valid");
-    assert_eq!(settings.without_effect(all()), ["maxmemory-policy (nothing is evicted)", "pidfile"]);
+    assert_eq!(settings.without_effect(all()), ["pidfile"]);
     assert!(settings.without_effect([Setting::Maxmemory]).is_empty());
 }
 

@@ -105,6 +105,7 @@ fn three_engines() -> KeyspaceRules {
         prefix: prefix.as_bytes().to_vec(),
         engine,
         read_policy: None,
+        memory: Default::default(),
     };
     KeyspaceRules::new(
         EngineKind::Hash,

@@ -68,6 +68,7 @@ fn several_engines() -> Vec<KeyspaceRule> {
             prefix: format!("key:{}", if name == "a" { "1" } else { "2" }).into_bytes(),
             engine,
             read_policy: None,
+            memory: Default::default(),
         })
         .into()
 }

@@ -260,6 +260,7 @@ impl Import {
             return Ok(());
         }
         let expiry = entry.expires_at.map_or(0, |at| at.0.max(1)).to_string();
+        let frequency = entry.frequency.map(|count| count.to_string());
         let idle = entry.idle_seconds.map(|seconds| seconds.min(i64::MAX as u64).to_string());
         let mut args: Vec<&[u8]> = vec![b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"ABSTTL"];
         if self.replace {
@@ -267,6 +268,8 @@ impl Import {
         }
         if let Some(idle) = &idle {
             args.extend([&b"IDLETIME"[..], idle.as_bytes()]);
+        } else if let Some(frequency) = &frequency {
+            args.extend([&b"FREQ"[..], frequency.as_bytes()]);
         }
         let mut request = Vec::with_capacity(value.len() + entry.key.len() + 128);
         push_request(&mut request, &args);

@@ -114,7 +114,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 
 /// Why a batch of another node is not executed here, if it is not: that node knows its own memory only.
 pub(super) fn refusal(node: &ClusterNode, shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
-    let is_over = node.factory.counters.over_memory.load(Ordering::Relaxed);
+    let is_over = node.factory.counters.budget.is_full() || shard.writes_to_full_keyspace(batch);
     (is_over && batch.takes_memory() && shard.is_leader()).then_some(OUT_OF_MEMORY)
 }
 

@@ -53,7 +53,14 @@ pub fn first_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
         }
         let (db, prefix) = name.strip_prefix("db").and_then(|name| name.split_once('/')).ok_or_else(damaged)?;
         let (db, prefix) = (Db(db.parse().map_err(|_| damaged())?), prefix.as_bytes().to_vec());
-        rules.push(KeyspaceRule { name: name.to_owned(), db, prefix, engine, read_policy: None });
+        rules.push(KeyspaceRule {
+            name: name.to_owned(),
+            db,
+            prefix,
+            engine,
+            read_policy: None,
+            memory: Default::default(),
+        });
     }
     Ok(default.map(|default| KeyspaceRules::new(default, rules)))
 }
@@ -86,6 +93,7 @@ mod tests {
             prefix: prefix.as_bytes().to_vec(),
             engine,
             read_policy: None,
+            memory: Default::default(),
         };
         let first = KeyspaceRules::new(
             EngineKind::BTree,

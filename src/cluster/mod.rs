@@ -48,6 +48,7 @@ mod controller;
 mod coordinator;
 mod detector;
 pub mod errors;
+pub mod evictor;
 pub mod forward;
 mod founding;
 mod invalidations;

@@ -7,7 +7,6 @@
 //! Changes are gathered for a second: a node that goes away takes the leaders of hundreds of shards with it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -59,7 +58,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 }
 
 fn led_by(node: &ClusterNode) -> Vec<u8> {
-    let mut led = vec![u8::from(node.factory.counters.over_memory.load(Relaxed))];
+    let mut led = vec![u8::from(node.factory.counters.budget.is_full())];
     for (id, shard) in &*node.shards.read() {
         let now = *shard.leadership().borrow();
         if now.role == Role::Leader {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
@@ -94,7 +93,7 @@ impl Report {
             uniform: groups.filter(|group| !group.status().is_changing).map(Group::id).collect(),
             finished,
             away,
-            is_over_memory: node.factory.counters.over_memory.load(Relaxed),
+            is_over_memory: node.factory.counters.budget.is_full(),
             is_disk_full: node.log.is_stalled().is_some(),
             clock_ahead_ms: clock::ahead_ms(),
             troubles: node.troubles(),

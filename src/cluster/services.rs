@@ -28,3 +28,5 @@ pub(super) const PUBLISH: u8 = SERVICE_FIRST_FREE + 10;
 pub(super) const INVALIDATIONS: u8 = SERVICE_FIRST_FREE + 11;
 /// Obey the newest users; see `users`.
 pub(super) const USERS: u8 = SERVICE_FIRST_FREE + 13;
+/// Offer keys, or evict them; see `evictor`.
+pub(super) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;

@@ -19,8 +19,14 @@ use crate::settings::Setting;
 /// How long a change may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The settings that nodes know from [`Level::MEMBERSHIP`] on.
-const SINCE_MEMBERSHIP: [Setting; 3] =
-    [Setting::NodeTimeout, Setting::ReplicaReplacementDelay, Setting::ReplaceWipedNodes];
+const SINCE_MEMBERSHIP: [Setting; 6] = [
+    Setting::NodeTimeout,
+    Setting::ReplicaReplacementDelay,
+    Setting::ReplaceWipedNodes,
+    Setting::MaxmemoryPolicy,
+    Setting::LfuLogFactor,
+    Setting::LfuDecayTime,
+];
 
 impl ClusterNode {
     /// Changes settings on all nodes of the cluster, and returns when this node has the change.

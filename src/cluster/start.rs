@@ -13,8 +13,8 @@ use super::node::ClusterNode;
 use super::shard_factory::ShardFactory;
 use super::subscriber::Subscriber;
 use super::{
-    addresses, ask, clocks, controller, coordinator, forward, invalidations, join, membership, observer, publishing,
-    recovery, remote_wait, reports, surplus,
+    addresses, ask, clocks, controller, coordinator, evictor, forward, invalidations, join, membership, observer,
+    publishing, recovery, remote_wait, reports, surplus,
 };
 use crate::bus::{Bus, BusOptions};
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
@@ -77,6 +77,7 @@ impl ClusterNode {
     pub fn serve(self: &Arc<Self>, server: Weak<dyn Subscriber>) {
         join::serve(self);
         forward::serve(self);
+        evictor::serve(self);
         publishing::serve(self);
         invalidations::serve(self);
         remote_wait::serve(self);

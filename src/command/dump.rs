@@ -10,10 +10,6 @@ use crate::resp::Reply;
 use crate::storage::rdb::{self, RestoreError, SaveOptions};
 use crate::types::UnixMs;
 
-const MS_PER_SECOND: i64 = 1000;
-/// The highest frequency of accesses that Redis keeps.
-const FREQUENCY_MAX: i64 = 255;
-
 /// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
@@ -76,31 +72,29 @@ struct RestoreOptions {
     replace: bool,
     absolute: bool,
     idle_seconds: Option<i64>,
+    frequency: Option<u8>,
 }
 
 impl RestoreOptions {
     fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let mut options = Self::default();
-        let mut frequency = None;
         let mut cursor = Cursor::new(args, 4);
         while cursor.remaining() > 0 {
             if cursor.accept("REPLACE") {
                 options.replace = true;
             } else if cursor.accept("ABSTTL") {
                 options.absolute = true;
-            } else if cursor.remaining() > 1 && frequency.is_none() && cursor.accept("IDLETIME") {
+            } else if cursor.remaining() > 1 && options.frequency.is_none() && cursor.accept("IDLETIME") {
                 let seconds = cursor.integer()?;
                 if seconds < 0 {
                     return Err(CommandError::Static("ERR Invalid IDLETIME value, must be >= 0"));
                 }
                 options.idle_seconds = Some(seconds);
             } else if cursor.remaining() > 1 && options.idle_seconds.is_none() && cursor.accept("FREQ") {
-                let count = cursor.integer()?;
-                if !(0..=FREQUENCY_MAX).contains(&count) {
+                let Ok(count) = u8::try_from(cursor.integer()?) else {
                     return Err(CommandError::Static("ERR Invalid FREQ value, must be >= 0 and <= 255"));
-                }
-                // Accesses are not counted here.
-                frequency = Some(count);
+                };
+                options.frequency = Some(count);
             } else {
                 return Err(SYNTAX);
             }
@@ -141,10 +135,8 @@ fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
         return Ok(());
     }
     ctx.engine_mut(at).put_object(at, object, expires_at)?;
-    if let Some(seconds) = options.idle_seconds {
-        let ago = UnixMs(now.0.saturating_sub(seconds.saturating_mul(MS_PER_SECOND)).max(0));
-        ctx.engine(at).touch(at, ago);
-    }
+    let idle_seconds = options.idle_seconds.map_or(0, i64::unsigned_abs);
+    ctx.store.hash_engine().restore_accesses(at, now, idle_seconds, options.frequency);
     // In Redis the key is new also where it replaces one.
     ctx.notify(EventClass::New, "new", at.key);
     ctx.changed(1, EventClass::Generic, "restore", at.key);
@@ -163,9 +155,9 @@ mod tests {
 
     #[test]
     fn options_stand_in_any_order() {
-        let options = RestoreOptions { replace: true, absolute: true, idle_seconds: Some(7) };
+        let options = RestoreOptions { replace: true, absolute: true, idle_seconds: Some(7), frequency: None };
         assert_eq!(parse("RESTORE k 0 v idletime 7 absttl REPLACE"), Ok(options));
-        assert_eq!(parse("RESTORE k 0 v FREQ 255"), Ok(RestoreOptions::default()));
+        assert_eq!(parse("RESTORE k 0 v FREQ 255"), Ok(RestoreOptions { frequency: Some(255), ..Default::default() }));
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
     line("durability", durability(settings));
     let memory = match settings.get(Setting::Maxmemory).as_str() {
         "0" => "no limit".to_owned(),
-        bytes => format!("{bytes} bytes; writes are refused beyond it, nothing is evicted"),
+        bytes => format!("{bytes} bytes, {}", settings.word(Setting::MaxmemoryPolicy)),
     };
     line("maxmemory", &memory);
     if let Some(file) = settings.config_file() {
@@ -87,9 +87,7 @@ mod tests {
         let addresses = ["127.0.0.1:6379".parse().expect("an address")];
         let text =
             banner(&settings, &BannerFacts { addresses: &addresses, node_id: "abc", keys: Some(3), cluster: None });
-        for fact in
-            ["127.0.0.1:6379", "abc", "(3 keys)", "on disk", "1024 bytes; writes are refused", "engine       hash"]
-        {
+        for fact in ["127.0.0.1:6379", "abc", "(3 keys)", "on disk", "1024 bytes, noeviction", "engine       hash"] {
             assert!(text.contains(fact), "{fact} is not in\n{text}");
         }
         assert!(text.contains(&std::process::id().to_string()));

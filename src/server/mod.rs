@@ -10,6 +10,7 @@ pub mod commands;
 pub mod connection;
 pub mod dispatch;
 mod ending;
+mod eviction;
 pub mod keyspaces;
 mod loading;
 pub mod logging;

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use super::connection::clients::{Client, Clients};
 use super::connection::monitor::Monitors;
 use super::ending::Ends;
+use super::eviction::ClientMemory;
 use super::keyspaces::KnownKeyspaces;
 use super::memory;
 use super::registry::Registry;
@@ -22,6 +23,7 @@ use crate::cluster::router::{Router, Target};
 use crate::cluster::subscriber::Subscriber;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand};
 use crate::datadir::DataDir;
+use crate::level::Level;
 use crate::pubsub::PubSub;
 use crate::raft::SharedLog;
 use crate::settings::{Origin, SettingError, Settings};
@@ -161,7 +163,7 @@ pub struct Server {
     pub port: u16,
     /// Certificates, and the port for TLS.
     pub tls: Arc<Tls>,
-    over_memory: AtomicBool,
+    pub(super) client_memory: ClientMemory,
     /// An RDB file is being written.
     pub(super) saving: AtomicBool,
     /// A snapshot of all shards is being taken.
@@ -210,7 +212,7 @@ impl Server {
             used_memory: AtomicU64::new(startup_memory),
             port,
             tls,
-            over_memory: AtomicBool::new(false),
+            client_memory: ClientMemory::default(),
             saving: AtomicBool::new(false),
             rewriting: AtomicBool::new(false),
             saves: Saves::new(clock::now().0, changes),
@@ -226,8 +228,7 @@ impl Server {
     /// Why a write may not be executed on a shard now, if it may not.
     #[inline]
     pub fn write_refusal(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
-        let is_over_memory =
-            || self.over_memory.load(Ordering::Relaxed) || target.is_some_and(Target::is_over_memory_elsewhere);
+        let is_over_memory = || self.counters.budget.is_full() || target.is_some_and(Target::is_over_memory_elsewhere);
         if spec.flags.has(Flags::DENYOOM) && is_over_memory() {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }
@@ -247,10 +248,10 @@ impl Server {
         let used = memory::allocator().allocated;
         self.used_memory.store(used, Ordering::Relaxed);
         self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);
-        let max = self.limits.memory_max_bytes.load(Ordering::Relaxed);
-        let is_over = max > 0 && used > max;
-        self.over_memory.store(is_over, Ordering::Relaxed);
-        self.counters.over_memory.store(is_over, Ordering::Relaxed);
+        self.counters.budget.note_memory(used, || {
+            let policy = Level::MEMBERSHIP.is_in_force().then(|| self.settings.eviction_policy());
+            (self.limits.memory_max_bytes.load(Ordering::Relaxed), policy)
+        });
     }
 
     /// Pauses clients until a time, in ms since the Unix epoch.

@@ -21,6 +21,7 @@ use super::{logging, memory};
 use crate::clock;
 use crate::clock::file::ClockFile;
 use crate::cluster::access::{Access, bus_host};
+use crate::cluster::evictor::Evictor;
 use crate::cluster::leaders;
 use crate::cluster::metadata::Metadata;
 use crate::cluster::node::ClusterNode;
@@ -36,6 +37,7 @@ use crate::settings::descriptors;
 use crate::settings::{SETTINGS, Setting, Settings};
 use crate::shard::{Shard, fsync_policy};
 use crate::stats::Counters;
+use crate::stats::budget::Budget;
 use crate::types::{NodeId, ShardId};
 
 /// How often memory, rates and idle clients are looked at.
@@ -110,8 +112,10 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     };
     logging::print(&banner(&server.settings, &facts));
     tokio::spawn(keep_house(Arc::clone(&server)));
+    let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
+    let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.clone());
+    tokio::spawn(evictor.run(Arc::downgrade(&subscriber)));
     if let Some(node) = &server.cluster {
-        let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {
             // A client that came before would be told that its slot is not served, or be sent to who does not lead.
@@ -164,7 +168,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
         tracing::warn!(%error, "the boot of the machine cannot be noted");
     }
     let rules = Arc::new(settings.keyspace_rules());
-    let counters = Arc::<Counters>::default();
+    let counters = Arc::new(Counters::with_budget(Budget::new(rules.metered())));
     let factory = ShardFactory {
         settings: Arc::clone(&settings),
         dir: settings.dir(),
@@ -296,6 +300,8 @@ async fn keep_house(server: Arc<Server>) {
     loop {
         interval.tick().await;
         server.sample_memory();
+        server.limit_memory_logs();
+        server.evict_clients();
         server.stats.sample_rates(clock::now().0);
         server.wake_silent_clients();
         server.obey_save_points();

@@ -4,15 +4,16 @@ use std::ops::Range;
 
 use toml_edit::{Item, Table};
 
-use super::suggest;
 use super::table::Setting;
+use super::{bytes, suggest};
 use crate::storage::{EngineKind, KeyspaceRule};
+use crate::types::eviction::{KeyspaceLimit, Policy};
 use crate::types::{Db, ReadPolicy};
 
 /// Longest name of a keyspace, in bytes.
 const NAME_MAX_BYTES: usize = 64;
 
-const KEYS: [&str; 5] = ["name", "database", "prefix", "engine", "read-policy"];
+const KEYS: [&str; 7] = ["name", "database", "prefix", "engine", "read-policy", "maxmemory", "maxmemory-policy"];
 
 /// What is wrong with a keyspace, and where in the file.
 #[derive(Debug)]
@@ -83,6 +84,25 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
         })?),
     };
 
+    let mut memory = KeyspaceLimit::default();
+    if let Some(item) = table.get("maxmemory") {
+        let number = item.as_integer().or_else(|| bytes::parse(item.as_str()?));
+        memory.max_bytes = number.and_then(|number| u64::try_from(number).ok()).ok_or_else(|| {
+            problem(format!("keyspace '{name}': maxmemory takes a number of bytes, such as \"64mb\""), Some(item))
+        })?;
+    }
+    if let Some(text) = text("maxmemory-policy")? {
+        memory.policy = Some(Policy::from_name(text).ok_or_else(|| {
+            let names = Policy::NAMED.map(|(name, _)| name).join(", ");
+            let message = format!("keyspace '{name}': maxmemory-policy cannot be '{text}': it takes one of {names}");
+            problem(message, table.get("maxmemory-policy"))
+        })?);
+    }
+    if engine != EngineKind::Hash && memory != KeyspaceLimit::default() {
+        let message = format!("keyspace '{name}': maxmemory and maxmemory-policy need the engine hash");
+        return Err(problem(message, table.get("engine")));
+    }
+
     let prefix = text("prefix")?.unwrap_or_default();
     let rule = KeyspaceRule {
         name: name.to_owned(),
@@ -90,6 +110,7 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
         prefix: prefix.as_bytes().to_vec(),
         engine,
         read_policy,
+        memory,
     };
     if known.iter().any(|other| other.name == rule.name) {
         return Err(problem(format!("there are two keyspaces named '{name}'"), table.get("name")));

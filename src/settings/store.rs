@@ -11,6 +11,7 @@ use super::spec::{Kind, SettingSpec, Value, When};
 use super::special::{self, BindAddress, OutputBufferLimits, SavePoint};
 use super::table::{SETTINGS, Setting};
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRule, KeyspaceRules};
+use crate::types::eviction::Policy;
 use crate::types::glob;
 
 /// Where the client that asks for a change is; see `enable-protected-configs`.
@@ -150,18 +151,10 @@ impl Settings {
         if setting.spec().is_for_nodes_only() && !value.is_empty() { "(redacted)".to_owned() } else { value }
     }
 
-    /// Settings among `some` that somebody has changed and nothing obeys; by name, with the reason where it is not always so.
+    /// Settings among `some` that somebody has changed and nothing obeys, by name.
     pub fn without_effect(&self, some: impl IntoIterator<Item = Setting>) -> Vec<&'static str> {
-        let ignored = |setting: Setting| match setting {
-            Setting::MaxmemoryPolicy if self.word(setting) != "noeviction" => {
-                Some("maxmemory-policy (nothing is evicted)")
-            }
-            _ if setting.spec().compat && self.value(setting) != self.default_of(setting.spec()) => {
-                Some(setting.spec().name)
-            }
-            _ => None,
-        };
-        some.into_iter().filter_map(ignored).collect()
+        let is_ignored = |it: &Setting| it.spec().compat && self.value(*it) != self.default_of(it.spec());
+        some.into_iter().filter(is_ignored).map(|setting| setting.spec().name).collect()
     }
 
     /// A number that grows with every change: whoever keeps a copy of settings compares it to know
@@ -191,6 +184,11 @@ impl Settings {
     /// The value of a port's setting, unless it is 0.
     pub fn port(&self, setting: Setting) -> Option<u16> {
         u16::try_from(self.int(setting)).ok().filter(|port| *port != 0)
+    }
+
+    /// The value of `maxmemory-policy`.
+    pub fn eviction_policy(&self) -> Policy {
+        Policy::from_name(self.word(Setting::MaxmemoryPolicy)).expect("the table has the names of policies")
     }
 
     /// The data directory, absolute.

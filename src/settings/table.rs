@@ -213,22 +213,21 @@ settings! {
         SnapshotLogEntries: "snapshot-log-entries", COUNT, "1000000", RUNTIME;
     }
     Memory {
-        /// Bytes of memory for data; 0 sets no limit. Beyond it `maxmemory-policy` decides.
+        /// Bytes of memory for this node; 0 sets no limit. Beyond it `maxmemory-policy` decides.
         Maxmemory: "maxmemory", SIZE, "0", RUNTIME;
-        /// What happens when `maxmemory` is reached: writes are refused, as with `noeviction`. The other policies
-        /// are accepted and stored, and evict nothing in this version.
+        /// The keys that are evicted when `maxmemory` is reached. With `noeviction` writes are refused instead.
         MaxmemoryPolicy: "maxmemory-policy", Kind::Enum(&["volatile-lru", "volatile-lfu", "volatile-random",
-            "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"]), "noeviction", RUNTIME;
-        /// Keys compared to find one to evict.
-        MaxmemorySamples: "maxmemory-samples", Kind::Int { min: 1, max: INT_MAX }, "5", COMPAT;
+            "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"]), "noeviction", CLUSTER_WIDE;
+        /// Half the number of keys that are compared to find one to evict.
+        MaxmemorySamples: "maxmemory-samples", Kind::Int { min: 1, max: INT_MAX }, "5", RUNTIME;
         /// Effort of an eviction cycle, from 0 to 100.
         MaxmemoryEvictionTenacity: "maxmemory-eviction-tenacity", Kind::Int { min: 0, max: 100 }, "10", COMPAT;
         /// Memory for the buffers of all clients together; 0 sets no limit.
-        MaxmemoryClients: "maxmemory-clients", Kind::BytesOrPercent, "0", COMPAT;
+        MaxmemoryClients: "maxmemory-clients", Kind::BytesOrPercent, "0", RUNTIME;
         /// Makes the access counters of LFU grow slower the larger it is.
-        LfuLogFactor: "lfu-log-factor", SMALL_COUNT, "10", COMPAT;
-        /// Minutes after which the access counters of LFU halve.
-        LfuDecayTime: "lfu-decay-time", SMALL_COUNT, "1", COMPAT;
+        LfuLogFactor: "lfu-log-factor", SMALL_COUNT, "10", CLUSTER_WIDE;
+        /// Minutes after which the access counters of LFU fall by one; with 0 they never do.
+        LfuDecayTime: "lfu-decay-time", SMALL_COUNT, "1", CLUSTER_WIDE;
     }
     Clients {
         /// Most connections at a time; more are refused with an error.

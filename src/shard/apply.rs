@@ -150,6 +150,7 @@ fn execute(
         shard.set_rows_are_foreign(true);
     }
     store.set_encoding(&settings.encoding);
+    store.hash_engine_mut().set_clock(header.now);
     shard.begin_invalidations();
     let mut execution = Execution {
         shard,
@@ -175,6 +176,9 @@ fn execute(
     }));
     let result = executed.unwrap_or_else(|_| Err(shard.note_panic(index, execution.part, None, &[])));
     if result.is_ok() {
+        if shard.counters.budget.is_active() {
+            shard.reported.update(&store);
+        }
         shard.note_time(header.now);
         shard.note_applied(index);
     } else {
@@ -507,6 +511,10 @@ impl<'p> Execution<'_, 'p> {
                 self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
                 self.shard.tell(KeyEvent::Changed(db, key));
                 self.store.engine_mut(db, key).remove(at, UnixMs(i64::MIN)).map(|_removed| ())
+            }
+            Record::Evict { db, only_volatile, key } => {
+                let at = Address::new(db, key);
+                self.shard.apply_eviction(self.store, at, only_volatile, self.header.now, self.shared.events)
             }
             Record::Keyspaces { list } => self.begin_change(list),
             Record::Transfer { db, engines, key, expires_at, object } => {

@@ -274,9 +274,7 @@ impl Shard {
                 return Err(stops(Stop::Asks(more)));
             }
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
-            if self.counters.over_memory.load(Ordering::Relaxed)
-                && changes.keys.iter().any(|key| scene.grows_in_memory(key))
-            {
+            if self.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
                 return Err(stops(Stop::OutOfMemory));
             }
             scene.changed.extend(changes.keys);

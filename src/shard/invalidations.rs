@@ -76,7 +76,9 @@ impl KeySubscriber for Invalidations {
 
     fn hear(&self, event: KeyEvent<'_>) {
         match event {
-            KeyEvent::Changed(_, key) | KeyEvent::Expired(_, key) => self.changed.lock().push(key.to_vec()),
+            KeyEvent::Changed(_, key) | KeyEvent::Expired(_, key) | KeyEvent::Evicted(_, key) => {
+                self.changed.lock().push(key.to_vec())
+            }
             KeyEvent::Restored => self.pubsub.tracking.invalidate_all(),
         }
     }

@@ -31,6 +31,8 @@ pub(super) enum KeyEvent<'k> {
     Changed(Db, &'k [u8]),
     /// The key was removed because it had expired.
     Expired(Db, &'k [u8]),
+    /// The key was removed to free memory.
+    Evicted(Db, &'k [u8]),
     /// A snapshot took the place of all keys. The store is unlocked again when this is told.
     Restored,
 }

@@ -11,6 +11,7 @@
 //!         | 7 | list                                                       begin to carry out a list of keyspaces
 //!         | 8 | db u16 | from u8 | to u8 | key | expires_at_ms i64 | object a value leaves one engine for another
 //!         | 9 | position u64                                               all keys below it are where the list says
+//!         | 10 | db u16 | only_volatile u8 | key                           evict a key from memory; since level 3
 //! key, object, name, value, list = length varint | bytes
 //! ```
 //! Integers are little-endian, varints LEB128. `level` is the feature level that was in force when the entry was proposed
@@ -116,6 +117,15 @@ pub enum Record<'a> {
         /// The key.
         key: &'a [u8],
     },
+    /// Remove a key from the hash engine to free memory.
+    Evict {
+        /// Its database.
+        db: Db,
+        /// The key stays if it has no time to live.
+        only_volatile: bool,
+        /// The key.
+        key: &'a [u8],
+    },
     /// A setting that holds for the entry.
     Setting {
         /// Its name.
@@ -158,6 +168,7 @@ const FENCE: u8 = 6;
 const KEYSPACES: u8 = 7;
 const TRANSFER: u8 = 8;
 const REACHED: u8 = 9;
+const EVICT: u8 = 10;
 
 /// The fence of an entry, if it has one.
 pub fn fence_of(entry: &[u8]) -> Option<u64> {
@@ -232,6 +243,7 @@ impl<'a> Records<'a> {
                 Record::Put { db, key, expires_at, object: reader.sized()? }
             }
             4 => Record::Remove { db: Db(reader.u16()?), key: reader.sized()? },
+            EVICT => Record::Evict { db: Db(reader.u16()?), only_volatile: reader.u8()? != 0, key: reader.sized()? },
             SETTING => Record::Setting { name: reader.sized()?, value: reader.sized()? },
             FENCE => Record::Fence { term: reader.u64()? },
             KEYSPACES => Record::Keyspaces { list: reader.sized()? },
@@ -287,6 +299,14 @@ impl Encoder<'_> {
     pub fn remove(&mut self, db: Db, key: &[u8]) {
         self.0.push(4);
         self.0.extend_from_slice(&db.0.to_le_bytes());
+        push_sized(self.0, key);
+    }
+
+    /// An eviction.
+    pub fn evict(&mut self, db: Db, key: &[u8], only_volatile: bool) {
+        self.0.push(EVICT);
+        self.0.extend_from_slice(&db.0.to_le_bytes());
+        self.0.push(only_volatile.into());
         push_sized(self.0, key);
     }
 
@@ -394,6 +414,15 @@ mod tests {
         assert_eq!(records.next(&mut args).unwrap(), Some(transfer));
         assert_eq!(records.next(&mut args).unwrap(), Some(Record::Reached { position: 258 }));
         assert_eq!(records.next(&mut args).unwrap(), None);
+    }
+
+    #[test]
+    fn an_eviction_has_the_bytes_of_level_3() {
+        let mut bytes = Vec::new();
+        Encoder(&mut bytes).evict(Db(2), b"k", true);
+        assert_eq!(bytes, b"\x0a\x02\0\x01\x01k");
+        let record = Records::over(&bytes).next(&mut Vec::new()).unwrap();
+        assert_eq!(record, Some(Record::Evict { db: Db(2), only_volatile: true, key: b"k" }));
     }
 
     #[test]

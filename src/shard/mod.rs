@@ -20,6 +20,7 @@ mod commands;
 mod cross_engine;
 mod deciding;
 mod entry_times;
+mod eviction;
 mod fault_injection;
 mod history;
 mod image;
@@ -53,6 +54,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 pub use blocked_clients::{Blocked, CallOff, Unserved};
 pub use command_batch::{CommandBatch, Mailbox, Replies, is_heavy};
 pub use cross_engine::spans_engines;
+pub use eviction::{Candidate, Inquiry, Offer};
 pub use fault_injection::{Defect, PanicWhen, PlantedPanic};
 pub use image::{ShardImage, VisitValue};
 pub use moving::Progress;
@@ -164,6 +166,9 @@ pub struct Shard {
     snapshot_bytes_limit: AtomicU64,
     snapshot_entries_limit: AtomicU64,
     last_snapshot_index: AtomicU64,
+    /// Bytes at which a log that is in memory only is let go.
+    memory_log_max_bytes: AtomicU64,
+    reported: eviction::Reported,
     snapshot_running: AtomicBool,
     /// A sweep of expired keys is under way.
     sweeping: AtomicBool,
@@ -211,7 +216,7 @@ impl Shard {
         let log = Arc::clone(&options.log);
         let rows = RowOptions { log: LogSync::new(move || log.sync()), ..options.rows };
         // Other tasks answer clients meanwhile.
-        let store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
+        let mut store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
         let queue = Queue::new(clock::entropy(), options.cluster.is_some());
         let (Shared { databases, bulk_max_bytes, .. }, encoding) = (options.shared, options.encoding);
         queue.change_settings(|settings| {
@@ -223,6 +228,7 @@ impl Shard {
             node: options.node,
             replicated: options.cluster.is_some(),
             keyspaces,
+            reported: eviction::Reported::new(&options.counters, &mut store),
             store: RwLock::new(store),
             shared: RwLock::new(Arc::new(options.shared)),
             queue,
@@ -241,6 +247,7 @@ impl Shard {
             snapshot_bytes_limit: AtomicU64::new(options.snapshot_log_bytes),
             snapshot_entries_limit: AtomicU64::new(options.snapshot_log_entries),
             last_snapshot_index: AtomicU64::new(0),
+            memory_log_max_bytes: AtomicU64::new(crate::limits::MEMORY_LOG_MAX_BYTES),
             snapshot_running: AtomicBool::new(false),
             sweeping: AtomicBool::new(false),
             active_expire: AtomicBool::new(true),
@@ -605,6 +612,7 @@ impl Shard {
             let mut store = self.store.write();
             // Who is writing a snapshot or a file of it goes on with what was there.
             store.hash_engine_mut().clear();
+            self.reported.update(&store);
             std::mem::replace(&mut *store, empty)
         };
         // Closing files takes its time.

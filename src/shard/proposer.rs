@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::queue::Proposal;
 use super::{Shard, moving};
 use crate::clock;
-use crate::limits::{GARBAGE_STEP_ROWS, GARBAGE_STEPS_PER_TICK, MEMORY_LOG_MAX_BYTES, PROPOSALS_IN_FLIGHT_MAX};
+use crate::limits::{GARBAGE_STEP_ROWS, GARBAGE_STEPS_PER_TICK, PROPOSALS_IN_FLIGHT_MAX};
 use crate::raft::{FsyncPolicy, Leadership, ProposeError, Role};
 use crate::types::{LogIndex, UnixMs};
 
@@ -205,6 +205,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         shard.settle_rows_if_due();
         sweep_expired(&shard);
         sweep_garbage(&shard);
+        shard.report_memory();
         shard.watches.forget_overdue(shard.leadership().borrow().term);
         shard.serve_again();
         if shard.queue.has_deciding() || (shard.is_ahead_of_time(clock::now()) && shard.is_leader()) {
@@ -328,7 +329,11 @@ fn start_snapshot_if_due(shard: &Arc<Shard>) {
     let entries = shard.applied_index().0.saturating_sub(shard.last_snapshot_index.load(Ordering::Relaxed));
     // A snapshot writes everything: it must not come round more often than the data is rewritten.
     let bytes_limit = shard.snapshot_bytes_limit.load(Ordering::Relaxed).max(shard.stats.snapshot_bytes());
-    let bytes_limit = if shard.is_cache() { bytes_limit.min(MEMORY_LOG_MAX_BYTES) } else { bytes_limit };
+    let bytes_limit = if shard.is_cache() {
+        bytes_limit.min(shard.memory_log_max_bytes.load(Ordering::Relaxed))
+    } else {
+        bytes_limit
+    };
     let due = bytes >= bytes_limit
         || (entries >= shard.snapshot_entries_limit.load(Ordering::Relaxed) && bytes >= bytes_limit / 4);
     if !due || shard.snapshot_running() || !shard.stats.snapshot_may_retry(clock::now()) {

@@ -17,6 +17,7 @@ use super::store_lock::READ_TIMEOUT;
 use super::{CommandBatch, Mailbox, Read, Refusal, Replies, Shard, cross_engine, proposer, wait_done};
 use crate::clock;
 use crate::command::CommandOutcome;
+use crate::command::error::OUT_OF_MEMORY;
 use crate::limits::TURN_MAX_NS;
 use crate::raft::{Leadership, MembershipError, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
@@ -222,6 +223,9 @@ impl Shard {
         }
         if !self.is_leader() {
             return Executed::NotLeader(self.leader());
+        }
+        if self.must_wait_for_eviction(batch) && !Box::pin(self.counters.budget.room()).await {
+            return Executed::Refused(OUT_OF_MEMORY);
         }
         if self.keyspaces.are_several_engines() && batch.alone().is_none() && self.spans(&batch.in_transactions()) {
             // In the log, it would be executed in part. Whoever sent it does not know yet where the keys are now.

@@ -237,3 +237,20 @@ async fn who_waits_for_a_key_hears_that_something_may_have_been_popped() {
     let Blocked::Served(replies) = blocked else { panic!("{blocked:?}") };
     assert!(replies.to_vec().starts_with(b"-ERR outcome unknown"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_eviction_spares_a_key_that_has_become_persistent_or_is_on_disk() {
+    for (engine, expected) in [(EngineKind::Hash, 1), (EngineKind::BTree, 2)] {
+        let dir = tempfile::tempdir().unwrap();
+        let shard = open(dir.path(), engine).await;
+        let entry = |encoder: &mut log_entry::Encoder<'_>| {
+            encoder.command(Db(0), &[b"SETEX", b"stays", b"1000", b"v"]);
+            encoder.command(Db(0), &[b"SETEX", b"goes", b"1000", b"v"]);
+            encoder.command(Db(0), &[b"PERSIST", b"stays"]);
+            encoder.evict(Db(0), b"stays", true);
+            encoder.evict(Db(0), b"goes", true);
+        };
+        assert!(shard.submit_and_wait(entry).await);
+        assert_eq!(shard.replica_keys(Db(0)), (expected, expected - 1));
+    }
+}

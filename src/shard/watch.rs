@@ -221,7 +221,7 @@ impl KeySubscriber for Watches {
 
     fn hear(&self, event: KeyEvent<'_>) {
         match event {
-            KeyEvent::Changed(db, key) => self.touch(db, key),
+            KeyEvent::Changed(db, key) | KeyEvent::Evicted(db, key) => self.touch(db, key),
             // `holds` sees that a key is gone. A key that had expired before it was watched does not count.
             KeyEvent::Expired(..) => {}
             KeyEvent::Restored => self.touch_all(),

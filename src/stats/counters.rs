@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
+use super::budget::Budget;
 use super::errors::ErrorStats;
 use super::slowlog::{Origin, SlowLog};
 use crate::command::{CommandOutcome, CommandSpec, table};
@@ -79,8 +80,8 @@ pub struct Counters {
     pub errors: ErrorStats,
     /// Whether durations are counted (`latency-tracking`).
     track_latency: AtomicBool,
-    /// The process used more memory than `maxmemory` when it was measured last.
-    pub over_memory: AtomicBool,
+    /// The data in memory, beside their limits.
+    pub budget: Budget,
     /// Keys that were looked up and found.
     pub hits: AtomicU64,
     /// Keys that were looked up and not found.
@@ -126,7 +127,7 @@ impl Default for Counters {
                 .collect(),
             errors: ErrorStats::default(),
             track_latency: AtomicBool::new(true),
-            over_memory: AtomicBool::new(false),
+            budget: Budget::new(Vec::new()),
             hits: AtomicU64::default(),
             misses: AtomicU64::default(),
             expired: AtomicU64::default(),
@@ -156,6 +157,11 @@ impl Default for ShardStats {
 }
 
 impl Counters {
+    /// Counters with a budget that knows the node's keyspaces.
+    pub fn with_budget(budget: Budget) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
     /// The counters of one command.
     pub fn of(&self, spec: &'static CommandSpec) -> &CommandStats {
         &self.commands[table::index_of(spec)]
@@ -209,6 +215,7 @@ impl Counters {
             counters.reset();
         }
         self.errors.reset();
+        self.budget.reset();
         for counter in [&self.hits, &self.misses, &self.expired, &self.expired_fields].into_iter().chain(&self.reads) {
             counter.store(0, Ordering::Relaxed);
         }

@@ -2,6 +2,7 @@
 //!
 //! INFO, SLOWLOG and LATENCY read what is here; shards and the server write it. The bus and the log count for themselves.
 
+pub mod budget;
 pub mod counters;
 pub mod errors;
 pub mod latency;

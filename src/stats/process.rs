@@ -26,6 +26,8 @@ pub struct Stats {
     pub writes: AtomicU64,
     /// Clients closed because they did not read their replies.
     pub output_limit_disconnections: AtomicU64,
+    /// Clients closed because of `maxmemory-clients`.
+    pub evicted_clients: AtomicU64,
     /// Clients closed because their requests were too large.
     pub query_limit_disconnections: AtomicU64,
     /// AUTH failures.
@@ -119,6 +121,7 @@ impl Stats {
             &self.reads,
             &self.writes,
             &self.output_limit_disconnections,
+            &self.evicted_clients,
             &self.query_limit_disconnections,
             &self.auth_failures,
             &self.denied_commands,

@@ -223,6 +223,7 @@ mod tests {
             prefix: prefix.as_bytes().to_vec(),
             engine,
             read_policy: None,
+            memory: Default::default(),
         }
     }
 

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use super::placement::Position;
 use super::{ScanCursor, StorageError, StorageResult};
 use crate::codec::{Reader, push_sized, push_varint};
+use crate::types::eviction::{KeyspaceLimit, MeteredKeyspace};
 use crate::types::{Db, ReadPolicy, SLOT_COUNT, Slot};
 
 /// The three storage engines.
@@ -91,6 +92,8 @@ pub struct KeyspaceRule {
     pub engine: EngineKind,
     /// How reads of its keys in a cluster make sure that they miss nothing, if that is not left to the node.
     pub read_policy: Option<ReadPolicy>,
+    /// Its own `maxmemory` and `maxmemory-policy`.
+    pub memory: KeyspaceLimit,
 }
 
 /// All keyspace rules and the default.
@@ -122,6 +125,19 @@ impl KeyspaceRules {
     #[inline]
     pub fn has_read_policies(&self) -> bool {
         self.rules.iter().any(|rule| rule.read_policy.is_some())
+    }
+
+    /// The keyspaces whose bytes have to be counted apart, longest prefix first: none, or all that are in memory.
+    pub fn metered(&self) -> Vec<MeteredKeyspace> {
+        let is_needed = self.rules.iter().any(|rule| rule.memory != KeyspaceLimit::default());
+        let in_memory = self.rules.iter().filter(|rule| is_needed && rule.engine == EngineKind::Hash).cloned();
+        let mut metered: Vec<_> = in_memory
+            .map(|KeyspaceRule { name, db, prefix, memory, .. }| MeteredKeyspace { name, db, prefix, limit: memory })
+            .collect();
+        // Nodes name keyspaces to each other by position, whatever the order in their files is.
+        metered
+            .sort_by_key(|keyspace| (std::cmp::Reverse(keyspace.prefix.len()), keyspace.db, keyspace.prefix.clone()));
+        metered
     }
 
     /// The engine that keeps a key.
@@ -191,7 +207,7 @@ impl KeyspaceRules {
         Self::read(&mut Reader::new(bytes, "list of keyspaces"))
     }
 
-    /// Reads a list. Policies of reads are not in it: they are each node's own.
+    /// Reads a list. Policies of reads and limits of memory are not in it: they are each node's own.
     pub(crate) fn read(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let engine = |number: u8| {
             let unknown = || StorageError::Corrupt { what: "list of keyspaces", detail: format!("engine {number}") };
@@ -204,7 +220,14 @@ impl KeyspaceRules {
             let db = Db(reader.u16()?);
             let engine = engine(reader.u8()?)?;
             let name = String::from_utf8_lossy(reader.sized()?).into_owned();
-            rules.push(KeyspaceRule { name, db, prefix: reader.sized()?.to_vec(), engine, read_policy: None });
+            rules.push(KeyspaceRule {
+                name,
+                db,
+                prefix: reader.sized()?.to_vec(),
+                engine,
+                read_policy: None,
+                memory: Default::default(),
+            });
         }
         Ok(Self::new(default, rules))
     }

@@ -5,6 +5,7 @@
 pub mod bits;
 mod damage;
 pub mod decimal;
+pub mod eviction;
 pub mod geo;
 pub mod glob;
 pub mod hll;

@@ -28,7 +28,12 @@ pub(super) fn exists(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
 pub(super) fn touch(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let mut found = 0;
     for key in &args[1..] {
-        found += i64::from(ctx.lookup_meta(key)?.is_some());
+        if ctx.probe(key)?.is_some() {
+            // Also under CLIENT NO-TOUCH.
+            let at = ctx.at(key);
+            ctx.engine(at).touch(at, ctx.now);
+            found += 1;
+        }
     }
     reply.integer(found);
     Ok(())

@@ -5,6 +5,7 @@ use crate::command::docs::help;
 use crate::command::error::unknown_subcommand;
 use crate::command::error::{CommandError, CommandResult};
 use crate::resp::Reply;
+use crate::storage::hash::counts_accesses;
 use crate::storage::{Kind, StringValue};
 
 /// Integers below this are one shared object in Redis.
@@ -41,6 +42,9 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
         b"IDLETIME" => {
             let seconds = engine.idle_seconds(at, ctx.now)?.unwrap_or(0);
             reply.integer(i64::try_from(seconds).unwrap_or(i64::MAX));
+        }
+        b"FREQ" if counts_accesses() => {
+            reply.integer(ctx.store.hash_engine().frequency(at, ctx.now).unwrap_or(0).into())
         }
         b"FREQ" => return Err(NO_FREQUENCY),
         b"REFCOUNT" => {

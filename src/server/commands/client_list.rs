@@ -124,7 +124,7 @@ pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64) {
         if output <= FIXED_OUTPUT_BYTES { (output, 0, 0) } else { (0, output.div_ceil(FIXED_OUTPUT_BYTES), output) };
     let (query, query_free) = (client.query_bytes.load(Relaxed), client.query_free_bytes.load(Relaxed));
     let arguments = client.argument_bytes.load(Relaxed);
-    let total = query + query_free + arguments + output + size_of::<Client>();
+    let total = client.memory_bytes() + query_free + arguments + size_of::<Client>();
     let [sub, psub, ssub] = Subscription::ALL.map(|kind| client.inbox.count(kind));
     let labels = client.labels.lock().clone();
     let user = lossy(&client.login.lock().user).into_owned();

@@ -228,6 +228,7 @@ impl Server {
         }
         self.log.set_policy(fsync_policy(settings.bool(Setting::Appendonly), settings.word(Setting::Appendfsync)));
         logging::apply_level(settings);
+        self.apply_eviction_settings();
         // Whether a new `maxmemory` is exceeded shows at the next write, not at the next sample.
         self.sample_memory();
     }

@@ -242,6 +242,7 @@ mod tests {
             prefix: prefix.as_bytes().to_vec(),
             engine,
             read_policy: None,
+            memory: Default::default(),
         };
         let rules = KeyspaceRules::new(
             EngineKind::Hash,

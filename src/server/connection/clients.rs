@@ -11,8 +11,11 @@ use super::waiter::Waiter;
 use crate::acl::DEFAULT_USER;
 use crate::command::CommandSpec;
 use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
-use crate::pubsub::{Inbox, Tracker};
+use crate::pubsub::{Inbox, Subscription, Tracker};
 use crate::shard::Mailbox;
+
+/// Bytes that a watched key or a subscription is taken to cost.
+const NAME_BYTES: usize = 128;
 
 /// What others may see and change of a connection.
 pub struct Client {
@@ -52,6 +55,8 @@ pub struct Client {
     pub argument_bytes: AtomicUsize,
     /// Bytes of replies that wait to be sent.
     pub output_bytes: AtomicUsize,
+    /// Its bytes in the sum that `maxmemory-clients` bounds.
+    pub counted_bytes: AtomicUsize,
     /// Bytes received.
     pub bytes_in: AtomicU64,
     /// Bytes sent.
@@ -133,6 +138,7 @@ impl Client {
             query_free_bytes: AtomicUsize::new(0),
             argument_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),
+            counted_bytes: AtomicUsize::new(0),
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
             commands: AtomicU64::new(0),
@@ -150,6 +156,14 @@ impl Client {
             labels: Mutex::default(),
             mailbox,
         })
+    }
+
+    /// Bytes of its requests, replies, transaction, watches and subscriptions. Room that was never filled takes no memory.
+    pub fn memory_bytes(&self) -> usize {
+        let buffers = [&self.query_bytes, &self.output_bytes, &self.queued_bytes];
+        let buffers: usize = buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum();
+        let subscriptions: usize = Subscription::ALL.iter().map(|&kind| self.inbox.count(kind)).sum();
+        buffers + self.feed.lock().len() + (self.watched_keys.load(Ordering::Relaxed) + subscriptions) * NAME_BYTES
     }
 
     /// Orders the connection to close.

@@ -162,6 +162,9 @@ impl Connection {
 
     /// Takes care of complete requests in the input, as far as that goes without waiting.
     fn process(&mut self) -> Step {
+        if self.server.client_memory.is_limited() {
+            self.note_buffers();
+        }
         if self.session.client.is_killed() {
             return Step::Close;
         }
@@ -428,7 +431,7 @@ impl Connection {
         }
         while reads && self.socket.stream.poll_read_ready(cx).is_ready() {
             match self.poll_fill(cx) {
-                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Ok(())) => self.note_buffers(),
                 Poll::Ready(Err(end)) => return Poll::Ready(end),
                 Poll::Pending => break,
             }
@@ -555,6 +558,9 @@ impl Connection {
         client.query_bytes.store(self.input.len() - self.parser.consumed(), Ordering::Relaxed);
         client.query_free_bytes.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
         client.output_bytes.store(self.socket.output.unsent(), Ordering::Relaxed);
+        if self.server.client_memory.is_limited() {
+            self.server.note_client_memory(client);
+        }
     }
 }
 

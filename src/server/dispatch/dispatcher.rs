@@ -19,7 +19,7 @@ use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock;
 use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
-use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
+use crate::command::error::{OUT_OF_MEMORY, arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
     CommandError, CommandSpec, Flags, Growth, Handler, ReadContext, ServerCommand, Shared, Waiting, find,
     find_subcommand, keys_of,
@@ -312,6 +312,9 @@ impl<'s> Dispatcher<'s> {
                 return Outcome::Done;
             }
         }
+        if self.server.counters.budget.refuses(spec, session.db, args) {
+            return self.reject_write(session, batches, spec, &CommandError::Static(OUT_OF_MEMORY), out);
+        }
         // Clients that are redirected ask every node about all keys, also where one shard has them.
         let route = if redirects && !writes && spec.keys.is_empty() && self.router.len() == 1 {
             self.router.route_without_keys(spec, args)
@@ -549,7 +552,7 @@ impl<'s> Dispatcher<'s> {
     pub(super) fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let max = self.server.limits.memory_max_bytes.load(Ordering::Relaxed);
         // The shard's leader may have a limit although this node has none.
-        (max > 0 || self.server.cluster.is_some())
+        (max > 0 || self.server.counters.budget.is_active() || self.server.cluster.is_some())
             && batches.add_growth(spec.growth.bytes(args)) >= crate::limits::BATCH_GROWTH_MAX_BYTES
     }
 

@@ -16,6 +16,7 @@ use crate::cluster::forward;
 use crate::cluster::merge::{Part, error_of_write, merge};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::router::{Router, Split};
+use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandSpec, Handler};
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
@@ -123,6 +124,9 @@ async fn submit(
     // Reads alone would make an empty log entry.
     if batch.is_read_only() || shard.executes_alone(batch) {
         return State::Elsewhere;
+    }
+    if shard.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {
+        return State::Refused(OUT_OF_MEMORY);
     }
     if want_ends {
         batch.want_ends();

@@ -23,6 +23,7 @@ use super::transaction::{Block, Exec, OfShard, Queued, Transaction, WatchList, s
 use crate::clock;
 use crate::cluster::ask;
 use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route};
+use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find_subcommand, keys_of};
 use crate::limits::TRANSACTION_MAX_BYTES;
 use crate::resp::{Protocol, Reply, ReplyBuffer};
@@ -361,9 +362,14 @@ impl Dispatcher<'_> {
                 return Some(abort_because(&error));
             }
         }
+        let commands = transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
+        let budget = &self.server.counters.budget;
+        if budget.has_full_keyspace()
+            && commands.clone().zip(&plan.databases).any(|(it, &db)| budget.refuses(it.spec, db, &it.borrowed()))
+        {
+            return Some(abort_because(&CommandError::Static(OUT_OF_MEMORY)));
+        }
         if self.server.limits.redirects.load(Ordering::Relaxed) {
-            let commands =
-                transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
             let mut keyed = commands.zip(&plan.databases).filter(|(queued, _)| !queued.spec.keys.is_empty());
             return keyed.find_map(|(queued, &db)| {
                 let args = queued.borrowed();

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
+use super::access;
 use super::blob::Blob;
+use super::census::{Census, GROUP, GROUPS, Prefixes};
 use super::dense::{hash_of, record_bytes};
 use super::expiry::{Due, ExpiryIndex};
 use super::quicklist::Quicklist;
 use super::record::{self, Payload, Record};
 use super::slot_table::{Large, SlotTable, field_due};
 use super::snapshot::Part;
+use crate::types::eviction::Amount;
 use crate::types::rng::Rng;
 use crate::types::{SLOT_COUNT, Slot, UnixMs};
 
 const SLOTS: usize = SLOT_COUNT as usize;
-/// Slots that share one word of the bitmap and one count of keys.
-const GROUP: usize = 64;
-const GROUPS: usize = SLOTS / GROUP;
 
 /// How often [`Database::random`] draws before it looks for any live key.
 const RANDOM_TRIES: usize = 100;
@@ -51,12 +51,13 @@ pub(super) struct Database {
     field_expiries: ExpiryIndex<Due>,
     /// Approximate bytes of all keys and values.
     bytes: usize,
+    census: Census,
     /// Snapshots that still want the slots as they were.
     frozen: Vec<Arc<Part>>,
 }
 
 impl Database {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(prefixes: Prefixes) -> Self {
         Self {
             slots: (0..SLOTS).map(|_| None).collect(),
             occupied: [0; GROUPS],
@@ -66,6 +67,7 @@ impl Database {
             expiries: ExpiryIndex::default(),
             field_expiries: ExpiryIndex::default(),
             bytes: 0,
+            census: Census::new(prefixes),
             frozen: Vec::new(),
         }
     }
@@ -86,6 +88,21 @@ impl Database {
     pub(super) fn bytes(&self) -> usize {
         let due = self.expiries.bytes() + self.field_expiries.bytes();
         size_of::<Self>() + SLOTS * size_of::<usize>() + self.bytes + due
+    }
+
+    /// All keys, without the indexes of expiries.
+    pub(super) fn amount(&self) -> Amount {
+        Amount { keys: self.keys, bytes: self.bytes as u64 }
+    }
+
+    /// The keys by class.
+    pub(super) fn census(&self) -> &Census {
+        &self.census
+    }
+
+    /// Number of keys in a group of slots.
+    pub(super) fn keys_in_group(&self, group: usize) -> u32 {
+        self.group_keys[group]
     }
 
     /// The earliest expiry.
@@ -249,10 +266,11 @@ impl Database {
                 (Payload::Large(table.add_large(large)), bytes)
             }
         };
-        let blob = record::create(key, expires_at, payload, clock);
+        let blob = record::create(key, expires_at, payload, access::first(clock));
         let bytes = record_bytes(&blob) + large_bytes;
         table.table.push(hash, blob);
         self.note_added(slot, bytes);
+        self.census.add(slot, key, expires_at.is_some(), bytes);
         self.change_expiry((slot, hash, key), None, expires_at);
         self.change_field_expiry((slot, hash, key), None, fields_due);
     }
@@ -277,6 +295,7 @@ impl Database {
         let expires_at = Record::of(&blob).expires_at();
         table.table.push(hash, blob);
         self.note_added(slot, bytes);
+        self.census.add(slot, key, expires_at.is_some(), bytes);
         self.change_expiry((slot, hash, key), None, expires_at);
         self.change_field_expiry((slot, hash, key), None, fields_due);
         true
@@ -291,8 +310,16 @@ impl Database {
         let before = list.bytes();
         list.extend(*more);
         let after = list.bytes();
-        self.bytes = self.bytes - before + after;
+        self.note_resized(slot, position, before, after);
         Extended::Done
+    }
+
+    #[inline]
+    fn note_resized(&mut self, slot: Slot, position: usize, bytes_before: usize, bytes_after: usize) {
+        self.bytes = self.bytes - bytes_before + bytes_after;
+        let record = self.record(slot, position);
+        let class = self.census.class_of(record.key(), record.expires_at().is_some());
+        self.census.resize(class, bytes_before, bytes_after);
     }
 
     fn note_added(&mut self, slot: Slot, bytes: usize) {
@@ -336,9 +363,12 @@ impl Database {
             }
         };
         let blob = table.table.blob_mut(position);
+        let clock = access::next(blob.clock(), clock);
         record::replace(blob, key, expires_at, payload, clock);
         added += record_bytes(blob);
         self.bytes = self.bytes - freed + added;
+        self.census.remove(slot, key, old_expires_at.is_some(), freed);
+        self.census.add(slot, key, expires_at.is_some(), added);
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
         self.change_field_expiry((slot, hash, key), old_fields_due, fields_due);
     }
@@ -351,20 +381,22 @@ impl Database {
         expires_at: Option<UnixMs>,
     ) {
         let table = self.slot_mut(slot).as_mut().expect("the position was found");
+        let freed = table.key_bytes(&table.table.entries()[position]);
         let blob = table.table.blob_mut(position);
         let old = Record::of(blob);
         let old_expires_at = old.expires_at();
         let new = record::create(key, expires_at, old.payload(), blob.clock());
-        let freed = record_bytes(blob);
-        let added = record_bytes(&new);
+        let added = freed - record_bytes(blob) + record_bytes(&new);
         *blob = new;
         self.bytes = self.bytes - freed + added;
+        self.census.remove(slot, key, old_expires_at.is_some(), freed);
+        self.census.add(slot, key, expires_at.is_some(), added);
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
     }
 
     /// Notes an access of the key at `position`.
     pub(super) fn touch(&self, slot: Slot, position: usize, clock: u32) {
-        self.slot(slot).expect("the position was found").table.entries()[position].set_clock(clock);
+        access::touch(&self.slot(slot).expect("the position was found").table.entries()[position], clock);
     }
 
     /// Changes a large value in place and answers what `change` did.
@@ -377,12 +409,12 @@ impl Database {
         change: impl FnOnce(&mut Large) -> T,
     ) -> T {
         let table = self.slot_mut(slot).as_mut().expect("the position was found");
-        table.table.entries()[position].set_clock(clock);
+        access::touch(&table.table.entries()[position], clock);
         let large = table.large_mut(index);
         let (freed, old_fields_due) = (large.bytes(), field_due(large));
         let result = change(large);
         let (added, fields_due) = (large.bytes(), field_due(large));
-        self.bytes = self.bytes - freed + added;
+        self.note_resized(slot, position, freed, added);
         if old_fields_due != fields_due {
             let key = self.record(slot, position).key().to_vec();
             self.change_field_expiry((slot, hash_of(&key), &key), old_fields_due, fields_due);
@@ -419,6 +451,7 @@ impl Database {
         self.keys -= 1;
         self.bytes -= freed;
         let key = Record::of(&blob).key();
+        self.census.remove(slot, key, expires_at.is_some(), freed);
         self.change_expiry((slot, hash, key), expires_at, None);
         self.change_field_expiry((slot, hash, key), fields_due, None);
         (blob, large)

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Bound;
 
+use super::blob::Blob;
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
 use super::expiry::DUE_BYTES;
@@ -13,7 +14,7 @@ use super::record::{Payload, Record};
 use super::slot_table::{Large, SlotTable};
 use super::sorted::SortedSet;
 use super::{
-    HashEngine, HashFields, INLINE_EDITED_MAX_BYTES, INLINE_MAX_BYTES, clock_of, compact, database_mut, hashes,
+    HashEngine, HashFields, INLINE_EDITED_MAX_BYTES, INLINE_MAX_BYTES, access, clock_of, compact, database_mut, hashes,
     small_set,
 };
 use crate::storage::field_expiry::FieldExpiryEngine;
@@ -49,6 +50,12 @@ enum View<'a> {
 }
 
 impl<'a> Found<'a> {
+    /// The memory of the record.
+    #[inline]
+    pub(super) fn blob(self) -> &'a Blob {
+        &self.table.table.entries()[self.position]
+    }
+
     #[inline]
     fn view(self, now: UnixMs) -> View<'a> {
         match self.record.payload() {
@@ -150,7 +157,7 @@ impl HashEngine {
     pub(super) fn looked_up(&self, at: Address<'_>, now: UnixMs) -> Option<Found<'_>> {
         let found = self.live(at, now)?;
         if at.touch {
-            found.table.table.entries()[found.position].set_clock(clock_of(now));
+            access::touch(found.blob(), clock_of(now));
         }
         Some(found)
     }
@@ -253,22 +260,18 @@ impl Engine for HashEngine {
     fn memory_usage(&self, at: Address<'_>, _samples: usize, now: UnixMs) -> StorageResult<Option<usize>> {
         Ok(self.live(at, now).map(|found| {
             let expiry = found.record.expires_at().map_or(0, |_| DUE_BYTES);
-            found.table.key_bytes(&found.table.table.entries()[found.position]) + expiry
+            found.table.key_bytes(found.blob()) + expiry
         }))
     }
 
     fn idle_seconds(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<u64>> {
-        Ok(self.live(at, now).map(|found| match found.table.table.entries()[found.position].clock() {
-            // Never accessed at a known time.
-            0 => 0,
-            clock => u64::from(clock_of(now).saturating_sub(clock)),
-        }))
+        Ok(self.live(at, now).map(|found| access::idle_seconds(found.blob().clock(), clock_of(now)).into()))
     }
 
     #[inline]
     fn touch(&self, at: Address<'_>, now: UnixMs) {
         if let Some(found) = self.found(at) {
-            found.table.table.entries()[found.position].set_clock(clock_of(now));
+            access::touch(found.blob(), clock_of(now));
         }
     }
 
@@ -361,6 +364,7 @@ impl Engine for HashEngine {
         let hash = hash_of(at.key);
         let Some(position) = self.live_position(at, hash, now) else { return Ok(false) };
         let database = database_mut(&mut self.databases, at.db);
+        database.touch(at.slot, position, clock_of(now));
         if database.record(at.slot, position).expires_at() != expires_at {
             database.set_expiry((at.slot, hash, at.key), position, expires_at);
         }
@@ -395,7 +399,7 @@ impl Engine for HashEngine {
                 let pairs: Vec<(&[u8], &[u8])> =
                     fields.iter().map(|(field, value)| (field.as_slice(), value.as_slice())).collect();
                 // Nothing is at the key, so the time only sets its clock.
-                hashes::set(self, at, hash, &pairs, FieldExpiry::Clear, UnixMs(i64::from(clock) * 1000))?;
+                hashes::set(self, at, hash, &pairs, FieldExpiry::Clear, access::time_of(clock))?;
                 let database = database_mut(&mut self.databases, at.db);
                 if let (Some(position), Some(_)) = (database.find(at.slot, hash, at.key), expires_at) {
                     database.set_expiry((at.slot, hash, at.key), position, expires_at);

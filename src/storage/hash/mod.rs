@@ -18,6 +18,7 @@
 //! | `slot_table` | the keys of a slot |
 //! | `expiry` | keys in order of expiry |
 //! | `database` | the slots of a database, its counts, and the gate that all changes pass |
+//! | `access`, `census`, `sampling` | for eviction: access clocks, counts of keys by class, samples |
 //! | `engine` | the [`Engine`](super::Engine) interface |
 //! | `hashes` | its writes of hashes |
 //! | `list_view`, `lists` | lists: the small form and the read view; the writes |
@@ -41,8 +42,10 @@
 //! Each process hashes with a secret of its own, and nothing of this follows from the hashes: what expires in one
 //! millisecond goes in the order of `expiry::Turn` and of the names.
 
+mod access;
 #[allow(unsafe_code, reason = "a header and bytes behind one thin pointer; see the module")]
 mod blob;
+mod census;
 mod chunk;
 mod compact;
 mod compact_zset;
@@ -60,6 +63,7 @@ mod prefetch;
 mod quicklist;
 mod ranking;
 mod record;
+mod sampling;
 mod set_members;
 mod sets;
 #[allow(unsafe_code, reason = "hands out memory; see the module")]
@@ -75,17 +79,22 @@ mod tests;
 mod transfer;
 mod zsets;
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+pub use access::{Tracking, counts_accesses, track_accesses};
 pub use chunk::snapshot_bytes;
 pub use fields::HashFields;
 pub use list_view::ListElements;
+pub use sampling::{KeyClass, Sample};
 pub use set_members::SetMembers;
 pub use slab::idle_bytes;
 pub use snapshot::{HashSnapshot, SlotCursor};
 pub use sorted::SortedSet;
 pub(in crate::storage) use stream::MemoryStream;
 
+use self::access::clock_of;
+use self::census::Prefixes;
 use self::database::Database;
 use self::snapshot::Part;
 use super::{EncodingSettings, StorageResult};
@@ -102,13 +111,34 @@ const INLINE_MAX_BYTES: usize = 16 * 1024;
 const INLINE_EDITED_MAX_BYTES: usize = 256;
 
 /// Databases by number.
-type Databases = Vec<Option<Box<Database>>>;
+#[derive(Default)]
+struct Databases {
+    by_number: Vec<Option<Box<Database>>>,
+    /// The prefixes that each of them meters.
+    prefixes: Prefixes,
+}
+
+impl Deref for Databases {
+    type Target = Vec<Option<Box<Database>>>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        &self.by_number
+    }
+}
+
+impl DerefMut for Databases {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.by_number
+    }
+}
 
 /// The hash engine of one shard.
 pub struct HashEngine {
     databases: Databases,
     encoding: EncodingSettings,
-    /// Time of the last write, for keys that come without one. In seconds.
+    /// Time of the last write, for keys that come without one. See `access`.
     clock: u32,
     /// Room to build compact hashes in.
     scratch: Vec<u8>,
@@ -117,7 +147,7 @@ pub struct HashEngine {
 impl HashEngine {
     /// An empty engine.
     pub fn new(encoding: EncodingSettings) -> Self {
-        Self { databases: Vec::new(), encoding, clock: 0, scratch: Vec::new() }
+        Self { databases: Databases::default(), encoding, clock: 0, scratch: Vec::new() }
     }
 
     /// The thresholds of the compact encodings.
@@ -153,7 +183,7 @@ impl HashEngine {
     /// `Corrupt` when the bytes are not a chunk or name a key that is there already; keys before
     /// the damage are there then.
     pub fn load_chunk(&mut self, chunk: &[u8]) -> StorageResult<()> {
-        chunk::load(chunk, self.clock, &mut self.databases)
+        chunk::load(chunk, access::first(self.clock), &mut self.databases)
     }
 
     /// Number of keys in a slot of a database, expired ones included.
@@ -179,13 +209,7 @@ fn database_mut(databases: &mut Databases, db: Db) -> &mut Database {
     if databases.len() <= index {
         databases.resize_with(index + 1, || None);
     }
-    databases[index].get_or_insert_with(|| Box::new(Database::new()))
-}
-
-/// A time as access clocks count it: in seconds since the epoch.
-#[inline]
-fn clock_of(now: UnixMs) -> u32 {
-    u32::try_from(now.0.max(0) / 1000).unwrap_or(u32::MAX)
+    databases.by_number[index].get_or_insert_with(|| Box::new(Database::new(Arc::clone(&databases.prefixes))))
 }
 
 /// Frees something on another thread.

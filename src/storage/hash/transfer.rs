@@ -3,7 +3,6 @@
 //! Encodings have a history: a string that was edited stays `raw`, and a collection that shrank keeps its table. So values
 //! are not taken apart and made anew, as they are where they go to another engine.
 
-use super::HashEngine;
 use super::database::NewValue;
 use super::database_mut;
 use super::dense::hash_of;
@@ -12,6 +11,7 @@ use super::record::{self, Payload, Record};
 use super::set_members::LargeSet;
 use super::slot_table::Large;
 use super::sorted::{LargeZset, SortedSet};
+use super::{HashEngine, access};
 use crate::storage::{Address, Engine, Expiry, StorageResult};
 use crate::types::UnixMs;
 
@@ -27,6 +27,9 @@ impl HashEngine {
             None => NewValue::Inline(record.payload()),
         };
         self.put_value(to, expiry(record.expires_at()), value, now);
+        if let Some(moved) = self.live(to, now) {
+            moved.blob().set_clock(access::next(blob.clock(), self.clock));
+        }
         true
     }
 

@@ -77,6 +77,9 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
             call.integer(matched.into())
         }
         ("STRUCTSIZE", 2) => inspect::structsize(call),
+        ("CLIENT-EVICTION", 2) if call.server.client_memory.is_limited() => {
+            Err(CommandError::Static("ERR clients are not kept in buckets here: CLIENT LIST shows their memory"))
+        }
         ("CLIENT-EVICTION", 2) => Err(CommandError::Static("ERR maxmemory-clients is disabled.")),
         ("QUICKLIST-PACKED-THRESHOLD", 3) => quicklist_packed_threshold(call),
         ("REPLYBUFFER", 4) => replybuffer(call),

@@ -29,14 +29,12 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     out.field("expired_subkeys", shard.expired_fields.load(Relaxed));
     out.field("expired_keys", shard.expired.load(Relaxed));
     out.field("expired_stale_perc", "0.00");
-    out.zeros(&[
-        "expired_time_cap_reached_count",
-        "expire_cycle_cpu_milliseconds",
-        "evicted_keys",
-        "evicted_clients",
-        "total_eviction_exceeded_time",
-        "current_eviction_exceeded_time",
-    ]);
+    out.zeros(&["expired_time_cap_reached_count", "expire_cycle_cpu_milliseconds"]);
+    let (exceeded, exceeded_now) = shard.budget.time_exceeded();
+    out.field("evicted_keys", shard.budget.evicted_keys.load(Relaxed));
+    out.field("evicted_clients", stats.evicted_clients.load(Relaxed));
+    out.field("total_eviction_exceeded_time", exceeded.as_millis());
+    out.field("current_eviction_exceeded_time", exceeded_now.as_millis());
     out.field("keyspace_hits", shard.hits.load(Relaxed));
     out.field("keyspace_misses", shard.misses.load(Relaxed));
     out.field("pubsub_channels", server.pubsub.count(Subscription::Channel));

@@ -140,12 +140,16 @@ pub(super) fn memory(out: &mut Writer, server: &Server) {
         out.field(ratio_name, format_args!("{ratio:.2}"));
         out.field(bytes_name, bytes);
     }
-    out.zeros(&[
-        "mem_not_counted_for_evict",
-        "mem_replication_backlog",
-        "mem_total_replication_buffers",
-        "mem_clients_slaves",
-    ]);
+    let budget = &server.counters.budget;
+    for (keyspace, [persistent, volatile]) in budget.keyspaces().iter().zip(budget.usage()) {
+        let (used, max) = (persistent + volatile, keyspace.limit.max_bytes);
+        out.field(
+            format_args!("mem_keyspace_{}", keyspace.name),
+            format_args!("keys={},used={},maxmemory={max}", used.keys, used.bytes),
+        );
+    }
+    out.field("mem_not_counted_for_evict", budget.uncounted_bytes(report.used, max));
+    out.zeros(&["mem_replication_backlog", "mem_total_replication_buffers", "mem_clients_slaves"]);
     out.field("mem_clients_normal", report.clients);
     out.zeros(&["mem_cluster_links"]);
     out.field("mem_aof_buffer", report.log_queue);

@@ -1,0 +1,389 @@
+//! The node's budget of memory: the data that its replicas hold, beside the limits of the node and of its keyspaces.
+//!
+//! Shards report their data after each entry. The budget then says whether keys are to be evicted, whether writers have to wait
+//! for that, and whether eviction cannot help. `docs/internals/memory.md` gives the reasons.
+//!
+//! Keyspaces are numbered by their positions. The number after the last stands for all other keys where it names a keyspace,
+//! and for the whole node where it names a *scope*, which is the set of keys that a limit bounds.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use smallvec::{SmallVec, smallvec};
+use tokio::sync::Notify;
+
+use crate::clock;
+use crate::command::{Access, CommandSpec, Databases, Flags, keys_of};
+use crate::limits::{EVICTION_HOLD, EVICTION_SLACK_MAX_BYTES, EVICTION_TIMEOUT};
+use crate::types::Db;
+use crate::types::eviction::{Amount, MeteredKeyspace, Policy};
+
+/// Memory beside the data counts when it has been in use for so long, and at the latest after twice that time.
+const OVERHEAD_WINDOW: Duration = Duration::from_secs(5);
+/// Eviction begins this part of a limit below it, so that writers seldom wait.
+const SLACK_DIVISOR: u64 = 256;
+
+/// For each keyspace its persistent keys, then its volatile keys.
+pub type Usage = SmallVec<[[Amount; 2]; 4]>;
+
+/// The state of one scope.
+#[derive(Clone, Copy, Default)]
+struct Scope {
+    /// Most bytes of data; 0 for no limit.
+    limit: u64,
+    /// Writers go on up to so many bytes while the data shrink to a limit that was lowered.
+    grace: u64,
+    /// The limit was lowered below the data, which have not reached it yet.
+    is_shrinking: bool,
+    /// The keys that no policy may evict exceed the limit.
+    is_exhausted: bool,
+}
+
+struct State {
+    usage: Usage,
+    /// By keyspace.
+    policies: Vec<Policy>,
+    scopes: Vec<Scope>,
+    /// The least memory beside the data in the last window and in this one, and when this one began.
+    overhead: ([u64; 2], Instant),
+    /// Writers wait until then for a follower that is far above its limit.
+    held_until: Option<Instant>,
+    over_since: Option<Instant>,
+    over_total: Duration,
+}
+
+/// A scope in which keys are to be evicted.
+pub struct Demand {
+    /// Its number.
+    pub scope: usize,
+    /// Eviction ends at so many bytes.
+    pub target_bytes: u64,
+    /// Writers wait above so many bytes.
+    pub ceiling_bytes: u64,
+    /// The node's data.
+    pub usage: Usage,
+    /// By keyspace; those outside the scope do not evict.
+    pub policies: Vec<Policy>,
+}
+
+/// The budget of a process.
+pub struct Budget {
+    keyspaces: Vec<MeteredKeyspace>,
+    state: Mutex<State>,
+    is_active: AtomicBool,
+    holds_writers: AtomicBool,
+    has_full_keyspace: AtomicBool,
+    /// Commands that may need memory are refused.
+    is_full: AtomicBool,
+    room: Notify,
+    /// Signalled when there may be a [`Demand`].
+    pub demanded: Notify,
+    /// Keys that this node's replicas have evicted.
+    pub evicted_keys: AtomicU64,
+}
+
+/// The bytes of a scope.
+pub fn bytes_in(usage: &Usage, scope: usize) -> u64 {
+    usage[keyspaces_in(usage, scope)].iter().flatten().map(|amount| amount.bytes).sum()
+}
+
+fn keyspaces_in(usage: &Usage, scope: usize) -> std::ops::RangeInclusive<usize> {
+    if scope + 1 == usage.len() { 0..=scope } else { scope..=scope }
+}
+
+/// The keys of a keyspace that a policy may evict.
+pub fn evictable(amounts: [Amount; 2], policy: Policy) -> Amount {
+    [false, true].into_iter().filter(|&it| policy.evicts(it)).map(|it| amounts[usize::from(it)]).sum()
+}
+
+fn slack_bytes(limit: u64) -> u64 {
+    (limit / SLACK_DIVISOR).min(EVICTION_SLACK_MAX_BYTES)
+}
+
+impl State {
+    fn evictable_bytes(&self, scope: usize) -> u64 {
+        keyspaces_in(&self.usage, scope).map(|it| evictable(self.usage[it], self.policies[it]).bytes).sum()
+    }
+
+    fn demands_eviction(&self, scope: usize) -> bool {
+        let limit = self.scopes[scope].limit;
+        limit > 0 && bytes_in(&self.usage, scope) > limit - slack_bytes(limit) && self.evictable_bytes(scope) > 0
+    }
+}
+
+impl Budget {
+    /// A budget without a limit of the node. The keyspaces are sorted by the length of their prefixes, longest first.
+    pub fn new(keyspaces: Vec<MeteredKeyspace>) -> Self {
+        let limits = keyspaces.iter().map(|keyspace| keyspace.limit.max_bytes).chain([0]);
+        let state = State {
+            usage: smallvec![Default::default(); keyspaces.len() + 1],
+            policies: vec![Policy::NoEviction; keyspaces.len() + 1],
+            scopes: limits.map(|limit| Scope { limit, ..Scope::default() }).collect(),
+            overhead: ([u64::MAX; 2], clock::instant()),
+            held_until: None,
+            over_since: None,
+            over_total: Duration::ZERO,
+        };
+        Self {
+            keyspaces,
+            state: Mutex::new(state),
+            is_active: AtomicBool::new(false),
+            holds_writers: AtomicBool::new(false),
+            has_full_keyspace: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
+            room: Notify::new(),
+            demanded: Notify::new(),
+            evicted_keys: AtomicU64::new(0),
+        }
+    }
+
+    /// The keyspaces that are counted apart.
+    pub fn keyspaces(&self) -> &[MeteredKeyspace] {
+        &self.keyspaces
+    }
+
+    /// The number of a key's keyspace.
+    pub fn keyspace_of(&self, db: Db, key: &[u8]) -> usize {
+        let position = self.keyspaces.iter().position(|it| it.db == db && key.starts_with(&it.prefix));
+        position.unwrap_or(self.keyspaces.len())
+    }
+
+    /// The policies in force, by keyspace.
+    pub fn policies(&self) -> Vec<Policy> {
+        self.state.lock().policies.clone()
+    }
+
+    /// The node's data.
+    pub fn usage(&self) -> Usage {
+        self.state.lock().usage.clone()
+    }
+
+    /// Is true if there is a limit of data, so that shards have to report after each entry.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Relaxed)
+    }
+
+    /// Is true if commands that may need memory are refused on this node.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Relaxed)
+    }
+
+    /// Is true if commands that may need memory have to wait for [`Self::room`].
+    #[inline]
+    pub fn holds_writers(&self) -> bool {
+        self.holds_writers.load(Relaxed)
+    }
+
+    /// Is true if such commands are refused in some keyspace.
+    #[inline]
+    pub fn has_full_keyspace(&self) -> bool {
+        self.has_full_keyspace.load(Relaxed)
+    }
+
+    /// Is true if a command may need memory in a keyspace that is full.
+    #[inline]
+    pub fn refuses(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+        spec.flags.has(Flags::DENYOOM) && self.has_full_keyspace() && self.writes_to_full_keyspace(spec, db, args)
+    }
+
+    #[cold]
+    fn writes_to_full_keyspace(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+        let db =
+            if let Databases::Destination(of) = spec.databases { of(db, u16::MAX, args).unwrap_or(db) } else { db };
+        let keys = keys_of(spec, args).unwrap_or_default();
+        let mut written = keys.iter().filter(|(_, access)| !matches!(access, Access::Read | Access::ReadMeta));
+        written.any(|&(index, _)| self.state.lock().scopes[self.keyspace_of(db, args[index])].is_exhausted)
+    }
+
+    /// Takes in a sample of the process's memory. `settings` answers `maxmemory` and `maxmemory-policy`; without a policy no
+    /// keyspace evicts either. It is asked under the lock, so that an old value never replaces a new one.
+    pub fn note_memory(&self, used_bytes: u64, settings: impl FnOnce() -> (u64, Option<Policy>)) {
+        let state = &mut *self.state.lock();
+        let (max_bytes, policy) = settings();
+        let own = self.keyspaces.iter().map(|keyspace| keyspace.limit.policy).chain([None]);
+        state.policies = own.map(|own| policy.map_or(Policy::NoEviction, |policy| own.unwrap_or(policy))).collect();
+        let node = self.keyspaces.len();
+        let data_bytes = bytes_in(&state.usage, node);
+        let ([before, least], since) = &mut state.overhead;
+        if since.elapsed() >= OVERHEAD_WINDOW {
+            (*before, *least, *since) = (*least, u64::MAX, clock::instant());
+        }
+        *least = used_bytes.saturating_sub(data_bytes).min(*least);
+        let evicts = state.policies.iter().any(|policy| policy.order().is_some());
+        let limit = if evicts { max_bytes - (max_bytes / 2).min(*before).min(*least) } else { 0 };
+        let scope = &mut state.scopes[node];
+        scope.is_shrinking |= scope.limit == 0 || limit + slack_bytes(limit) < scope.limit;
+        scope.limit = limit;
+        if limit == 0 {
+            self.is_full.store(max_bytes > 0 && used_bytes > max_bytes, Relaxed);
+        }
+        state.held_until.take_if(|until| *until <= clock::instant());
+        self.is_active.store(state.scopes.iter().any(|scope| scope.limit > 0), Relaxed);
+        self.judge(state);
+    }
+
+    /// Takes in that the data of a replica have changed. An empty list stands for no data.
+    pub fn note_usage(&self, before: &Usage, after: &Usage) {
+        let state = &mut *self.state.lock();
+        for (position, total) in state.usage.as_flattened_mut().iter_mut().enumerate() {
+            let of = |usage: &Usage| usage.as_flattened().get(position).copied().unwrap_or_default();
+            *total = *total + of(after) - of(before);
+        }
+        self.judge(state);
+    }
+
+    /// Takes in that eviction has freed bytes in a scope. While the data shrink to a lower limit, writers get half of them.
+    pub fn note_freed(&self, scope: usize, freed_bytes: u64) {
+        let state = &mut *self.state.lock();
+        let grace = bytes_in(&state.usage, scope) + freed_bytes / 2;
+        let scope = &mut state.scopes[scope];
+        if scope.is_shrinking {
+            scope.grace = if scope.grace == 0 {
+                grace
+            } else {
+                scope.grace.saturating_sub(freed_bytes / 2).clamp(1, grace.max(1))
+            };
+            self.judge(state);
+        }
+    }
+
+    /// Holds writers up for a short time on behalf of another node, or lets them go on.
+    pub fn hold_for_follower(&self, holds: bool) {
+        let state = &mut *self.state.lock();
+        state.held_until = holds.then(|| clock::instant() + EVICTION_HOLD);
+        self.judge(state);
+    }
+
+    fn judge(&self, state: &mut State) {
+        let (mut holds, mut is_over) = (state.held_until.is_some(), false);
+        for number in 0..state.scopes.len() {
+            let (bytes, evictable_bytes) = (bytes_in(&state.usage, number), state.evictable_bytes(number));
+            let scope = &mut state.scopes[number];
+            if scope.limit == 0 || bytes <= scope.limit {
+                *scope = Scope { limit: scope.limit, ..Scope::default() };
+            } else {
+                scope.is_exhausted = bytes - evictable_bytes > scope.limit;
+                holds |= !scope.is_exhausted && bytes > scope.grace;
+                is_over = true;
+            }
+            if state.demands_eviction(number) {
+                self.demanded.notify_one();
+            }
+        }
+        let (node, keyspaces) = state.scopes.split_last().expect("the node is a scope");
+        if node.limit > 0 {
+            self.is_full.store(node.is_exhausted, Relaxed);
+        }
+        self.has_full_keyspace.store(keyspaces.iter().any(|scope| scope.is_exhausted), Relaxed);
+        if self.holds_writers.swap(holds, Relaxed) && !holds {
+            self.room.notify_waiters();
+        }
+        if is_over || self.is_full() {
+            state.over_since.get_or_insert_with(clock::instant);
+        } else if let Some(since) = state.over_since.take() {
+            state.over_total += since.elapsed();
+        }
+    }
+
+    /// The eviction that a scope needs now.
+    pub fn demand(&self, scope: usize) -> Option<Demand> {
+        let state = self.state.lock();
+        let Scope { limit, grace, .. } = state.scopes[scope];
+        let inside = keyspaces_in(&state.usage, scope);
+        let policy = |(keyspace, &policy)| if inside.contains(&keyspace) { policy } else { Policy::NoEviction };
+        state.demands_eviction(scope).then(|| Demand {
+            scope,
+            target_bytes: limit - 2 * slack_bytes(limit),
+            ceiling_bytes: limit.max(grace),
+            usage: state.usage.clone(),
+            policies: state.policies.iter().enumerate().map(policy).collect(),
+        })
+    }
+
+    /// Waits until eviction has made room. Answers false if no key was evicted for [`EVICTION_TIMEOUT`].
+    pub async fn room(&self) -> bool {
+        let mut room = std::pin::pin!(self.room.notified());
+        while self.holds_writers() {
+            let evicted = self.evicted_keys.load(Relaxed);
+            if tokio::time::timeout(EVICTION_TIMEOUT, &mut room).await.is_ok() {
+                // It does not look again: quicker writers may have used up the room, and would do so each time.
+                break;
+            }
+            if evicted == self.evicted_keys.load(Relaxed) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The part of `used_bytes` that does not count towards `max_bytes`.
+    pub fn uncounted_bytes(&self, used_bytes: u64, max_bytes: u64) -> u64 {
+        let (state, node) = (self.state.lock(), self.keyspaces.len());
+        match state.scopes[node].limit {
+            0 => 0,
+            limit => used_bytes.saturating_sub(bytes_in(&state.usage, node) + max_bytes.saturating_sub(limit)),
+        }
+    }
+
+    /// The time above a limit: in all, and since that began last.
+    pub fn time_exceeded(&self) -> (Duration, Duration) {
+        let state = self.state.lock();
+        let current = state.over_since.map_or(Duration::ZERO, |since| since.elapsed());
+        (state.over_total + current, current)
+    }
+
+    /// Zeroes the counters.
+    pub fn reset(&self) {
+        self.evicted_keys.store(0, Relaxed);
+        let mut state = self.state.lock();
+        (state.over_total, state.over_since) = (Duration::ZERO, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::eviction::Order;
+
+    const POLICY: Option<Policy> = Some(Policy::Volatile(Order::Lru));
+
+    fn hold(budget: &Budget, persistent: u64, volatile: u64) -> (bool, bool) {
+        budget.note_usage(&budget.usage(), &smallvec![[persistent, volatile].map(|bytes| Amount { keys: 1, bytes })]);
+        (budget.holds_writers(), budget.is_full())
+    }
+
+    #[test]
+    fn writers_wait_as_long_as_eviction_can_help() {
+        let budget = Budget::new(Vec::new());
+        budget.note_memory(100, || (1000, POLICY));
+        assert_eq!(hold(&budget, 800, 100), (false, false));
+        assert_eq!(hold(&budget, 800, 101), (true, false));
+        assert_eq!(hold(&budget, 901, 100), (false, true));
+    }
+
+    #[test]
+    fn a_peak_of_other_memory_evicts_nothing_and_no_overhead_more_than_half() {
+        for (first_bytes, data_bytes) in [(100, 850), (1 << 30, 490)] {
+            let budget = Budget::new(Vec::new());
+            budget.note_memory(first_bytes, || (1000, POLICY));
+            hold(&budget, 0, data_bytes);
+            budget.note_memory(1 << 30, || (1000, POLICY));
+            assert!(budget.demand(0).is_none() && !budget.is_full());
+        }
+    }
+
+    #[test]
+    fn writers_go_on_while_the_data_shrink_to_a_lower_limit() {
+        let budget = Budget::new(Vec::new());
+        hold(&budget, 0, 9000);
+        budget.note_memory(9000, || (1000, POLICY));
+        assert_eq!(hold(&budget, 0, 8000), (true, false));
+        budget.note_freed(0, 1000);
+        assert_eq!(hold(&budget, 0, 8500), (false, false));
+        assert_eq!(hold(&budget, 0, 8501), (true, false));
+    }
+}

@@ -1,0 +1,223 @@
+//! The engine's part of eviction: the bytes of classes of keys, and samples of them.
+//!
+//! Sampling is systematic: it takes every n-th wanted key in the order of slots, from a random start. The census says how many
+//! wanted keys a slot has. So a few volatile keys among millions cost the look at their own slots only.
+
+use super::census::{Counts, GROUP, GROUPS};
+use super::database::Database;
+use super::expiry::DUE_BYTES;
+use super::record::Record;
+use super::{HashEngine, access};
+use crate::limits::EVICTION_LOOKS_MAX;
+use crate::storage::Address;
+use crate::types::eviction::{Amount, Order};
+use crate::types::rng::Rng;
+use crate::types::{Db, Slot, UnixMs};
+
+/// A prime above the length of any table. Steps of this width meet each position once, and not in the order of age.
+const SCATTER: u64 = 1_000_000_000_000_000_003;
+
+/// Keys of a database that have the same longest metered prefix, and all or none of which expire.
+#[derive(Clone, Copy)]
+pub struct KeyClass<'a> {
+    /// The database.
+    pub db: Db,
+    /// The prefix; empty for keys that have no metered one.
+    pub prefix: &'a [u8],
+    /// The keys expire.
+    pub is_volatile: bool,
+}
+
+/// A key that may be evicted.
+pub struct Sample<'a> {
+    /// Its database.
+    pub db: Db,
+    /// The key.
+    pub key: &'a [u8],
+    /// The memory that its eviction frees.
+    pub bytes: u64,
+    /// Keys of a higher rank are evicted first.
+    pub rank: u64,
+}
+
+impl HashEngine {
+    /// Counts the keys with these prefixes apart.
+    ///
+    /// # Panics
+    /// When the engine has had keys.
+    pub fn meter<'p>(&mut self, prefixes: impl Iterator<Item = &'p [u8]>) {
+        assert!(self.databases.is_empty(), "prefixes are metered from the first key on");
+        let mut prefixes: Vec<Vec<u8>> = prefixes.filter(|prefix| !prefix.is_empty()).map(<[u8]>::to_vec).collect();
+        // A prefix sorts before all that begin with it.
+        prefixes.sort_unstable_by(|one, other| other.cmp(one));
+        prefixes.dedup();
+        self.databases.prefixes = prefixes.into();
+    }
+
+    /// Visits each class with the amount of its keys.
+    pub fn for_each_class(&self, mut visit: impl FnMut(KeyClass<'_>, Amount)) {
+        for (db, database) in self.numbered() {
+            let classes = &database.census().classes;
+            let rest = database.amount() - classes.iter().map(|counts| counts.amount).sum();
+            let amounts = std::iter::once(rest).chain(classes[1..].iter().map(|counts| counts.amount));
+            for ((prefix, is_volatile), Amount { keys, bytes }) in database.census().meanings().zip(amounts) {
+                let bytes = bytes + keys * index_bytes(is_volatile);
+                visit(KeyClass { db, prefix, is_volatile }, Amount { keys, bytes });
+            }
+        }
+    }
+
+    /// Takes one of every `stride` keys of the wanted classes, and ranks them.
+    pub fn sample(
+        &self,
+        is_wanted: impl Fn(KeyClass<'_>) -> bool,
+        (order, stride): (Order, u64),
+        now: UnixMs,
+        mut rng: Rng,
+    ) -> Vec<Sample<'_>> {
+        let stride = stride.max(1);
+        let mut sampler = Sampler { order, stride, skip: rng.below(stride), now, rng, samples: Vec::new() };
+        for (db, database) in self.numbered() {
+            let classes =
+                database.census().meanings().map(|(prefix, is_volatile)| KeyClass { db, prefix, is_volatile });
+            sampler.walk(db, database, &classes.map(&is_wanted).collect::<Vec<_>>());
+        }
+        sampler.samples
+    }
+
+    /// The counter of a key's accesses, for `OBJECT FREQ`.
+    pub fn frequency(&self, at: Address<'_>, now: UnixMs) -> Option<u8> {
+        self.live(at, now).map(|found| access::frequency(found.blob().clock(), access::clock_of(now)))
+    }
+
+    /// Gives a key the history of accesses that RESTORE was told.
+    pub fn restore_accesses(&self, at: Address<'_>, now: UnixMs, idle_seconds: u64, frequency: Option<u8>) {
+        if let Some(found) = self.live(at, now) {
+            found.blob().set_clock(access::restored(access::clock_of(now), idle_seconds, frequency));
+        }
+    }
+
+    fn numbered(&self) -> impl Iterator<Item = (Db, &Database)> {
+        (0..).zip(self.databases.iter()).filter_map(|(number, database)| Some((Db(number), database.as_deref()?)))
+    }
+}
+
+/// Bytes that a key takes in the index of expiries.
+fn index_bytes(is_volatile: bool) -> u64 {
+    if is_volatile { DUE_BYTES as u64 } else { 0 }
+}
+
+struct Sampler<'a> {
+    order: Order,
+    stride: u64,
+    /// Wanted keys that are passed before the next sample.
+    skip: u64,
+    now: UnixMs,
+    rng: Rng,
+    samples: Vec<Sample<'a>>,
+}
+
+impl<'a> Sampler<'a> {
+    /// Samples a database. `wanted` has an answer for each class.
+    fn walk(&mut self, db: Db, database: &'a Database, wanted: &[bool]) {
+        let census = database.census();
+        // Class 0 has no counts, so the classes that are treated otherwise than it decide.
+        let others =
+            census.classes.iter().zip(wanted).filter(|(counts, it)| **it != wanted[0] && counts.amount.keys > 0);
+        let others: Vec<&Counts> = others.map(|(counts, _)| counts).collect();
+        let wanted_of = |all: u32, others: u32| u64::from(if wanted[0] { all - others } else { others });
+        let (first_group, mut looks) = (self.rng.below(GROUPS as u64) as usize, 0);
+        for group in (first_group..GROUPS).chain(0..first_group) {
+            let keys = wanted_of(database.keys_in_group(group), others.iter().map(|it| it.by_group[group]).sum());
+            if keys <= self.skip {
+                self.skip -= keys;
+                continue;
+            }
+            for slot in group * GROUP..(group + 1) * GROUP {
+                let Some(table) = database.slot(Slot(slot as u16)) else { continue };
+                let entries = table.table.entries();
+                let keys = wanted_of(entries.len() as u32, others.iter().map(|it| it.by_slot[slot]).sum());
+                let mut due = keys.saturating_sub(self.skip).div_ceil(self.stride);
+                self.skip = self.skip + due * self.stride - keys;
+                let length = entries.len() as u64;
+                let mut positions = (due > 0).then(|| scattered(length, &mut self.rng)).into_iter().flatten();
+                while due > 0
+                    && let Some(position) = positions.next()
+                {
+                    looks += 1;
+                    let blob = &entries[position];
+                    let record = Record::of(blob);
+                    let (key, is_volatile) = (record.key(), record.expires_at().is_some());
+                    if wanted[census.class_of(key, is_volatile)] {
+                        let bytes = table.key_bytes(blob) as u64 + index_bytes(is_volatile);
+                        let rank = self.rank(record, blob.clock());
+                        self.samples.push(Sample { db, key, bytes, rank });
+                        due -= 1;
+                        if looks >= EVICTION_LOOKS_MAX {
+                            return;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn rank(&mut self, record: Record<'_>, clock: u32) -> u64 {
+        let now = access::clock_of(self.now);
+        match self.order {
+            _ if record.is_expired(self.now) => u64::MAX,
+            Order::Lru => access::age(clock, now).into(),
+            Order::Lfu => (u64::from(!access::frequency(clock, now)) << 32) | u64::from(access::age(clock, now)),
+            Order::Random => self.rng.next_u64(),
+            Order::Ttl => record.expires_at().map_or(0, |at| at.0.abs_diff(i64::MAX)),
+        }
+    }
+}
+
+/// All positions below `length`, in an order that has nothing to do with the age of their records.
+fn scattered(length: u64, rng: &mut Rng) -> impl Iterator<Item = usize> + use<> {
+    let (start, step) = (rng.below(length), SCATTER % length);
+    (0..length).map(move |count| ((start + count * step) % length) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{EncodingSettings, Engine, Expiry};
+
+    const NOW: UnixMs = UnixMs(1_000_000);
+
+    #[test]
+    fn counts_and_samples_agree_with_the_keys_after_any_writes() {
+        let mut engine = HashEngine::new(EncodingSettings::default());
+        engine.meter([&b"a"[..], b"ab"].into_iter());
+        let mut rng = Rng::new(1);
+        for _ in 0..5000 {
+            let mut key = || format!("{}{}", ["a", "ab", "c", "a{t}", "{t}"][rng.below(5) as usize], rng.below(60));
+            let (key, other) = (key(), key());
+            let at = Address::new(Db(0), key.as_bytes());
+            let expires_at = (rng.below(2) == 0).then_some(UnixMs(2 * NOW.0));
+            let value = vec![b'v'; rng.below(400) as usize];
+            match rng.below(6) {
+                0 => engine.set_string(at, &value, expires_at.map_or(Expiry::Clear, Expiry::At), NOW),
+                1 => engine.edit_string(at, NOW, &mut |bytes| bytes.extend(&value)),
+                2 => engine.set_expiry(at, expires_at, NOW).map(drop),
+                3 => engine.transfer(at, Address::new(Db(1), other.as_bytes()), true, NOW).map(drop),
+                4 => engine.swap_db(Db(0), Db(1)),
+                _ => engine.remove(at, NOW).map(drop),
+            }
+            .unwrap();
+        }
+        let mut all_keys = 0;
+        engine.for_each_class(|class, amount| {
+            let is_it =
+                |it: KeyClass<'_>| (it.db, it.prefix, it.is_volatile) == (class.db, class.prefix, class.is_volatile);
+            let samples = engine.sample(is_it, (Order::Lru, 1), NOW, rng);
+            assert!(amount.keys > 0 && samples.iter().all(|sample| sample.key.starts_with(class.prefix)));
+            assert_eq!(samples.iter().map(|sample| Amount { keys: 1, bytes: sample.bytes }).sum::<Amount>(), amount);
+            assert!(engine.sample(is_it, (Order::Lru, 3), NOW, rng).len().abs_diff(samples.len() / 3) <= 1);
+            all_keys += amount.keys;
+        });
+        assert_eq!(all_keys, engine.len(Db(0)) + engine.len(Db(1)));
+    }
+}
