@@ -108,6 +108,7 @@ test-servers:
 	$(step) "databases that differ" tests/keyspaces/databases_that_differ
 	$(step) "lists of keyspaces that change" tests/keyspaces/lists_that_change
 	$(step) "RDB both ways" tests/rdb/run --cluster
+	$(step) "live import, MIGRATE, WAIT" tests/import/run
 	$(step) "damaged payloads" tests/rdb/corrupt
 	$(step) "eviction" tests/eviction/run
 	$(step) "robustness" tests/robustness/run

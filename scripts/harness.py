@@ -306,7 +306,7 @@ class Server:
     def command(self) -> list:
         """The command line."""
         if self.kind == "redis":
-            line = [*self.prefix, "redis-server", "--bind", HOST, "--daemonize", "no"]
+            line = [*self.prefix, self.program or "redis-server", "--bind", HOST, "--daemonize", "no"]
             defaults = {"save": ""}
         else:
             line = [*self.prefix, self.program or kvorum_binary(), "server"]

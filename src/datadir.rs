@@ -8,6 +8,7 @@
 //! | `CACHE` | only where nothing outlives the process (`appendonly no`): the data here may be deleted |
 //! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
 //! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/users.rs`) |
+//! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `BOOT` | the boot id of the machine at the last start |
 //! | `CLEAN` | only between a clean shutdown and the next start: the boot id of the machine |
 //!
@@ -36,6 +37,7 @@ const NODE_ID: &str = "node-id";
 const CLEAN: &str = "CLEAN";
 const CACHE: &str = "CACHE";
 const CLUSTER_ID: &str = "cluster-id";
+const IMPORT: &str = "IMPORT";
 const BOOT: &str = "BOOT";
 /// Everything that holds data.
 const DATA: [&str; 2] = ["log", "metadata"];
@@ -270,6 +272,23 @@ impl DataDir {
         fs::remove_file(&file).map_err(failed("remove", &file))?;
         sync_directory(&self.path)?;
         Ok((!boot_id.is_empty()).then_some(CleanMarker { boot_id }))
+    }
+
+    /// Is true if a live import has begun and not ended.
+    pub fn has_import(&self) -> Result<bool, DataDirError> {
+        Ok(read_line(&self.path.join(IMPORT))?.is_some())
+    }
+
+    /// Notes that a live import begins or has ended. Blocking.
+    pub fn note_import(&self, begins: bool) -> Result<(), DataDirError> {
+        if begins {
+            return write_file(&self.path, IMPORT, "a live import has not ended; keys may be missing");
+        }
+        let file = self.path.join(IMPORT);
+        if self.has_import()? {
+            fs::remove_file(&file).map_err(failed("remove", &file))?;
+        }
+        sync_directory(&self.path)
     }
 
     /// Marks a clean shutdown. The caller has synced everything else before.

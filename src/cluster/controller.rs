@@ -97,6 +97,7 @@ async fn round(
     let mut troubles = Vec::new();
     state.removed.iter().for_each(|gone| node.bus.forget(*gone));
     troubles.extend(levels::follow(node, state).await.err());
+    super::replication::follow(node);
     note_transit(node, state);
     replicas::follow(node, state);
     keyspaces::follow(server, node, state).await;

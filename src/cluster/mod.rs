@@ -21,6 +21,7 @@
 //! | `observer` | who is there and who leads, for this node and for the log |
 //! | [`ask`] | small questions between nodes, and changes of the metadata |
 //! | `clocks` | what time it is |
+//! | [`replication`] | the hold of a live import; the counts of WAIT |
 //! | `levels` | one feature level for all nodes |
 //! | `keyspaces` | one list of keyspaces for all nodes |
 //! | [`settings`] | settings that all nodes share |
@@ -70,6 +71,7 @@ pub mod records;
 mod recovery;
 pub mod remote_wait;
 mod replicas;
+pub mod replication;
 mod reports;
 pub mod ring;
 pub mod router;

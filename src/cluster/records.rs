@@ -51,6 +51,19 @@ pub fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
+/// A live import that holds the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ImportRecord {
+    /// The node that runs it.
+    pub node: NodeId,
+    /// The source's host.
+    pub host: String,
+    /// The source's port.
+    pub port: u16,
+    /// A Unix time before the copy began.
+    pub since_ms: i64,
+}
+
 /// A shard of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ShardRecord {

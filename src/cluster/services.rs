@@ -30,3 +30,5 @@ pub(super) const INVALIDATIONS: u8 = SERVICE_FIRST_FREE + 11;
 pub(super) const USERS: u8 = SERVICE_FIRST_FREE + 13;
 /// Offer keys, or evict them; see `evictor`.
 pub(super) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;
+/// Hold for an import, or sync your log; see `replication`.
+pub(super) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;

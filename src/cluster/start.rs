@@ -81,6 +81,7 @@ impl ClusterNode {
         publishing::serve(self);
         invalidations::serve(self);
         remote_wait::serve(self);
+        super::replication::serve(self);
         ask::serve(self);
         addresses::serve(self);
         membership::serve(self);

@@ -9,6 +9,7 @@
 //! | `keyspace/…`, `keyspaces` | lists of keyspaces, see `keyspaces` |
 //! | `acl/users` | the users of all nodes, see `users` |
 //! | `cluster/id` | the cluster's number, 16 bytes |
+//! | `cluster/import` | an [`ImportRecord`], during a live import |
 //! | `cluster/level` | the feature level in force, one byte; [`Level::FIRST`] when it is not there |
 //! | `cluster/paused` | nothing: no moves begin |
 //! | `cluster/replicas` | the replication factor; without it, the most replicas that a shard has |
@@ -30,7 +31,9 @@ use bincode::{Decode, Encode};
 
 use super::keyspace_records;
 use super::plan::{NodeView, ShardView, View, plan_leaders, plan_moves};
-use super::records::{Endpoint, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, ShardRecord};
+use super::records::{
+    Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, ShardRecord,
+};
 use super::ring::Ring;
 use crate::level::Level;
 use crate::storage::KeyspaceRules;
@@ -42,6 +45,7 @@ pub type Map = BTreeMap<String, Vec<u8>>;
 pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 
 const ID: &str = "cluster/id";
+pub(super) const IMPORT: &str = "cluster/import";
 const LEVEL: &str = "cluster/level";
 const PAUSED: &str = "cluster/paused";
 const REPLICAS: &str = "cluster/replicas";
@@ -78,6 +82,8 @@ pub struct ClusterState {
     pub jobs: BTreeMap<u64, Job>,
     /// An operator has said that no moves are to begin.
     pub is_paused: bool,
+    /// The live import, if one has not ended.
+    pub import: Option<ImportRecord>,
     /// All shards.
     pub shards: BTreeMap<ShardId, ShardRecord>,
     /// Shards that have had a leader. Their data are with their replicas: one that is empty has lost what it had, and
@@ -118,6 +124,7 @@ impl ClusterState {
         state.jobs = read_records(map, JOB)?;
         state.founded = prefixed(map, FOUNDED).map(|(name, _)| read_key(name, FOUNDED)).collect::<io::Result<_>>()?;
         state.removed = prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<_>>()?;
+        state.import = map.get(IMPORT).map(|value| crate::codec::decode(value)).transpose()?;
         state.is_paused = map.contains_key(PAUSED);
         state.replication_factor = match map.get(REPLICAS) {
             Some(value) => crate::codec::decode(value)?,

@@ -33,6 +33,13 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
             let end = if last < 0 { (args.len() + 1).saturating_sub(index(last)) } else { index(last) + 1 };
             (index(first), end, index(step), access)
         }
+        KeySpec::Keyword { word, from: ..0, access, .. } => {
+            // MIGRATE's keys behind the word stand in the place of its one key.
+            const FIRST_OPTION: usize = 6;
+            let Some(at) = keyword(word, args, FIRST_OPTION, false) else { return Ok(()) };
+            positions.clear();
+            (at + 1, args.len(), 1, access)
+        }
         KeySpec::Keyword { word, from, limit: 0, access } => {
             // An option: the last one counts, and there need be none.
             let first = keyword(word, args, index(from), true).map_or(args.len(), |at| at + 1);
@@ -65,6 +72,8 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
 fn keyword(word: &str, args: &[&[u8]], from: usize, last: bool) -> Option<usize> {
     /// Options of the commands that have keys behind words, and how many arguments belong to each.
     const OPTIONS: &[(&str, usize)] = &[
+        ("AUTH", 1),
+        ("AUTH2", 2),
         ("BLOCK", 1),
         ("BY", 1),
         ("COUNT", 1),

@@ -280,7 +280,10 @@ pub enum ServerCommand {
     Keyspace,
     Lastsave,
     Latency,
+    Lolwut,
     Memory,
+    Migrate,
+    Module,
     Monitor,
     Pfselftest,
     Multi,
@@ -292,6 +295,7 @@ pub enum ServerCommand {
     Quit,
     Readonly,
     Readwrite,
+    Replicaof,
     Reset,
     Role,
     Save,
@@ -306,6 +310,7 @@ pub enum ServerCommand {
     Unsubscribe,
     Unwatch,
     Wait,
+    Waitaof,
     Watch,
 }
 
@@ -484,7 +489,7 @@ pub enum KeySpec {
     Keyword {
         /// The word, in upper case.
         word: &'static str,
-        /// Index where the search for it begins.
+        /// Index where the search for it begins; negative from the end, as for MIGRATE only.
         from: i16,
         /// Keys are the first of so many equal parts of what is left; 0 for one key behind the last such word, if there
         /// is any.

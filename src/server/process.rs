@@ -11,6 +11,7 @@ use super::connection::clients::{Client, Clients};
 use super::connection::monitor::Monitors;
 use super::ending::Ends;
 use super::eviction::ClientMemory;
+use super::import::status::Import;
 use super::keyspaces::KnownKeyspaces;
 use super::memory;
 use super::registry::Registry;
@@ -170,6 +171,7 @@ pub struct Server {
     pub(super) rewriting: AtomicBool,
     /// The RDB files that were written.
     pub saves: Saves,
+    pub(super) import: Import,
     pause: Pause,
     pub(super) ends: Mutex<Ends>,
     pub(super) shutdown_asked: Notify,
@@ -216,6 +218,7 @@ impl Server {
             saving: AtomicBool::new(false),
             rewriting: AtomicBool::new(false),
             saves: Saves::new(clock::now().0, changes),
+            import: Import::default(),
             pause: Pause::default(),
             ends: Mutex::default(),
             shutdown_asked: Notify::new(),
@@ -229,6 +232,9 @@ impl Server {
     #[inline]
     pub fn write_refusal(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
         let is_over_memory = || self.counters.budget.is_full() || target.is_some_and(Target::is_over_memory_elsewhere);
+        if self.counters.import.is_held() && spec.flags.has(Flags::WRITE) {
+            return Some(CommandError::Static("READONLY You can't write against a read only replica."));
+        }
         if spec.flags.has(Flags::DENYOOM) && is_over_memory() {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }

@@ -16,6 +16,15 @@ pub(super) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<
             b"setuser" | b"getuser" | b"deluser" | b"dryrun" => shown[2..].fill(REDACTED),
             _ => return None,
         },
+        ServerCommand::Migrate => {
+            let mut at = 6;
+            while let Some(option) = args.get(at).filter(|option| !option.eq_ignore_ascii_case(b"keys")) {
+                let is = |word: &[u8]| option.eq_ignore_ascii_case(word);
+                let end = args.len().min(at + 1 + if is(b"auth2") { 2 } else { usize::from(is(b"auth")) });
+                shown[at + 1..end].fill(REDACTED);
+                at = end;
+            }
+        }
         ServerCommand::Hello => {
             let mut at = 2;
             while let Some(option) = args.get(at) {

@@ -169,6 +169,10 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     }
     let rules = Arc::new(settings.keyspace_rules());
     let counters = Arc::new(Counters::with_budget(Budget::new(rules.metered())));
+    if data_dir.has_import()? {
+        tracing::error!("an import was interrupted; clients cannot write until REPLICAOF begins it anew or ends it");
+        counters.import.set(Some(clock::now().0));
+    }
     let factory = ShardFactory {
         settings: Arc::clone(&settings),
         dir: settings.dir(),

@@ -227,7 +227,7 @@ pub(super) fn replica_of(_current: &str, asked: &str) -> Result<String, String> 
     match words.as_slice() {
         [] => Ok(String::new()),
         [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => Ok(String::new()),
-        _ => Err("replication is by raft; this server cannot follow a Redis server".to_owned()),
+        _ => Err("replication is by raft; the command REPLICAOF imports from a Redis server".to_owned()),
     }
 }
 

@@ -382,10 +382,10 @@ settings! {
         JemallocBgThread: "jemalloc-bg-thread", Kind::Bool, "yes", COMPAT;
         /// Server to replicate. Replication is by raft here, so only the empty text is accepted.
         Replicaof: "replicaof" | "slaveof", words(special::replica_of, "only the empty text"), "", COMPAT_START;
-        /// Password for the server to replicate.
-        Masterauth: "masterauth", Kind::String, "", COMPAT.sensitive();
-        /// User at the server to replicate.
-        Masteruser: "masteruser", Kind::String, "", COMPAT.sensitive();
+        /// Password at the source of a live import (REPLICAOF).
+        Masterauth: "masterauth", Kind::String, "", RUNTIME.sensitive();
+        /// User at the source of a live import.
+        Masteruser: "masteruser", Kind::String, "", RUNTIME.sensitive();
         /// Least number of replicas for writes. Here a quorum decides.
         MinReplicasToWrite: "min-replicas-to-write" | "min-slaves-to-write", SMALL_COUNT, "0", COMPAT;
         /// Seconds a replica counted by `min-replicas-to-write` may lag.
@@ -394,8 +394,8 @@ settings! {
         ReplBacklogSize: "repl-backlog-size", Kind::Bytes { min: 1, max: i64::MAX }, "1mb", COMPAT;
         /// Seconds Redis keeps the backlog without replicas.
         ReplBacklogTtl: "repl-backlog-ttl", COUNT, "3600", COMPAT;
-        /// Seconds after which Redis gives up a replication link.
-        ReplTimeout: "repl-timeout", Kind::Int { min: 1, max: INT_MAX }, "60", COMPAT;
+        /// Seconds that a live import waits for a silent source, and REPLICAOF NO ONE for the import.
+        ReplTimeout: "repl-timeout", Kind::Int { min: 1, max: INT_MAX }, "60", RUNTIME;
         /// Seconds between Redis's pings to replicas.
         ReplPingReplicaPeriod: "repl-ping-replica-period" | "repl-ping-slave-period",
             Kind::Int { min: 1, max: INT_MAX }, "10", COMPAT;

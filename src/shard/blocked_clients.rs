@@ -319,6 +319,11 @@ impl Shard {
         if keys.is_empty() || !self.blocked.any() {
             return true;
         }
+        if self.counters.import.is_held() {
+            // A pop would take an element that the source still has.
+            self.blocked.retry.store(true, Ordering::Relaxed);
+            return true;
+        }
         let shared = self.shared();
         let store = self.replica();
         let now = self.read_time(clock::now());
@@ -391,7 +396,7 @@ impl Shard {
     /// Serves who waits for keys that a batch, which has just gone into the queue, pushes to.
     pub(super) fn serve_behind(&self, batch: &CommandBatch) {
         let mut pushes: VecDeque<Push> = batch.pushes().into();
-        if pushes.is_empty() {
+        if pushes.is_empty() || self.counters.import.is_held() {
             return;
         }
         let mut state = self.blocked.state.lock();

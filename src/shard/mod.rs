@@ -322,7 +322,8 @@ impl Shard {
     #[inline]
     fn entry_time(&self, now: UnixMs) -> UnixMs {
         let applied = UnixMs(self.applied_now.load(Ordering::Relaxed));
-        if clock::is_known() { now.max(applied) } else { self.time_since(applied, now) }
+        let now = if clock::is_known() { now } else { self.time_since(applied, now) };
+        now.min(self.counters.import.latest()).max(applied)
     }
 
     /// A time, or that of the last applied entry if that is later.

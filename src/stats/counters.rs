@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use super::budget::Budget;
 use super::errors::ErrorStats;
+use super::import_hold::ImportHold;
 use super::slowlog::{Origin, SlowLog};
 use crate::command::{CommandOutcome, CommandSpec, table};
 use crate::types::rng::Rng;
@@ -78,6 +79,8 @@ pub struct Counters {
     subcommands: Box<[Box<[CommandStats]>]>,
     /// Errors answered.
     pub errors: ErrorStats,
+    /// The hold of a live import.
+    pub import: ImportHold,
     /// Whether durations are counted (`latency-tracking`).
     track_latency: AtomicBool,
     /// The data in memory, beside their limits.
@@ -126,6 +129,7 @@ impl Default for Counters {
                 .map(|spec| spec.subcommands.iter().map(|_| CommandStats::default()).collect())
                 .collect(),
             errors: ErrorStats::default(),
+            import: ImportHold::default(),
             track_latency: AtomicBool::new(true),
             budget: Budget::new(Vec::new()),
             hits: AtomicU64::default(),

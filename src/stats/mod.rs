@@ -5,6 +5,7 @@
 pub mod budget;
 pub mod counters;
 pub mod errors;
+pub mod import_hold;
 pub mod latency;
 pub mod process;
 pub mod slowlog;

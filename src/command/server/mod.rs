@@ -7,6 +7,7 @@ mod connection;
 mod diagnosis;
 mod process;
 mod pubsub;
+mod tools;
 mod transactions;
 
 pub(super) use acl::COMMANDS as ACL_COMMANDS;
@@ -15,4 +16,5 @@ pub(super) use connection::COMMANDS as CONNECTION_COMMANDS;
 pub(super) use diagnosis::COMMANDS as DIAGNOSIS_COMMANDS;
 pub(super) use process::COMMANDS as PROCESS_COMMANDS;
 pub(super) use pubsub::COMMANDS as PUBSUB_COMMANDS;
+pub(super) use tools::COMMANDS as TOOL_COMMANDS;
 pub(super) use transactions::COMMANDS as TRANSACTION_COMMANDS;

@@ -82,7 +82,8 @@ fn indexes_are_positions() {
 #[test]
 fn writes_are_those_that_the_store_runs_as_writes() {
     for spec in all() {
-        let writes = matches!(spec.handler, Handler::Write(_));
+        // The server writes for MIGRATE.
+        let writes = matches!(spec.handler, Handler::Write(_)) || spec.name == "MIGRATE";
         assert_eq!(spec.flags.has(Flags::WRITE), writes, "{}", spec.name);
         assert!(!(writes && spec.flags.has(Flags::READONLY)), "{}", spec.name);
         let reads_keys = matches!(spec.handler, Handler::Read(_)) && spec.subcommands.is_empty();
@@ -221,6 +222,8 @@ fn keys_are_found() {
         [(1, Access::Read), (8, Access::Overwrite)]
     );
     assert_eq!(keys_in("xgroup create a g 0"), [(2, Access::Insert)]);
+    assert_eq!(keys_in("migrate h 1 a 0 0 auth keys"), [(3, Access::Take)]);
+    assert_eq!(keys_in("migrate h 1  0 0 auth2 keys keys keys a"), [(10, Access::Take)]);
     assert_eq!(keys_in("object help"), []);
     assert_eq!(keys_in("ping"), []);
 }

@@ -1,9 +1,9 @@
 //! Small commands about the server.
 
 use super::call::{Call, DONE, Executed};
-use super::client;
 use crate::clock;
 use crate::command::CommandError;
+use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 
 /// `TIME`
 pub(super) fn time(call: &mut Call<'_>) -> Executed {
@@ -16,25 +16,25 @@ pub(super) fn time(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `ROLE`: a master without replicas in Redis's sense, whose offset is the applied log index.
-pub(super) fn role(call: &mut Call<'_>) -> Executed {
-    let offset = call.server.applied_total();
-    let mut reply = call.reply();
-    reply.array(3);
-    reply.bulk(b"master");
-    reply.integer(i64::try_from(offset).unwrap_or(i64::MAX));
-    reply.array(0);
-    DONE
+/// `LOLWUT [VERSION version]`: two of three are a quorum.
+pub(super) fn lolwut(call: &mut Call<'_>) -> Executed {
+    const RAFT: &str = "  \\o/ \\o/  o\n __|___|__/|\\__\n~(_)(_)(_)(_)(_)~";
+    if call.args.len() > 2 && call.is_word(1, "version") {
+        call.integer_at(2)?;
+    }
+    call.text(&format!("{RAFT}\nkvorum {KVORUM_VERSION}, Redis ver. {REDIS_VERSION}\n"))
 }
 
-/// `WAIT numreplicas timeout`: the connection's writes are on a majority by now, so that certainly this many other
-/// nodes have them.
-pub(super) fn wait(call: &mut Call<'_>) -> Executed {
-    call.integer_at(1)?;
-    client::timeout_ms(call.args[2])?;
-    let state = call.server.cluster.as_ref().and_then(|cluster| cluster.state());
-    let replicas = state.iter().flat_map(|state| state.shards.values()).map(|shard| shard.replicas.len());
-    call.integer(replicas.min().unwrap_or(1) as i64 / 2)
+/// `MODULE subcommand …`
+pub(super) fn module(call: &mut Call<'_>) -> Executed {
+    match call.subcommand().as_str() {
+        "HELP" => call.help("MODULE"),
+        "LIST" => {
+            call.reply().array(0);
+            DONE
+        }
+        _ => Err(CommandError::Static("ERR kvorum has no modules and loads none")),
+    }
 }
 
 /// `PFSELFTEST`

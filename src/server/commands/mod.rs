@@ -25,9 +25,11 @@ mod keyspace;
 mod latency;
 mod memory;
 mod memory_report;
+mod migrate;
 mod misc;
 mod persistence;
 mod pubsub;
+mod replication;
 mod slowlog;
 mod transaction;
 
@@ -71,7 +73,10 @@ pub fn execute(
         ServerCommand::Keyspace => keyspace::keyspace(call),
         ServerCommand::Lastsave => persistence::lastsave(call),
         ServerCommand::Latency => latency::latency(call),
+        ServerCommand::Lolwut => misc::lolwut(call),
         ServerCommand::Memory => memory::memory(call),
+        ServerCommand::Migrate => migrate::migrate(call),
+        ServerCommand::Module => misc::module(call),
         ServerCommand::Monitor => connection::monitor(call),
         ServerCommand::Pfselftest => misc::pfselftest(call),
         ServerCommand::Ping => connection::ping(call),
@@ -82,8 +87,9 @@ pub fn execute(
         ServerCommand::Quit => connection::quit(call),
         ServerCommand::Readonly => cluster::readonly(call),
         ServerCommand::Readwrite => cluster::readwrite(call),
+        ServerCommand::Replicaof => replication::replicaof(call),
         ServerCommand::Reset => connection::reset(call),
-        ServerCommand::Role => misc::role(call),
+        ServerCommand::Role => replication::role(call),
         ServerCommand::Save => persistence::save(call),
         ServerCommand::Select => connection::select(call),
         ServerCommand::Shutdown => persistence::shutdown(call),
@@ -94,7 +100,8 @@ pub fn execute(
         ServerCommand::Sunsubscribe => pubsub::unsubscribe(call, Subscription::ShardChannel),
         ServerCommand::Time => misc::time(call),
         ServerCommand::Unsubscribe => pubsub::unsubscribe(call, Subscription::Channel),
-        ServerCommand::Wait => misc::wait(call),
+        ServerCommand::Wait => replication::wait(call),
+        ServerCommand::Waitaof => replication::waitaof(call),
         // The dispatcher executes them; UNWATCH comes here from a transaction.
         ServerCommand::Discard
         | ServerCommand::Exec

@@ -35,16 +35,16 @@ const WAITED_WELL: Duration = Duration::from_secs(1);
 /// How long it takes at least until a leader is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+pub(in crate::server) const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 /// The answer when the leader was lost while a client waited there.
 const LEADER_LOST: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
 /// While it lives the client is shown as blocked.
-struct Shown(Arc<Client>);
+pub(in crate::server) struct Shown(Arc<Client>);
 
 impl Shown {
-    fn new(client: &Arc<Client>, waiter: &Arc<Waiter>) -> Self {
+    pub(in crate::server) fn new(client: &Arc<Client>, waiter: &Arc<Waiter>) -> Self {
         *client.waiter.lock() = Some(Arc::clone(waiter));
         client.blocked.store(true, Ordering::Relaxed);
         client.waits.store(true, Ordering::Relaxed);

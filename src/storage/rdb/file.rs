@@ -17,10 +17,15 @@ mod write;
 
 use std::io;
 
-pub use read::{Entry, FileReader, Record};
+pub use read::{Entry, FileReader, Record, translate_payload};
 pub use write::FileWriter;
 
 const MAGIC: &[u8; 5] = b"REDIS";
+/// Valkey 9 begins its files so, with three digits.
+const VALKEY_MAGIC: &[u8; 6] = b"VALKEY";
+const VALKEY_VERSION: u16 = 80;
+/// The version of Redis 8.12. A form of a value that is unknown here is an error where it stands.
+const REDIS_VERSION_MAX: u16 = 17;
 const OP_SLOT: u8 = 244;
 const OP_FUNCTION: u8 = 245;
 const OP_FUNCTION_OLD: u8 = 246;
@@ -44,8 +49,11 @@ pub enum FileError {
     #[error("it is not an RDB file: it does not begin with REDIS and a version")]
     NotRdb,
     /// It is from a later program.
-    #[error("it has RDB version {0}, and versions up to {max} can be read", max = super::VERSION_MAX)]
+    #[error("it has RDB version {0}, and versions up to {max} can be read", max = REDIS_VERSION_MAX)]
     Version(u16),
+    /// It has something that cannot be stored here.
+    #[error("it has {0}, which kvorum cannot store")]
+    Unsupported(&'static str),
     /// It is not what the format says.
     #[error("it is damaged at byte {offset}: {reason}")]
     Damaged {

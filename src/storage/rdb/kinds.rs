@@ -23,6 +23,12 @@ pub(super) const SET_LISTPACK: u8 = 20;
 pub(super) const STREAM_3: u8 = 21;
 pub(super) const HASH_METADATA: u8 = 24;
 pub(super) const HASH_LISTPACK_EX: u8 = 25;
+/// Redis 8.6: with the ids that producers have used. Only the reader of files knows this form and the next two.
+pub(super) const STREAM_4: u8 = 26;
+/// Redis 8.8: with the entries that consumers have given back.
+pub(super) const STREAM_5: u8 = 27;
+/// Valkey 9: a hash whose fields expire.
+pub(super) const VALKEY_HASH: u8 = 22;
 
 /// How a node of a list is kept: one long element.
 pub(super) const NODE_PLAIN: u64 = 1;

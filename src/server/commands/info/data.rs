@@ -6,6 +6,7 @@ use super::Writer;
 use crate::clock;
 use crate::server::Server;
 use crate::server::dispatch::all_shards::KeyCount;
+use crate::server::import::status::{Phase, Status};
 use crate::settings::Setting;
 use crate::types::ReadPolicy;
 
@@ -65,7 +66,10 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
 pub(super) fn replication(out: &mut Writer, server: &Server) {
     let offset = server.applied_total();
     out.title("Replication");
-    out.field("role", "master");
+    match server.import_status() {
+        Some(status) => import(out, &status),
+        None => out.field("role", "master"),
+    }
     out.field("connected_slaves", 0);
     out.field("master_failover_state", "no-failover");
     out.field("master_replid", &server.run_id);
@@ -75,6 +79,25 @@ pub(super) fn replication(out: &mut Writer, server: &Server) {
     out.field("repl_backlog_active", 0);
     out.field("repl_backlog_size", server.settings.int(Setting::ReplBacklogSize));
     out.zeros(&["repl_backlog_first_byte_offset", "repl_backlog_histlen"]);
+}
+
+/// A live import: first in the words of a Redis replica.
+fn import(out: &mut Writer, status: &Status) {
+    out.field("role", "slave");
+    out.field("master_host", &status.host);
+    out.field("master_port", status.port);
+    out.field("master_link_status", if status.is_link_up() { "up" } else { "down" });
+    out.field("master_sync_in_progress", u8::from(status.phase == Phase::Copying));
+    out.field("slave_repl_offset", status.offset);
+    out.field("slave_read_only", 1);
+    out.field("import_state", status.phase.name());
+    out.field("import_problem", status.problem.replace(['\r', '\n'], " "));
+    out.field("import_masters", status.masters);
+    out.field("import_copies", status.copies);
+    out.field("import_copied_keys", status.copied_keys);
+    out.field("import_skipped_module_data", status.skipped_module_data);
+    out.field("import_lag_bytes", status.lag_bytes);
+    out.field("import_lag_ms", status.level_ms.map_or(-1, |at| clock::now().0 - at));
 }
 
 pub(super) fn keyspace(out: &mut Writer, server: &Server) {

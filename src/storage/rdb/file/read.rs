@@ -1,13 +1,17 @@
 //! Reading a file.
+//!
+//! The newest forms of values become older ones here. So RESTORE, whose payloads are in the log, need not know them.
 
 use std::io::{ErrorKind, Read};
 
 use super::super::input::Input;
-use super::super::{VERSION_MAX, crc64, kinds};
+use super::super::output::Output;
+use super::super::{FOOTER_BYTES, VERSION_MAX, crc64, expiring_hash, kinds, payload};
 use super::{
     FileError, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_EXPIRY_S, OP_FREQUENCY, OP_FUNCTION, OP_FUNCTION_OLD, OP_IDLE,
-    OP_MODULE_AUX, OP_RESIZE, OP_SELECT, OP_SLOT,
+    OP_MODULE_AUX, OP_RESIZE, OP_SELECT, OP_SLOT, REDIS_VERSION_MAX, VALKEY_MAGIC, VALKEY_VERSION,
 };
+use crate::storage::ExpiringField;
 use crate::types::{Db, UnixMs};
 
 type FileResult<T> = Result<T, FileError>;
@@ -69,6 +73,19 @@ pub struct FileReader<R> {
     ended: bool,
 }
 
+/// Makes a payload that RESTORE takes of one that a newer server has checked and taken.
+///
+/// # Errors
+/// When the value cannot be stored here.
+pub fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
+    let (input, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
+    let version = u16::from_le_bytes([footer[0], footer[1]]);
+    let mut reader = FileReader { input, version, checksum: 0, offset: 0, db: Db(0), taken: Vec::new(), ended: false };
+    let form = reader.u8()?;
+    reader.skip_body(form)?;
+    Ok(payload(&reader.taken))
+}
+
 impl<R: Read> FileReader<R> {
     /// Reads the beginning of a file. Single bytes are asked for, so `input` should be buffered.
     ///
@@ -81,9 +98,12 @@ impl<R: Read> FileReader<R> {
             Err(FileError::Damaged { .. }) => return Err(FileError::NotRdb),
             Err(error) => return Err(error),
         };
-        let digits = begins.strip_prefix(MAGIC).and_then(|digits| std::str::from_utf8(digits).ok());
+        let digits = begins
+            .strip_prefix(MAGIC)
+            .or(begins.strip_prefix(VALKEY_MAGIC))
+            .and_then(|digits| std::str::from_utf8(digits).ok());
         reader.version = digits.and_then(|digits| digits.parse().ok()).ok_or(FileError::NotRdb)?;
-        if !(1..=VERSION_MAX).contains(&reader.version) {
+        if !(1..=REDIS_VERSION_MAX).contains(&reader.version) && reader.version != VALKEY_VERSION {
             return Err(FileError::Version(reader.version));
         }
         Ok(reader)
@@ -320,6 +340,8 @@ impl<R: Read> FileReader<R> {
                 Ok(())
             }
             kinds::STREAM | kinds::STREAM_2 | kinds::STREAM_3 => self.skip_stream(form),
+            kinds::STREAM_4 | kinds::STREAM_5 if self.version != VALKEY_VERSION => self.translate_stream(form),
+            kinds::VALKEY_HASH if self.version == VALKEY_VERSION => self.translate_hash(),
             kinds::HASH_METADATA => {
                 self.take(8)?;
                 for _ in 0..self.length()? {
@@ -333,8 +355,41 @@ impl<R: Read> FileReader<R> {
                 self.skip_string()
             }
             kinds::MODULE_OLD => Err(self.damaged("a value of a module of a form that cannot be skipped")),
+            _ if self.version > VERSION_MAX => Err(FileError::Unsupported("a value of a newer type or encoding")),
             _ => Err(self.damaged("a value of a form that there is not")),
         }
+    }
+
+    /// Takes a hash of Valkey: a count, and for each field its name, its value and its expiry (-1: none).
+    fn translate_hash(&mut self) -> FileResult<()> {
+        let mut fields = Vec::new();
+        for _ in 0..self.length()? {
+            let (field, value, time) = (self.string()?, self.string()?, i64::from_le_bytes(self.array()?));
+            fields.push(ExpiringField { field, value, expires_at: (time >= 0).then_some(UnixMs(time)) });
+        }
+        self.taken.truncate(1);
+        self.taken[0] = expiring_hash::save(&fields, &mut Output::new(&mut self.taken, false));
+        Ok(())
+    }
+
+    /// Takes a stream that ends with two limits for idempotent producers, the producers, and two counters.
+    fn translate_stream(&mut self, form: u8) -> FileResult<()> {
+        self.skip_stream(form)?;
+        let end = self.taken.len();
+        self.skip_lengths(2)?;
+        self.drop_empty_list("a stream with idempotent producers")?;
+        self.skip_lengths(2)?;
+        self.taken.truncate(end);
+        self.taken[0] = kinds::STREAM_3;
+        Ok(())
+    }
+
+    /// Leaves out the length of a list that must be empty.
+    fn drop_empty_list(&mut self, otherwise: &'static str) -> FileResult<()> {
+        let end = self.taken.len();
+        let length = self.length()?;
+        self.taken.truncate(end);
+        if length == 0 { Ok(()) } else { Err(FileError::Unsupported(otherwise)) }
     }
 
     fn skip_lengths(&mut self, count: usize) -> FileResult<()> {
@@ -359,10 +414,13 @@ impl<R: Read> FileReader<R> {
             }
             for _ in 0..self.length()? {
                 self.skip_string()?;
-                self.take(if form == kinds::STREAM_3 { 16 } else { 8 })?;
+                self.take(if form >= kinds::STREAM_3 { 16 } else { 8 })?;
                 for _ in 0..self.length()? {
                     self.take(16)?;
                 }
+            }
+            if form == kinds::STREAM_5 {
+                self.drop_empty_list("a stream with entries that XNACK gave back")?;
             }
         }
         Ok(())

@@ -1,0 +1,217 @@
+//! `MIGRATE`: keys go to another server.
+//!
+//! Redis stands still while it migrates; here other clients go on writing. So the keys are watched before they are dumped,
+//! and deleted by a transaction that depends on the watch. If one has changed, they are sent again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::call::{Call, Executed, late_error, late_ok};
+use crate::cluster::ask;
+use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route, Target};
+use crate::command::error::SYNTAX;
+use crate::command::{CommandError, CommandSpec, find};
+use crate::resp::{Protocol, ReplyReader};
+use crate::server::Server;
+use crate::server::dispatch::gather::execute_batch;
+use crate::server::peer::{Peer, push_request};
+use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
+use crate::types::Db;
+
+/// How often keys are sent that keep changing.
+const ATTEMPTS_MAX: usize = 5;
+/// The time-out of a request that names none.
+const TIMEOUT_DEFAULT_MS: u64 = 1000;
+
+const KEY_AND_KEYS: &str = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string";
+const KEEP_CHANGING: &str =
+    "TRYAGAIN the keys keep changing; none was deleted here, and the target has older values of them";
+const CANNOT_CONNECT: &str = "IOERR error or timeout connecting to the client";
+const CANNOT_WRITE: &str = "IOERR error or timeout writing to target instance";
+const CANNOT_READ: &str = "IOERR error or timeout reading to target instance";
+
+/// A MIGRATE under way. Errors are the client's reply.
+struct Migration {
+    server: Arc<Server>,
+    mailbox: Arc<Mailbox>,
+    options: ExecuteOptions,
+    db: Db,
+    host: String,
+    port: Option<u16>,
+    timeout: Duration,
+    /// AUTH and SELECT.
+    greeting: Vec<Vec<Vec<u8>>>,
+    keys: BTreeSet<Vec<u8>>,
+    copies: bool,
+    replaces: bool,
+    /// The keys that the target has taken.
+    sent: BTreeSet<Vec<u8>>,
+}
+
+fn spec(name: &str) -> &'static CommandSpec {
+    find(name.as_bytes()).expect("it is in the table")
+}
+
+fn target_error(error: String) -> String {
+    format!("ERR Target instance replied with error: {}", error.replace('\r', " "))
+}
+
+/// `MIGRATE host port key db timeout [COPY] [REPLACE] [AUTH password | AUTH2 user password] [KEYS key …]`
+pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
+    let args = call.args;
+    let (mut copies, mut replaces, mut keys) = (false, false, &args[3..4]);
+    let mut greeting = vec![vec![b"SELECT".to_vec(), args[4].to_vec()]];
+    let mut rest = &args[6..];
+    while let Some(option) = rest.split_off_first() {
+        match &option.to_ascii_uppercase()[..] {
+            b"COPY" => copies = true,
+            b"REPLACE" => replaces = true,
+            word @ (b"AUTH" | b"AUTH2") => {
+                let secrets = rest.split_off(..if word == b"AUTH" { 1 } else { 2 }).ok_or(SYNTAX)?;
+                greeting.insert(0, [&b"AUTH"[..]].iter().chain(secrets).map(|arg| arg.to_vec()).collect());
+            }
+            b"KEYS" if args[3].is_empty() => keys = std::mem::take(&mut rest),
+            b"KEYS" => return Err(CommandError::Static(KEY_AND_KEYS)),
+            _ => return Err(SYNTAX),
+        }
+    }
+    let timeout_ms = u64::try_from(call.integer_at(5)?).ok().filter(|&ms| ms > 0).unwrap_or(TIMEOUT_DEFAULT_MS);
+    call.integer_at(4)?;
+    let router = call.server.router();
+    let position = match router.route(spec("MIGRATE"), args) {
+        Route::One(position) => position,
+        Route::NoShards => return Err(CommandError::Static(NO_SHARDS)),
+        _ => return Err(CommandError::Static(CROSS_SLOT)),
+    };
+    if let Some(error) = call.server.write_refusal(spec("MIGRATE"), Some(router.target(position))) {
+        return Err(error);
+    }
+    let mut migration = Migration {
+        server: Arc::clone(call.server),
+        mailbox: call.session.client.mailbox.sibling(),
+        options: ExecuteOptions { protocol: Protocol::Resp2, count: false, ..call.session.options() },
+        db: call.session.db,
+        host: lossy(args[1]).into_owned(),
+        port: lossy(args[2]).parse().ok(),
+        timeout: Duration::from_millis(timeout_ms),
+        greeting,
+        keys: keys.iter().map(|key| key.to_vec()).collect(),
+        copies,
+        replaces,
+        sent: BTreeSet::new(),
+    };
+    let protocol = call.session.protocol;
+    Ok(Some(Box::pin(async move {
+        match migration.run(router.target(position)).await {
+            Ok(()) if migration.sent.is_empty() => b"+NOKEY\r\n".to_vec().into(),
+            Ok(()) => late_ok(),
+            Err(error) => late_error(&migration.server, protocol, &error),
+        }
+    })))
+}
+
+impl Migration {
+    async fn run(&mut self, target: &Target) -> Result<(), String> {
+        if self.copies || self.keys.is_empty() {
+            return self.send(target).await?.map_or(Ok(()), Err);
+        }
+        let shard = target.id().0;
+        let watch = ask::Question::Watch { shard, db: self.db.0, keys: self.keys.iter().cloned().collect(), to: None };
+        for _ in 0..ATTEMPTS_MAX {
+            let (origin, number) = match self.server.ask_leader(target, &watch).await {
+                Ok(ask::Reply::Watch(origin, number)) => (origin, number),
+                Ok(_) => return Err("ERR too many keys for one MIGRATE".to_owned()),
+                Err(_) => return Err(CANNOT_SERVE_TEXT.to_owned()),
+            };
+            let has_moved = self.attempt(target, WatchId { origin, number }).await;
+            // If this is lost, the leader forgets the watch in time.
+            drop(self.server.ask_leader(target, &ask::Question::Unwatch { shard, watch: (origin, number) }).await);
+            if has_moved? {
+                return Ok(());
+            }
+        }
+        Err(KEEP_CHANGING.to_owned())
+    }
+
+    /// Sends the keys and deletes those that the target took. Answers `false` if one has changed meanwhile.
+    async fn attempt(&mut self, target: &Target, watch: WatchId) -> Result<bool, String> {
+        let refusal = self.send(target).await?;
+        if !self.sent.is_empty() {
+            let mut batch = CommandBatch::default();
+            batch.push_transaction(self.sent.len());
+            self.sent.iter().for_each(|key| batch.push_write(spec("DEL"), self.db, &[b"DEL", key]));
+            batch.require(watch);
+            let replies = self.execute(target, batch).await;
+            let unknown =
+                |error| format!("ERR outcome unknown: the target has the keys; deleting them here gave: {error}");
+            if ReplyReader::new(&replies.map_err(unknown)?).is_nil() {
+                return Ok(false);
+            }
+        }
+        refusal.map_or(Ok(true), Err)
+    }
+
+    /// Sends the keys as they are now. Answers the first refusal of one.
+    async fn send(&mut self, target: &Target) -> Result<Option<String>, String> {
+        let mut batch = CommandBatch::default();
+        batch.push_transaction(2 * self.keys.len());
+        for key in &self.keys {
+            batch.push_read(spec("PTTL"), self.db, &[b"PTTL", key]);
+            batch.push_read(spec("DUMP"), self.db, &[b"DUMP", key]);
+        }
+        let dumps = self.execute(target, batch).await?;
+        let mut dumps = ReplyReader::new(&dumps);
+        dumps.array();
+        let (mut requests, mut asked) = (Vec::new(), Vec::new());
+        for key in &self.keys {
+            let (mut ttl, mut dump) = (ReplyReader::new(dumps.raw()), ReplyReader::new(dumps.raw()));
+            if let Some(error) = ttl.error().or(dump.error()) {
+                return Err(lossy(error).into_owned());
+            }
+            let (is_here, was_sent) = (!dump.is_nil(), self.sent.remove(key));
+            if is_here {
+                // To RESTORE, 0 means that the key stays.
+                let ttl_ms = u64::try_from(ttl.integer()).map_or(0, |ms| ms.max(1)).to_string();
+                let restore: [&[u8]; 5] = [b"RESTORE", key, ttl_ms.as_bytes(), dump.bulk(), b"REPLACE"];
+                push_request(&mut requests, &restore[..4 + usize::from(self.replaces || was_sent)]);
+            } else if was_sent {
+                push_request(&mut requests, &[b"DEL", key]);
+            } else {
+                continue;
+            }
+            asked.push(is_here.then(|| key.clone()));
+        }
+        if asked.is_empty() {
+            return Ok(None);
+        }
+        let mut peer = self.connect().await?;
+        peer.send(&requests).await.map_err(|_| CANNOT_WRITE)?;
+        let mut refusal = None;
+        for restored in asked {
+            match peer.reply().await.map_err(|_| CANNOT_READ)? {
+                Ok(_) => self.sent.extend(restored),
+                Err(error) => refusal = refusal.or(Some(target_error(error))),
+            }
+        }
+        Ok(refusal)
+    }
+
+    async fn connect(&self) -> Result<Peer, String> {
+        let port = self.port.ok_or(CANNOT_CONNECT)?;
+        let mut peer = Peer::connect(&self.host, port, self.timeout).await.map_err(|_| CANNOT_CONNECT)?;
+        for request in &self.greeting {
+            peer.call(request).await.map_err(|_| CANNOT_READ)?.map_err(target_error)?;
+        }
+        Ok(peer)
+    }
+
+    async fn execute(&self, target: &Target, mut batch: CommandBatch) -> Result<Vec<u8>, String> {
+        let replies = execute_batch(&self.server, target, &mut batch, &self.mailbox, self.options).await;
+        match replies.outcome.error() {
+            Some(error) => Err(error.to_string()),
+            None => Ok(replies.bytes.into_vec()),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Redis's commands about replication, answered by raft and by the live import.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::call::{Call, DONE, Executed, late_error, late_ok};
+use super::client;
+use crate::cluster::replication::Marks;
+use crate::command::CommandError;
+use crate::command::error::SYNTAX;
+use crate::raft::FsyncPolicy;
+use crate::resp::Reply;
+use crate::server::Server;
+use crate::server::connection::waiter::Waiter;
+use crate::server::dispatch::blocking::{CALLED_OFF, Shown};
+use crate::server::import::status::Phase;
+use crate::server::replies::lossy;
+
+/// The first and the longest pause between two counts of replicas.
+const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
+const COUNT_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// `REPLICAOF host port | NO ONE [FORCE]`
+pub(super) fn replicaof(call: &mut Call<'_>) -> Executed {
+    let ends = call.is_word(1, "no") && call.is_word(2, "one");
+    let is_forced = ends && call.is_word(3, "force");
+    if call.args.len() > 3 + usize::from(is_forced) {
+        return Err(SYNTAX);
+    }
+    let host = lossy(call.args[1]).into_owned();
+    let port = (!ends).then(|| lossy(call.args[2]).parse::<u16>()).transpose();
+    let port = port.map_err(|_| CommandError::Static("ERR Invalid master port"))?;
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let done = match port {
+            Some(port) => server.begin_import(host, port).await,
+            None => server.end_import(is_forced).await,
+        };
+        done.map_or_else(
+            |why| late_error(&server, protocol, &format!("ERR {why}").replace(['\r', '\n'], " ")),
+            |()| late_ok(),
+        )
+    })))
+}
+
+/// `ROLE`: the replicas of a node are the followers of the shards that it leads. Offsets count log entries.
+pub(super) fn role(call: &mut Call<'_>) -> Executed {
+    let (server, mut reply) = (call.server, call.reply());
+    if let Some(status) = server.import_status() {
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(status.host.as_bytes());
+        reply.integer(status.port.into());
+        reply.bulk_display(match status.phase {
+            Phase::Copying => "sync",
+            _ if status.is_link_up() => "connected",
+            _ => "connect",
+        });
+        reply.integer(status.offset.cast_signed());
+        return DONE;
+    }
+    let mut lags = BTreeMap::new();
+    if let Some((own, state)) = server.cluster.as_ref().and_then(|node| Some((node.number, node.state()?))) {
+        for status in server.router().shards().filter(|shard| shard.is_leader()).map(|shard| shard.status()) {
+            for (node, matched) in status.matched.iter().filter(|(node, _)| **node != own) {
+                let Some(record) = state.nodes.get(node) else { continue };
+                let lag = status.applied.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
+                *lags.entry((record.host.clone(), record.port)).or_insert(0) += lag;
+            }
+        }
+    }
+    let offset = server.applied_total();
+    reply.array(3);
+    reply.bulk(b"master");
+    reply.integer(offset.cast_signed());
+    reply.array(lags.len());
+    for ((host, port), lag) in lags {
+        reply.array(3);
+        reply.bulk(host.as_bytes());
+        reply.bulk_display(port);
+        reply.bulk_display(offset.saturating_sub(lag));
+    }
+    DONE
+}
+
+/// The followers of the shard that has the fewest.
+fn followers(server: &Server) -> usize {
+    let state = server.cluster.as_ref().and_then(|cluster| cluster.state());
+    let replicas = state.iter().flat_map(|state| state.shards.values()).map(|shard| shard.replicas.len());
+    replicas.min().unwrap_or(0).saturating_sub(1)
+}
+
+/// `WAIT numreplicas timeout`: nobody waits for replicas that do not exist.
+pub(super) fn wait(call: &mut Call<'_>) -> Executed {
+    let followers = followers(call.server);
+    let wanted = usize::try_from(call.integer_at(1)?).unwrap_or(0).min(followers);
+    let timeout_ms = client::timeout_ms(call.args[2])?;
+    // Every acknowledged write is on a majority.
+    let certain = followers.div_ceil(2);
+    if wanted <= certain {
+        return call.integer(certain as i64);
+    }
+    wait_for_copies(call, (0, certain), (0, wanted), timeout_ms, false)
+}
+
+/// `WAITAOF numlocal numreplicas timeout`: the logs are synced now. The local copy is the leader's.
+pub(super) fn waitaof(call: &mut Call<'_>) -> Executed {
+    let Ok(local @ 0..=1) = usize::try_from(call.integer_at(1)?) else {
+        return Err(CommandError::Static("ERR value is out of range, value must between 0 and 1"));
+    };
+    let Ok(wanted) = usize::try_from(call.integer_at(2)?) else {
+        return Err(CommandError::Static("ERR value is out of range, must be positive"));
+    };
+    let timeout_ms = client::timeout_ms(call.args[3])?;
+    if local > 0 && call.server.log.policy() == FsyncPolicy::Memory {
+        return Err(CommandError::Static(
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+        ));
+    }
+    wait_for_copies(call, (0, 0), (local, wanted.min(followers(call.server))), timeout_ms, true)
+}
+
+/// Numbers of leaders and of followers.
+type Copies = (usize, usize);
+
+fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_ms: i64, on_disk: bool) -> Executed {
+    let (server, client, protocol) = (Arc::clone(call.server), Arc::clone(&call.session.client), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let waiter = Arc::new(Waiter::default());
+        let _shown = Shown::new(&client, &waiter);
+        let counting = async {
+            let (mut marks, mut pause) = (Marks::new(), COUNT_PAUSE_MIN);
+            loop {
+                let counted = count_copies(&server, &mut marks, on_disk).await;
+                known = (known.0.max(counted.0), known.1.max(counted.1));
+                if known.0 >= wanted.0 && known.1 >= wanted.1 {
+                    break;
+                }
+                tokio::time::sleep(pause).await;
+                pause = COUNT_PAUSE_MAX.min(pause * 2);
+            }
+        };
+        tokio::select! {
+            () = counting => {}
+            () = waiter.call_off.wait() => {}
+            () = tokio::time::sleep(Duration::from_millis(timeout_ms.unsigned_abs())), if timeout_ms > 0 => {}
+        }
+        if waiter.with_error.load(Ordering::Relaxed) {
+            return late_error(&server, protocol, CALLED_OFF);
+        }
+        let mut bytes = Vec::new();
+        let mut reply = Reply::new(&mut bytes, protocol);
+        if on_disk {
+            reply.array(2);
+            reply.integer(known.0 as i64);
+        }
+        reply.integer(known.1 as i64);
+        bytes.into()
+    })))
+}
+
+async fn count_copies(server: &Server, marks: &mut Marks, on_disk: bool) -> Copies {
+    if let Some(node) = &server.cluster {
+        return node.count_copies(marks, on_disk).await;
+    }
+    let log = Arc::clone(&server.log);
+    let syncing = tokio::task::spawn_blocking(move || log.policy() != FsyncPolicy::Memory && log.sync().is_ok());
+    (syncing.await.unwrap_or(false).into(), 0)
+}

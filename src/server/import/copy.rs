@@ -1,0 +1,98 @@
+//! The full copy: a master's RDB file, turned into commands while it arrives.
+//!
+//! ```text
+//! copy := "$" length CRLF file  |  "$EOF:" mark CRLF file mark         the second is diskless; the mark has 40 bytes
+//! ```
+
+use std::io::{self, Read};
+
+use bytes::{Buf, Bytes};
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+
+use super::source::{Chunk, Fault};
+use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
+use crate::server::peer::{Peer, within};
+use crate::storage::rdb::file::{FileError, FileReader, Record};
+use crate::storage::rdb::payload;
+use crate::types::Db;
+
+/// Receives a copy and sends it on. Answers how many pieces of modules' data it has left out.
+pub(super) async fn receive(peer: &mut Peer, master: usize, chunks: mpsc::Sender<Chunk>) -> Result<u64, Fault> {
+    let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
+    let parsing = tokio::task::spawn_blocking(move || parse(Pieces { received, piece: Bytes::new() }, master, &chunks));
+    download(peer, pieces).await?;
+    parsing.await.map_err(|error| Fault::Stop(error.to_string()))?
+}
+
+/// Reads the file and nothing behind it. Ends early when the parser has.
+async fn download(peer: &mut Peer, pieces: mpsc::Sender<Bytes>) -> io::Result<()> {
+    let header = peer.line().await?;
+    let mark = header.strip_prefix("$EOF:").unwrap_or_default().as_bytes();
+    let length = if mark.is_empty() { header.strip_prefix('$').and_then(|it| it.parse().ok()) } else { Some(u64::MAX) };
+    let mut file = (&mut peer.stream).take(length.ok_or_else(|| io::Error::other(header.clone()))?);
+    let mut piece = Vec::new();
+    // Behind a mark the master sends nothing until it is acknowledged.
+    while file.limit() > 0 && (mark.is_empty() || piece != mark) {
+        piece.reserve(IMPORT_CHUNK_BYTES);
+        if within(peer.timeout, file.read_buf(&mut piece)).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let may_be_mark = piece.split_off(piece.len().saturating_sub(mark.len()));
+        if pieces.send(std::mem::replace(&mut piece, may_be_mark).into()).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The file, for a thread that may block.
+struct Pieces {
+    received: mpsc::Receiver<Bytes>,
+    piece: Bytes,
+}
+
+impl Read for Pieces {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            let Some(piece) = self.received.blocking_recv() else { return Ok(0) };
+            self.piece = piece;
+        }
+        (&mut self.piece).reader().read(out)
+    }
+}
+
+fn parse(file: Pieces, master: usize, chunks: &mpsc::Sender<Chunk>) -> Result<u64, Fault> {
+    let unreadable = |error: FileError| Fault::Stop(format!("the source's copy cannot be read: {error}"));
+    let send = |writes| {
+        let sent = chunks.blocking_send(Chunk { master, writes, reaches: None });
+        sent.map_err(|_| Fault::Stop("the sink has ended".to_owned()))
+    };
+    let mut reader = FileReader::new(file).map_err(unreadable)?;
+    let (mut writes, mut bytes, mut skipped) = (Vec::new(), 0, 0);
+    while let Some(record) = reader.next_record().map_err(unreadable)? {
+        let (db, args) = match record {
+            Record::Key(entry) => {
+                let expiry = entry.expires_at.map_or(0, |at| at.0.max(1)).to_string();
+                let value = payload(entry.value);
+                (entry.db, vec!["RESTORE".into(), entry.key, expiry.into(), value, "ABSTTL".into(), "REPLACE".into()])
+            }
+            Record::Functions(code) => (Db(0), vec!["FUNCTION".into(), "LOAD".into(), code]),
+            Record::ModuleValue(_, key) => {
+                return Err(Fault::Stop(format!("key {} has a value of a module", key.escape_ascii())));
+            }
+            Record::ModuleData => {
+                skipped += 1;
+                continue;
+            }
+            Record::Aux(..) | Record::Sizes(_) => continue,
+        };
+        bytes += args.iter().map(Vec::len).sum::<usize>();
+        writes.push((db, args));
+        if bytes >= IMPORT_CHUNK_BYTES {
+            send(std::mem::take(&mut writes))?;
+            bytes = 0;
+        }
+    }
+    send(writes).map(|()| skipped)
+}

@@ -1,0 +1,117 @@
+//! The replication link to one master: PSYNC, acknowledgements, and a new connection when one breaks.
+
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{mpsc, watch};
+
+use super::copy;
+use super::source::{Chunk, Fault, Master, Position, Source, ask};
+use super::stream::Decoder;
+use crate::clock;
+use crate::limits::IMPORT_CHUNK_BYTES;
+use crate::server::Server;
+use crate::server::peer::{Peer, push_request, within};
+
+/// The pause before a new connection. The master's backlog must hold what is written meanwhile.
+const RECONNECT: Duration = Duration::from_millis(100);
+/// The longest time between two acknowledgements.
+const ACKNOWLEDGE: Duration = Duration::from_millis(250);
+
+/// One master's part in an import.
+pub(super) struct Link<'a> {
+    pub(super) server: &'a Server,
+    pub(super) source: &'a Source,
+    pub(super) master: &'a Master,
+    /// The master's place among all.
+    pub(super) number: usize,
+    pub(super) chunks: &'a mpsc::Sender<Chunk>,
+    /// The position that the sink has reached.
+    pub(super) applied: &'a watch::Sender<Position>,
+}
+
+impl Link<'_> {
+    /// Follows the master for as long as its stream has no gap.
+    pub(super) async fn follow(self) -> Fault {
+        let mut decoder = None;
+        loop {
+            let Err(fault) = self.connection(&mut decoder).await;
+            let (Fault::Link(problem), Some(_)) = (&fault, &decoder) else { return fault };
+            if std::mem::replace(&mut self.server.import.status.lock().problem, problem.clone()) != *problem {
+                tracing::warn!(master = %self.master.address, problem, "the import connects again");
+            }
+            tokio::time::sleep(RECONNECT).await;
+        }
+    }
+
+    async fn connection(&self, decoder: &mut Option<Decoder>) -> Result<Infallible, Fault> {
+        let mut peer = self.source.connect(&self.master.address).await?;
+        let port = self.server.port.to_string();
+        ask(&mut peer, &["REPLCONF", "listening-port", &port, "capa", "eof", "capa", "psync2"]).await?;
+        // Valkey sends hashes whose fields expire only to a replica of this version. Redis refuses the option.
+        drop(peer.call(&["REPLCONF", "version", "9.0.0"]).await?);
+        let (history, next) = match decoder {
+            Some(decoder) => (decoder.position.history.clone(), (decoder.position.offset + 1).to_string()),
+            None => ("?".to_owned(), "-1".to_owned()),
+        };
+        let answer = ask(&mut peer, &["PSYNC", &history, &next]).await?;
+        let strange = || Fault::Stop(format!("the source answers PSYNC with {answer}"));
+        let words: Vec<&str> = answer.split(' ').collect();
+        let decoder = match (&words[..], decoder) {
+            (["CONTINUE", renamed @ ..], Some(decoder)) => {
+                decoder.resume(renamed.first().copied().unwrap_or(&history));
+                decoder
+            }
+            (["FULLRESYNC", ..], Some(_)) => {
+                let problem = "the source cannot continue its stream; see its repl-backlog-size and its \
+                    client-output-buffer-limit for replicas";
+                return Err(Fault::CopyAgain(problem.to_owned()));
+            }
+            (["FULLRESYNC", history, offset], decoder) => {
+                let position =
+                    Position { history: (*history).to_owned(), offset: offset.parse().map_err(|_| strange())? };
+                let skipped = copy::receive(&mut peer, self.number, self.chunks.clone()).await?;
+                if skipped > 0 {
+                    tracing::warn!(skipped, "the import leaves out data of modules that belong to no key");
+                    self.server.import.status.lock().skipped_module_data += skipped;
+                }
+                decoder.insert(Decoder::new(position, self.master.slots.is_some()))
+            }
+            _ => return Err(strange()),
+        };
+        self.stream(peer, decoder).await
+    }
+
+    async fn stream(&self, peer: Peer, decoder: &mut Decoder) -> Result<Infallible, Fault> {
+        let (mut input, mut output) = tokio::io::split(peer.stream);
+        let reading = async {
+            loop {
+                // Nothing is awaited between decoding and sending: a failed acknowledgement would drop the chunk.
+                let room = self.chunks.reserve().await.map_err(|_| Fault::Stop("the sink has ended".to_owned()))?;
+                let writes = decoder.decode(clock::now())?;
+                room.send(Chunk { master: self.number, writes, reaches: Some(decoder.position.clone()) });
+                decoder.input.reserve(IMPORT_CHUNK_BYTES);
+                let mut bounded = (&mut input).take(IMPORT_CHUNK_BYTES as u64);
+                if within(peer.timeout, bounded.read_buf(&mut decoder.input)).await? == 0 {
+                    return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+                }
+            }
+        };
+        // Only what the shards have executed is acknowledged, so WAIT at the source means what it says.
+        let acknowledging = async {
+            let mut applied = self.applied.subscribe();
+            loop {
+                let (offset, mut request) = (applied.borrow_and_update().offset.to_string(), Vec::new());
+                push_request(&mut request, &[b"REPLCONF", b"ACK", offset.as_bytes()]);
+                output.write_all(&request).await?;
+                let _ = tokio::time::timeout(ACKNOWLEDGE, applied.changed()).await;
+            }
+        };
+        tokio::select! {
+            ended = reading => ended,
+            ended = acknowledging => ended,
+        }
+    }
+}

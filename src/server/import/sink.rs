@@ -1,0 +1,143 @@
+//! Executes the writes of an import on the shards, wherever their leaders are.
+//!
+//! A chunk becomes one command batch for each shard. So a transaction of the source is atomic on each shard, unless one
+//! of its commands spans engines.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::source::{Chunk, Fault};
+use super::status::Phase;
+use crate::cluster::errors::{NO_LEADER, OUT_OF_MEMORY};
+use crate::cluster::router::{Args, NO_SHARDS, Route};
+use crate::command::{CommandSpec, Flags, Handler, find};
+use crate::resp::{Protocol, ReplyReader};
+use crate::server::Server;
+use crate::server::dispatch::gather::execute_batch;
+use crate::server::replies::lossy;
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
+use crate::types::{Db, ReadPolicy};
+
+/// How often a batch is sent to a shard that has no leader, and the pause between.
+const ATTEMPTS_MAX: usize = 20;
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
+
+const OPTIONS: ExecuteOptions =
+    ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
+
+/// The writes for one shard.
+type Part<'c> = Vec<(&'static CommandSpec, Db, Args<'c>)>;
+
+/// The receiving end of an import.
+pub(super) struct Sink<'s> {
+    server: &'s Arc<Server>,
+}
+
+fn refused(args: &[&[u8]], why: &str) -> Fault {
+    const SHOWN_BYTES: usize = 64;
+    let shown = args.iter().take(2).map(|arg| arg[..arg.len().min(SHOWN_BYTES)].escape_ascii().to_string());
+    Fault::Stop(format!("the source's {} cannot be executed here: {why}", shown.collect::<Vec<_>>().join(" ")))
+}
+
+impl<'s> Sink<'s> {
+    pub(super) fn new(server: &'s Arc<Server>) -> Self {
+        Self { server }
+    }
+
+    /// Is true if no database has a key.
+    pub(super) async fn is_empty(&self) -> Result<bool, String> {
+        let (router, dbsize) = (self.server.router(), find(b"DBSIZE").expect("it is in the table"));
+        for position in 0..router.len() {
+            let mut batch = CommandBatch::default();
+            self.server.databases().for_each(|db| batch.push_read(dbsize, db, &[b"DBSIZE"]));
+            if let Some(reply) = ReplyReader::new(&self.execute(position, batch).await).find(|it| *it != b":0\r\n") {
+                return ReplyReader::new(reply).error().map_or(Ok(false), |error| Err(lossy(error).into_owned()));
+            }
+        }
+        if router.is_empty() { Err(NO_SHARDS.to_owned()) } else { Ok(true) }
+    }
+
+    /// Deletes all keys.
+    pub(super) async fn clear(&self) -> Result<(), Fault> {
+        self.apply(&Chunk { master: 0, writes: vec![(Db(0), vec!["FLUSHALL".into()])], reaches: None }).await
+    }
+
+    pub(super) async fn apply(&self, chunk: &Chunk) -> Result<(), Fault> {
+        let (server, router, is_copy) = (self.server, self.server.router(), chunk.reaches.is_none());
+        let databases = server.shared().databases;
+        let budget = &server.counters.budget;
+        let mut parts = vec![Part::new(); router.len()];
+        for (db, args) in &chunk.writes {
+            let args: Args<'_> = args.iter().map(Vec::as_slice).collect();
+            let known = find(args[0]).filter(|spec| spec.arity.accepts(args.len()));
+            let Some(spec) = known.filter(|spec| matches!(spec.handler, Handler::Write(_))) else {
+                return Err(refused(&args, "kvorum has no such write"));
+            };
+            if db.0 >= databases {
+                return Err(refused(&args, &format!("database {} is beyond the setting databases", db.0)));
+            }
+            if (budget.is_full() && spec.flags.has(Flags::DENYOOM)) || budget.refuses(spec, *db, &args) {
+                return Err(refused(&args, OUT_OF_MEMORY));
+            }
+            let goes_alone = server.spans_engines(spec, *db, &args);
+            if goes_alone {
+                self.submit(&mut parts, is_copy).await?;
+            }
+            match router.route(spec, &args) {
+                Route::One(position) => parts[position].push((spec, *db, args)),
+                Route::Split(split) => split.parts.into_iter().for_each(|(at, args)| parts[at].push((spec, *db, args))),
+                _ => return Err(refused(&args, "its keys are in different slots, which needs a single shard")),
+            }
+            if goes_alone {
+                self.submit(&mut parts, is_copy).await?;
+            }
+        }
+        self.submit(&mut parts, is_copy).await?;
+        if is_copy {
+            let keys = chunk.writes.iter().filter(|(_, args)| args[0] == b"RESTORE").count();
+            server.import.status.lock().copied_keys += keys as u64;
+        }
+        Ok(())
+    }
+
+    /// Executes the parts side by side, and empties them.
+    async fn submit(&self, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
+        let mut executing = Vec::new();
+        for (position, part) in parts.iter_mut().enumerate().filter(|(_, part)| !part.is_empty()) {
+            executing.push(self.execute_part(position, std::mem::take(part), is_copy));
+        }
+        join_all(executing).await.into_iter().collect()
+    }
+
+    async fn execute_part(&self, position: usize, part: Part<'_>, is_copy: bool) -> Result<(), Fault> {
+        for _ in 0..ATTEMPTS_MAX {
+            if self.server.import_status().is_none_or(|status| status.phase == Phase::Elsewhere) {
+                return Err(Fault::Stop("an operator has ended it on another node".to_owned()));
+            }
+            let mut batch = CommandBatch::default();
+            part.iter().for_each(|(spec, db, args)| batch.push_write(spec, *db, args));
+            let replies = self.execute(position, batch).await;
+            let failed = ReplyReader::new(&replies)
+                .zip(&part)
+                .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
+            let Some((error, args)) = failed else { return Ok(()) };
+            let is_unknown = error.starts_with("ERR outcome unknown");
+            // The commands of a copy may be executed twice, those of a stream may not.
+            if error == NO_LEADER || (is_unknown && is_copy) {
+                tokio::time::sleep(ATTEMPT_PAUSE).await;
+            } else if is_unknown || error.starts_with("CLUSTERDOWN") || error.starts_with("TRYAGAIN") {
+                return Err(Fault::CopyAgain(error.into_owned()));
+            } else {
+                return Err(refused(args, &error));
+            }
+        }
+        Err(Fault::CopyAgain(NO_LEADER.to_owned()))
+    }
+
+    async fn execute(&self, position: usize, mut batch: CommandBatch) -> Vec<u8> {
+        let router = self.server.router();
+        execute_batch(self.server, router.target(position), &mut batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec()
+    }
+}

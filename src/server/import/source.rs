@@ -1,0 +1,163 @@
+//! The source of an import: its masters, and the things that come from them.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use crate::cluster::records;
+use crate::server::peer::Peer;
+use crate::settings::{Setting, Settings};
+use crate::types::Db;
+
+/// A reason why an import does not simply go on.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Fault {
+    /// A master cannot be talked to now.
+    #[error("{0}")]
+    Link(String),
+    /// The keys here may differ from the source's. A new copy mends that.
+    #[error("{0}")]
+    CopyAgain(String),
+    /// Another attempt would end the same way.
+    #[error("{0}")]
+    Stop(String),
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        Self::Link(format!("the connection to the source failed: {error}"))
+    }
+}
+
+/// A place in a master's stream.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    /// The replication id; empty until the copy is complete.
+    pub(super) history: String,
+    pub(super) offset: u64,
+}
+
+/// A command with its database.
+pub(super) type Write = (Db, Vec<Vec<u8>>);
+
+/// Commands of one master. No transaction is divided between two chunks.
+pub(super) struct Chunk {
+    pub(super) master: usize,
+    pub(super) writes: Vec<Write>,
+    /// The end of the commands in the stream; `None` for a part of the copy.
+    pub(super) reaches: Option<Position>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Address {
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&records::address(&self.host, self.port))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Master {
+    pub(super) address: Address,
+    /// Its slots as CLUSTER NODES lists them; `None` outside a cluster.
+    pub(super) slots: Option<String>,
+}
+
+/// The way to the source.
+pub(super) struct Source {
+    pub(super) settings: Arc<Settings>,
+    /// Servers that know the masters.
+    pub(super) seeds: Vec<Address>,
+}
+
+/// Sends a command that the import cannot do without.
+pub(super) async fn ask(peer: &mut Peer, args: &[&str]) -> Result<String, Fault> {
+    peer.call(args).await?.map_err(|error| {
+        let passes = ["LOADING", "BUSY", "NOMASTERLINK", "ERR max number"].iter().any(|code| error.starts_with(code));
+        let text = format!("the source refuses {}: {error}", args[0]);
+        if passes { Fault::Link(text) } else { Fault::Stop(text) }
+    })
+}
+
+/// A field of INFO.
+pub(super) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// The masters with slots in the reply of `asked` to CLUSTER NODES.
+pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fault> {
+    let mut masters = Vec::new();
+    for line in nodes.lines() {
+        let words: Vec<&str> = line.splitn(9, ' ').collect();
+        let [_, address, _, _, _, _, _, _, slots] = words[..] else { continue };
+        if slots.contains('[') {
+            return Err(Fault::CopyAgain("the source is moving slots".to_owned()));
+        }
+        let address = address.split('@').next().and_then(|address| address.rsplit_once(':'));
+        let Some((host, Ok(port))) = address.map(|(host, port)| (host, port.parse())) else {
+            return Err(Fault::Stop(format!("a master of the source has no address: {line}")));
+        };
+        // A node that has met no other does not know its address.
+        let host = if host.is_empty() { &asked.host } else { host }.to_owned();
+        masters.push(Master { address: Address { host, port }, slots: Some(slots.to_owned()) });
+    }
+    masters.sort();
+    if masters.is_empty() { Err(Fault::Link("no node of the source has slots".to_owned())) } else { Ok(masters) }
+}
+
+impl Source {
+    /// Connects with `masteruser` and `masterauth`.
+    pub(super) async fn connect(&self, address: &Address) -> Result<Peer, Fault> {
+        let timeout = Duration::from_secs(self.settings.unsigned(Setting::ReplTimeout));
+        let connected = Peer::connect(&address.host, address.port, timeout).await;
+        let mut peer = connected.map_err(|error| Fault::Link(format!("{address} cannot be reached: {error}")))?;
+        let (user, password) = (self.settings.string(Setting::Masteruser), self.settings.string(Setting::Masterauth));
+        if !password.is_empty() {
+            ask(&mut peer, &["AUTH", if user.is_empty() { "default" } else { &user }, &password]).await?;
+        }
+        Ok(peer)
+    }
+
+    /// The masters, according to the first seed that answers.
+    pub(super) async fn masters(&self) -> Result<Vec<Master>, Fault> {
+        let mut found = self.masters_known_to(&self.seeds[0]).await;
+        for seed in &self.seeds[1..] {
+            if let Err(Fault::Link(_)) = found {
+                found = self.masters_known_to(seed).await;
+            }
+        }
+        let masters = found?;
+        // Only the two ends of a move know of it.
+        for Master { address, .. } in masters.iter().filter(|master| master.slots.is_some()) {
+            if self.masters_known_to(address).await? != masters {
+                return Err(Fault::Link("the masters of the source do not agree on their slots".to_owned()));
+            }
+        }
+        Ok(masters)
+    }
+
+    async fn masters_known_to(&self, address: &Address) -> Result<Vec<Master>, Fault> {
+        let mut peer = self.connect(address).await?;
+        let info = ask(&mut peer, &["INFO"]).await?;
+        if field(&info, "kvorum_version").is_some() {
+            return Err(Fault::Stop(format!("{address} is a kvorum server, which replicates by raft only")));
+        }
+        if field(&info, "cluster_enabled") == Some("1") {
+            return masters_in(&ask(&mut peer, &["CLUSTER", "NODES"]).await?, address);
+        }
+        if field(&info, "role") != Some("master") {
+            return Err(Fault::Stop(format!("{address} is not a master, so it cannot tell when the import is level")));
+        }
+        Ok(vec![Master { address: address.clone(), slots: None }])
+    }
+
+    /// Makes the masters seeds, for the case that the first one fails.
+    pub(super) fn remember(&mut self, masters: &[Master]) {
+        self.seeds.truncate(1);
+        self.seeds.extend(masters.iter().filter(|master| master.slots.is_some()).map(|master| master.address.clone()));
+    }
+}

@@ -1,0 +1,120 @@
+//! The state of an import, as its tasks share it and INFO shows it.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+
+/// The process's part in an import.
+#[derive(Default)]
+pub(in crate::server) struct Import {
+    pub(super) status: Mutex<Status>,
+    /// Locked for the whole of a REPLICAOF.
+    pub(super) running: tokio::sync::Mutex<Option<Running>>,
+    pub(super) survey_now: Notify,
+}
+
+/// The task of an import.
+pub(super) struct Running {
+    /// The task ends when this is dropped.
+    pub(super) keep_on: watch::Sender<()>,
+    pub(super) task: JoinHandle<()>,
+}
+
+impl Running {
+    /// Ends the task, and waits until it writes no more.
+    pub(super) async fn abandon(self) {
+        drop(self.keep_on);
+        // A panic is in the log already.
+        drop(self.task.await);
+    }
+}
+
+/// The step that an import is at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Phase {
+    Copying,
+    /// The copy is here, and the stream lags or is interrupted.
+    Behind,
+    Level,
+    /// The import has all writes up to REPLICAOF NO ONE, and takes no more.
+    Complete,
+    Stopped,
+    /// Another node of the cluster runs the import.
+    Elsewhere,
+}
+
+impl Phase {
+    pub(in crate::server) fn name(self) -> &'static str {
+        match self {
+            Self::Copying => "copying",
+            Self::Behind => "behind",
+            Self::Level => "level",
+            Self::Complete => "complete",
+            Self::Stopped => "stopped",
+            Self::Elsewhere => "elsewhere",
+        }
+    }
+
+    /// Is true if the copy is here and the stream is followed.
+    pub(in crate::server) fn has_copy(self) -> bool {
+        matches!(self, Self::Behind | Self::Level)
+    }
+}
+
+/// Facts about an import.
+#[derive(Clone, Debug)]
+pub(in crate::server) struct Status {
+    pub(in crate::server) host: String,
+    pub(in crate::server) port: u16,
+    pub(in crate::server) phase: Phase,
+    /// The last thing that went wrong since the import was level.
+    pub(in crate::server) problem: String,
+    pub(in crate::server) masters: usize,
+    pub(in crate::server) copies: u64,
+    pub(in crate::server) copied_keys: u64,
+    /// Data of modules that belong to no key, such as the definitions of indexes.
+    pub(in crate::server) skipped_module_data: u64,
+    /// The executed bytes of all masters' streams.
+    pub(in crate::server) offset: u64,
+    pub(in crate::server) lag_bytes: u64,
+    /// Every write that the source took before this Unix time is here.
+    pub(in crate::server) level_ms: Option<i64>,
+    pub(super) switch_asked: Option<Instant>,
+}
+
+impl Default for Status {
+    /// The status of a process that finds a hold at its start.
+    fn default() -> Self {
+        Self {
+            host: String::new(),
+            port: 0,
+            phase: Phase::Stopped,
+            problem: "the server was restarted during the import".to_owned(),
+            masters: 0,
+            copies: 0,
+            copied_keys: 0,
+            skipped_module_data: 0,
+            offset: 0,
+            lag_bytes: 0,
+            level_ms: None,
+            switch_asked: None,
+        }
+    }
+}
+
+impl Status {
+    pub(super) fn enter(&mut self, phase: Phase, problem: String) {
+        (self.phase, self.problem) = (phase, problem);
+    }
+
+    pub(super) fn begin_copy(&mut self, masters: usize) {
+        self.copies += 1;
+        (self.masters, self.copied_keys, self.skipped_module_data, self.level_ms) = (masters, 0, 0, None);
+    }
+
+    pub(in crate::server) fn is_link_up(&self) -> bool {
+        self.phase.has_copy() && self.problem.is_empty()
+    }
+}

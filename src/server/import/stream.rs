@@ -1,0 +1,159 @@
+//! From the bytes of a replication stream to the writes that are executed here.
+
+use super::source::{Fault, Position, Write};
+use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS, TRANSACTION_MAX_BYTES};
+use crate::resp::{ParseLimits, Parsed, RequestParser};
+use crate::storage::rdb::file::translate_payload;
+use crate::types::number::parse_i64;
+use crate::types::{Db, UnixMs};
+
+const LIMITS: ParseLimits =
+    ParseLimits { max_args: MULTIBULK_MAX_ARGS, max_bulk_bytes: BULK_MAX_BYTES_MAX, authenticated: true };
+
+/// Decodes the stream of one master.
+#[derive(Default)]
+pub(super) struct Decoder {
+    /// The end of the last command outside a transaction. A new connection goes on from here.
+    pub(super) position: Position,
+    /// The database that is selected at `position`.
+    db: Db,
+    /// The bytes behind `position`.
+    pub(super) input: Vec<u8>,
+    parser: RequestParser,
+    /// The selected database and the writes of a transaction whose EXEC has not come.
+    open: Option<(Db, Vec<Write>)>,
+    /// Other masters have other keys.
+    is_of_cluster: bool,
+}
+
+impl Decoder {
+    pub(super) fn new(position: Position, is_of_cluster: bool) -> Self {
+        Self { position, is_of_cluster, ..Self::default() }
+    }
+
+    /// Forgets the bytes that a new connection brings again.
+    pub(super) fn resume(&mut self, history: &str) {
+        let position = Position { history: history.to_owned(), offset: self.position.offset };
+        *self = Self { db: self.db, ..Self::new(position, self.is_of_cluster) };
+    }
+
+    /// Takes all complete commands and transactions out of the input.
+    pub(super) fn decode(&mut self, now: UnixMs) -> Result<Vec<Write>, Fault> {
+        let damaged = |why: &dyn std::fmt::Display| Fault::Stop(format!("the source's stream cannot be read: {why}"));
+        let (mut done, mut end) = (Vec::new(), 0);
+        while self.parser.parse(&self.input, &LIMITS).map_err(|error| damaged(&error))? == Parsed::Request {
+            let mut args: Vec<Vec<u8>> = self.parser.args(&self.input).map(<[u8]>::to_vec).collect();
+            args[0].make_ascii_uppercase();
+            let (db, writes) = self.open.as_mut().map_or((&mut self.db, &mut done), |(db, writes)| (db, writes));
+            match &args[0][..] {
+                b"SELECT" => {
+                    let number = args.get(1).and_then(|arg| u16::try_from(parse_i64(arg)?).ok());
+                    *db = Db(number.ok_or_else(|| damaged(&"SELECT names no database"))?);
+                }
+                b"MULTI" => drop(self.open.get_or_insert((self.db, Vec::new()))),
+                b"EXEC" => {
+                    if let Some((db, mut writes)) = self.open.take() {
+                        self.db = db;
+                        done.append(&mut writes);
+                    }
+                }
+                // They change no key. Every chunk is acknowledged, so GETACK needs no answer of its own.
+                b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" => {}
+                // One master's deletion must not hit a key that another master has now.
+                b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" | b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS"
+                    if self.is_of_cluster =>
+                {
+                    return Err(Fault::CopyAgain("a master of the source has flushed or moved slots".to_owned()));
+                }
+                b"RESTORE" | b"RESTORE-ASKING" if args.len() > 3 => {
+                    args[0] = "RESTORE".into();
+                    args[3] = translate_payload(&args[3]).map_err(|error| damaged(&error))?;
+                    args.push("REPLACE".into());
+                    writes.push((*db, with_absolute_expiry(args, now)));
+                }
+                _ => writes.push((*db, with_absolute_expiry(args, now))),
+            }
+            if self.open.is_none() {
+                end = self.parser.consumed();
+            }
+        }
+        self.position.offset += end as u64;
+        self.input.drain(..end);
+        self.parser.discard(end);
+        if self.input.len() > TRANSACTION_MAX_BYTES {
+            return Err(damaged(&"a command or transaction is too large"));
+        }
+        Ok(done)
+    }
+}
+
+/// Redis 6 sends times to live. Counted from the shards' time, which lags, they would end too early.
+fn with_absolute_expiry(mut args: Vec<Vec<u8>>, now: UnixMs) -> Vec<Vec<u8>> {
+    let option = |word: &[u8]| (3..args.len()).find(|&at| args[at].eq_ignore_ascii_case(word));
+    let found = match &args[0][..] {
+        b"EXPIRE" | b"SETEX" => Some((2, 1000)),
+        b"PEXPIRE" | b"PSETEX" => Some((2, 1)),
+        b"RESTORE" if args.get(2).is_some_and(|ttl| ttl != b"0") && option(b"ABSTTL").is_none() => Some((2, 1)),
+        b"SET" => option(b"EX").map(|at| (at + 1, 1000)).or(option(b"PX").map(|at| (at + 1, 1))),
+        _ => None,
+    };
+    let Some((at, unit_ms)) = found else { return args };
+    let Some(ttl) = args.get(at).and_then(|ttl| parse_i64(ttl)) else { return args };
+    args[at] = now.0.saturating_add(ttl.saturating_mul(unit_ms)).to_string().into();
+    match &args[0][..] {
+        b"EXPIRE" | b"PEXPIRE" => args[0] = "PEXPIREAT".into(),
+        b"RESTORE" => args.push("ABSTTL".into()),
+        b"SET" => args[at - 1] = "PXAT".into(),
+        _ => {
+            let time = args.remove(at);
+            args[0] = "SET".into();
+            args.extend(["PXAT".into(), time]);
+        }
+    }
+    args
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::peer::push_request;
+
+    fn stream(commands: &str) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for command in commands.split(", ") {
+            push_request(&mut bytes, &command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        }
+        bytes
+    }
+
+    fn decode(decoder: &mut Decoder, bytes: &[u8]) -> Vec<String> {
+        decoder.input.extend_from_slice(bytes);
+        let writes = decoder.decode(UnixMs(5)).unwrap();
+        writes.iter().map(|(db, args)| format!("{} {}", db.0, args.join(&b' ').escape_ascii())).collect()
+    }
+
+    #[test]
+    fn a_stream_that_breaks_anywhere_gives_each_write_once() {
+        let bytes = stream("SELECT 1, incr a, PING, MULTI, incr b, SELECT 2, incr c, EXEC, incr d");
+        for (cut, reconnects) in (0..bytes.len()).flat_map(|cut| [(cut, false), (cut, true)]) {
+            let mut decoder = Decoder::default();
+            let mut writes = decode(&mut decoder, &bytes[..cut]);
+            assert_ne!(writes.len(), 2, "half a transaction");
+            let next = if reconnects { decoder.position.offset as usize } else { cut };
+            if reconnects {
+                decoder.resume("");
+            }
+            writes.extend(decode(&mut decoder, &bytes[next..]));
+            assert_eq!(writes, ["1 INCR a", "1 INCR b", "2 INCR c", "2 INCR d"]);
+            assert_eq!(decoder.position.offset, bytes.len() as u64);
+        }
+    }
+
+    #[test]
+    fn times_to_live_become_times() {
+        assert_eq!(
+            decode(&mut Decoder::default(), &stream("expire k 1, psetex k 1 v, set k ex nx ex 2, set k ex")),
+            ["0 PEXPIREAT k 1005", "0 SET k v PXAT 6", "0 SET k ex nx PXAT 2005", "0 SET k ex"]
+        );
+    }
+}

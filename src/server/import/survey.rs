@@ -1,0 +1,101 @@
+//! Finds out whether an import is level.
+//!
+//! A stream does not say how much of it is still to come. So the survey asks all masters for their offsets, and waits
+//! until the sink has reached them. Then every write is here that the source took before the question.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+
+use super::source::{Fault, Master, Position, Source, ask, field, masters_in};
+use super::status::Phase;
+use crate::clock;
+use crate::server::Server;
+use crate::server::peer::Peer;
+
+/// The pause between two questions.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// An import that lags less is called level.
+const LEVEL_LAG_MS: i64 = 1000;
+
+/// The ends of all streams, and a moment before the masters were asked for them.
+struct Goal {
+    asked: Instant,
+    asked_ms: i64,
+    ends: Vec<Position>,
+}
+
+impl Goal {
+    /// The bytes that are missing; `None` if the positions are of other histories.
+    fn lag_bytes(&self, applied: &[Position]) -> Option<u64> {
+        let pairs = self.ends.iter().zip(applied);
+        pairs.map(|(end, at)| (end.history == at.history).then(|| end.offset.saturating_sub(at.offset))).sum()
+    }
+}
+
+/// Keeps the status up to date. Returns when an operator waits for the switch and the import is level.
+pub(super) async fn until_switch(
+    server: &Server,
+    source: &Source,
+    masters: &[Master],
+    applied: &[watch::Sender<Position>],
+) -> Result<(), Fault> {
+    let mut peers: Vec<Option<Peer>> = masters.iter().map(|_| None).collect();
+    let mut pending: Option<Goal> = None;
+    loop {
+        let _ = tokio::time::timeout(INTERVAL, server.import.survey_now.notified()).await;
+        let mut newest = Goal { asked: clock::instant(), asked_ms: clock::now().0, ends: Vec::new() };
+        let asking: Vec<_> =
+            masters.iter().zip(&mut peers).map(|(one, peer)| end_of(source, one, masters, peer)).collect();
+        let mut unreachable = None;
+        for answer in join_all(asking).await {
+            match answer {
+                Ok(end) => newest.ends.push(end),
+                Err(Fault::Link(problem)) => unreachable = Some(problem),
+                Err(fault) => return Err(fault),
+            }
+        }
+        let applied: Vec<Position> = applied.iter().map(|position| position.borrow().clone()).collect();
+        if applied.iter().any(|position| position.history.is_empty()) {
+            continue;
+        }
+        let mut status = server.import.status.lock();
+        status.offset = applied.iter().map(|position| position.offset).sum();
+        if let Some(problem) = unreachable {
+            status.enter(Phase::Behind, problem);
+            continue;
+        }
+        status.lag_bytes = newest.lag_bytes(&applied).unwrap_or(status.lag_bytes);
+        for goal in [pending.take(), Some(newest)].into_iter().flatten() {
+            match goal.lag_bytes(&applied) {
+                Some(0) if status.switch_asked.take_if(|asked| *asked <= goal.asked).is_some() => return Ok(()),
+                Some(0) => {
+                    status.level_ms = Some(goal.asked_ms);
+                    status.problem.clear();
+                }
+                Some(_) if pending.is_none() => pending = Some(goal),
+                Some(_) | None => {}
+            }
+        }
+        let is_level = status.level_ms.is_some_and(|at| clock::now().0 - at < LEVEL_LAG_MS);
+        status.phase = if is_level { Phase::Level } else { Phase::Behind };
+    }
+}
+
+/// The end of a master's stream. The connection is kept unless it fails.
+async fn end_of(source: &Source, master: &Master, all: &[Master], kept: &mut Option<Peer>) -> Result<Position, Fault> {
+    let mut peer = match kept.take() {
+        Some(peer) => peer,
+        None => source.connect(&master.address).await?,
+    };
+    let info = ask(&mut peer, &["INFO", "replication"]).await?;
+    if master.slots.is_some() && masters_in(&ask(&mut peer, &["CLUSTER", "NODES"]).await?, &master.address)? != all {
+        return Err(Fault::CopyAgain("slots of the source have another master".to_owned()));
+    }
+    *kept = Some(peer);
+    match (field(&info, "role"), field(&info, "master_replid"), field(&info, "master_repl_offset").map(str::parse)) {
+        (Some("master"), Some(history), Some(Ok(offset))) => Ok(Position { history: history.to_owned(), offset }),
+        _ => Err(Fault::CopyAgain(format!("{} is no longer a master", master.address))),
+    }
+}
