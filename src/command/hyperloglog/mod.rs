@@ -37,7 +37,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.9",
         group: Group::Hyperloglog,
         arity: Arity::at_least(2),
-        flags: Flags::READONLY,
+        // It writes nothing here, but clients expect a pause to hold it up as Redis does.
+        flags: Flags::READONLY.or(Flags::MAY_REPLICATE),
         keys: &[KeySpec::rest(1, Access::Read)],
         summary: "Estimates how many different elements were added to one or several HyperLogLogs.",
         complexity: "O(N)",
