@@ -104,6 +104,8 @@ test-servers:
 	$(step) "commands that panic" tests/crash/panics
 	$(step) "losses of power" tests/power/losses
 	$(step) "crash loop, four shards" tests/crash/run --rounds 2 --shards 4 --engine hash
+	$(step) "users" tests/acl/run
+	$(step) "redis's own tests of users" redis-tests/acl
 	$(step) "several shards" tests/shards/run
 	$(step) "databases that differ" tests/keyspaces/databases_that_differ
 	$(step) "lists of keyspaces that change" tests/keyspaces/lists_that_change

@@ -6,7 +6,7 @@
 use smallvec::SmallVec;
 
 use super::denial::{Denial, Reason};
-use crate::command::{Access, CommandSpec, Databases, Flags, Handler, Subcommand, keys_of};
+use crate::command::{Access, CommandSpec, Databases, Handler, Subcommand, keys_of};
 use crate::limits::DATABASES_MAX;
 use crate::types::Db;
 use crate::types::number::parse_i64;
@@ -31,12 +31,12 @@ impl Rights {
 
     fn of(access: Access) -> Self {
         match access {
-            Access::ReadMeta => Self::NONE,
+            Access::ReadMeta | Access::Channel => Self::NONE,
             Access::Read | Access::Note => Self::READ,
             Access::Update | Access::Overwrite | Access::Insert | Access::Delete | Access::Remove | Access::Create => {
                 Self::WRITE
             }
-            _ => Self::BOTH,
+            Access::ReadWrite | Access::Take | Access::ReadInsert | Access::Variable => Self::BOTH,
         }
     }
 }
@@ -78,10 +78,7 @@ pub(super) fn needs_of<'a>(
     args: &[&'a [u8]],
 ) -> Needs<'a> {
     let mut needs = Needs::new();
-    // A shard channel is declared as a key only to be routed like one.
-    if !spec.flags.has(Flags::PUBSUB) {
-        add_declared(spec, db, args, &mut needs);
-    }
+    add_declared(spec, db, args, &mut needs);
     match (spec.name, subcommand.map_or("", |subcommand| subcommand.name)) {
         ("PUBLISH" | "SPUBLISH", _) => needs.push(Need::Channel(args[1])),
         ("SUBSCRIBE" | "SSUBSCRIBE", _) => needs.extend(args[1..].iter().copied().map(Need::Channel)),

@@ -7,7 +7,7 @@
 //!
 //! - The node keeps a copy of the list in its data directory, and obeys it before it serves a client.
 //! - Commands wait until the metadata's leader has confirmed that the list is current. They do not wait where no leader can be
-//!   had, because an operator must get in to mend that.
+//!   had, because an operator must get in to mend that. A node that joins serves no data until then.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,6 +67,8 @@ pub struct SharedUsers {
     obey: Obey,
     obeyed: tokio::sync::Mutex<List>,
     is_confirmed: AtomicBool,
+    /// The node began without metadata and without a copy.
+    is_newcomer: bool,
     /// When the first command began to wait for the confirmation.
     awaited_since: OnceLock<Instant>,
 }
@@ -89,6 +91,7 @@ impl SharedUsers {
         let shared = Arc::new(Self {
             node: Arc::clone(node),
             obey,
+            is_newcomer: node.metadata().is_none() && list.version == 0,
             obeyed: list.into(),
             is_confirmed: AtomicBool::new(false),
             awaited_since: OnceLock::new(),
@@ -129,6 +132,11 @@ impl SharedUsers {
         let reaches_leader = leader.is_some_and(|leader| leader != node.number && node.is_connected(leader));
         (reaches_leader || 2 * reached > voters.len())
             && self.awaited_since.get_or_init(Instant::now).elapsed() < CONFIRM_TIMEOUT
+    }
+
+    /// Whether the node has never known the cluster's users.
+    pub fn is_unknown(&self) -> bool {
+        self.is_newcomer && !self.is_confirmed()
     }
 
     /// Whether the node is in a cluster, so that a change concerns all nodes.

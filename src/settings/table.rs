@@ -144,7 +144,7 @@ settings! {
         /// Milliseconds for which a node is suspect, or a replica broken, before replicas are built on other nodes.
         ReplicaReplacementDelay: "replica-replacement-delay", SMALL_COUNT, "300000", CLUSTER_WIDE;
         /// Whether an empty node that answers at the address of a suspect one takes its place by itself. Nodes with
-        /// `requirepass` do so only if they have `cluster-secret` or `tls-cluster` too.
+        /// `requirepass` or users do so only if they have `cluster-secret` or `tls-cluster` too.
         ReplaceWipedNodes: "replace-wiped-nodes", Kind::Bool, "yes", CLUSTER_WIDE;
         /// The rack, room or availability zone of this node. The replicas of a shard are spread over zones.
         Zone: "zone", Kind::String, "", START;

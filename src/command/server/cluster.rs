@@ -12,6 +12,16 @@ const fn look(name: &'static str, since: &'static str, summary: &'static str, ar
     Subcommand { name, since, arity, flags: LOOK, summary, complexity: "O(N)", args, ..Subcommand::BASE }
 }
 
+/// Redis counts these among the commands of administrators.
+const fn admin_look(
+    name: &'static str,
+    since: &'static str,
+    summary: &'static str,
+    args: &'static [Arg],
+) -> Subcommand {
+    Subcommand { flags: LOOK.or(Flags::ADMIN), ..look(name, since, summary, args) }
+}
+
 const fn change(name: &'static str, since: &'static str, summary: &'static str, args: &'static [Arg]) -> Subcommand {
     let arity = Arity::at_least(2);
     Subcommand { name, since, arity, flags: CHANGE, summary, complexity: "O(N)", args, ..Subcommand::BASE }
@@ -67,7 +77,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             change("ADDSLOTSRANGE", "7.0.0", "Refuses: the cluster places slots itself.", &[]),
             change("BUMPEPOCH", "3.0.0", "Refuses: the metadata group counts epochs.", &[]),
             change("CANCEL", "7.0.0", "Gives a job up.", &[Arg::integer("job")]),
-            look(
+            admin_look(
                 "COUNT-FAILURE-REPORTS",
                 "3.0.0",
                 "Returns how many nodes report another as failed: none, nothing is gossiped.",
@@ -128,7 +138,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 ],
             ),
             change("REPLACE-NODE", "7.0.0", "Gives all replicas of a node to a new one.", &[DRY_RUN, MEMBER, NEWCOMER]),
-            look(
+            admin_look(
                 "REPLICAS",
                 "5.0.0",
                 "Returns the replicas of a node: none, replicas are of shards.",
@@ -141,7 +151,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             change("SET-CONFIG-EPOCH", "3.0.0", "Refuses: the metadata group counts epochs.", &[Arg::integer("epoch")]),
             change("SETSLOT", "3.0.0", "Refuses: the cluster places slots itself.", &[]),
             look("SHARDS", "7.0.0", "Returns all shards with their slots and replicas.", &[]),
-            look(
+            admin_look(
                 "SLAVES",
                 "3.0.0",
                 "Returns the replicas of a node: none, replicas are of shards.",

@@ -63,6 +63,8 @@ fn enter(entrance: &Entrance, stream: Stream, peer: SocketAddr) {
 /// Serves a new connection, if there is a place for it.
 pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer: SocketAddr) {
     server.stats.connections.fetch_add(1, Ordering::Relaxed);
+    // Until the client is listed, so that no change of users overlooks it.
+    let _users = server.acl.users.read();
     let password_required = server.limits.password_required.load(Ordering::Relaxed);
     let loopback = peer.ip().to_canonical().is_loopback();
     if server.settings.bool(Setting::ProtectedMode) && !password_required && !loopback {

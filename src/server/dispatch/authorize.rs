@@ -12,6 +12,7 @@ use crate::acl::{Context, Denial};
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand};
 use crate::resp::ReplyBuffer;
 use crate::server::connection::session::Session;
+use crate::server::replies::CANNOT_SERVE_TEXT;
 
 impl Dispatcher<'_> {
     /// Answers `None` if the request may be executed or queued. For a user without restrictions that is one relaxed load.
@@ -40,6 +41,10 @@ impl Dispatcher<'_> {
         args: &[&[u8]],
         out: &mut ReplyBuffer,
     ) -> Option<Outcome> {
+        // Before the user is looked up, because the list may arrive at any moment.
+        let lacks_users = self.server.acl.shared.get().is_some_and(|shared| shared.is_unknown())
+            && !self.router.is_empty()
+            && (!matches!(spec.handler, Handler::Server(_)) || spec.flags.has(Flags::PUBSUB));
         if session.user_generation != self.server.acl.generation.load(Relaxed)
             && let Some(outcome) = self.refresh_user(session, batches)
         {
@@ -47,8 +52,9 @@ impl Dispatcher<'_> {
         }
         let is_admitted = spec.flags.has(Flags::NO_AUTH) || self.server.admits(&session.client);
         let error = match self.check(session, spec, args) {
-            Ok(()) if is_admitted => return None,
+            Ok(()) if is_admitted && !lacks_users => return None,
             _ if !batches.is_empty() => return Some(Outcome::FlushFirst),
+            _ if lacks_users => CommandError::Static(CANNOT_SERVE_TEXT),
             Err(denial) if is_admitted => {
                 let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
                 session.client.note_command(spec);
