@@ -119,6 +119,7 @@ test-servers:
 	$(step) "file descriptors" tests/operations/descriptors
 	$(step) "the process" tests/operations/process
 	$(step) "a slow read in a cluster" tests/operations/slow_read
+	$(step) "metrics, waits and hot keys" tests/operations/monitoring
 	$(step) "the log of a cluster" tests/operations/away
 	$(step) "connections: replies" tests/connections/replies
 	$(step) "connections: endings" tests/connections/endings

@@ -16,6 +16,7 @@
 //! | [`raft`] | the shared write-ahead log and raft groups |
 //! | [`settings`] | the settings, their files and their checks |
 //! | [`stats`] | what is counted and timed |
+//! | [`metrics`] | the HTTP port for Prometheus and health checks |
 //! | [`shard`] | a raft state machine made of commands and storage |
 //! | [`cluster`] | who is where: metadata, ring, routes, forwarding, joining |
 //! | [`server`] | the process: connections, dispatch, commands about itself |
@@ -36,6 +37,7 @@ pub mod datadir;
 pub mod fail_point;
 pub mod level;
 pub mod limits;
+pub mod metrics;
 pub mod pubsub;
 pub mod raft;
 pub mod resp;

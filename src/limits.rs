@@ -245,6 +245,18 @@ pub const TLS_HANDSHAKES_MAX: u64 = 1024;
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of a connection's replies that are encrypted before the socket takes them.
 pub const TLS_OUTPUT_MAX_BYTES: usize = 64 * 1024;
+/// Connections to the HTTP port. One more ends the oldest of the address that has most.
+pub const HTTP_CONNECTIONS_MAX: usize = 32;
+/// The time that such a connection has for its request and the answer.
+pub const HTTP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bytes of the head of an HTTP request.
+pub const HTTP_REQUEST_MAX_BYTES: usize = 16 * 1024;
+/// Keys that HOTKEYS tracks for each metric.
+pub const HOT_KEYS_TRACKED_MAX: usize = 4096;
+/// Bytes of a key that HOTKEYS keeps.
+pub const HOT_KEY_MAX_BYTES: usize = 1024;
+/// Appends of a group whose moments the log remembers: more than can be under way.
+pub const FLUSH_TIMES_KEPT: usize = 2 * PROPOSALS_IN_FLIGHT_MAX;
 /// Moves of replicas that one node sends at a time, and that it receives at a time.
 pub const NODE_MOVES_MAX: usize = 2;
 /// Bytes of a live import that are read at once, and about those that are executed together.

@@ -38,6 +38,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "shard", "acl",
         ],
     ),
+    ("metrics", &["bus", "stats"]),
     (
         "server",
         &[

@@ -37,6 +37,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     server::PROCESS_COMMANDS,
     server::TOOL_COMMANDS,
     server::DIAGNOSIS_COMMANDS,
+    server::TRAFFIC_COMMANDS,
     server::TRANSACTION_COMMANDS,
     blocking::COMMANDS,
 ];

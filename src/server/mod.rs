@@ -11,6 +11,7 @@ pub mod connection;
 pub mod dispatch;
 mod ending;
 mod eviction;
+mod health;
 mod import;
 pub mod keyspaces;
 mod loading;

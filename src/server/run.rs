@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -11,6 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::banner::{BannerFacts, banner};
 use super::connection::accept::accept_forever;
+use super::health::{Health, why_broken};
 use super::loading::Entrance;
 use super::process::{Data, Server};
 use super::repair;
@@ -32,7 +34,8 @@ use crate::cluster::subscriber::Subscriber;
 use crate::datadir;
 use crate::datadir::DataDir;
 use crate::level::Level;
-use crate::raft::{LogOptions, Role, SharedLog};
+use crate::metrics::HttpPort;
+use crate::raft::{LogOptions, SharedLog};
 use crate::settings::descriptors;
 use crate::settings::{SETTINGS, Setting, Settings};
 use crate::shard::{Shard, fsync_policy};
@@ -73,6 +76,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let users = super::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
     let tls = Tls::open(&settings, &access)?;
     tokio::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
+    let health = Arc::<Health>::default();
+    let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = DataDir::open(&settings.dir())?;
     let clean = data_dir.take_clean_marker()?.is_some();
@@ -124,6 +129,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         }
     }
     tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
+    health.server.get_or_init(|| Arc::clone(&server));
     server_ready.send_replace(Some(Arc::clone(&server)));
     tracing::info!(port, "Ready to accept connections");
     supervisor::notify(State::Ready);
@@ -134,6 +140,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             Err(why)
         }
     };
+    health.is_ending.store(true, Ordering::Relaxed);
     supervisor::notify(State::Stopping);
     let closed = shut_down(&server, alone.as_deref()).await;
     ended.and(closed)
@@ -281,6 +288,15 @@ fn listen_to_peers(settings: &Settings, port: u16) -> anyhow::Result<TcpListener
         .with_context(|| format!("cannot listen on {host} port {bus_port} (settings bind and cluster-port)"))
 }
 
+fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Option<HttpPort>> {
+    let Some(port) = settings.port(Setting::HttpPort) else { return Ok(None) };
+    let host = settings.string(Setting::HttpBind);
+    let listener = listen_on(&host, port, 511)
+        .with_context(|| format!("cannot listen on {host} port {port} (settings http-bind and http-port)"))?;
+    tracing::info!(%host, port, "metrics and health are served over HTTP");
+    Ok(Some(HttpPort::start(listener, Arc::clone(health) as _)?))
+}
+
 fn listen_on(host: &str, port: u16, backlog: u32) -> std::io::Result<TcpListener> {
     let address = std::net::ToSocketAddrs::to_socket_addrs(&(host, port))?
         .next()
@@ -371,25 +387,12 @@ fn straggler(server: &Server) -> Option<Arc<Shard>> {
         .map(Arc::clone)
 }
 
-/// Waits until the process cannot do its work any more, and says why. Its supervisor should start it again, because nothing
-/// but a restart helps. A node of a cluster stays when the replica of one shard has ended, which is opened again. Without its
-/// metadata it would follow no change of the cluster.
+/// Waits until the process cannot do its work any more, and says why. Its supervisor should start it again.
 async fn until_broken(server: &Server) -> anyhow::Error {
     loop {
         tokio::time::sleep(BROKEN_LOOK).await;
-        if let Some(error) = server.log.failure() {
-            return anyhow::anyhow!("the log cannot be written any more: {error}");
-        }
-        let metadata = server.cluster.as_ref().and_then(|node| node.metadata());
-        if metadata.is_some_and(|metadata| metadata.group().status().state == Role::Stopped) {
-            return anyhow::anyhow!(
-                "this node's replica of the metadata has stopped after an error; the log says which"
-            );
-        }
-        if server.cluster.is_none()
-            && let Some(shard) = server.router().shards().find(|shard| shard.has_failed())
-        {
-            return anyhow::anyhow!("shard {} has stopped after an error; the log says which", shard.id().0);
+        if let Some(why) = why_broken(server) {
+            return anyhow::anyhow!(why);
         }
     }
 }

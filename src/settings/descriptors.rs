@@ -10,7 +10,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{Setting, Settings};
 use crate::limits::{
-    ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX, BUS_CONNECTIONS_MAX, LSM_FILES_MAX, TLS_HANDSHAKES_MAX,
+    ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX, BUS_CONNECTIONS_MAX, HTTP_CONNECTIONS_MAX, LSM_FILES_MAX,
+    TLS_HANDSHAKES_MAX,
 };
 use crate::storage::EngineKind;
 
@@ -57,7 +58,8 @@ impl Descriptors {
         let lsm = if has_lsm { (limit / PART).min(LSM_FILES_MAX * shards) } else { 0 };
         let administrators = (ADMINISTRATORS_MAX + ADMINISTRATORS_UNKNOWN_MAX) as u64;
         let handshakes = settings.port(Setting::TlsPort).map_or(0, |_| (limit / PART / 2).clamp(1, TLS_HANDSHAKES_MAX));
-        let others = PROCESS + administrators + SHARD * shards + lsm + bus + handshakes;
+        let http = settings.port(Setting::HttpPort).map_or(0, |_| HTTP_CONNECTIONS_MAX as u64);
+        let others = PROCESS + administrators + SHARD * shards + lsm + bus + handshakes + http;
         Self { limit, lsm, handshakes: handshakes as usize, clients: limit.saturating_sub(others).max(1) }
     }
 

@@ -272,9 +272,25 @@ settings! {
         /// File to log to; empty logs to the standard output.
         Logfile: "logfile", Kind::String, "", START;
         /// Microseconds a command takes to enter the slow log; 0 logs every command, -1 none.
-        SlowlogLogSlowerThan: "slowlog-log-slower-than", Kind::Int { min: -1, max: i64::MAX }, "10000", RUNTIME;
+        SlowlogLogSlowerThan: "slowlog-log-slower-than" | "commandlog-execution-slower-than",
+            Kind::Int { min: -1, max: i64::MAX }, "10000", RUNTIME;
         /// Entries that the slow log keeps.
-        SlowlogMaxLen: "slowlog-max-len", COUNT, "128", RUNTIME;
+        SlowlogMaxLen: "slowlog-max-len" | "commandlog-slow-execution-max-len", COUNT, "128", RUNTIME;
+        /// Bytes of a request from which COMMANDLOG keeps it; -1 keeps none and costs nothing. (Valkey's default is 1 MiB.)
+        CommandlogRequestLargerThan: "commandlog-request-larger-than", Kind::Int { min: -1, max: i64::MAX }, "-1",
+            RUNTIME;
+        /// Large requests that COMMANDLOG keeps.
+        CommandlogLargeRequestMaxLen: "commandlog-large-request-max-len", COUNT, "128", RUNTIME;
+        /// Bytes of a reply from which COMMANDLOG keeps its command; -1 keeps none. (Valkey's default is 1 MiB.)
+        CommandlogReplyLargerThan: "commandlog-reply-larger-than", Kind::Int { min: -1, max: i64::MAX }, "-1", RUNTIME;
+        /// Commands with large replies that COMMANDLOG keeps.
+        CommandlogLargeReplyMaxLen: "commandlog-large-reply-max-len", COUNT, "128", RUNTIME;
+        /// Counts time and bytes of each slot for CLUSTER SLOT-STATS.
+        ClusterSlotStatsEnabled: "cluster-slot-stats-enabled", Kind::Bool, "no", RUNTIME;
+        /// TCP port for `/metrics`, `/healthz` and `/readyz`; 0 is none. It has neither a password nor TLS.
+        HttpPort: "http-port", Kind::Int { min: 0, max: 65535 }, "0", START;
+        /// The address of `http-port`.
+        HttpBind: "http-bind", Kind::String, "127.0.0.1", START;
         /// Milliseconds an event takes to be kept for LATENCY; 0 keeps none.
         LatencyMonitorThreshold: "latency-monitor-threshold", COUNT, "0", RUNTIME;
         /// Whether the latency of each command is tracked.

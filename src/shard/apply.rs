@@ -1,6 +1,7 @@
 //! The state machine: executes committed entries on the store.
 
 use std::io;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use super::outcome::{LEFT_OUT, conclude, fail};
 use super::panics::Part;
 use super::queue::{Proposal, Settings};
 use super::store_lock::takes_long;
+use super::waits::Moments;
 use super::{Replies, Shard, proposer, snapshot};
 use crate::clock;
 use crate::command::events::{EventClass, EventFilter};
@@ -35,6 +37,7 @@ use crate::raft::{SnapshotJob, StateMachine};
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::runtime::block_in_place;
 use crate::stats::counters::Tally;
+use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
 use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
 use crate::types::rng::Rng;
@@ -55,11 +58,13 @@ const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped after a st
 /// The raft group's view of the shard.
 pub(super) struct Machine {
     shard: Arc<Shard>,
+    /// The execution of the last entry.
+    busy: Option<Range<Instant>>,
 }
 
 impl Machine {
     pub(super) fn new(shard: Arc<Shard>) -> Self {
-        Self { shard }
+        Self { shard, busy: None }
     }
 
     /// Does a part of the machine's work. A panic is an error like any other: it ends the shard, and raft hears of it.
@@ -89,9 +94,17 @@ struct Entry<'p> {
     header: Header,
     records: Records<'p>,
     settings: &'p Settings,
+    /// Its waits so far, if clients wait for it here.
+    waited: Option<Waited>,
 }
 
-fn apply(shard: &Arc<Shard>, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()> {
+fn apply(
+    shard: &Arc<Shard>,
+    index: LogIndex,
+    term: u64,
+    payload: &Bytes,
+    (busy, now): (Option<Range<Instant>>, Instant),
+) -> io::Result<()> {
     let (header, records) = Header::read(payload).map_err(io::Error::other)?;
     let is_own = shard.queue.is_own(&header);
     let mut proposal = shard.queue.claim(&header);
@@ -108,7 +121,11 @@ fn apply(shard: &Arc<Shard>, index: LogIndex, term: u64, payload: &Bytes) -> io:
     }
     let mut wakers = Wakers::default();
     let is_long = shard.replicated && takes_long(shard, payload, proposal.as_ref());
-    let entry = Entry { index, term, header, records, settings: &settings };
+    let waited = proposal.as_ref().filter(|own| !own.batches.is_empty() || !own.answers.is_empty()).map(|own| {
+        let logged = shard.replicated.then(|| shard.log.view(shard.id).flushed_at(index)).flatten();
+        Moments { logged, ..own.moments }.waited(busy, now)
+    });
+    let entry = Entry { index, term, header, records, settings: &settings, waited };
     let execute = || execute(shard, entry, proposal.as_mut(), &mut wakers.0);
     let result = if is_long { block_in_place(execute) } else { execute() };
     shard.note_free();
@@ -141,11 +158,17 @@ fn execute(
     proposal: Option<&mut Proposal>,
     wakers: &mut Vec<Waker>,
 ) -> StorageResult<()> {
-    let Entry { index, term, header, records, settings } = entry;
+    let Entry { index, term, header, records, settings, waited } = entry;
     let shared = Shared { databases: settings.databases, bulk_max_bytes: settings.bulk_max_bytes, ..*shard.shared() };
     // Only the proposer publishes the events of an entry.
     let shared = if shard.queue.is_own(&header) { shared } else { Shared { events: EventFilter::OFF, ..shared } };
+    let contended_at = shard.store.is_locked().then(clock::instant);
     let mut store = shard.lock_for_machine();
+    let mut tally = Tally::default();
+    if let Some(mut waited) = waited {
+        waited[Wait::Lock] += contended_at.map(|at| at.elapsed()).unwrap_or_default();
+        tally.note_waits(&shard.counters, waited);
+    }
     if store.begin_entry(index.0, term) {
         shard.set_rows_are_foreign(true);
     }
@@ -164,7 +187,7 @@ fn execute(
         part: Part::Other,
         planted: settings.planted.clone(),
         begun: clock::instant(),
-        tally: Tally::default(),
+        tally,
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
         let result = match proposal {
@@ -200,7 +223,10 @@ fn skip(shard: &Shard, index: LogIndex, term: u64) -> io::Result<()> {
 
 impl StateMachine for Machine {
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()> {
-        self.guarded("applying a log entry", |shard| apply(shard, index, term, payload))
+        let (busy, now) = (self.busy.take(), clock::instant());
+        let applied = self.guarded("applying a log entry", |shard| apply(shard, index, term, payload, (busy, now)));
+        self.busy = Some(now..clock::instant());
+        applied
     }
 
     fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()> {
@@ -343,6 +369,7 @@ impl<'p> Execution<'_, 'p> {
         local_args: &mut Vec<&'l [u8]>,
         replies: &mut ReplyBuffer,
     ) -> StorageResult<CommandOutcome> {
+        let watched_from = self.shard.counters.traffic.is_watched().then(|| replies.len());
         let (spec, result, args): (_, _, &[&[u8]]) = match op {
             Op::Write { spec } => {
                 let db = self.next_command(args)?;
@@ -361,6 +388,10 @@ impl<'p> Execution<'_, 'p> {
         // The client of a command that may wait goes on waiting when there is nothing.
         if !matches!(outcome, CommandOutcome::Nothing) || !spec.flags.has(Flags::BLOCKING) {
             self.tally.note(&self.shard.counters, (spec, args), nanos, &outcome, || batch.mailbox.origin());
+            if let Some(start) = watched_from {
+                let reply_bytes = replies.len().saturating_sub(start);
+                self.shard.counters.traffic.note(spec, args, nanos, reply_bytes, || batch.mailbox.origin());
+            }
         }
         Ok(outcome)
     }

@@ -42,6 +42,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod waits;
 mod watch;
 
 use std::collections::BTreeMap;

@@ -17,8 +17,10 @@ use super::command_batch::{CommandBatch, Mailbox, Op, Step, Submitted};
 use super::log_entry::{
     BULK_MAX_BYTES, DATABASES, Encoder, HEADER_BYTES, Header, PLANTED_PANIC, ROWS_OF, set_fence, settings_of,
 };
+use super::waits::Moments;
 use super::watch::WatchId;
 use super::{PlantedPanic, Refusal, Replies};
+use crate::clock;
 use crate::command::events::Notification;
 use crate::level::Level;
 use crate::limits::{
@@ -40,6 +42,7 @@ pub(crate) type Answers = Vec<(Submitted, Replies)>;
 #[derive(Default)]
 pub(crate) struct Proposal {
     pub(crate) sequence: u64,
+    pub(crate) moments: Moments,
     pub(crate) batches: Vec<Submitted>,
     pub(crate) ops: Vec<Op>,
     /// Encoded reads that ride along.
@@ -271,7 +274,9 @@ impl Queue {
             encoder.fence(0);
         }
         self.settings.lock().write(&mut encoder);
-        Waiting { log, ..Waiting::default() }
+        let mut entry = Waiting { log, ..Waiting::default() };
+        entry.proposal.moments.opened = Some(clock::instant());
+        entry
     }
 
     /// The entry being gathered.
@@ -491,6 +496,7 @@ impl Queue {
             Encoder(&mut log).expire(now, self.sweep_max_keys.load(Ordering::Relaxed));
         }
         proposal.sequence = sequence;
+        proposal.moments.closed = Some(clock::instant());
         self.under_way.lock().push_back(proposal);
         log
     }

@@ -67,8 +67,11 @@ impl Shard {
             fail(CommandError::Text(format!("ERR {error}")), reply, start)
         });
         let ended = clock::instant();
+        let nanos = ended.duration_since(begun).as_nanos() as u64;
+        if self.counters.traffic.is_watched() {
+            self.counters.traffic.note(spec, args, nanos, reply.len().saturating_sub(start), || mailbox.origin());
+        }
         if is_counted {
-            let nanos = ended.duration_since(begun).as_nanos() as u64;
             tally.note(&self.counters, (spec, args), nanos, &outcome, || mailbox.origin());
         }
         (outcome, ended)

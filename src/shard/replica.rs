@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::RwLockReadGuard;
 use tokio::sync::watch;
@@ -23,6 +23,7 @@ use crate::raft::{Leadership, MembershipError, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
 use crate::stats::counters::Tally;
+use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
 use crate::storage::{Address, StorageError, StorageResult, digest};
 use crate::types::{Db, LogIndex, NodeId, ReadPolicy, UnixMs};
@@ -215,8 +216,10 @@ impl Shard {
             let policy = if watches { options.policy.stricter(ReadPolicy::Lease) } else { options.policy };
             // Another may lead right after the barrier, and let a key live on.
             let asked_at = clock::now();
+            let is_free = policy == ReadPolicy::Stale || (policy == ReadPolicy::Lease && self.leads());
+            let barrier_at = (!is_free).then(clock::instant);
             return match self.barrier(policy).await {
-                Ok(told) => self.read_batch(batch, (term, asked_at, told), mailbox, options).await,
+                Ok(told) => self.read_batch(batch, (term, asked_at, told), barrier_at, mailbox, options).await,
                 Err(ReadError::NotLeader { leader }) => Executed::NotLeader(leader),
                 Err(ReadError::Leader(_) | ReadError::NoQuorum | ReadError::Stopped) => Executed::NotLeader(None),
             };
@@ -271,6 +274,7 @@ impl Shard {
         self: &Arc<Self>,
         batch: &CommandBatch,
         (term, asked_at, told): (u64, UnixMs, Option<UnixMs>),
+        mut barrier_at: Option<Instant>,
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,
     ) -> Executed {
@@ -287,7 +291,13 @@ impl Shard {
                 tokio::task::yield_now().await;
             }
             let shared = self.shared();
+            let mut waited = Waited::default();
+            waited[Wait::ReadBarrier] = barrier_at.take().map(|at| at.elapsed()).unwrap_or_default();
+            let contended_at =
+                (self.store.is_locked_exclusive() || self.busy.load(Ordering::Relaxed)).then(clock::instant);
             let store = self.wait_for_read().await;
+            waited[Wait::Lock] = contended_at.map(|at| at.elapsed()).unwrap_or_default();
+            tally.note_waits(&self.counters, waited);
             // By the time of the state that is read: the next entry may let the time go back.
             let now = told.unwrap_or_else(|| self.read_time(asked_at));
             if self.out_of_service.load(Ordering::Relaxed) {

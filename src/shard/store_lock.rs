@@ -14,8 +14,11 @@ use super::Shard;
 use super::command_batch::Op;
 use super::log_entry::Header;
 use super::queue::Proposal;
+use crate::clock;
 use crate::command::table;
 use crate::runtime::block_in_place;
+use crate::stats::counters::Tally;
+use crate::stats::waits::{Wait, Waited};
 use crate::storage::EngineKind;
 use crate::storage::store::Store;
 
@@ -84,6 +87,21 @@ impl Shard {
         }
         self.stats.read_batches.fetch_add(1, Relaxed);
         if self.busy.load(Relaxed) { None } else { self.try_lock_for_read() }
+    }
+
+    /// [`Shard::read`] for clients: a wait for the lock is counted.
+    #[inline]
+    pub fn read_timed(&self, tally: &mut Tally) -> Option<RwLockReadGuard<'_, Store>> {
+        if self.store.is_locked_exclusive() { self.read_contended(tally) } else { self.read() }
+    }
+
+    #[cold]
+    fn read_contended(&self, tally: &mut Tally) -> Option<RwLockReadGuard<'_, Store>> {
+        let (begun, mut waited) = (clock::instant(), Waited::default());
+        let store = self.read()?;
+        waited[Wait::Lock] = begun.elapsed();
+        tally.note_waits(&self.counters, waited);
+        Some(store)
     }
 
     pub(super) fn try_lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {

@@ -6,6 +6,8 @@ use super::budget::Budget;
 use super::errors::ErrorStats;
 use super::import_hold::ImportHold;
 use super::slowlog::{Origin, SlowLog};
+use super::traffic::Traffic;
+use super::waits::{Wait, Waited};
 use crate::command::{CommandOutcome, CommandSpec, table};
 use crate::types::rng::Rng;
 use crate::types::{ReadPolicy, UnixMs};
@@ -95,6 +97,9 @@ pub struct Counters {
     pub expired_fields: AtomicU64,
     /// Slow commands.
     pub slowlog: SlowLog,
+    /// Large commands, the load of slots, hot keys.
+    pub traffic: Traffic,
+    waits: [CommandStats; Wait::ALL.len()],
     /// Reads by how they made sure that they miss nothing; see [`Counters::reads_of`].
     reads: [AtomicU64; 4],
     read_seed: AtomicU64,
@@ -137,6 +142,8 @@ impl Default for Counters {
             expired: AtomicU64::default(),
             expired_fields: AtomicU64::default(),
             slowlog: SlowLog::default(),
+            traffic: Traffic::default(),
+            waits: Default::default(),
             reads: Default::default(),
             read_seed: AtomicU64::new(crate::clock::entropy()),
         }
@@ -191,6 +198,11 @@ impl Counters {
         })
     }
 
+    /// The durations of the waits with one cause.
+    pub fn waits_for(&self, wait: Wait) -> &CommandStats {
+        &self.waits[wait as usize]
+    }
+
     /// Reads executed under a policy.
     pub fn reads_of(&self, policy: ReadPolicy) -> &AtomicU64 {
         &self.reads[policy as usize]
@@ -215,10 +227,11 @@ impl Counters {
 
     /// Zeroes everything that `CONFIG RESETSTAT` zeroes.
     pub fn reset(&self) {
-        for counters in self.commands.iter().chain(self.subcommands.iter().flatten()) {
+        for counters in self.commands.iter().chain(self.subcommands.iter().flatten()).chain(&self.waits) {
             counters.reset();
         }
         self.errors.reset();
+        self.traffic.reset_slots();
         self.budget.reset();
         for counter in [&self.hits, &self.misses, &self.expired, &self.expired_fields].into_iter().chain(&self.reads) {
             counter.store(0, Ordering::Relaxed);
@@ -294,6 +307,8 @@ pub struct Tally {
     durations: [u32; BUCKETS],
     /// Which of the buckets are not 0.
     buckets_used: u32,
+    /// A long wait, which is logged with the next command.
+    long_wait: Option<Box<Waited>>,
     /// Reads that the lease allowed.
     pub lease_reads: u64,
     /// Keys found.
@@ -311,14 +326,31 @@ impl Tally {
         (spec, args): (&'static CommandSpec, &[&[u8]]),
         nanos: u64,
         outcome: &CommandOutcome,
-        origin: impl FnOnce() -> Origin,
+        origin: impl Fn() -> Origin,
     ) {
         let error = outcome.error();
         self.add(stats, spec, nanos, error.is_some());
         if let Some(error) = error {
             stats.errors.count(&error.to_string());
         }
+        if let Some(waited) = self.long_wait.take() {
+            stats.slowlog.waits.push(waited.total().as_micros() as u64, args, origin(), Some(waited));
+        }
         stats.slowlog.observe(spec, nanos, args, origin);
+    }
+
+    /// Counts the waits before the commands that are noted next.
+    pub fn note_waits(&mut self, stats: &Counters, waited: Waited) {
+        let mut total_nanos = 0;
+        for wait in Wait::ALL.into_iter().filter(|&wait| !waited[wait].is_zero()) {
+            let nanos = waited[wait].as_nanos() as u64;
+            stats.waits_for(wait).record(nanos, false, true);
+            stats.slowlog.monitor(wait.event(), nanos);
+            total_nanos += nanos;
+        }
+        if total_nanos > 0 && stats.slowlog.waits.takes(total_nanos / 1000) {
+            self.long_wait = Some(Box::new(waited));
+        }
     }
 
     /// Counts one execution.

@@ -3,11 +3,16 @@
 //! INFO, SLOWLOG and LATENCY read what is here; shards and the server write it. The bus and the log count for themselves.
 
 pub mod budget;
+pub mod command_log;
 pub mod counters;
+pub mod cpu;
 pub mod errors;
+pub mod hot_keys;
 pub mod import_hold;
 pub mod latency;
 pub mod process;
 pub mod slowlog;
+pub mod traffic;
+pub mod waits;
 
 pub use counters::{Counters, ShardStats};

@@ -39,6 +39,21 @@ const NEWCOMER: Arg = Arg::block(
     "newcomer",
     &[Arg::string("node-id"), Arg::string("host"), Arg::integer("port"), Arg::integer("bus-port")],
 );
+const SLOT_FILTER: Arg = Arg::one_of(
+    "filter",
+    &[
+        Arg::block("slotsrange", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).after("SLOTSRANGE"),
+        Arg::block(
+            "orderby",
+            &[
+                Arg::string("metric"),
+                Arg::integer("limit").after("LIMIT").optional(),
+                Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional(),
+            ],
+        )
+        .after("ORDERBY"),
+    ],
+);
 
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
@@ -157,6 +172,16 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "Returns the replicas of a node: none, replicas are of shards.",
                 &[Arg::string("node-id")],
             ),
+            Subcommand {
+                arity: Arity::at_least(4),
+                tips: &["nondeterministic_output", "request_policy:all_shards"],
+                ..look(
+                    "SLOT-STATS",
+                    "8.0.0",
+                    "Returns keys and load of the slots that this node leads.",
+                    &[SLOT_FILTER],
+                )
+            },
             look("SLOTS", "3.0.0", "Returns the slots with the nodes that have them.", &[]),
             report("STATUS", "Returns the health of the cluster with its nodes and shards, for people or as JSON."),
         ],

@@ -226,6 +226,17 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 ..Subcommand::BASE
             },
+            Subcommand {
+                name: "WAITS",
+                since: "7.2.0",
+                arity: Arity::at_least(2),
+                flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+                summary: "Returns the latest commands that waited long, with the causes.",
+                complexity: "O(N)",
+                args: &[Arg::integer("count").optional()],
+                tips: &["request_policy:all_nodes", "nondeterministic_output"],
+                ..Subcommand::BASE
+            },
         ],
         handler: Handler::Server(ServerCommand::Slowlog),
         ..CommandSpec::BASE

@@ -8,6 +8,7 @@ mod diagnosis;
 mod process;
 mod pubsub;
 mod tools;
+mod traffic;
 mod transactions;
 
 pub(super) use acl::COMMANDS as ACL_COMMANDS;
@@ -17,4 +18,5 @@ pub(super) use diagnosis::COMMANDS as DIAGNOSIS_COMMANDS;
 pub(super) use process::COMMANDS as PROCESS_COMMANDS;
 pub(super) use pubsub::COMMANDS as PUBSUB_COMMANDS;
 pub(super) use tools::COMMANDS as TOOL_COMMANDS;
+pub(super) use traffic::COMMANDS as TRAFFIC_COMMANDS;
 pub(super) use transactions::COMMANDS as TRANSACTION_COMMANDS;

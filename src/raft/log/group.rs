@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use super::super::types::{Entry, EntryPayload, LogId, Vote};
 use super::damage::Doubt;
+use super::flushes::Flushes;
 use super::record::{ENTRY_OVERHEAD_BYTES, Position};
 use crate::limits::LOG_INDEX_STRIDE_BYTES;
 
@@ -31,6 +32,7 @@ pub(super) struct GroupState {
     pub(super) owners: AtomicU64,
     /// Nobody may any more.
     pub(super) released: Notify,
+    pub(super) flushes: Flushes,
 }
 
 /// A place where reading may start.
@@ -118,6 +120,7 @@ impl GroupState {
             is_owned: AtomicBool::new(false),
             owners: AtomicU64::new(0),
             released: Notify::new(),
+            flushes: Flushes::default(),
         }
     }
 }

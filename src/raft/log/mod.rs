@@ -33,6 +33,7 @@
 
 mod damage;
 mod file;
+mod flushes;
 mod group;
 mod owner;
 mod queue;

@@ -108,6 +108,11 @@ impl GroupView {
         self.group.inner.lock().last().map(|id| LogIndex(id.index))
     }
 
+    /// The moment since which a recent entry is as durable here as the policy asks.
+    pub fn flushed_at(&self, index: LogIndex) -> Option<std::time::Instant> {
+        self.group.flushes.moment_of(index.0)
+    }
+
     /// Which leader the last entry is from.
     pub fn last_leader(&self) -> Option<LeaderId> {
         self.group.inner.lock().last().map(|id| id.leader_id)

@@ -19,8 +19,8 @@ pub(super) struct Placement {
 
 /// Somebody who waits for a batch.
 pub(super) enum Waiter {
-    /// Entries, as durable as the policy asks.
-    Flushed(Flushed),
+    /// The entries of a group up to an index, as durable as the policy asks.
+    Flushed(Flushed, Arc<GroupState>, u64),
     /// A vote or the like, durable in any case.
     Synced(oneshot::Sender<io::Result<()>>),
 }
@@ -28,7 +28,10 @@ pub(super) enum Waiter {
 impl Waiter {
     pub(super) fn complete(self, result: io::Result<()>) {
         match self {
-            Waiter::Flushed(callback) => callback.io_completed(result),
+            Waiter::Flushed(callback, group, last) => {
+                group.flushes.note(last);
+                callback.io_completed(result);
+            }
             // A receiver that is gone has lost interest.
             Waiter::Synced(sender) => drop(sender.send(result)),
         }

@@ -397,7 +397,11 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             queue_entries(&self.group, &mut inner, &mut queue);
             // Who votes is as important as who was voted for, and changes as seldom.
             queue.must_sync |= has_membership || shared.always_synced == Some(self.group.id);
-            queue.waiters.push(Waiter::Flushed(callback));
+            queue.waiters.push(Waiter::Flushed(
+                callback,
+                Arc::clone(&self.group),
+                inner.last().map_or(0, |id| id.index),
+            ));
         }
         shared.kick();
         Ok(())

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::cluster_orders;
+use super::slot_stats::{slot_at, slot_stats};
 use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::records::NodeRecord;
@@ -32,7 +33,6 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same where replicas have to be opened first, and leaders to be elected.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const DISABLED: CommandError = CommandError::Static("ERR This instance has cluster support disabled");
-const INVALID_SLOT: CommandError = CommandError::Static("ERR Invalid or out of range slot");
 const PLACED: CommandError = CommandError::Static(
     "ERR the cluster places and balances slots and replicas itself; use 'kvorum cluster add-node' to fill a node and \
      'kvorum cluster remove-node' to empty one",
@@ -131,6 +131,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         }),
         "SAVECONFIG" => call.ok(),
         "SHARDS" => shards(call, &node),
+        "SLOT-STATS" => slot_stats(call),
         "SLOTS" => slots(call, &node),
         "STATUS" | "JOBS" => cluster_orders::show(call, node),
         _ => Err(call.wrong_subcommand()),
@@ -143,11 +144,6 @@ fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
     let state = node.state();
     let found = state.as_ref().and_then(|state| state.node_by_name(&name)).map(|(number, _)| number);
     found.ok_or_else(|| CommandError::Text(format!("ERR Unknown node {name}")))
-}
-
-fn slot_at(call: &Call<'_>, index: usize) -> Result<Slot, CommandError> {
-    let number = parse_i64(call.args[index]).ok_or(INVALID_SLOT)?;
-    u16::try_from(number).ok().filter(|&slot| slot < SLOT_COUNT).map(Slot).ok_or(INVALID_SLOT)
 }
 
 /// Visits keys of a slot, as this node's replica has them, and answers how many.

@@ -220,6 +220,14 @@ impl Server {
             settings.unsigned(Setting::SlowlogMaxLen),
             settings.unsigned(Setting::LatencyMonitorThreshold),
         );
+        let traffic = &self.counters.traffic;
+        for (log, threshold, length) in [
+            (&traffic.large_requests, Setting::CommandlogRequestLargerThan, Setting::CommandlogLargeRequestMaxLen),
+            (&traffic.large_replies, Setting::CommandlogReplyLargerThan, Setting::CommandlogLargeReplyMaxLen),
+        ] {
+            log.configure(settings.int(threshold), settings.unsigned(length));
+        }
+        traffic.configure(self.cluster.is_some() && settings.bool(Setting::ClusterSlotStatsEnabled));
         self.counters.set_latency_tracking(settings.bool(Setting::LatencyTracking));
         let entries = snapshot_log_entries(settings);
         for shard in self.router().shards() {

@@ -7,6 +7,7 @@ use crate::command::CommandError;
 use crate::server::replies::lossy;
 use crate::stats::counters::{BUCKETS, bucket_bound};
 use crate::stats::latency::Series;
+use crate::stats::waits::Wait;
 
 /// `LATENCY subcommand …`
 pub(super) fn latency(call: &mut Call<'_>) -> Executed {
@@ -67,13 +68,13 @@ fn doctor(call: &mut Call<'_>) -> Executed {
     let mut text = if events.is_empty() {
         "No command took longer than latency-monitor-threshold milliseconds (0 turns the monitor off). ".to_owned()
     } else {
-        "Commands that took longer than latency-monitor-threshold milliseconds:\n\n".to_owned()
+        "Commands and waits that took longer than latency-monitor-threshold milliseconds:\n\n".to_owned()
     };
     for (event, series) in &events {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{event}: {} samples, worst {} ms.", series.samples.len(), series.max_millis);
     }
-    text.push_str("SLOWLOG GET lists slow commands, INFO latencystats the distribution of each command's time.\n");
+    text.push_str("SLOWLOG GET lists slow commands, SLOWLOG WAITS those that waited long.\n");
     call.text(&text)
 }
 
@@ -100,18 +101,20 @@ fn graph(event: &str, series: &Series) -> String {
     text
 }
 
-/// `LATENCY HISTOGRAM [command …]`: a container stands for its subcommands.
+/// `LATENCY HISTOGRAM [command …]`: a container stands for its subcommands. Waits are shown only when they are named.
 fn histogram(call: &mut Call<'_>) -> Executed {
     let names: Vec<String> = call.args[2..].iter().map(|name| lossy(name).to_ascii_lowercase()).collect();
     let wanted = |name: &str| {
         let container = name.split_once('|').map_or(name, |(container, _)| container);
         names.is_empty() || names.iter().any(|wanted| wanted == name || wanted == container)
     };
+    let waits = Wait::ALL.into_iter().filter(|wait| names.iter().any(|name| name == wait.event() || name == "waits"));
     let found: Vec<_> = call
         .server
         .counters
         .named()
         .filter(|(name, _)| wanted(name))
+        .chain(waits.map(|wait| (wait.event().to_owned(), call.server.counters.waits_for(wait))))
         .map(|(name, counters)| (name, counters.histogram()))
         .filter(|(_, histogram)| histogram.iter().any(|&count| count > 0))
         .collect();

@@ -20,6 +20,7 @@ mod cluster_orders;
 mod config;
 mod connection;
 mod debug;
+mod hot_keys;
 mod info;
 mod keyspace;
 mod latency;
@@ -30,6 +31,7 @@ mod misc;
 mod persistence;
 mod pubsub;
 mod replication;
+mod slot_stats;
 mod slowlog;
 mod transaction;
 
@@ -65,10 +67,12 @@ pub fn execute(
         ServerCommand::Client => client::client(call),
         ServerCommand::Cluster => cluster::cluster(call),
         ServerCommand::Command => misc::command(call),
+        ServerCommand::Commandlog => slowlog::commandlog(call),
         ServerCommand::Config => config::config(call),
         ServerCommand::Debug => debug::debug(call),
         ServerCommand::Echo => connection::echo(call),
         ServerCommand::Hello => connection::hello(call),
+        ServerCommand::Hotkeys => hot_keys::hotkeys(call),
         ServerCommand::Info => info::info(call),
         ServerCommand::Keyspace => keyspace::keyspace(call),
         ServerCommand::Lastsave => persistence::lastsave(call),

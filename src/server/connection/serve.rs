@@ -83,6 +83,11 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
         aside: None,
         server,
     };
+    if let Some(name) = connection.server.tls.user_of(&connection.socket.stream)
+        && !connection.server.authenticate_as(&mut connection.session, name.as_bytes())
+    {
+        tracing::debug!(client = %connection.session.client.peer, ?name, "a certificate names no enabled user");
+    }
     let end = connection.serve().await;
     if let End::Closed = end {
         let expects_input = connection.input.len() > connection.parser.consumed() || !connection.read_ahead.is_empty();

@@ -133,7 +133,7 @@ impl<'s> Dispatcher<'s> {
         if self.store.as_ref().is_none_or(|&(locked, _)| locked != position) {
             self.release();
             let Some(shard) = self.router.target(position).local() else { return };
-            self.store = shard.read().map(|store| (position, store));
+            self.store = shard.read_timed(&mut self.tally).map(|store| (position, store));
             if self.shared.is_none() {
                 self.shared = Some(shard.shared());
             }
@@ -615,7 +615,7 @@ impl<'s> Dispatcher<'s> {
         match result {
             Ok(Some(pending)) => timed.until_the_end(shown, pending),
             Ok(None) => {
-                self.busy_ns += timed.over(shown, false);
+                self.busy_ns += timed.answered(shown, false, out.len().saturating_sub(length));
                 Outcome::Done
             }
             Err(error) => {
@@ -738,6 +738,15 @@ impl Timed<'_> {
         nanos
     }
 
+    /// The same with a reply of so many bytes. The shards note the traffic of reads themselves.
+    fn answered(&self, args: &[&[u8]], failed: bool, reply_bytes: usize) -> u64 {
+        let (nanos, traffic) = (self.over(args, failed), &self.server.counters.traffic);
+        if traffic.is_watched() && !matches!(self.spec.handler, Handler::Read(_)) {
+            traffic.note(self.spec, args, nanos, reply_bytes, || self.client.mailbox.origin());
+        }
+        nanos
+    }
+
     /// The command is over when the future is.
     pub(super) fn until_the_end(self, args: &[&[u8]], pending: Pending) -> Outcome {
         let (spec, started) = (self.spec, self.started);
@@ -746,7 +755,11 @@ impl Timed<'_> {
         Outcome::Wait(Box::pin(async move {
             let reply = pending.await;
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            Timed { spec, started, server: &server, client: &client }.over(&args, reply.is_error);
+            Timed { spec, started, server: &server, client: &client }.answered(
+                &args,
+                reply.is_error,
+                reply.bytes.len(),
+            );
             reply
         }))
     }

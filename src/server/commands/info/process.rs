@@ -9,6 +9,7 @@ use crate::server::Server;
 use crate::server::commands::memory_report::{MemoryReport, human};
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::Setting;
+use crate::stats::cpu::CpuTimes;
 
 /// Bits of the clock that Redis's LRU works with.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
@@ -171,47 +172,5 @@ pub(super) fn cpu(out: &mut Writer, _server: &Server) {
     ] {
         let seconds = ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
         out.field(name, format_args!("{seconds:.6}"));
-    }
-}
-
-/// Processor time in ticks of the kernel's accounting.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct CpuTimes {
-    user: u64,
-    system: u64,
-    children_user: u64,
-    children_system: u64,
-}
-
-impl CpuTimes {
-    fn read(path: &str) -> Option<Self> {
-        Self::parse(&std::fs::read_to_string(path).ok()?)
-    }
-
-    /// Reads a line in the form of proc_pid_stat(5): the times are fields 14 to 17, and field 2,
-    /// the name in parentheses, may hold anything.
-    fn parse(line: &str) -> Option<Self> {
-        let (_, after_name) = line.rsplit_once(") ")?;
-        let mut times = after_name.split(' ').skip(11).map_while(|field| field.parse().ok());
-        Some(Self {
-            user: times.next()?,
-            system: times.next()?,
-            children_user: times.next()?,
-            children_system: times.next()?,
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn processor_times_are_found_behind_any_name() {
-        let line = "7 (a) b (c) S 1 7 7 0 -1 4194560 96 0 3 0 150 25 2 1 20 0 5 0 100 200 300\n";
-        let times = CpuTimes { user: 150, system: 25, children_user: 2, children_system: 1 };
-        assert_eq!(CpuTimes::parse(line), Some(times));
-        assert_eq!(CpuTimes::parse("7 (a) S 1"), None);
-        assert!(CpuTimes::read("/proc/self/stat").is_some());
     }
 }

@@ -1,0 +1,119 @@
+//! Declarations of the commands that show which requests and keys cost most.
+
+use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
+
+const HELP: Subcommand = Subcommand {
+    name: "HELP",
+    arity: Arity::exactly(2),
+    flags: Flags::LOADING.or(Flags::STALE),
+    summary: "Describes the subcommands.",
+    complexity: "O(1)",
+    ..Subcommand::BASE
+};
+
+const LOG_TYPE: Arg = Arg::one_of(
+    "type",
+    &[Arg::word("slow", "SLOW"), Arg::word("large-request", "LARGE-REQUEST"), Arg::word("large-reply", "LARGE-REPLY")],
+);
+
+const COMMANDLOG: Subcommand = Subcommand {
+    since: "8.1.0",
+    arity: Arity::exactly(3),
+    flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+    complexity: "O(N)",
+    args: &[LOG_TYPE],
+    ..Subcommand::BASE
+};
+
+const HOTKEYS: Subcommand = Subcommand {
+    since: "8.6.0",
+    arity: Arity::exactly(2),
+    flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+    complexity: "O(1)",
+    tips: &["request_policy:special"],
+    ..Subcommand::BASE
+};
+
+/// The commands of this family.
+pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "COMMANDLOG",
+        since: "8.1.0",
+        group: Group::Server,
+        arity: Arity::at_least(2),
+        flags: Flags::BEYOND_MAXCLIENTS,
+        summary: "Looks at the commands that were slow, or had large requests or replies.",
+        complexity: "O(1)",
+        subcommands: &[
+            Subcommand {
+                name: "GET",
+                arity: Arity::exactly(4),
+                summary: "Returns the latest entries of a log.",
+                args: &[Arg::integer("count"), LOG_TYPE],
+                tips: &["request_policy:all_nodes", "nondeterministic_output"],
+                ..COMMANDLOG
+            },
+            Subcommand { since: "8.1.0", ..HELP },
+            Subcommand {
+                name: "LEN",
+                summary: "Returns the number of entries of a log.",
+                complexity: "O(1)",
+                tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
+                ..COMMANDLOG
+            },
+            Subcommand {
+                name: "RESET",
+                summary: "Empties a log.",
+                tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+                ..COMMANDLOG
+            },
+        ],
+        handler: Handler::Server(ServerCommand::Commandlog),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
+        name: "HOTKEYS",
+        since: "8.6.0",
+        group: Group::Server,
+        arity: Arity::at_least(2),
+        flags: Flags::BEYOND_MAXCLIENTS,
+        summary: "Finds the keys that cost most.",
+        complexity: "O(1)",
+        subcommands: &[
+            Subcommand {
+                name: "GET",
+                summary: "Returns the results of the last tracking.",
+                tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
+                ..HOTKEYS
+            },
+            Subcommand { since: "8.6.0", ..HELP },
+            Subcommand { name: "RESET", summary: "Forgets the results of a stopped tracking.", ..HOTKEYS },
+            Subcommand {
+                name: "START",
+                arity: Arity::at_least(2),
+                summary: "Begins to track keys by execution time or by bytes.",
+                args: &[
+                    Arg::block(
+                        "metrics",
+                        &[
+                            Arg::integer("count"),
+                            Arg::word("cpu", "CPU").optional(),
+                            Arg::word("net", "NET").optional(),
+                        ],
+                    )
+                    .after("METRICS"),
+                    Arg::integer("k").after("COUNT").optional(),
+                    Arg::integer("seconds").after("DURATION").optional(),
+                    Arg::integer("ratio").after("SAMPLE").optional(),
+                    Arg::block("slots", &[Arg::integer("count"), Arg::integer("slot").multiple()])
+                        .after("SLOTS")
+                        .optional(),
+                ],
+                ..HOTKEYS
+            },
+            Subcommand { name: "STOP", summary: "Ends the tracking and keeps its results.", ..HOTKEYS },
+        ],
+        handler: Handler::Server(ServerCommand::Hotkeys),
+        ..CommandSpec::BASE
+    },
+];

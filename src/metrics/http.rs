@@ -1,0 +1,111 @@
+//! `/metrics`, `/healthz` and `/readyz`. A connection carries one request, and has a bounded time for it.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CONTENT_TYPE};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+
+use super::exposition::Exposition;
+use crate::bus::Lobby;
+use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUEST_MAX_BYTES, HTTP_TIMEOUT};
+
+/// The pause after the operating system refused to accept.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// The process as the port sees it. No method waits for long.
+pub trait Source: Send + Sync + 'static {
+    /// Writes all metrics.
+    fn write_metrics(&self, page: &mut Exposition);
+    /// The reason why the process needs a restart, if it does.
+    fn why_broken(&self) -> Option<String>;
+    /// The reason why clients should go elsewhere, if they should.
+    fn why_not_ready(&self) -> Option<String>;
+}
+
+/// The port. It is served until it is dropped.
+pub struct HttpPort {
+    stop: Arc<Notify>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl HttpPort {
+    /// Moves a listener to a thread of its own.
+    ///
+    /// # Errors
+    /// When the operating system has no thread or no file descriptor left.
+    pub fn start(listener: TcpListener, source: Arc<dyn Source>) -> io::Result<Self> {
+        let listener = listener.into_std()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        {
+            let _inside = runtime.enter();
+            runtime.spawn(accept_forever(TcpListener::from_std(listener)?, source));
+        }
+        let stop = Arc::new(Notify::new());
+        let stopped = Arc::clone(&stop);
+        let thread = std::thread::Builder::new().name("http".to_owned());
+        Ok(Self { stop, thread: Some(thread.spawn(move || runtime.block_on(stopped.notified()))?) })
+    }
+}
+
+impl Drop for HttpPort {
+    fn drop(&mut self) {
+        self.stop.notify_one();
+        // A panic is in the log already.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+async fn accept_forever(listener: TcpListener, source: Arc<dyn Source>) {
+    let lobby = Lobby::new(HTTP_CONNECTIONS_MAX, HTTP_TIMEOUT);
+    loop {
+        let Ok((stream, peer)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        let (place, source) = (lobby.enter(peer.ip()), Arc::clone(&source));
+        let service = service_fn(move |request: Request<Incoming>| {
+            std::future::ready(Ok::<_, Infallible>(answer(&*source, request.method(), request.uri().path())))
+        });
+        let mut options = http1::Builder::new();
+        options.keep_alive(false).half_close(true).max_buf_size(HTTP_REQUEST_MAX_BYTES);
+        let connection = options.serve_connection(TokioIo::new(stream), service);
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = connection => {}
+                () = place.is_lost() => {}
+            }
+        });
+        // A connection that has lost its place gives its file descriptor back.
+        tokio::task::yield_now().await;
+    }
+}
+
+fn answer(source: &dyn Source, method: &Method, path: &str) -> Response<String> {
+    let verdict = |problem: Option<String>| match problem {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem + "\n"),
+    };
+    let (status, body) = match path {
+        _ if method != Method::GET && method != Method::HEAD => (StatusCode::METHOD_NOT_ALLOWED, String::new()),
+        "/healthz" => verdict(source.why_broken()),
+        "/readyz" => verdict(source.why_not_ready()),
+        "/metrics" => {
+            let mut page = Exposition::default();
+            source.write_metrics(&mut page);
+            (StatusCode::OK, page.into_text())
+        }
+        _ => (StatusCode::NOT_FOUND, "there are /metrics, /healthz and /readyz\n".to_owned()),
+    };
+    let head = Response::builder().status(status).header(ALLOW, "GET, HEAD");
+    head.header(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8").body(body).expect("the headers are constants")
+}

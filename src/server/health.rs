@@ -1,0 +1,142 @@
+//! The answers of the HTTP port: liveness, readiness, and the metrics of the process, its log and its shards.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+
+use super::version::KVORUM_VERSION;
+use super::{Server, memory};
+use crate::cluster::router::Target;
+use crate::metrics::{Exposition, Source, write_counters};
+use crate::raft::Role;
+use crate::shard::Shard;
+use crate::stats::cpu::CpuTimes;
+
+/// The process from its start to its end.
+#[derive(Default)]
+pub(super) struct Health {
+    /// Set when clients are served.
+    pub(super) server: OnceLock<Arc<Server>>,
+    pub(super) is_ending: AtomicBool,
+}
+
+impl Source for Health {
+    fn write_metrics(&self, page: &mut Exposition) {
+        page.labelled("build_info", "The version, as a label.", "version", [(KVORUM_VERSION, 1)]);
+        page.single("ready", "1 if /readyz answers 200.", u8::from(self.why_not_ready().is_none()));
+        page.single("memory_resident_bytes", "The resident set of the process.", memory::resident_set());
+        let seconds = CpuTimes::of_process_ms().map(|ms| ms as f64 / 1e3);
+        page.labelled("cpu_seconds_total", "Processor time.", "mode", ["user", "system"].into_iter().zip(seconds));
+        if let Some(server) = self.server.get() {
+            write_counters(page, &server.counters);
+            write_process(page, server);
+            write_log(page, server);
+            write_shards(page, server);
+            write_cluster(page, server);
+        }
+    }
+
+    fn why_broken(&self) -> Option<String> {
+        self.server.get().filter(|_| !self.is_ending.load(Relaxed)).and_then(|server| why_broken(server))
+    }
+
+    /// One shard without a leader does not count: it would take all nodes out of a load balancer at once.
+    fn why_not_ready(&self) -> Option<String> {
+        let Some(server) = self.server.get() else { return Some("the data are being loaded".to_owned()) };
+        let router = server.router();
+        let reason = if self.is_ending.load(Relaxed) {
+            "the process is ending"
+        } else if router.is_empty() {
+            "this node is in no cluster yet"
+        } else if !router.targets().iter().any(|target| reaches_leader(server, target)) {
+            "this node reaches the leader of no shard"
+        } else {
+            return why_broken(server);
+        };
+        Some(reason.to_owned())
+    }
+}
+
+/// The reason why nothing but a restart helps, if that is so. A node of a cluster stays when the replica of one shard has
+/// ended, which is opened again. Without its metadata it would follow no change of the cluster.
+pub(super) fn why_broken(server: &Server) -> Option<String> {
+    if let Some(error) = server.log.failure() {
+        return Some(format!("the log cannot be written any more: {error}"));
+    }
+    let stopped = match &server.cluster {
+        Some(node) if node.metadata()?.group().status().state != Role::Stopped => return None,
+        Some(_) => "this node's replica of the metadata".to_owned(),
+        None => format!("shard {}", server.router().shards().find(|shard| shard.has_failed())?.id().0),
+    };
+    Some(format!("{stopped} has stopped after an error; the log says which"))
+}
+
+fn reaches_leader(server: &Server, target: &Target) -> bool {
+    let other = server.cluster.as_ref().zip(target.known_leader());
+    target.serving().is_some() || other.is_some_and(|(node, leader)| leader != node.number && node.is_connected(leader))
+}
+
+fn write_process(page: &mut Exposition, server: &Server) {
+    let Server { stats, limits, tls, .. } = server;
+    let clients = server.clients.all();
+    let blocked = clients.iter().filter(|client| client.blocked.load(Relaxed)).count();
+    page.single("start_time_seconds", "The start of the process since the Unix epoch.", server.started_ms / 1000);
+    page.single("clients", "Connected clients.", clients.len());
+    page.single("clients_blocked", "Clients that wait for a key or for the end of a pause.", blocked);
+    page.single("clients_max", "The setting maxclients.", limits.clients_max.load(Relaxed));
+    page.single("memory_allowed_bytes", "The memory of the machine or the container.", memory::allowed_total());
+    for (name, help, value) in [
+        ("memory_used_bytes", "Allocated memory.", &server.used_memory),
+        ("memory_max_bytes", "The setting maxmemory; 0 for none.", &limits.memory_max_bytes),
+        ("connections_total", "Accepted connections.", &stats.connections),
+        ("connections_rejected_total", "Connections that were not let in.", &stats.rejected_connections),
+        ("authentication_failures_total", "Wrong user names or passwords.", &stats.auth_failures),
+        ("network_received_bytes_total", "Requests of clients.", &stats.bytes_in),
+        ("network_sent_bytes_total", "Replies to clients.", &stats.bytes_out),
+        ("tls_failed_handshakes_total", "Handshakes of clients that failed.", &tls.failed_handshakes),
+        ("tls_failed_reloads_total", "Reloads that left the old certificates in use.", &tls.failed_reloads),
+    ] {
+        page.single(name, help, value.load(Relaxed));
+    }
+    let expiries = tls.expiries().into_iter().filter_map(|(file, expiry)| Some((file, expiry?.unix_seconds)));
+    page.labelled("tls_expiry_time_seconds", "The first expiry in a file since the Unix epoch.", "file", expiries);
+}
+
+fn write_log(page: &mut Exposition, server: &Server) {
+    let log = server.log.stats();
+    let is_full = server.log.is_stalled().is_some() || server.router().shards().any(|shard| shard.is_full());
+    page.single("disk_full", "1 while the log or an engine waits for room.", u8::from(is_full));
+    page.single("log_bytes", "The size of the write-ahead log.", log.bytes);
+    page.single("log_fsyncs_total", "Syncs of the log.", log.fsyncs);
+    page.single("log_last_fsync_seconds", "The duration of the last sync.", log.last_fsync_us as f64 / 1e6);
+}
+
+fn write_shards(page: &mut Exposition, server: &Server) {
+    let router = server.router();
+    let leaderless = router.targets().iter().filter(|target| !reaches_leader(server, target)).count();
+    page.single("shards_without_leader", "Shards whose leader this node does not reach.", leaderless);
+    let mut by_shard = |name, help, value: &dyn Fn(&Shard) -> u64| {
+        page.labelled(name, help, "shard", router.shards().map(|shard| (shard.id().0, value(shard))));
+    };
+    let keys = |shard: &Shard| server.databases().map(|db| shard.replica_keys_about(db).0).sum();
+    by_shard("shard_keys", "Keys of this node's replica.", &keys);
+    by_shard("shard_bytes", "The estimated size of the replica.", &Shard::bytes_about);
+    by_shard("shard_leader", "1 if this node leads the shard.", &|shard| shard.leads().into());
+    by_shard("shard_term", "The raft term.", &|shard| shard.leadership().borrow().term);
+    by_shard("shard_entries_total", "Applied log entries.", &|shard| shard.stats.entries.load(Relaxed));
+    by_shard("shard_snapshot_failed", "1 if the last snapshot failed.", &|shard| (!shard.stats.snapshot_ok()).into());
+    by_shard("shard_lag_entries", "On the leader, the entries that the slowest voter lacks.", &|shard| {
+        let status = shard.status();
+        let slowest = status.voters.iter().filter_map(|voter| status.matched.get(voter)).min();
+        slowest.map_or(0, |matched| status.committed.unwrap_or(0).saturating_sub(matched.unwrap_or(0)))
+    });
+}
+
+fn write_cluster(page: &mut Exposition, server: &Server) {
+    let Some((node, state)) = server.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else { return };
+    let suspect = state.details.values().filter(|details| details.suspect_since_ms.is_some()).count();
+    page.single("cluster_nodes", "Members of the cluster.", state.nodes.len());
+    page.single("cluster_nodes_suspect", "Members that have been silent for node-timeout.", suspect);
+    page.single("cluster_moves", "Replicas on their way to another node.", state.moves.len());
+    page.single("cluster_forwarded_batches_total", "Batches sent to other nodes.", node.forwarded.load(Relaxed));
+}

@@ -1,0 +1,169 @@
+//! The keys that cost most, found in bounded memory (HOTKEYS).
+//!
+//! The algorithm is Misra and Gries's with weights, as in Anderson et al., "A High-Performance Algorithm for Identifying
+//! Frequent Items in Data Streams" (2017): a full table takes the median weight from all keys, and drops those without any left.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::cpu::CpuTimes;
+use crate::clock;
+use crate::limits::{HOT_KEY_MAX_BYTES, HOT_KEYS_TRACKED_MAX};
+use crate::types::rng::Rng;
+use crate::types::slot::slot_of;
+
+/// The position of execution time, in nanoseconds, in a [`Cost`].
+pub const CPU: usize = 0;
+/// The position of the bytes of request and reply.
+pub const NET: usize = 1;
+
+/// An amount for each metric.
+pub type Cost = [u64; 2];
+
+/// The arguments of HOTKEYS START.
+pub struct HotKeysOptions {
+    /// The metrics by which keys are ranked.
+    pub metrics: [bool; 2],
+    /// The length of a ranking.
+    pub count: usize,
+    /// The time after which the tracking stops by itself.
+    pub duration_ms: i64,
+    /// One of so many commands is looked at.
+    pub sample_ratio: u64,
+    /// The slots whose keys are tracked; empty for all.
+    pub slots: BTreeSet<u16>,
+}
+
+/// One tracking, under way or stopped.
+pub struct HotKeys {
+    /// Its arguments.
+    pub options: HotKeysOptions,
+    /// Its start since the Unix epoch.
+    pub started_ms: i64,
+    /// The cost of all commands with keys.
+    pub all: Cost,
+    /// The part of that in the selected slots.
+    pub selected: Cost,
+    /// The part of that which was sampled.
+    pub sampled: Cost,
+    started_cpu_ms: [u64; 2],
+    /// [`Self::elapsed_ms`] at the stop.
+    stopped: Option<(i64, [u64; 2])>,
+    rankings: [Ranking; 2],
+    rng: Rng,
+}
+
+impl HotKeys {
+    /// Begins to track.
+    pub fn start(options: HotKeysOptions) -> Self {
+        Self {
+            options,
+            started_ms: clock::now().0,
+            all: Cost::default(),
+            selected: Cost::default(),
+            sampled: Cost::default(),
+            started_cpu_ms: CpuTimes::of_process_ms(),
+            stopped: None,
+            rankings: Default::default(),
+            rng: Rng::new(clock::entropy()),
+        }
+    }
+
+    /// Is true until the stop.
+    pub fn is_active(&self) -> bool {
+        self.stopped.is_none()
+    }
+
+    /// Stops, and keeps the results.
+    pub fn stop(&mut self) {
+        self.stopped = Some(self.elapsed_ms());
+    }
+
+    pub(super) fn stop_if_due(&mut self) {
+        if clock::now().0 - self.started_ms >= self.options.duration_ms {
+            self.stop();
+        }
+    }
+
+    /// The duration of the tracking, and the user and system time of the process in it.
+    pub fn elapsed_ms(&self) -> (i64, [u64; 2]) {
+        self.stopped.unwrap_or_else(|| {
+            let cpu_ms = CpuTimes::of_process_ms();
+            let duration_ms = (clock::now().0 - self.started_ms).clamp(0, self.options.duration_ms);
+            (duration_ms, std::array::from_fn(|mode| cpu_ms[mode].saturating_sub(self.started_cpu_ms[mode])))
+        })
+    }
+
+    /// Counts a cost for each key of a command.
+    pub(super) fn note<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, cost: Cost) {
+        if !self.is_active() {
+            return;
+        }
+        let is_sampled = self.rng.below(self.options.sample_ratio) == 0;
+        for key in keys {
+            let is_selected = self.options.slots.is_empty() || self.options.slots.contains(&slot_of(key).0);
+            for (metric, amount) in cost.into_iter().enumerate() {
+                self.all[metric] += amount;
+                self.selected[metric] += if is_selected { amount } else { 0 };
+                if is_selected && is_sampled {
+                    self.sampled[metric] += amount;
+                    if self.options.metrics[metric] {
+                        self.rankings[metric].add(&key[..key.len().min(HOT_KEY_MAX_BYTES)], amount);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The keys that cost most by a metric, the hottest first. No amount is too high.
+    pub fn hottest(&self, metric: usize) -> Vec<(&[u8], u64)> {
+        self.rankings[metric].top(self.options.count)
+    }
+}
+
+/// For each key, the weight that it has left, and all that it was given since it entered the table.
+#[derive(Default)]
+struct Ranking(HashMap<Box<[u8]>, (u64, u64)>);
+
+impl Ranking {
+    fn add(&mut self, key: &[u8], amount: u64) {
+        if let Some((weight, given)) = self.0.get_mut(key) {
+            *weight += amount;
+            *given += amount;
+            return;
+        }
+        if self.0.len() == HOT_KEYS_TRACKED_MAX {
+            let mut weights: Vec<u64> = self.0.values().map(|&(weight, _)| weight).collect();
+            let median = *weights.select_nth_unstable(HOT_KEYS_TRACKED_MAX / 2).1;
+            self.0.retain(|_, (weight, _)| {
+                *weight = weight.saturating_sub(median);
+                *weight > 0
+            });
+        }
+        self.0.insert(key.into(), (amount, amount));
+    }
+
+    fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
+        let mut all: Vec<_> = self.0.iter().map(|(key, &(_, given))| (&**key, given)).collect();
+        all.sort_unstable_by_key(|&(key, given)| (std::cmp::Reverse(given), key));
+        all.truncate(count);
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_gets_hot_late_is_found_among_many() {
+        let mut ranking = Ranking::default();
+        for number in 0..40_000u32 {
+            ranking.add(&number.to_le_bytes(), 10);
+            if number >= 20_000 && number.is_multiple_of(100) {
+                ranking.add(b"hot", 10);
+            }
+            assert!(ranking.0.len() <= HOT_KEYS_TRACKED_MAX);
+        }
+        assert!(matches!(ranking.top(1)[..], [(b"hot", 1980..=2000)]));
+    }
+}
