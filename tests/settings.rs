@@ -115,7 +115,9 @@ fn every_setting_round_trips_another_value() {
             Kind::Special { .. } => continue,
         };
         let settings = Settings::with(&[(spec.name, &other)]).unwrap_or_else(|error| panic!("{error}"));
-        assert_eq!(value(&settings, spec.name), other, "{}", spec.name);
+        assert_eq!(settings.get(spec.setting), other, "{}", spec.name);
+        let shown = if spec.name == "users" { "(redacted)" } else { &other };
+        assert_eq!(value(&settings, spec.name), shown, "{}", spec.name);
     }
 }
 
