@@ -98,6 +98,7 @@ test-servers:
 	$(step) "redis's own tests, engines on disk" redis-tests/run --engine disk $(STORED_UNITS)
 	$(step) "differential" $(MAKE) differential COMMANDS=200000
 	$(step) "client libraries" tests/clients/run
+	$(step) "scripts: language and sandbox" tests/scripts/language
 	$(step) "crash loop" tests/crash/run --rounds 3
 	$(step) "full disk" tests/crash/disk_full
 	$(step) "logs that lost their end" tests/crash/lost_log
@@ -131,6 +132,7 @@ test-clusters:
 	$(step) "redis's own tests, cluster" redis-tests/run --cluster proxy $(PROXIED_UNITS)
 	$(step) "redis's own tests, cluster that redirects" redis-tests/run --cluster redirect $(REDIRECTED_UNITS)
 	$(step) "transactions" tests/transactions/run
+	$(step) "scripts on replicas" tests/scripts/replicas
 	$(step) "commands across engines" tests/transactions/across_engines
 	$(step) "pub/sub and client-side caching" tests/pubsub/run
 	$(step) "cluster" tests/cluster/run

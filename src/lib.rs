@@ -42,6 +42,7 @@ pub mod pubsub;
 pub mod raft;
 pub mod resp;
 pub mod runtime;
+pub mod script;
 pub mod server;
 pub mod settings;
 pub mod shard;

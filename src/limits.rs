@@ -285,3 +285,30 @@ const _: () = {
     assert!(SNAPSHOT_CHUNK_BYTES <= BUS_FRAME_MAX_BYTES);
     assert!(LOG_INDEX_STRIDE_BYTES as usize <= LOG_READ_CHUNK_BYTES);
 };
+
+/// Longest text of a script or a library.
+pub const SCRIPT_TEXT_MAX_BYTES: usize = 4 << 20;
+/// The addresses of one interpreter, and so the most that `script-max-memory` can allow.
+pub const SCRIPT_MEMORY_MAX_BYTES: usize = 1 << 30;
+/// Steps in which a text must be compiled, and a library loaded.
+pub const SCRIPT_LOAD_MAX_STEPS: u64 = 50_000_000;
+/// Memory for the same.
+pub const SCRIPT_LOAD_MAX_BYTES: usize = 32 << 20;
+/// Longest line of `redis.log`.
+pub const SCRIPT_LOG_LINE_MAX_BYTES: usize = 1024;
+/// Texts in a node's cache of scripts.
+pub const SCRIPT_CACHE_MAX_BYTES: usize = 16 << 20;
+/// Texts in each of the two generations that a shard keeps.
+pub const SCRIPT_GENERATION_BYTES: usize = 2 << 20;
+/// Scripts of SCRIPT LOAD in the metadata.
+pub const SHARED_SCRIPTS_MAX: usize = 4096;
+/// Their texts.
+pub const SHARED_SCRIPTS_MAX_BYTES: usize = 8 << 20;
+/// Texts of all libraries.
+pub const LIBRARIES_MAX_BYTES: usize = 16 << 20;
+/// Functions of one library.
+pub const LIBRARY_FUNCTIONS_MAX: usize = 4096;
+/// Compiled scripts that one interpreter keeps.
+pub const IMAGES_MAX_BYTES: usize = 16 << 20;
+/// Interpreters that are kept between calls.
+pub const IDLE_INTERPRETERS_MAX: usize = 16;

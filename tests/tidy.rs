@@ -27,15 +27,16 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("storage", &["types"]),
     ("command", &["types", "resp", "storage"]),
     ("acl", &["types", "command"]),
+    ("script", &["types", "resp", "storage", "command", "acl"]),
     ("raft", &["types", "bus"]),
     ("settings", &["types", "datadir", "storage"]),
-    ("stats", &["types", "clock", "command"]),
-    ("shard", &["types", "clock", "resp", "pubsub", "storage", "command", "raft", "stats"]),
+    ("stats", &["types", "acl", "clock", "command"]),
+    ("shard", &["types", "clock", "resp", "pubsub", "storage", "command", "script", "raft", "stats"]),
     (
         "cluster",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard", "acl",
+            "shard", "acl", "script",
         ],
     ),
     ("metrics", &["bus", "stats"]),
@@ -43,7 +44,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "server",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard", "acl", "cluster",
+            "shard", "acl", "script", "cluster",
         ],
     ),
     ("cli", &["types", "clock", "resp", "storage", "settings", "server"]),
@@ -56,7 +57,7 @@ const LEAVES: &[&str] = &["codec", "fail_point", "level", "limits", "runtime"];
 const COMMAND_MAY_USE_OF_RESP: &[&str] = &["Reply", "ReplyBuffer", "Protocol"];
 
 /// Layers that compute the same on every replica.
-const PURE_LAYERS: &[&str] = &["types", "resp", "storage", "command", "acl"];
+const PURE_LAYERS: &[&str] = &["types", "resp", "storage", "command", "acl", "script"];
 
 /// What would make replicas differ, or make these layers wait.
 const IMPURE: &[(&str, &str)] = &[

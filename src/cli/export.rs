@@ -143,6 +143,7 @@ fn write(
     let writer = FileWriter::new(file, true).map_err(in_file)?;
     let mut export = Export { node, writer, path: path.clone(), seen: HashSet::default(), keys: 0 };
     export.about().map_err(in_file)?;
+    export.node.libraries()?.iter().try_for_each(|text| export.writer.library(text)).map_err(in_file)?;
     for &(db, _) in databases {
         export.database(db, progress)?;
     }

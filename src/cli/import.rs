@@ -81,7 +81,7 @@ impl Tally {
             (self.busy, "were there already and were left alone (--replace replaces them)"),
             (self.failed, "failed"),
             (self.modules, "pieces of data of modules were left out"),
-            (self.functions, "libraries of functions were left out"),
+            (self.functions, "libraries of functions"),
         ] {
             if count > 0 {
                 text += &format!("\n{count} {what}");
@@ -236,12 +236,22 @@ impl Import {
                 self.tally.modules += 1;
                 Ok(())
             }
-            Record::Functions(_) => {
-                self.tally.functions += 1;
-                Ok(())
-            }
+            Record::Functions(text) => self.library(&text),
             Record::Key(_) | Record::Aux(..) | Record::Sizes(_) => Ok(()),
         }
+    }
+
+    fn library(&mut self, text: &[u8]) -> Result<(), AdminError> {
+        self.finish()?;
+        let replace: &[&[u8]] = if self.replace { &[b"REPLACE"] } else { &[] };
+        match self.node.call(&[&[b"FUNCTION", &b"LOAD"[..]], replace, &[text]].concat())? {
+            // The files of all nodes of a cluster have the same libraries.
+            Reply::Error(error) if !self.node.libraries()?.iter().any(|other| other == text) => {
+                self.tally.fail(text, &error)
+            }
+            _ => self.tally.functions += 1,
+        }
+        Ok(())
     }
 
     fn key(&mut self, entry: Entry<'_>) -> Result<(), AdminError> {

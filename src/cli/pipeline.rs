@@ -36,6 +36,18 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
+    /// The texts of the node's libraries of functions.
+    pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>, AdminError> {
+        match self.call(&[b"FUNCTION", b"DUMP"])? {
+            Reply::Bytes(payload) => {
+                crate::storage::rdb::functions::restore(&payload).map_err(|error| self.strange(&error.to_string()))
+            }
+            Reply::Error(error) if !error.starts_with("ERR") => Err(self.strange(&error)),
+            // A server that does not know the command has none.
+            _ => Ok(Vec::new()),
+        }
+    }
+
     /// Connects, and authenticates if there is a password.
     pub(super) fn open(address: &str, credentials: &Credentials) -> Result<Self, AdminError> {
         let stream = Connection::open(address, credentials, REPLY_TIMEOUT)?.into_stream();

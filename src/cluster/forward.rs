@@ -5,7 +5,8 @@
 //!
 //! ```text
 //! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood
-//!          read policy u8 | commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
+//!          read policy u8 | with flag 128, texts of scripts: count varint | for each: length varint, bytes
+//!          commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
 //!          length varint, records of the writes | length varint, records of the reads
 //!          with flag 128: the client's tracker u64
 //! answer   version u8 = 1 | code u8
@@ -13,6 +14,7 @@
 //!          code 1 not leader  leader u64, 0 if unknown
 //!          code 2 refused     the error's text, UTF-8
 //!          code 3 took long   nanoseconds of work: varint | then as code 0
+//!          code 4 send it again with the texts of its scripts; nothing was executed
 //! ```
 //!
 //! A build ignores flags that it does not know, so code 3 needs no feature level. No client has a tracker before level 3.
@@ -38,11 +40,12 @@ use super::node::ClusterNode;
 use super::services;
 use crate::bus::{Answer, Body, Bus, BusError, Class, Urgency};
 use crate::cluster::router::Target;
-use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_varint};
+use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
 use crate::command::{CommandError, CommandOutcome};
 use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
+use crate::script::Source;
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies, Shard};
 use crate::types::{NodeId, ReadPolicy, ShardId};
 
@@ -51,11 +54,15 @@ const DONE: u8 = 0;
 const NOT_LEADER: u8 = 1;
 const REFUSED: u8 = 2;
 const TOOK_LONG: u8 = 3;
+const LACKS_TEXT: u8 = 4;
 /// Where a request has its flags.
 const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
 const FLAG_WORK: u8 = 4;
+const FLAG_TEXTS: u8 = 128;
+/// Where it has the texts.
+const TEXTS_AT: usize = 4;
 const FLAG_TRACKER: u8 = 128;
 
 /// Most bytes of commands that are read where the connections between nodes are served.
@@ -89,6 +96,12 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 }
                 if let Some(refusal) = refusal(&node, &shard, &batch) {
                     return Ok(answer(Executed::Refused(refusal)));
+                }
+                if batch.lacks_source {
+                    return Ok(vec![VERSION, LACKS_TEXT].into());
+                }
+                if incoming.payload[FLAGS_AT] & FLAG_TEXTS != 0 {
+                    shard.keep_sources(&batch);
                 }
                 let writes = !batch.is_read_only();
                 // Raft's threads have no time for reads that wait for a disk, or are many.
@@ -139,6 +152,17 @@ pub(crate) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
     out
 }
 
+/// The same with the texts of its scripts.
+fn request_with_texts(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
+    let mut out = request(batch, options);
+    let commands = out.split_off(TEXTS_AT);
+    out[FLAGS_AT] |= FLAG_TEXTS;
+    push_varint(&mut out, batch.sources.len() as u64);
+    batch.sources.values().for_each(|source| push_sized(&mut out, &source.text));
+    out.extend(commands);
+    out
+}
+
 pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions), DecodeError> {
     let mut reader = Reader::new(bytes, "forwarded batch");
     if reader.u8()? != VERSION {
@@ -153,6 +177,9 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
     let (touch, count) = (flags & FLAG_TOUCH != 0, flags & FLAG_COUNT != 0);
     let policy = reader.u8()?;
     let policy = ReadPolicy::from_number(policy).ok_or_else(|| reader.error("an unknown read policy"))?;
+    let texts = if flags & FLAG_TEXTS == 0 { 0 } else { reader.varint()? };
+    let _until_the_batch_holds_them =
+        (0..texts).map(|_| reader.sized().map(Source::of)).collect::<Result<Vec<_>, _>>()?;
     let mut batch = CommandBatch::decode(&mut reader)?;
     if flags & FLAG_TRACKER != 0 {
         batch.tracker = TrackerId(reader.u64()?);
@@ -244,6 +271,7 @@ enum Answered {
     Done(Replies, Duration),
     NotLeader(Option<NodeId>),
     Refused(String),
+    LacksText,
 }
 
 fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> {
@@ -277,6 +305,7 @@ fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> 
             let leader = reader.u64()?;
             Ok(Answered::NotLeader((leader != 0).then_some(NodeId(leader))))
         }
+        LACKS_TEXT => Ok(Answered::LacksText),
         REFUSED => Ok(Answered::Refused(String::from_utf8_lossy(reader.take_rest()).into_owned())),
         _ => Err(reader.error("an unknown code")),
     }
@@ -337,6 +366,10 @@ pub async fn execute(
                         return replies;
                     }
                     Ok(Answered::Refused(text)) => return Replies::error(&text, commands, options.protocol),
+                    Ok(Answered::LacksText) => {
+                        encoded = Some(request_with_texts(batch, options).into());
+                        Some(Some(leader))
+                    }
                     Ok(Answered::NotLeader(other)) => {
                         target.heard().note_in_vain(leader);
                         avoid = Some(leader);

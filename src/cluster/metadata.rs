@@ -187,6 +187,19 @@ impl Metadata {
         self.inner.map.read().get(name).cloned()
     }
 
+    /// The number of changes that this node has applied.
+    pub fn epoch(&self) -> u64 {
+        self.inner.state.borrow().epoch
+    }
+
+    /// What `make` makes of each value whose name has a prefix. It is given the rest of the name.
+    pub fn map_prefixed<T>(&self, prefix: &str, make: impl Fn(&str, &[u8]) -> T) -> Vec<T> {
+        let map = self.inner.map.read();
+        map.range(prefix.to_owned()..)
+            .map_while(|(name, value)| Some(make(name.strip_prefix(prefix)?, value)))
+            .collect()
+    }
+
     /// Sets a value on all nodes.
     ///
     /// # Errors

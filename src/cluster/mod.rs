@@ -76,6 +76,7 @@ mod reports;
 pub mod ring;
 pub mod router;
 mod scheduler;
+mod scripts;
 mod services;
 pub mod settings;
 pub mod shard_factory;

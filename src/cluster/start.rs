@@ -14,7 +14,7 @@ use super::shard_factory::ShardFactory;
 use super::subscriber::Subscriber;
 use super::{
     addresses, ask, clocks, controller, coordinator, evictor, forward, invalidations, join, membership, observer,
-    publishing, recovery, remote_wait, reports, surplus,
+    publishing, recovery, remote_wait, reports, scripts, surplus,
 };
 use crate::bus::{Bus, BusOptions};
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
@@ -83,6 +83,7 @@ impl ClusterNode {
         remote_wait::serve(self);
         super::replication::serve(self);
         ask::serve(self);
+        scripts::serve(self);
         addresses::serve(self);
         membership::serve(self);
         reports::serve(self);

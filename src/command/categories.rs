@@ -46,12 +46,12 @@ fn is_sort(spec: &CommandSpec) -> bool {
 }
 
 fn is_scripting(spec: &CommandSpec) -> bool {
-    spec.group.name() == "scripting"
+    spec.group == Group::Scripting
 }
 
 /// The permission to read or to write does not include scripts.
 fn runs_script(spec: &CommandSpec) -> bool {
-    is_scripting(spec) && spec.subcommands.is_empty()
+    spec.flags.has(Flags::SCRIPT)
 }
 
 impl Category {

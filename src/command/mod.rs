@@ -36,6 +36,7 @@ mod portions;
 mod random;
 mod ranges;
 mod scan;
+mod scripts;
 mod server;
 mod sets;
 mod sort;
@@ -50,6 +51,7 @@ pub use cursor::Cursor;
 pub use error::{CommandError, CommandOutcome};
 pub use key_positions::keys_of;
 pub use keys::{database, shard_walk};
+pub use scripts::{SCRIPT_CALLS, split_keys};
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,
     ServerCommand, Shards, Subcommand, find_subcommand,

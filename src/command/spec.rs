@@ -75,6 +75,12 @@ impl CommandSpec {
         handler: Handler::Server(ServerCommand::Command),
     };
 
+    /// Whether it may change keys. A script has no flag that says so.
+    #[inline]
+    pub fn is_write(&self) -> bool {
+        self.flags.has(Flags::WRITE) || matches!(self.handler, Handler::Write(_))
+    }
+
     /// Whether it takes about as long whatever its keys hold.
     #[inline]
     pub fn is_short(&self) -> bool {
@@ -276,6 +282,7 @@ pub enum ServerCommand {
     Discard,
     Echo,
     Exec,
+    Function,
     Hello,
     Hotkeys,
     Info,
@@ -301,6 +308,7 @@ pub enum ServerCommand {
     Reset,
     Role,
     Save,
+    Script,
     Select,
     Shutdown,
     Slowlog,
@@ -382,6 +390,8 @@ impl Flags {
     pub const STATEFUL: Self = Self(1 << 25);
     /// It is no write, but other nodes may see its effect: `CLIENT PAUSE WRITE` holds it up. Not shown to clients.
     pub const MAY_REPLICATE: Self = Self(1 << 26);
+    /// It runs a script. Not shown to clients.
+    pub const SCRIPT: Self = Self(1 << 29);
 
     /// Both sets.
     pub const fn or(self, other: Self) -> Self {
@@ -407,6 +417,7 @@ pub enum Group {
     Hyperloglog,
     List,
     Pubsub,
+    Scripting,
     Server,
     SortedSet,
     Stream,
@@ -428,6 +439,7 @@ impl Group {
             Self::Hyperloglog => "hyperloglog",
             Self::List => "list",
             Self::Pubsub => "pubsub",
+            Self::Scripting => "scripting",
             Self::Server => "server",
             Self::SortedSet => "sorted-set",
             Self::Stream => "stream",

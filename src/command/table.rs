@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use super::spec::CommandSpec;
 use super::{
-    bitmaps, blocking, databases, dump, geo, hashes, hyperloglog, keys, lists, ranges, server, sets, sort, streams,
-    strings, zsets,
+    bitmaps, blocking, databases, dump, geo, hashes, hyperloglog, keys, lists, ranges, scripts, server, sets, sort,
+    streams, strings, zsets,
 };
 
 /// The families, in the order of [`all`] and of [`index_of`].
@@ -40,6 +40,8 @@ static FAMILIES: &[&[CommandSpec]] = &[
     server::TRAFFIC_COMMANDS,
     server::TRANSACTION_COMMANDS,
     blocking::COMMANDS,
+    &scripts::SCRIPT_CALLS,
+    scripts::COMMANDS,
 ];
 
 /// Slots of the table; a power of two several times the number of commands, so that most names are

@@ -9,6 +9,7 @@ mod buffer;
 mod parser;
 mod reader;
 mod reply;
+pub mod samples;
 
 pub use buffer::ReplyBuffer;
 pub use parser::{ParseLimits, Parsed, ProtocolError, RequestParser};

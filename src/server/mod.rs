@@ -25,6 +25,7 @@ pub mod repair;
 pub mod replies;
 pub mod run;
 pub mod save;
+mod scripts;
 mod signals;
 mod supervisor;
 mod threads;

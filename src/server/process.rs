@@ -91,7 +91,7 @@ pub enum PauseMode {
 
 /// How often a client looks for itself whether a pause is over: the clock by which it ends may be changed.
 const PAUSE_LOOK_MS: i64 = 1000;
-/// How often it looks whether the node has got its cluster's users.
+/// How often it looks whether the node has got its cluster's users, or a long script has ended.
 const USERS_LOOK: Duration = Duration::from_millis(10);
 
 /// A pause of clients.
@@ -144,6 +144,8 @@ pub struct Server {
     pub data_dir: DataDir,
     /// The users.
     pub acl: Registry,
+    /// Scripts and functions.
+    pub scripts: super::scripts::Scripts,
     /// Connections.
     pub clients: Clients,
     /// Clients that are shown all commands.
@@ -204,6 +206,7 @@ impl Server {
             log,
             data_dir,
             acl: Registry::default(),
+            scripts: Default::default(),
             clients: Clients::default(),
             monitors: Monitors::default(),
             pubsub,
@@ -232,7 +235,7 @@ impl Server {
     #[inline]
     pub fn write_refusal(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
         let is_over_memory = || self.counters.budget.is_full() || target.is_some_and(Target::is_over_memory_elsewhere);
-        if self.counters.import.is_held() && spec.flags.has(Flags::WRITE) {
+        if self.counters.import.is_held() && spec.is_write() {
             return Some(CommandError::Static("READONLY You can't write against a read only replica."));
         }
         if spec.flags.has(Flags::DENYOOM) && is_over_memory() {
@@ -315,7 +318,7 @@ impl Server {
     /// Whether a pause holds this command up.
     #[inline]
     pub fn pause_concerns(&self, spec: &CommandSpec) -> bool {
-        if self.pause.for_last_file.load(Ordering::Relaxed) && spec.flags.has(Flags::WRITE) {
+        if self.pause.for_last_file.load(Ordering::Relaxed) && spec.is_write() {
             return true;
         }
         if self.pause.until_ms.load(Ordering::Relaxed) == 0 {
@@ -333,13 +336,13 @@ impl Server {
                 false
             }
             Some((PauseMode::All, _)) => true,
-            Some((PauseMode::Write, _)) => spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::MAY_REPLICATE),
+            Some((PauseMode::Write, _)) => spec.is_write() || spec.flags.has(Flags::MAY_REPLICATE),
         }
     }
 
     /// Waits until a pause is over, or may be.
     pub async fn wait_unpaused(&self) {
-        if self.acl.is_awaited() {
+        if self.acl.is_awaited() || self.counters.scripts.any_long() {
             return tokio::time::sleep(USERS_LOOK).await;
         }
         let mut over = std::pin::pin!(self.pause.over.notified());

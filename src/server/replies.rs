@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::future::Future;
 use std::pin::Pin;
 
+use crate::command::CommandError;
 use crate::resp::{Protocol, Reply};
 
 /// The reply to a command that had to wait for something.
@@ -39,4 +40,12 @@ pub const CANNOT_SERVE_TEXT: &str = "CLUSTERDOWN this node cannot serve the shar
 /// Text of an argument for error messages.
 pub fn lossy(arg: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(arg)
+}
+
+/// The answer while a script or a function runs long.
+pub fn busy_error(is_function: bool) -> CommandError {
+    let kind = if is_function { "FUNCTION" } else { "SCRIPT" };
+    CommandError::Text(format!(
+        "BUSY Redis is busy running a script. You can only call {kind} KILL or SHUTDOWN NOSAVE."
+    ))
 }

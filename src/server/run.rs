@@ -108,6 +108,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     let loading = load(settings, Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft });
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
+    server.start_scripts(alone.as_ref());
     server.start_users(users).map_err(anyhow::Error::msg)?;
     let facts = BannerFacts {
         addresses: &addresses,

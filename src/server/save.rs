@@ -20,6 +20,7 @@ use crate::clock;
 use crate::datadir::UNFINISHED_RDB_PREFIX;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::raft::SnapshotError;
+use crate::script::Libraries;
 use crate::settings::{SavePoint, Setting};
 use crate::shard::{Shard, ShardImage};
 use crate::storage::rdb::SaveOptions;
@@ -219,7 +220,8 @@ impl Server {
                 let images = shards.iter().map(|shard| shard.image()).collect::<Result<Vec<_>, _>>();
                 let compress = server.settings.bool(Setting::Rdbcompression);
                 let checksum = server.settings.bool(Setting::Rdbchecksum);
-                write_file(&part, images.map_err(io::Error::other)?, compress, checksum)?;
+                let libraries = server.known_scripts().libraries.clone();
+                write_file(&part, &libraries, images.map_err(io::Error::other)?, compress, checksum)?;
                 fs::rename(&part, &path)?;
                 File::open(&dir)?.sync_all()
             }
@@ -233,13 +235,20 @@ impl Server {
     }
 }
 
-fn write_file(path: &Path, images: Vec<ShardImage>, compress: bool, checksum: bool) -> io::Result<()> {
+fn write_file(
+    path: &Path,
+    libraries: &Libraries,
+    images: Vec<ShardImage>,
+    compress: bool,
+    checksum: bool,
+) -> io::Result<()> {
     let mut writer = FileWriter::new(File::create(path)?, checksum)?;
     writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
     writer.aux(b"redis-bits", b"64")?;
     writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
     writer.aux(b"used-mem", super::memory::allocator().allocated.to_string().as_bytes())?;
     writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
+    libraries.iter().try_for_each(|library| writer.library(&library.source.text))?;
     for image in images {
         let encoding = image.encoding().clone();
         let options = SaveOptions { encoding: &encoding, compress };

@@ -234,6 +234,12 @@ settings! {
         Maxclients: "maxclients", Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", RUNTIME;
         /// Seconds after which an idle client is disconnected; 0 never does.
         Timeout: "timeout", SMALL_COUNT, "0", RUNTIME;
+        /// Milliseconds after which a running script makes the server answer BUSY; 0 for never.
+        BusyReplyThreshold: "busy-reply-threshold" | "lua-time-limit", COUNT, "5000", RUNTIME;
+        /// Steps after which a script is ended. An instruction of Lua is one step, a command some hundred.
+        ScriptMaxSteps: "script-max-steps", Kind::Int { min: 100_000, max: i64::MAX }, "1000000000", RUNTIME;
+        /// Memory of the interpreter at which a script is ended.
+        ScriptMaxMemory: "script-max-memory", Kind::Bytes { min: MIB, max: 1024 * MIB }, "256mb", RUNTIME;
         /// Longest argument of a command, and longest string that commands may build.
         ProtoMaxBulkLen: "proto-max-bulk-len", Kind::Bytes { min: MIB, max: BULK_MAX_BYTES_MAX }, "512mb", RUNTIME;
         /// Bytes of unprocessed input beyond which a client is disconnected.
@@ -330,8 +336,6 @@ settings! {
         /// Classes of events that are published: `K` and `E` choose the channels, the others the events.
         NotifyKeyspaceEvents: "notify-keyspace-events",
             one(special::keyspace_events, "letters of Ag$lshzxeKEtmdn"), "", CLUSTER_WIDE;
-        /// Milliseconds after which a running script makes the server answer BUSY.
-        BusyReplyThreshold: "busy-reply-threshold" | "lua-time-limit", COUNT, "5000", COMPAT;
         /// Name of Redis's append-only file. This server's log has its own files.
         Appendfilename: "appendfilename", one(special::file_name, "a file name"),
             "appendonly.aof", COMPAT_START;

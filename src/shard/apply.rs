@@ -22,6 +22,7 @@ use super::notifications::AbsentKeys;
 use super::outcome::{LEFT_OUT, conclude, fail};
 use super::panics::Part;
 use super::queue::{Proposal, Settings};
+use super::scripts::{Occasion, OneEngine};
 use super::store_lock::takes_long;
 use super::waits::Moments;
 use super::{Replies, Shard, proposer, snapshot};
@@ -36,6 +37,7 @@ use crate::pubsub::TrackerId;
 use crate::raft::{SnapshotJob, StateMachine};
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::runtime::block_in_place;
+use crate::script::{Abort, Environment, as_sent};
 use crate::stats::counters::Tally;
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
@@ -54,6 +56,10 @@ const MEMORY_ENTRY_OVERHEAD_BYTES: u64 = 192;
 
 /// The answer to commands that were in the log when the shard stopped.
 const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped after a storage error";
+
+/// The answer to a script's command that tells how one replica keeps a key.
+const OF_ONE_REPLICA: &str =
+    "ERR This Redis command is not allowed from a script that may write: replicas answer it differently";
 
 /// The raft group's view of the shard.
 pub(super) struct Machine {
@@ -118,6 +124,9 @@ fn apply(
     if !is_own {
         // Should this replica lead, it goes on with them.
         shard.queue.change_settings(|own| own.encoding.clone_from(&settings.encoding));
+    }
+    if !settings.sources.is_empty() {
+        shard.queue.texts.lock().add(&settings.sources);
     }
     let mut wakers = Wakers::default();
     let is_long = shard.replicated && takes_long(shard, payload, proposal.as_ref());
@@ -294,7 +303,7 @@ pub(super) struct Execution<'a, 'p> {
 impl<'p> Execution<'_, 'p> {
     /// Executes an entry whose clients wait on this node.
     fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
-        let Proposal { batches, ops, local, answers, notifications, .. } = proposal;
+        let Proposal { batches, ops, local, answers, notifications, messages, .. } = proposal;
         let mut local = Records::over(local);
         let (mut args, mut local_args) = (Vec::new(), Vec::new());
         let mut ops = ops.iter();
@@ -348,6 +357,7 @@ impl<'p> Execution<'_, 'p> {
         };
         if result.is_ok() {
             self.shard.notify_all(self.shared.events, notifications);
+            messages.iter().for_each(|step| self.shard.publish_for_script(step.spec, &step.borrowed()));
         }
         for (batch, mut replies) in std::mem::take(answers) {
             if result.is_err() {
@@ -387,6 +397,7 @@ impl<'p> Execution<'_, 'p> {
         let outcome = result?;
         // The client of a command that may wait goes on waiting when there is nothing.
         if !matches!(outcome, CommandOutcome::Nothing) || !spec.flags.has(Flags::BLOCKING) {
+            let (spec, args) = as_sent(spec, args);
             self.tally.note(&self.shard.counters, (spec, args), nanos, &outcome, || batch.mailbox.origin());
             if let Some(start) = watched_from {
                 let reply_bytes = replies.len().saturating_sub(start);
@@ -449,10 +460,6 @@ impl<'p> Execution<'_, 'p> {
         args: &[&[u8]],
         reply: &mut Reply<'_>,
     ) -> StorageResult<CommandOutcome> {
-        let Handler::Write(handler) = spec.handler else {
-            let detail = format!("{} is not a write", spec.name);
-            return Err(StorageError::Corrupt { what: "log entry", detail });
-        };
         self.ordinal += 1;
         let part = Part::Command(self.ordinal);
         let start = reply.len();
@@ -463,7 +470,63 @@ impl<'p> Execution<'_, 'p> {
         if may_span_engines(spec) && self.spans_engines(spec, db, args) {
             return Ok(fail(CommandError::Static(KEYS_ARE_MOVING), reply, start));
         }
-        let mut rng = Rng::new(self.header.seed.wrapping_add(self.ordinal));
+        let seed = self.header.seed.wrapping_add(self.ordinal);
+        if spec.flags.has(Flags::SCRIPT) {
+            let ran = catch_unwind(AssertUnwindSafe(|| self.script(db, args, seed, reply)));
+            let result = ran.map_err(|_| self.shard.note_panic(self.index, part, Some(spec), &args[..2]))?;
+            return conclude(result, false, reply, start);
+        }
+        self.change(spec, db, args, seed, reply)
+    }
+
+    /// Runs a script. Whatever it is answered is the same on all replicas.
+    #[inline(never)]
+    fn script(&mut self, db: Db, args: &[&[u8]], seed: u64, reply: &mut Reply<'_>) -> Result<(), CommandError> {
+        let (shard, Header { now, level, .. }) = (self.shard, self.header);
+        let (mut rng, mut engine, is_own) = (Rng::new(seed), OneEngine::default(), shard.queue.is_own(&self.header));
+        let environment = Environment { db, now, seed: rng.next_u64(), level, shared: self.shared };
+        let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
+        shard.run_script(args, (environment, occasion), reply, &mut |spec, db, args, reply| {
+            if let Handler::Server(_) = spec.handler {
+                if is_own {
+                    shard.publish_for_script(spec, args);
+                }
+                // Each replica has other subscribers.
+                reply.integer(0);
+                return Ok(CommandOutcome::Done);
+            }
+            if spec.name == "OBJECT" {
+                return Ok(CommandOutcome::Failed(CommandError::Static(OF_ONE_REPLICA)));
+            }
+            match engine.admit(self.store, self.shared.databases, (spec, db, args)) {
+                Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
+                Ok(_) => {}
+                Err(error) => return Ok(CommandOutcome::Failed(error)),
+            }
+            if spec.is_write() {
+                return self.change(spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage);
+            }
+            let rng = Rng::new(rng.next_u64()).into();
+            let context = ReadContext { now, rng, ..shard.read_context(self.store, &self.shared, db, now) };
+            shard.execute_read(spec, &context, args, reply, &mut self.tally).map_err(Abort::Storage)
+        })
+    }
+
+    /// Calls the handler of a write.
+    #[inline]
+    fn change(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        seed: u64,
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        let Handler::Write(handler) = spec.handler else {
+            let detail = format!("{} is not a write", spec.name);
+            return Err(StorageError::Corrupt { what: "log entry", detail });
+        };
+        let (mut rng, part, start) = (Rng::new(seed), Part::Command(self.ordinal), reply.len());
         self.shard.invalidations.note_write(spec);
         let changed = || changed_keys(spec, db, self.shared.databases, args);
         let before = self.shard.before_write(self.store, self.header.now, changed);

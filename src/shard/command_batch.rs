@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::log_entry::{Encoder, Record, Records};
+use super::script_texts::Sources;
 use super::watch::WatchId;
 use crate::codec::{DecodeError, Reader, push_sized, push_varint};
 use crate::command::{
@@ -16,6 +17,7 @@ use crate::command::{
 };
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
+use crate::script::{Invocation, Source};
 use crate::stats::slowlog::Origin;
 use crate::storage::Kind;
 use crate::types::Db;
@@ -53,6 +55,11 @@ pub struct CommandBatch {
     /// Encoded command records of the reads.
     pub(crate) local: Vec<u8>,
     pub(crate) ops: Vec<Op>,
+    /// The texts of its scripts.
+    pub(crate) sources: Sources,
+    source_bytes: usize,
+    /// This process does not know the text of one of its scripts.
+    pub(crate) lacks_source: bool,
     /// Commands of transactions, which have no replies of their own.
     inner: usize,
     heavy: usize,
@@ -124,11 +131,26 @@ impl CommandBatch {
 
     /// Bytes of the commands.
     pub fn bytes(&self) -> usize {
-        self.log.len() + self.local.len()
+        self.log.len() + self.local.len() + self.source_bytes
+    }
+
+    /// Holds the text of a command that runs a script.
+    #[inline]
+    fn hold_source(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
+        if spec.flags.has(Flags::SCRIPT)
+            && let Some((Invocation { source: id, refusal: [], .. }, _)) = Invocation::split(args)
+            && !self.sources.contains_key(&id)
+        {
+            let source = Source::find(&id);
+            self.lacks_source |= source.is_none();
+            self.source_bytes += source.as_ref().map_or(0, |source| source.text.len());
+            self.sources.extend(source.map(|source| (id, source)));
+        }
     }
 
     /// Adds a write.
     pub fn push_write(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
+        self.hold_source(spec, args);
         Encoder(&mut self.log).command(db, args);
         self.ops.push(Op::Write { spec });
         self.heavy += usize::from(is_heavy(spec, args.len()));
@@ -136,6 +158,7 @@ impl CommandBatch {
 
     /// Adds a read.
     pub fn push_read(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
+        self.hold_source(spec, args);
         Encoder(&mut self.local).command(db, args);
         self.ops.push(Op::Read { spec, db });
         self.heavy += 1;
@@ -232,6 +255,7 @@ impl CommandBatch {
                     (Some(db), Handler::Read(_)) => Op::Read { spec, db },
                     _ => return Err(reader.error("a command that is not of its kind")),
                 });
+                batch.hold_source(spec, &args);
                 batch.heavy += usize::from(db.is_some() || is_heavy(spec, args.len()));
             }
             transactions.for_each(|(_, length)| batch.push_transaction(length));
@@ -346,6 +370,9 @@ impl CommandBatch {
             buffer.shrink_to(KEPT_BYTES_MAX);
         }
         self.ops.clear();
+        if !self.sources.is_empty() {
+            (self.sources, self.source_bytes) = Default::default();
+        }
         (self.inner, self.heavy) = (0, 0);
         self.condition = None;
         self.wants_ends = false;
@@ -566,6 +593,8 @@ pub(crate) struct Submitted {
     pub(crate) wants_ends: bool,
     /// Number of its operations in the proposal's list.
     pub(crate) ops: usize,
+    /// The texts of its scripts.
+    pub(crate) sources: Vec<Arc<Source>>,
     /// Number of its replies.
     replies: usize,
     is_answered: Cell<bool>,
@@ -579,6 +608,7 @@ impl Submitted {
             touch,
             wants_ends: batch.wants_ends,
             ops: batch.ops.len(),
+            sources: batch.sources.values().cloned().collect(),
             replies: batch.len(),
             is_answered: Cell::new(false),
         }

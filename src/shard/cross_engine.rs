@@ -31,15 +31,18 @@ use super::notifications::{AbsentKeys, misses_of_read};
 use super::outcome::conclude;
 use super::proposer::clock_seed;
 use super::queue::{CrossEngineWrite, Proposal};
+use super::scripts::Occasion;
 use super::{Replies, Shard, proposer};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{
-    CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, Shared, WriteContext, keys_of,
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, Shared,
+    WriteContext, keys_of,
 };
 use crate::level::Level;
 use crate::limits::{DRY_RUN_MAX_COMMANDS, ENTRY_TARGET_BYTES, OUTPUT_TURN_BYTES};
 use crate::resp::Reply;
+use crate::script::{Abort, Environment};
 use crate::stats::counters::Tally;
 use crate::storage::placement::EngineSet;
 use crate::storage::store::Store;
@@ -50,6 +53,9 @@ use crate::types::{Db, UnixMs};
 /// How often a dry run begins anew because a command asked for more keys. Each time the keys are found by the
 /// contents of others; no command goes further than from a key to another by its contents and on to a third.
 const DRY_RUNS_MAX: usize = 16;
+
+const ALL_KEYS_IN_SCRIPT: CommandError =
+    CommandError::Static("ERR This Redis command is not allowed from a script with keys in several storage engines");
 
 /// What is to be written.
 enum Effect {
@@ -69,6 +75,7 @@ struct Plan {
     replies: Vec<Replies>,
     dirty: u64,
     notifications: Vec<Notification>,
+    messages: Vec<Step>,
 }
 
 /// Why a dry run did not come to its end.
@@ -99,6 +106,7 @@ pub(super) struct Changes {
     /// The keys that count as changed, by the rules of [key events](super::key_events).
     keys: BTreeSet<Key>,
     notifications: Vec<Notification>,
+    messages: Vec<Step>,
 }
 
 /// Whether a command may read one engine and change another. `databases` is how many there are.
@@ -171,13 +179,14 @@ impl Shard {
             return None;
         };
         while !waiting.is_empty() {
-            let Plan { effects, replies, dirty, notifications } = {
+            let Plan { effects, replies, dirty, notifications, messages } = {
                 let store = self.store.read();
                 self.dry_run(&store, header.1, header.2, term, waiting.make_contiguous())
             };
             let answers = waiting.drain(..replies.len()).map(|commands| commands.submitted).zip(replies);
             if effects.is_empty() {
                 self.notify_all(self.shared().events, &notifications);
+                messages.iter().for_each(|step| self.publish_for_script(step.spec, &step.borrowed()));
                 answers.for_each(|(batch, reply)| answer(&batch, reply));
                 continue;
             }
@@ -186,7 +195,7 @@ impl Shard {
             self.queue.return_cross_engine(waiting);
             let payload =
                 self.queue.close_decided(header, term, |encoder| encode(&effects, encoder), (answers, Vec::new()));
-            self.queue.attach_notifications(notifications);
+            self.queue.attach_notifications(notifications, messages);
             return payload;
         }
         None
@@ -280,6 +289,7 @@ impl Shard {
             scene.changed.extend(changes.keys);
             plan.replies.push(Replies::single(replies, outcome));
             plan.dirty += changes.count;
+            plan.messages.extend(changes.messages);
             plan.notifications.extend(changes.notifications);
             let waiting_bytes: usize = plan.replies.iter().map(|replies| replies.bytes.len()).sum();
             let value_bytes = scene.scratch.hash_engine().usage().memory_bytes;
@@ -301,53 +311,83 @@ impl Shard {
         is_transaction: bool,
         mut reply: Reply<'_>,
     ) -> StorageResult<(Changes, CommandOutcome)> {
-        let shared = self.shared();
         let (mut changes, mut outcome) = (Changes::default(), CommandOutcome::Done);
         if is_transaction {
             reply.array(steps.len());
         }
         for (step, ordinal) in steps.iter().zip(1..) {
-            let args = step.borrowed();
-            let start = reply.len();
-            let executed = match step.spec.handler {
-                Handler::Write(handler) => {
-                    let mut before = Vec::new();
-                    if let ChangedKeys::Keys(keys) = changed_keys(step.spec, step.db, shared.databases, &args) {
-                        before.extend(keys.into_iter().map(|(db, key)| KeyBefore::new(scratch, now, db, key.to_vec())));
-                    }
-                    let mut rng = Rng::new(seed.wrapping_add(ordinal));
-                    let mut context = WriteContext::new(scratch, step.db, now, Level::in_force(), &shared, &mut rng);
-                    let absent = AbsentKeys::before(&context, step.spec, &args);
-                    let result = handler(&mut context, &args, &mut reply);
-                    if let Some(absent) = absent {
-                        changes.notifications.extend(absent.events(&context, result.is_ok()));
-                    }
-                    let WriteContext { dirty, only_changed, found_nothing, .. } = context;
-                    before.retain(|key| dirty > 0 && key.is_changed(scratch, now, only_changed.as_deref()));
-                    changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
-                    changes.count += dirty;
-                    conclude(result, found_nothing, &mut reply, start)?
-                }
-                Handler::Read(_) => {
-                    let silent = Shared { events: EventFilter::OFF, ..*shared };
-                    let context = ReadContext {
-                        rng: std::cell::Cell::new(Rng::new(seed.wrapping_add(ordinal))),
-                        ..self.read_context(scratch, &silent, step.db, now)
-                    };
-                    // A dry run may be repeated, so its look-ups do not count and publish nothing.
-                    let read = self.execute_read(step.spec, &context, &args, &mut reply, &mut Tally::default())?;
-                    if shared.events.has(EventClass::KeyMiss) {
-                        changes.notifications.extend(misses_of_read(&context, step.spec, &args));
-                    }
-                    read
-                }
-                Handler::Server(_) => unreachable!("batches hold reads and writes"),
-            };
+            let command = (step.spec, step.db, &step.borrowed()[..]);
+            let executed =
+                self.run_step(scratch, (now, seed.wrapping_add(ordinal)), command, &mut changes, &mut reply)?;
             if !is_transaction {
                 outcome = executed;
             }
         }
         Ok((changes, outcome))
+    }
+
+    fn run_step(
+        &self,
+        scratch: &mut Store,
+        (now, seed): (UnixMs, u64),
+        (spec, db, args): (&'static CommandSpec, Db, &[&[u8]]),
+        changes: &mut Changes,
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        let (shared, start) = (self.shared(), reply.len());
+        Ok(match spec.handler {
+            _ if spec.flags.has(Flags::SCRIPT) => {
+                let mut rng = Rng::new(seed);
+                let environment =
+                    Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared: *shared };
+                let how = (environment, Occasion::DryRun);
+                let result = self.run_script(args, how, reply, &mut |spec, db, args, reply| {
+                    if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
+                        return Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT));
+                    }
+                    self.run_step(scratch, (now, rng.next_u64()), (spec, db, args), changes, reply)
+                        .map_err(Abort::Storage)
+                });
+                conclude(result, false, reply, start)?
+            }
+            Handler::Write(handler) => {
+                let mut before = Vec::new();
+                if let ChangedKeys::Keys(keys) = changed_keys(spec, db, shared.databases, args) {
+                    before.extend(keys.into_iter().map(|(db, key)| KeyBefore::new(scratch, now, db, key.to_vec())));
+                }
+                let mut rng = Rng::new(seed);
+                let mut context = WriteContext::new(scratch, db, now, Level::in_force(), &shared, &mut rng);
+                let absent = AbsentKeys::before(&context, spec, args);
+                let result = handler(&mut context, args, reply);
+                if let Some(absent) = absent {
+                    changes.notifications.extend(absent.events(&context, result.is_ok()));
+                }
+                let WriteContext { dirty, only_changed, found_nothing, .. } = context;
+                before.retain(|key| dirty > 0 && key.is_changed(scratch, now, only_changed.as_deref()));
+                changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
+                changes.count += dirty;
+                conclude(result, found_nothing, reply, start)?
+            }
+            Handler::Read(_) => {
+                let silent = Shared { events: EventFilter::OFF, ..*shared };
+                let context = ReadContext {
+                    rng: std::cell::Cell::new(Rng::new(seed)),
+                    ..self.read_context(scratch, &silent, db, now)
+                };
+                // A dry run may be repeated, so its look-ups do not count and publish nothing.
+                let read = self.execute_read(spec, &context, args, reply, &mut Tally::default())?;
+                if shared.events.has(EventClass::KeyMiss) {
+                    changes.notifications.extend(misses_of_read(&context, spec, args));
+                }
+                read
+            }
+            // A script's PUBLISH.
+            Handler::Server(_) => {
+                changes.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
+                reply.integer(0);
+                CommandOutcome::Done
+            }
+        })
     }
 }
 

@@ -119,7 +119,7 @@ impl Shard {
     /// Is true if a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
     #[inline]
     pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
-        self.counters.budget.holds_writers() && batch.takes_memory() && !self.is_full()
+        self.counters.budget.holds_writers() && (batch.takes_memory() || !batch.sources.is_empty()) && !self.is_full()
     }
 
     /// Is true if a command of the batch may need memory in a keyspace that is full.

@@ -41,6 +41,8 @@ pub const BULK_MAX_BYTES: &[u8] = b"proto-max-bulk-len";
 pub const ROWS_OF: &[u8] = b"rows-of";
 /// Not a setting: commands on a key that are to panic, as [`PlantedPanic`](super::PlantedPanic) has it.
 pub const PLANTED_PANIC: &[u8] = b"planted-panic";
+/// Not a setting: the text of a script that this entry or a later one runs. See `script_texts`.
+pub const SCRIPT_TEXT: &[u8] = b"script";
 /// What errors call the bytes that are read here.
 const ENTRY: &str = "log entry";
 /// Bytes before the first record.
@@ -182,6 +184,13 @@ pub fn set_fence(entry: &mut [u8], term: u64) {
     if fence_of(entry).is_some() {
         entry[HEADER_BYTES + 1..][..8].copy_from_slice(&term.to_le_bytes());
     }
+}
+
+/// Adds the texts of scripts to an entry.
+pub fn insert_texts<'t>(entry: &mut Vec<u8>, texts: impl Iterator<Item = &'t [u8]>) {
+    let records = entry.split_off(HEADER_BYTES + fence_of(entry).map_or(0, |term| 1 + size_of_val(&term)));
+    texts.for_each(|text| Encoder(entry).setting(SCRIPT_TEXT, text));
+    entry.extend(records);
 }
 
 /// Visits the settings of an entry, with their names.

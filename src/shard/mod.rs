@@ -36,6 +36,8 @@ mod queue;
 mod reads;
 mod remedy;
 mod replica;
+mod script_texts;
+mod scripts;
 mod snapshot;
 mod store_lock;
 mod tasks;
@@ -142,6 +144,8 @@ pub struct Shard {
     store: RwLock<Store>,
     shared: RwLock<Arc<Shared>>,
     queue: Queue,
+    /// Texts of scripts from other nodes. They are no part of the state.
+    received_texts: Mutex<script_texts::ScriptTexts>,
     /// What clients watch.
     watches: Watches,
     /// Clients that wait for a key.
@@ -233,6 +237,7 @@ impl Shard {
             store: RwLock::new(store),
             shared: RwLock::new(Arc::new(options.shared)),
             queue,
+            received_texts: Mutex::default(),
             watches: Watches::new(clock::entropy()),
             blocked: BlockedClients::default(),
             invalidations: invalidations::Invalidations::new(Arc::clone(&options.pubsub)),
@@ -488,6 +493,11 @@ impl Shard {
             }
             other => other,
         }
+    }
+
+    /// Keeps texts of scripts that another node has sent, so that it need not send them again.
+    pub fn keep_sources(&self, batch: &CommandBatch) {
+        self.received_texts.lock().add(&batch.sources.values().cloned().collect::<Vec<_>>());
     }
 
     /// Waits until the queue may have room.

@@ -15,8 +15,10 @@ use tokio::sync::Notify;
 
 use super::command_batch::{CommandBatch, Mailbox, Op, Step, Submitted};
 use super::log_entry::{
-    BULK_MAX_BYTES, DATABASES, Encoder, HEADER_BYTES, Header, PLANTED_PANIC, ROWS_OF, set_fence, settings_of,
+    BULK_MAX_BYTES, DATABASES, Encoder, HEADER_BYTES, Header, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, insert_texts,
+    set_fence, settings_of,
 };
+use super::script_texts::{ScriptTexts, Sources};
 use super::waits::Moments;
 use super::watch::WatchId;
 use super::{PlantedPanic, Refusal, Replies};
@@ -28,6 +30,7 @@ use crate::limits::{
     PROPOSAL_QUEUE_MAX_BYTES,
 };
 use crate::resp::Protocol;
+use crate::script::Source;
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::number::{parse_i64, parse_u64};
@@ -51,6 +54,8 @@ pub(crate) struct Proposal {
     pub(crate) answers: Answers,
     /// The events of the commands that these replies belong to.
     pub(crate) notifications: Vec<Notification>,
+    /// PUBLISH and SPUBLISH of scripts in a dry run, to be sent when the entry is applied.
+    pub(crate) messages: Vec<Step>,
     /// Called after the entry was applied or failed.
     pub(crate) done: Vec<Done>,
 }
@@ -123,6 +128,8 @@ struct Waiting {
     log: Vec<u8>,
     /// Keys whose time has come by then are removed, behind all commands.
     sweeps: bool,
+    /// Texts of scripts that it will probably have to bring.
+    text_bytes: usize,
     proposal: Proposal,
 }
 
@@ -137,6 +144,8 @@ pub(crate) struct Settings {
     pub(crate) encoding: EncodingSettings,
     /// The entry says whose rows are the shard's; see `history`.
     pub(crate) rows_of: Option<NodeId>,
+    /// The texts of scripts that the entry brings.
+    pub(crate) sources: Vec<Arc<Source>>,
     /// A defect that tests plant.
     pub(crate) planted: Option<PlantedPanic>,
 }
@@ -148,6 +157,7 @@ impl Default for Settings {
             bulk_max_bytes: BULK_MAX_BYTES_DEFAULT,
             encoding: EncodingSettings::DEFAULT,
             rows_of: None,
+            sources: Vec::new(),
             planted: None,
         }
     }
@@ -162,6 +172,8 @@ impl Settings {
                 settings.bulk_max_bytes = parse_i64(value).unwrap_or(settings.bulk_max_bytes);
             } else if name == ROWS_OF {
                 settings.rows_of = parse_u64(value).map(NodeId);
+            } else if name == SCRIPT_TEXT {
+                settings.sources.push(Source::of(value));
             } else if name == PLANTED_PANIC {
                 settings.planted = PlantedPanic::decode(value);
             } else if name == DATABASES {
@@ -199,6 +211,8 @@ pub(crate) struct Queue {
     fences: bool,
     /// What the entries gathered here are executed with. To be locked after `waiting`.
     settings: Mutex<Settings>,
+    /// The texts of scripts in the entries that are applied.
+    pub(crate) texts: Mutex<ScriptTexts>,
     waiting: Mutex<VecDeque<Waiting>>,
     deciding: Mutex<Deciding>,
     under_way: Mutex<VecDeque<Proposal>>,
@@ -220,6 +234,7 @@ impl Queue {
             origin,
             fences,
             settings: Mutex::default(),
+            texts: Mutex::default(),
             waiting: Mutex::default(),
             deciding: Mutex::default(),
             under_way: Mutex::default(),
@@ -281,10 +296,14 @@ impl Queue {
 
     /// The entry being gathered.
     fn tail<'w>(&self, waiting: &'w mut VecDeque<Waiting>) -> &'w mut Waiting {
-        if waiting.back().is_none_or(|entry| entry.log.len() >= ENTRY_TARGET_BYTES) {
+        if waiting.back().is_none_or(|entry| entry.log.len() + entry.text_bytes >= ENTRY_TARGET_BYTES) {
             waiting.push_back(self.new_entry(self.fences));
         }
         waiting.back_mut().expect("there is an entry, made above if need be")
+    }
+
+    fn new_text_bytes<'s>(&self, sources: impl Iterator<Item = &'s Arc<Source>>) -> usize {
+        sources.filter(|source| !self.texts.lock().will_have(&source.id)).map(|source| source.text.len()).sum()
     }
 
     /// Copies a batch into the entry being gathered.
@@ -304,6 +323,7 @@ impl Queue {
             return Err(Refusal::Full);
         }
         let entry = self.tail(&mut waiting);
+        entry.text_bytes += self.new_text_bytes(batch.sources.values());
         entry.log.extend_from_slice(&batch.log);
         entry.proposal.local.extend_from_slice(&batch.local);
         entry.proposal.batches.push(Submitted::new(batch, mailbox, protocol, touch));
@@ -411,7 +431,7 @@ impl Queue {
             waiting
         };
         for transaction in waiting {
-            let is_full = entry.log.len() >= ENTRY_TARGET_BYTES;
+            let is_full = entry.log.len() + entry.text_bytes >= ENTRY_TARGET_BYTES;
             match if is_full { Verdict::Later } else { decide(&transaction) } {
                 Verdict::Later => {
                     later_bytes += transaction.bytes();
@@ -419,6 +439,7 @@ impl Queue {
                 }
                 Verdict::Fails => failed.push(transaction.submitted),
                 Verdict::Holds => {
+                    entry.text_bytes += self.new_text_bytes(transaction.submitted.sources.iter());
                     entry.log.extend_from_slice(&transaction.log);
                     entry.proposal.local.extend_from_slice(&transaction.local);
                     entry.proposal.ops.extend_from_slice(&transaction.ops);
@@ -482,14 +503,20 @@ impl Queue {
     }
 
     /// Has events published when the entry is applied that was closed last. To be called before that is proposed.
-    pub(crate) fn attach_notifications(&self, notifications: Vec<Notification>) {
+    pub(crate) fn attach_notifications(&self, notifications: Vec<Notification>, messages: Vec<Step>) {
         if let Some(proposal) = self.under_way.lock().back_mut() {
-            proposal.notifications = notifications;
+            (proposal.notifications, proposal.messages) = (notifications, messages);
         }
     }
 
     fn close(&self, entry: Waiting, (sequence, now, seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {
-        let Waiting { mut log, sweeps, mut proposal } = entry;
+        let Waiting { mut log, sweeps, mut proposal, .. } = entry;
+        let sources = proposal.batches.iter().flat_map(|batch| &batch.sources);
+        let new = sources.filter(|source| !self.texts.lock().will_have(&source.id));
+        let new: Sources = new.map(|source| (source.id, Arc::clone(source))).collect();
+        if !new.is_empty() {
+            insert_texts(&mut log, new.values().map(|source| &*source.text));
+        }
         Header { level: Level::in_force(), now, seed, origin: self.origin, sequence }.write(&mut log);
         set_fence(&mut log, term);
         if sweeps {

@@ -16,6 +16,7 @@ use crate::command::events::EventClass;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
+use crate::script::as_sent;
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{StorageError, StorageResult};
@@ -68,6 +69,7 @@ impl Shard {
         });
         let ended = clock::instant();
         let nanos = ended.duration_since(begun).as_nanos() as u64;
+        let (spec, args) = as_sent(spec, args);
         if self.counters.traffic.is_watched() {
             self.counters.traffic.note(spec, args, nanos, reply.len().saturating_sub(start), || mailbox.origin());
         }
@@ -103,6 +105,8 @@ impl Shard {
             if spec.flags.has(Flags::DANGEROUS) {
                 // It looks at all keys.
                 block_in_place(|| handler(context, args, reply))
+            } else if spec.flags.has(Flags::SCRIPT) {
+                self.read_script(context, args, reply, tally)
             } else {
                 handler(context, args, reply)
             }

@@ -3,6 +3,7 @@
 //! ```text
 //! body    = version u8 = 3 | now_ms i64 | engines u8 | placement | chunk* | 0 u32
 //!         | version u8 = 4 | now_ms i64 | engines u8 | placement | chunk* | 0 u32 | rows* | 255 u8
+//!         | versions 5 and 6: as 3 and 4, with `chunk | 0 u32` of the `script_texts` behind the placement
 //! engines = bit 1: the LSM engine can hold keys, bit 2: the B+ tree engine can
 //! placement = length u32 | bytes        which engine keeps which key, as `storage::placement` draws it
 //! chunk   = length u32 | bytes          as the hash engine writes them, one or a part of a slot
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Shard;
+use super::script_texts::ScriptTexts;
 use crate::raft::SnapshotJob;
 use crate::storage::hash::{HashSnapshot, SlotCursor};
 use crate::storage::rows::FrozenRows;
@@ -36,6 +38,9 @@ use crate::types::LogIndex;
 const BODY_VERSION: u8 = 3;
 /// With the rows of the row engines.
 const WHOLE_BODY_VERSION: u8 = 4;
+/// The same with texts of scripts. A shard that has run none writes the older ones.
+const SCRIPTED_BODY_VERSION: u8 = 5;
+const SCRIPTED_WHOLE_BODY_VERSION: u8 = 6;
 /// The same without a placement.
 const UNPLACED_BODY_VERSION: u8 = 1;
 const UNPLACED_WHOLE_BODY_VERSION: u8 = 2;
@@ -57,6 +62,7 @@ pub(super) struct Job {
     engines: u8,
     /// Which engine keeps which key.
     placement: Vec<u8>,
+    texts: Option<Vec<u8>>,
     sync: Vec<SyncJob>,
     /// The rows of row engines, by the engine's number, if they are to be in the body.
     rows: Option<Vec<(u8, Box<dyn FrozenRows>)>>,
@@ -76,7 +82,16 @@ pub(super) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
     }
     let now_ms = shard.applied_now.load(Ordering::Relaxed);
     let (engines, placement) = (store.row_engine_bits(), placement_of(&store));
-    Ok(Job { shard: Arc::clone(shard), snapshot, now_ms, engines, placement, sync, rows: None })
+    Ok(Job {
+        shard: Arc::clone(shard),
+        snapshot,
+        now_ms,
+        engines,
+        placement,
+        texts: shard.queue.texts.lock().encode(),
+        sync,
+        rows: None,
+    })
 }
 
 fn placement_of(store: &Store) -> Vec<u8> {
@@ -92,21 +107,39 @@ pub(super) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
     let rows = Some(store.freeze_rows()?);
     let now_ms = shard.applied_now.load(Ordering::Relaxed);
     let (engines, placement) = (store.row_engine_bits(), placement_of(&store));
-    Ok(Job { shard: Arc::clone(shard), snapshot, now_ms, engines, placement, sync: Vec::new(), rows })
+    Ok(Job {
+        shard: Arc::clone(shard),
+        snapshot,
+        now_ms,
+        engines,
+        placement,
+        texts: shard.queue.texts.lock().encode(),
+        sync: Vec::new(),
+        rows,
+    })
 }
 
 impl SnapshotJob for Job {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        let Self { shard, snapshot, now_ms, engines, placement, sync, rows } = *self;
+        let Self { shard, snapshot, now_ms, engines, placement, texts, sync, rows } = *self;
         for job in sync {
             job().map_err(io::Error::other)?;
         }
         let mut written = HEADER_BYTES as u64;
-        out.write_all(&[if rows.is_some() { WHOLE_BODY_VERSION } else { BODY_VERSION }])?;
+        out.write_all(&[match (&rows, &texts) {
+            (None, None) => BODY_VERSION,
+            (Some(_), None) => WHOLE_BODY_VERSION,
+            (None, Some(_)) => SCRIPTED_BODY_VERSION,
+            (Some(_), Some(_)) => SCRIPTED_WHOLE_BODY_VERSION,
+        }])?;
         out.write_all(&now_ms.to_le_bytes())?;
         out.write_all(&[engines])?;
         out.write_all(&u32::try_from(placement.len()).map_err(io::Error::other)?.to_le_bytes())?;
         out.write_all(&placement)?;
+        if let Some(texts) = texts {
+            written += write_chunk(out, &texts)?;
+            out.write_all(&0u32.to_le_bytes())?;
+        }
         if let Some(snapshot) = snapshot {
             written += write_engine(&shard, snapshot, out)?;
         }
@@ -183,7 +216,7 @@ fn read_length(input: &mut impl Read) -> io::Result<u64> {
 pub(super) fn rests_on_files(body: &Path, body_offset: u64) -> io::Result<bool> {
     let mut header = [0u8; HEADER_BYTES];
     File::open(body)?.read_exact_at(&mut header, body_offset)?;
-    Ok(matches!(header[0], BODY_VERSION | UNPLACED_BODY_VERSION) && header[9] != 0)
+    Ok(matches!(header[0], BODY_VERSION | SCRIPTED_BODY_VERSION | UNPLACED_BODY_VERSION) && header[9] != 0)
 }
 
 /// Replaces the contents of the hash engine by a snapshot's, and checks that the row engines reach as far.
@@ -194,16 +227,21 @@ pub(super) fn restore(shard: &Shard, (index, term): (LogIndex, u64), body: &Path
     let mut header = [0u8; HEADER_BYTES];
     input.read_exact(&mut header)?;
     let (whole, is_placed) = match header[0] {
-        BODY_VERSION => (false, true),
-        WHOLE_BODY_VERSION => (true, true),
+        BODY_VERSION | SCRIPTED_BODY_VERSION => (false, true),
+        WHOLE_BODY_VERSION | SCRIPTED_WHOLE_BODY_VERSION => (true, true),
         UNPLACED_BODY_VERSION => (false, false),
         UNPLACED_WHOLE_BODY_VERSION => (true, false),
         other => {
-            let detail = format!("version {other}; this build knows 1 to {WHOLE_BODY_VERSION}");
+            let detail = format!("version {other}; this build knows 1 to {SCRIPTED_WHOLE_BODY_VERSION}");
             return Err(io::Error::other(StorageError::TooNew { what: "snapshot", detail }));
         }
     };
     let placement = if is_placed { Some(read_placement(&mut input)?) } else { None };
+    let mut texts = ScriptTexts::default();
+    if header[0] >= SCRIPTED_BODY_VERSION {
+        read_chunks(&mut input, |chunk| Ok(ScriptTexts::decode(chunk).map(|read| texts = read)?))?;
+    }
+    *shard.queue.texts.lock() = texts;
     let now_ms = i64::from_le_bytes(header[1..9].try_into().expect("eight bytes"));
     let mut store = shard.store.write();
     if let Some(placement) = placement {

@@ -3,7 +3,7 @@
 //! In a cluster, raft's groups share their threads: a machine that waits for a store, or works long on an entry, would keep
 //! the leaders of all other shards from their followers. So it does both in `block_in_place`: another thread takes the
 //! runtime's other tasks. Reads do not queue up behind it on the threads that serve connections: while a store is busy
-//! they wait without a thread. A server without peers has nothing of this, but for reads that look at all keys.
+//! they wait without a thread. On a server without peers they wait with one, and another takes its tasks: SCRIPT KILL must get through.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -73,9 +73,6 @@ impl Shard {
 
     /// The store for the machine, however long that takes.
     pub(super) fn lock_for_machine(&self) -> RwLockWriteGuard<'_, Store> {
-        if !self.replicated {
-            return self.store.write();
-        }
         self.store.try_write_for(MACHINE_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.write()))
     }
 
@@ -83,7 +80,7 @@ impl Shard {
     #[inline]
     pub(super) fn lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.replicated {
-            return Some(self.store.read());
+            return Some(self.replica());
         }
         self.stats.read_batches.fetch_add(1, Relaxed);
         if self.busy.load(Relaxed) { None } else { self.try_lock_for_read() }

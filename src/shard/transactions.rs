@@ -9,7 +9,7 @@ use super::log_entry::{Record, Records};
 use super::queue::{Conditional, Verdict};
 use super::{Shard, WatchId};
 use crate::clock;
-use crate::command::{CommandOutcome, find};
+use crate::command::{CommandOutcome, Flags, find};
 use crate::storage::store::Store;
 use crate::types::{Db, NodeId, UnixMs};
 
@@ -130,7 +130,8 @@ impl Changes {
         while let Ok(Some(Record::Command { db })) = records.next(&mut args) {
             let Some(spec) = args.first().and_then(|name| find(name)) else { continue };
             match (&mut *self, changed_keys(spec, db, databases, &args)) {
-                (Self::Keys(changed), ChangedKeys::Keys(keys)) => {
+                // A script may change keys that it has not named.
+                (Self::Keys(changed), ChangedKeys::Keys(keys)) if !spec.flags.has(Flags::SCRIPT) => {
                     changed.extend(keys.into_iter().map(|(db, key)| (db, key.to_vec())));
                 }
                 _ => *self = Self::Anything,

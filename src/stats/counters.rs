@@ -95,6 +95,8 @@ pub struct Counters {
     pub expired: AtomicU64,
     /// Fields of hashes that expired.
     pub expired_fields: AtomicU64,
+    /// Scripts under way.
+    pub scripts: super::scripts::RunningScripts,
     /// Slow commands.
     pub slowlog: SlowLog,
     /// Large commands, the load of slots, hot keys.
@@ -141,6 +143,7 @@ impl Default for Counters {
             misses: AtomicU64::default(),
             expired: AtomicU64::default(),
             expired_fields: AtomicU64::default(),
+            scripts: Default::default(),
             slowlog: SlowLog::default(),
             traffic: Traffic::default(),
             waits: Default::default(),

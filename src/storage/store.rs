@@ -143,6 +143,11 @@ impl Store {
         contradicts
     }
 
+    /// Whether the files of an engine already hold the entry that is being applied.
+    pub fn is_ahead(&self, kind: EngineKind) -> bool {
+        self.ahead[kind as usize]
+    }
+
     /// Notes that a command begins; see [`Self::may_have_changed`].
     #[inline]
     pub fn begin_command(&mut self) {

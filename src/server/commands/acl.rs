@@ -244,6 +244,13 @@ fn log(call: &mut Call<'_>) -> Executed {
 impl Server {
     /// Adds a denial to ACL LOG, and counts it for INFO.
     pub fn log_denial(&self, client: &Client, user: &[u8], denial: &Denial, context: Context) {
+        let mut described = String::new();
+        describe(&mut described, client, clock::now().0);
+        self.log_denial_of(&described, user, denial, context);
+    }
+
+    /// The same for a client in words. That of a script is not known where the script runs.
+    pub fn log_denial_of(&self, described: &str, user: &[u8], denial: &Denial, context: Context) {
         let counter = match denial.reason {
             Reason::Auth => &self.stats.auth_failures,
             Reason::Command => &self.stats.denied_commands,
@@ -252,10 +259,8 @@ impl Server {
             Reason::Channel => &self.stats.denied_channels,
         };
         counter.fetch_add(1, Relaxed);
-        let (now, mut described) = (clock::now(), String::new());
-        describe(&mut described, client, now.0);
         let mut log = self.acl.log.lock();
-        log.add(denial, context, user, described.trim_end(), now);
+        log.add(denial, context, user, described.trim_end(), clock::now());
         log.truncate(usize::try_from(self.settings.unsigned(Setting::AcllogMaxLen)).unwrap_or(usize::MAX));
     }
 }

@@ -195,6 +195,7 @@ impl Server {
             let soft_ms = i64::try_from(set.soft_seconds.saturating_mul(1000)).unwrap_or(i64::MAX);
             limit.soft_ms.store(soft_ms, Ordering::Relaxed);
         }
+        self.scripts.apply_settings(settings);
         self.pubsub.set_limit(size(output.pubsub.hard_bytes));
         self.pubsub.tracking.set_keys_max(size(settings.unsigned(Setting::TrackingTableMaxKeys)));
         let replies_max_bytes = match output.normal.hard_bytes {

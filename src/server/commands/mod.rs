@@ -31,6 +31,7 @@ mod misc;
 mod persistence;
 mod pubsub;
 mod replication;
+pub(super) mod scripts;
 mod slot_stats;
 mod slowlog;
 mod transaction;
@@ -71,6 +72,7 @@ pub fn execute(
         ServerCommand::Config => config::config(call),
         ServerCommand::Debug => debug::debug(call),
         ServerCommand::Echo => connection::echo(call),
+        ServerCommand::Function => scripts::function(call),
         ServerCommand::Hello => connection::hello(call),
         ServerCommand::Hotkeys => hot_keys::hotkeys(call),
         ServerCommand::Info => info::info(call),
@@ -95,6 +97,7 @@ pub fn execute(
         ServerCommand::Reset => connection::reset(call),
         ServerCommand::Role => replication::role(call),
         ServerCommand::Save => persistence::save(call),
+        ServerCommand::Script => scripts::script(call),
         ServerCommand::Select => connection::select(call),
         ServerCommand::Shutdown => persistence::shutdown(call),
         ServerCommand::Slowlog => slowlog::slowlog(call),

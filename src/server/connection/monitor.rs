@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::clients::Client;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Handler, find_subcommand};
+use crate::script::{Invocation, Source};
 use crate::server::redact::redacted;
 use crate::types::Db;
 
@@ -65,8 +66,26 @@ impl Monitors {
                 Some(shown) => line(&from.peer.to_string(), db, &shown),
                 None => line(&from.peer.to_string(), db, args),
             },
+            _ if flags.has(Flags::SCRIPT)
+                && let Some((invocation, request)) = Invocation::split(args) =>
+            {
+                let name = invocation.kind.spec().name.to_ascii_lowercase();
+                let source = Source::find(&invocation.source).filter(|_| invocation.kind.has_text());
+                let first = [name.as_bytes(), source.as_ref().map_or(request[1], |source| &source.text)];
+                line(&from.peer.to_string(), db, &[&first, &request[2..]].concat())
+            }
             _ => line(&from.peer.to_string(), db, args),
         };
+        self.feed(&line, Some(from));
+    }
+
+    /// Shows a command of a script.
+    #[cold]
+    pub fn show_of_script(&self, db: Db, args: &[&[u8]]) {
+        self.feed(&line("lua", db, args), None);
+    }
+
+    fn feed(&self, line: &str, from: Option<&Client>) {
         for client in self.clients.lock().iter().filter(|client| !client.is_killed()) {
             let mut feed = client.feed.lock();
             feed.extend_from_slice(line.as_bytes());
@@ -78,7 +97,7 @@ impl Monitors {
             if over {
                 tracing::warn!(client = %client.peer, "closing a monitor that does not read its feed");
                 client.kill();
-            } else if client.id != from.id {
+            } else if from.is_none_or(|from| client.id != from.id) {
                 client.mailbox.poke();
             }
         }

@@ -4,19 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::session::Session;
-use crate::command::{CommandSpec, Handler, ServerCommand, Waiting, keys_of};
+use crate::command::{CommandSpec, Flags, Handler, ServerCommand, Waiting, keys_of};
 use crate::pubsub::{Tracker, TrackerId, TrackingMode};
 use crate::server::Server;
 use crate::server::dispatch::transaction::Queued;
 
-/// Is true if a command runs a script. The script may read and write each key that the command declares.
-fn runs_script(spec: &CommandSpec) -> bool {
-    spec.name.starts_with("EVAL") || spec.name.starts_with("FCALL")
-}
-
 /// The keys on which the reply to a command depends, if a client may cache that reply.
 fn cached_keys<'a>(spec: &CommandSpec, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    let is_cached = matches!(spec.handler, Handler::Read(_)) || runs_script(spec);
+    let is_cached = matches!(spec.handler, Handler::Read(_)) || spec.flags.has(Flags::SCRIPT);
     let keys = if is_cached { keys_of(spec, args).unwrap_or_default() } else { Default::default() };
     keys.into_iter().map(|(index, _)| args[index])
 }
@@ -34,7 +29,7 @@ impl Session {
                 server.pubsub.tracking.note_read(tracker, cached_keys(spec, args));
             }
         }
-        if matches!(spec.handler, Handler::Write(_)) || runs_script(spec) {
+        if matches!(spec.handler, Handler::Write(_)) || spec.flags.has(Flags::SCRIPT) {
             tracker.note_write();
         }
     }

@@ -99,7 +99,7 @@ impl<'s> Dispatcher<'s> {
         look_ups: impl Iterator<Item = (&'k [u8], Option<&'k [u8]>)>,
     ) {
         let reads = name.and_then(find).is_some_and(|spec| matches!(spec.handler, Handler::Read(_)));
-        if !reads || self.router.is_empty() {
+        if !reads || self.router.is_empty() || self.server.counters.scripts.any_long() {
             return;
         }
         let mut look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
@@ -172,9 +172,11 @@ impl<'s> Dispatcher<'s> {
     ) -> Outcome {
         match self.checked(session, args) {
             Ok(spec) if let Some(outcome) = self.authorize(session, batches, spec, args, out) => outcome,
+            Ok(spec) if let Some(outcome) = self.hold_if_busy(session, batches, spec, args, out) => outcome,
             Ok(spec) if session.transaction.is_some() && !is_executed_at_once(spec) => {
                 self.queue(session, batches, spec, args, out)
             }
+            Ok(spec) if spec.flags.has(Flags::SCRIPT) => self.script(session, batches, spec, args, out),
             Ok(spec) => self.route(session, batches, spec, args, out),
             Err(_) if !batches.is_empty() => Outcome::FlushFirst,
             Err(_) if is_http(args[0]) => {
@@ -271,7 +273,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    fn route(
+    pub(super) fn route(
         &mut self,
         session: &mut Session,
         batches: &mut PendingBatches,
@@ -405,7 +407,7 @@ impl<'s> Dispatcher<'s> {
         let target = self.router.target(self.router.position_of(slot));
         let here = match target.local() {
             None => false,
-            Some(shard) => shard.is_leader() || (target.may_read_here(policy) && !spec.flags.has(Flags::WRITE)),
+            Some(shard) => shard.is_leader() || (target.may_read_here(policy) && !spec.is_write()),
         };
         if here {
             return None;
@@ -436,7 +438,7 @@ impl<'s> Dispatcher<'s> {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> ReadPolicy {
-        if self.server.cluster.is_none() || spec.flags.has(Flags::WRITE) {
+        if self.server.cluster.is_none() || spec.is_write() {
             return ReadPolicy::Lease;
         }
         let policy = match session.read_policy {

@@ -9,5 +9,6 @@ pub mod blocking;
 pub mod dispatcher;
 pub mod gather;
 pub mod pending;
+mod scripts;
 pub mod transact;
 pub mod transaction;

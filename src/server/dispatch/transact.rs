@@ -103,7 +103,7 @@ impl Dispatcher<'_> {
     }
 
     /// Answers with an error, after the replies to what came before.
-    fn refuse_in_turn(
+    pub(super) fn refuse_in_turn(
         &self,
         session: &Session,
         batches: &PendingBatches,
@@ -128,7 +128,7 @@ impl Dispatcher<'_> {
         args: &[&[u8]],
         out: &mut ReplyBuffer,
     ) -> Outcome {
-        if self.server.pause_concerns(spec) {
+        if self.server.pause_concerns_request(spec, args) {
             return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
         let error = self.refusal_in_transaction(session, spec, args);
@@ -389,7 +389,7 @@ impl Dispatcher<'_> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         let Some(transaction) = &session.transaction else { return Outcome::Done };
-        if transaction.commands.iter().any(|queued| self.server.pause_concerns(queued.spec)) {
+        if transaction.commands.iter().any(|queued| self.server.pause_concerns_request(queued.spec, &queued.args)) {
             return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
         let planned = if transaction.aborted { Err(ABORTED) } else { self.plan(session, transaction) };
@@ -413,8 +413,9 @@ impl Dispatcher<'_> {
             return Outcome::FlushFirst;
         }
         let started = clock::instant();
-        let Some(transaction) = session.take_transaction() else { return Outcome::Done };
+        let Some(mut transaction) = session.take_transaction() else { return Outcome::Done };
         self.release();
+        let _scripts = self.server.prepare_scripts((self.router, session), &mut transaction);
         if joins {
             let mut databases = plan.databases.iter();
             let commands: Vec<(&'static CommandSpec, Db, Vec<&[u8]>)> = transaction

@@ -27,7 +27,7 @@ const VALKEY_VERSION: u16 = 80;
 /// The version of Redis 8.12. A form of a value that is unknown here is an error where it stands.
 const REDIS_VERSION_MAX: u16 = 17;
 const OP_SLOT: u8 = 244;
-const OP_FUNCTION: u8 = 245;
+pub(super) const OP_FUNCTION: u8 = 245;
 const OP_FUNCTION_OLD: u8 = 246;
 const OP_MODULE_AUX: u8 = 247;
 const OP_IDLE: u8 = 248;

@@ -25,6 +25,7 @@
 mod crc64;
 mod expiring_hash;
 pub mod file;
+pub mod functions;
 mod input;
 mod intset;
 mod kinds;

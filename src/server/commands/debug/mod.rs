@@ -9,7 +9,6 @@ mod faults;
 mod help;
 mod inspect;
 mod populate;
-mod protocol;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use super::config;
 use crate::command::CommandError;
 use crate::command::error::NOT_INTEGER;
 use crate::raft::SnapshotError;
+use crate::resp::samples;
 use crate::server::replies::lossy;
 use crate::settings::Setting;
 use crate::types::glob;
@@ -62,13 +62,17 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
         ("PANIC", 2) => faults::panic(call),
         ("PLANT", 3 | 4) => faults::plant(call),
         ("POPULATE", 3..=5) => populate::populate(call),
-        ("PROTOCOL", 3) => protocol::protocol(call),
+        ("PROTOCOL", 3) => samples::write(call.args[2], &mut call.reply()).map(|()| None).map_err(CommandError::Static),
         ("QUICKLIST", 3 | 4) => Err(CommandError::Static("ERR Not a quicklist encoded object.")),
         ("RELOAD", 2..) => reload(call, &["MERGE", "NOFLUSH", "NOSAVE"]),
         ("SDSLEN", 3) => inspect::look(call, inspect::sdslen),
         ("SET-ACTIVE-EXPIRE", 3) => {
             let on = parse_i64(call.args[2]).unwrap_or(0) != 0;
             call.server.router().shards().for_each(|shard| shard.set_active_expire(on));
+            call.ok()
+        }
+        ("SET-DISABLE-DENY-SCRIPTS", 3) => {
+            call.server.scripts.may_debug.store(call.integer_at(2)? != 0, std::sync::atomic::Ordering::Relaxed);
             call.ok()
         }
         ("SLEEP", 3) => sleep(call),
@@ -83,14 +87,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
         ("CLIENT-EVICTION", 2) => Err(CommandError::Static("ERR maxmemory-clients is disabled.")),
         ("QUICKLIST-PACKED-THRESHOLD", 3) => quicklist_packed_threshold(call),
         ("REPLYBUFFER", 4) => replybuffer(call),
-        (
-            "AOF-FLUSH-SLEEP"
-            | "DICT-RESIZING"
-            | "PAUSE-CRON"
-            | "SET-DISABLE-DENY-SCRIPTS"
-            | "SET-SKIP-CHECKSUM-VALIDATION",
-            3,
-        ) => {
+        ("AOF-FLUSH-SLEEP" | "DICT-RESIZING" | "PAUSE-CRON" | "SET-SKIP-CHECKSUM-VALIDATION", 3) => {
             parse_i64(call.args[2]).ok_or(NOT_INTEGER)?;
             call.ok()
         }

@@ -117,17 +117,18 @@ pub(super) fn memory(out: &mut Writer, server: &Server) {
     out.field("total_system_memory_human", human(report.machine));
     out.zeros(&["used_memory_lua", "used_memory_vm_eval"]);
     out.field("used_memory_lua_human", human(0));
-    out.zeros(&[
-        "used_memory_scripts_eval",
-        "number_of_cached_scripts",
-        "number_of_functions",
-        "number_of_libraries",
-        "used_memory_vm_functions",
-        "used_memory_vm_total",
-    ]);
+    let known = server.known_scripts();
+    let ((scripts, script_bytes), library_bytes) = (known.scripts.size(), known.libraries.bytes());
+    out.field("used_memory_scripts_eval", script_bytes);
+    out.field("number_of_cached_scripts", scripts);
+    out.field("number_of_functions", known.libraries.function_count());
+    out.field("number_of_libraries", known.libraries.iter().len());
+    drop(known);
+    out.zeros(&["used_memory_vm_functions", "used_memory_vm_total"]);
     out.field("used_memory_vm_total_human", human(0));
-    out.zeros(&["used_memory_functions", "used_memory_scripts"]);
-    out.field("used_memory_scripts_human", human(0));
+    out.field("used_memory_functions", library_bytes);
+    out.field("used_memory_scripts", script_bytes + library_bytes);
+    out.field("used_memory_scripts_human", human((script_bytes + library_bytes) as u64));
     out.field("maxmemory", max);
     out.field("maxmemory_human", human(max));
     out.field("maxmemory_policy", server.settings.word(Setting::MaxmemoryPolicy));

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use super::super::output::Output;
 use super::super::{SaveOptions, VERSION, crc64, save};
-use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_RESIZE, OP_SELECT};
+use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT};
 use crate::storage::Object;
 use crate::types::{Db, UnixMs};
 
@@ -58,6 +58,16 @@ impl<W: Write> FileWriter<W> {
         let mut out = self.output();
         out.string(name);
         out.string(value);
+        self.flush_if_large()
+    }
+
+    /// A library of functions.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn library(&mut self, text: &[u8]) -> io::Result<()> {
+        self.gathered.push(OP_FUNCTION);
+        self.output().string(text);
         self.flush_if_large()
     }
 

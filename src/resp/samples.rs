@@ -1,19 +1,14 @@
-//! `DEBUG PROTOCOL`: one value of each type of the protocol, the same as Redis's.
+//! One value of each type of the protocol, the same as those of Redis's `DEBUG PROTOCOL`.
 
-use crate::command::CommandError;
-use crate::resp::Protocol;
-use crate::server::commands::call::{Call, DONE, Executed};
-use crate::server::replies::lossy;
+use super::{Protocol, Reply};
 
-/// `DEBUG PROTOCOL type`
+/// Writes the value of a type.
+///
+/// # Errors
+/// The reply to a name that is no type.
 #[expect(clippy::approx_constant, reason = "the double is Redis's, and not meant to be pi")]
-pub(super) fn protocol(call: &mut Call<'_>) -> Executed {
-    let name = lossy(call.args[2]).to_ascii_lowercase();
-    if name == "push" && call.session.protocol == Protocol::Resp2 {
-        return Err(CommandError::Static("ERR RESP2 is not supported by this command"));
-    }
-    let mut reply = call.reply();
-    match name.as_str() {
+pub fn write(name: &[u8], reply: &mut Reply<'_>) -> Result<(), &'static str> {
+    match String::from_utf8_lossy(name).to_ascii_lowercase().as_str() {
         "string" => reply.bulk(b"Hello World"),
         "integer" => reply.integer(12_345),
         "double" => reply.double(3.141),
@@ -43,6 +38,7 @@ pub(super) fn protocol(call: &mut Call<'_>) -> Executed {
             }
             reply.bulk(b"Some real reply following the attribute");
         }
+        "push" if reply.protocol() == Protocol::Resp2 => return Err("ERR RESP2 is not supported by this command"),
         "push" => {
             reply.push(2);
             reply.bulk(b"server-cpu-usage");
@@ -54,11 +50,9 @@ pub(super) fn protocol(call: &mut Call<'_>) -> Executed {
         "true" => reply.boolean(true),
         "false" => reply.boolean(false),
         _ => {
-            return Err(CommandError::Static(
-                "ERR Wrong protocol type name. Please use one of the following: \
-                 string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false",
-            ));
+            return Err("ERR Wrong protocol type name. Please use one of the following: \
+                 string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false");
         }
     }
-    DONE
+    Ok(())
 }

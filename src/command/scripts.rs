@@ -1,0 +1,172 @@
+//! Declarations of the commands for Lua scripts and functions.
+
+use super::error::{CommandError, NOT_INTEGER};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand};
+use crate::level::Level;
+use crate::types::number::parse_i64;
+
+/// A shard runs a command with [`Flags::SCRIPT`] itself. The handler only says whether it goes through the log.
+const NO_HANDLER: CommandError = CommandError::Static("ERR a script cannot run here");
+
+const CALLS: Flags =
+    Flags::SCRIPT.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MANDATORY_KEYS).or(Flags::MOVABLEKEYS);
+
+const CALL: CommandSpec = CommandSpec {
+    since: "7.0.0",
+    level: Level::MEMBERSHIP,
+    group: Group::Scripting,
+    arity: Arity::at_least(3),
+    flags: CALLS.or(Flags::MAY_REPLICATE),
+    keys: &[KeySpec::Counted { count_at: 2, access: Access::ReadWrite }],
+    complexity: "O(N)",
+    handler: Handler::Write(|_, _, _| Err(NO_HANDLER)),
+    ..CommandSpec::BASE
+};
+
+const READING_CALL: CommandSpec = CommandSpec {
+    flags: CALLS.or(Flags::READONLY),
+    keys: &[KeySpec::Counted { count_at: 2, access: Access::Read }],
+    handler: Handler::Read(|_, _, _| Err(NO_HANDLER)),
+    ..CALL
+};
+
+const fn call_args(first: &'static str) -> [Arg; 4] {
+    let (keys, values) = (Arg::key("key").optional().multiple(), Arg::string("arg").optional().multiple());
+    [Arg::string(first), Arg::integer("numkeys"), keys, values]
+}
+
+/// The commands that run a script. The log has their positions here.
+pub static SCRIPT_CALLS: [CommandSpec; 6] = [
+    CommandSpec { name: "EVAL", since: "2.6.0", summary: "Runs a Lua script.", args: &call_args("script"), ..CALL },
+    CommandSpec {
+        name: "EVALSHA",
+        since: "2.6.0",
+        summary: "Runs the Lua script with a SHA-1 digest.",
+        args: &call_args("sha1"),
+        ..CALL
+    },
+    CommandSpec { name: "FCALL", summary: "Calls a function.", args: &call_args("function"), ..CALL },
+    CommandSpec {
+        name: "EVAL_RO",
+        summary: "Runs a Lua script that may not write.",
+        args: &call_args("script"),
+        ..READING_CALL
+    },
+    CommandSpec {
+        name: "EVALSHA_RO",
+        summary: "Runs the Lua script with a SHA-1 digest, which may not write.",
+        args: &call_args("sha1"),
+        ..READING_CALL
+    },
+    CommandSpec {
+        name: "FCALL_RO",
+        summary: "Calls a function that may not write.",
+        args: &call_args("function"),
+        ..READING_CALL
+    },
+];
+
+const fn subcommand(name: &'static str, arity: i16, flags: Flags, summary: &'static str) -> Subcommand {
+    Subcommand { name, since: "7.0.0", arity: Arity(arity), flags, summary, complexity: "O(N)", ..Subcommand::BASE }
+}
+
+const PLAIN: Flags = Flags::NOSCRIPT;
+const WHEN_BUSY: Flags = PLAIN.or(Flags::ALLOW_BUSY);
+const REMOVES: Flags = PLAIN.or(Flags::WRITE);
+const ADDS: Flags = REMOVES.or(Flags::DENYOOM);
+const HELP: Subcommand = subcommand("HELP", 2, Flags::LOADING.or(Flags::STALE), "Shows the subcommands.");
+const MODE: &[Arg] = &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")]).optional()];
+const POLICIES: &[Arg] = &[Arg::word("flush", "FLUSH"), Arg::word("append", "APPEND"), Arg::word("replace", "REPLACE")];
+const ANY_NODE: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
+
+const CONTAINER: CommandSpec = CommandSpec {
+    level: Level::MEMBERSHIP,
+    group: Group::Scripting,
+    arity: Arity::at_least(2),
+    complexity: "O(1)",
+    ..CommandSpec::BASE
+};
+
+/// The commands that manage scripts.
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "FUNCTION",
+        since: "7.0.0",
+        summary: "Manages libraries of functions.",
+        subcommands: &[
+            Subcommand {
+                args: &[Arg::string("library-name")],
+                ..subcommand("DELETE", 3, REMOVES, "Deletes a library.")
+            },
+            subcommand("DUMP", 2, PLAIN, "Answers all libraries as one payload."),
+            Subcommand { args: MODE, ..subcommand("FLUSH", -2, REMOVES, "Deletes all libraries.") },
+            HELP,
+            Subcommand { tips: ANY_NODE, ..subcommand("KILL", 2, WHEN_BUSY, "Ends a function that only reads.") },
+            Subcommand {
+                args: &[
+                    Arg::string("library-name-pattern").after("LIBRARYNAME").optional(),
+                    Arg::word("withcode", "WITHCODE").optional(),
+                ],
+                ..subcommand("LIST", -2, PLAIN, "Lists the libraries and their functions.")
+            },
+            Subcommand {
+                args: &[Arg::word("replace", "REPLACE").optional(), Arg::string("function-code")],
+                ..subcommand("LOAD", -3, ADDS, "Adds a library on all nodes.")
+            },
+            Subcommand {
+                args: &[Arg::string("serialized-value"), Arg::one_of("policy", POLICIES).optional()],
+                ..subcommand("RESTORE", -3, ADDS, "Adds the libraries of a payload.")
+            },
+            subcommand("STATS", 2, WHEN_BUSY, "Shows a function that runs long, and counts the libraries."),
+        ],
+        handler: Handler::Server(ServerCommand::Function),
+        ..CONTAINER
+    },
+    CommandSpec {
+        name: "SCRIPT",
+        since: "2.6.0",
+        summary: "Manages the cache of Lua scripts.",
+        subcommands: &[
+            Subcommand {
+                since: "3.2.0",
+                args: &[Arg::word("no", "NO")],
+                ..subcommand("DEBUG", 3, PLAIN, "Confirms that the debugger is off; there is none.")
+            },
+            Subcommand {
+                since: "2.6.0",
+                args: &[Arg::string("sha1").multiple()],
+                ..subcommand("EXISTS", -3, PLAIN, "Tells which scripts are in the cache.")
+            },
+            Subcommand {
+                since: "2.6.0",
+                args: MODE,
+                ..subcommand("FLUSH", -2, PLAIN, "Empties the cache on all nodes.")
+            },
+            Subcommand { since: "5.0.0", ..HELP },
+            Subcommand {
+                since: "2.6.0",
+                tips: ANY_NODE,
+                ..subcommand("KILL", 2, WHEN_BUSY, "Ends a script that only reads.")
+            },
+            Subcommand {
+                since: "2.6.0",
+                args: &[Arg::string("script")],
+                ..subcommand("LOAD", 3, PLAIN.or(Flags::STALE), "Puts a script into the cache of all nodes.")
+            },
+        ],
+        handler: Handler::Server(ServerCommand::Script),
+        ..CONTAINER
+    },
+];
+
+/// The keys and the other arguments of a request that runs a script.
+///
+/// # Errors
+/// When the number of keys is wrong.
+pub fn split_keys<T: AsRef<[u8]>>(args: &[T]) -> Result<(&[T], &[T]), CommandError> {
+    let count = parse_i64(args[2].as_ref()).ok_or(NOT_INTEGER)?;
+    let count = usize::try_from(count).or(Err(CommandError::Static("ERR Number of keys can't be negative")))?;
+    args[3..]
+        .split_at_checked(count)
+        .ok_or(CommandError::Static("ERR Number of keys can't be greater than number of args"))
+}

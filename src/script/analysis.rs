@@ -1,0 +1,77 @@
+//! What a text shows about a script without running it.
+//!
+//! Comments and strings count as code. That only makes a script seem to do more than it does.
+
+use crate::command::{Handler, ServerCommand, find};
+
+/// With these, a script can reach a global without naming it.
+const INDIRECT: [&str; 3] = ["_G", "load", "loadstring"];
+
+fn is_in_name(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || *byte == b'_'
+}
+
+/// The text behind each use of a name.
+fn uses<'t>(text: &'t [u8], name: &'t str) -> impl Iterator<Item = &'t [u8]> {
+    let parts = memchr::memmem::find_iter(text, name).map(|at| (&text[..at], &text[at + name.len()..]));
+    parts.filter(|(before, behind)| !before.last().into_iter().chain(behind.first()).any(is_in_name)).map(|it| it.1)
+}
+
+fn is_indirect(text: &[u8]) -> bool {
+    INDIRECT.iter().any(|name| uses(text, name).next().is_some())
+}
+
+/// Whether a script may use a global.
+pub(super) fn may_name(text: &[u8], global: &str) -> bool {
+    uses(text, global).next().is_some() || is_indirect(text)
+}
+
+/// Whether each command of a script is spelled out, and changes nothing.
+pub(super) fn only_reads(text: &[u8]) -> bool {
+    !is_indirect(text) && uses(text, "redis").chain(uses(text, "server")).all(|behind| is_read(behind) == Some(true))
+}
+
+fn split_name(text: &[u8]) -> (&[u8], &[u8]) {
+    text.split_at(text.iter().take_while(|byte| is_in_name(byte)).count())
+}
+
+/// Judges what stands behind `redis`.
+fn is_read(text: &[u8]) -> Option<bool> {
+    use ServerCommand::{Echo, Ping, Select, Time};
+    let (field, rest) = split_name(text.strip_prefix(b".")?);
+    if !matches!(field, b"call" | b"pcall") {
+        return Some(!field.is_empty());
+    }
+    let [quote @ (b'"' | b'\''), rest @ ..] = rest.trim_ascii_start().strip_prefix(b"(")?.trim_ascii_start() else {
+        return None;
+    };
+    let (name, rest) = split_name(rest);
+    let is_whole = matches!(rest.strip_prefix(&[*quote])?.trim_ascii_start(), [b',' | b')', ..]);
+    Some(is_whole && matches!(find(name)?.handler, Handler::Read(_) | Handler::Server(Echo | Ping | Select | Time)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_only_reads_if_its_text_leaves_no_doubt() {
+        for text in ["return 1", "redis.setresp(3) return redis.call( 'GET' , KEYS[1])", "server.pcall(\"ping\")"] {
+            assert!(only_reads(text.as_bytes()), "{text}");
+        }
+        for text in [
+            "redis.call('set', 'k', 1)",
+            "redis.call('get' .. 'del', 'k')",
+            "redis.call(ARGV[1])",
+            "local call = redis.call",
+            "local r = redis",
+            "redis. call('del', 'k')",
+            "redis['call']('del', 'k')",
+            "_G['re' .. 'dis'].call('del', 'k')",
+            "loadstring(ARGV[1])()",
+            "server.call('publish', 'c', 'm')",
+        ] {
+            assert!(!only_reads(text.as_bytes()), "{text}");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The scripts and libraries that clients can call by name.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::analysis::only_reads;
+use super::header::{Declaration, ScriptFlags, flags_of_script, name_of_library};
+use super::interpreter::compile;
+use super::source::{Sha1, Source, sha1_hex};
+use crate::limits::{SCRIPT_CACHE_MAX_BYTES, SCRIPT_TEXT_MAX_BYTES};
+
+/// A script or a function.
+#[derive(Debug)]
+pub struct Program {
+    /// Its text, or that of its library.
+    pub source: Arc<Source>,
+    /// The SHA-1 of a script, or the name of a function.
+    pub name: String,
+    /// The number of the function in its library, from 1.
+    pub function: usize,
+    /// Its flags.
+    pub flags: ScriptFlags,
+    /// Its text shows that it changes nothing.
+    pub only_reads: bool,
+}
+
+fn source_of(text: &[u8]) -> Result<Arc<Source>, String> {
+    if text.len() > SCRIPT_TEXT_MAX_BYTES {
+        return Err(format!("ERR the code is longer than {SCRIPT_TEXT_MAX_BYTES} bytes"));
+    }
+    Ok(Source::of(text))
+}
+
+impl Program {
+    /// Compiles a script.
+    ///
+    /// # Errors
+    /// The reply to a text that is none.
+    pub fn script(text: &[u8]) -> Result<Arc<Self>, String> {
+        let (source, flags) = (source_of(text)?, flags_of_script(text)?);
+        compile(&source, false)?;
+        let name = String::from_utf8_lossy(&sha1_hex(text)).into_owned();
+        Ok(Arc::new(Self { source, name, function: 0, flags, only_reads: only_reads(text) }))
+    }
+}
+
+/// Functions that share a text.
+#[derive(Debug)]
+pub struct Library {
+    /// Its name.
+    pub name: String,
+    /// Its text.
+    pub source: Arc<Source>,
+    /// Its functions, in the order of their registration.
+    pub functions: Vec<Declaration>,
+    only_reads: bool,
+}
+
+impl Library {
+    /// Compiles a library and lets it register its functions.
+    ///
+    /// # Errors
+    /// The reply to a text that is none.
+    pub fn load(text: &[u8]) -> Result<Arc<Self>, String> {
+        let (source, name) = (source_of(text)?, name_of_library(text)?);
+        let functions = compile(&source, true)?;
+        if functions.is_empty() {
+            return Err("ERR No functions registered".to_owned());
+        }
+        Ok(Arc::new(Self { name, source, functions, only_reads: only_reads(text) }))
+    }
+}
+
+/// Libraries whose functions all have different names.
+#[derive(Clone, Default)]
+pub struct Libraries {
+    by_name: BTreeMap<String, Arc<Library>>,
+    /// By the name in lower case.
+    functions: BTreeMap<Vec<u8>, Arc<Program>>,
+}
+
+impl Libraries {
+    /// The libraries in the order of their names.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Library>> {
+        self.by_name.values()
+    }
+
+    /// The library with a name.
+    pub fn get(&self, name: &str) -> Option<&Arc<Library>> {
+        self.by_name.get(name)
+    }
+
+    /// The function with a name, in any case.
+    pub fn function(&self, name: &[u8]) -> Option<&Arc<Program>> {
+        self.functions.get(name).or_else(|| self.functions.get(&name.to_ascii_lowercase()))
+    }
+
+    /// The number of all functions.
+    pub fn function_count(&self) -> usize {
+        self.functions.len()
+    }
+
+    /// The memory of all texts.
+    pub fn bytes(&self) -> usize {
+        self.iter().map(|library| library.source.bytes()).sum()
+    }
+
+    /// Adds a library.
+    ///
+    /// # Errors
+    /// The reply, if its name or that of a function is taken.
+    pub fn add(&mut self, library: &Arc<Library>) -> Result<(), String> {
+        if self.by_name.contains_key(&library.name) {
+            return Err(format!("ERR Library '{}' already exists", library.name));
+        }
+        if let Some(taken) = library.functions.iter().find(|it| self.function(it.name.as_bytes()).is_some()) {
+            return Err(format!("ERR Function {} already exists", taken.name));
+        }
+        for (Declaration { name, flags, .. }, function) in library.functions.iter().zip(1..) {
+            let (source, only_reads) = (Arc::clone(&library.source), library.only_reads);
+            let program = Program { source, name: name.clone(), function, flags: *flags, only_reads };
+            self.functions.insert(name.as_bytes().to_ascii_lowercase(), Arc::new(program));
+        }
+        self.by_name.insert(library.name.clone(), Arc::clone(library));
+        Ok(())
+    }
+
+    /// Removes a library. Answers whether it was there.
+    pub fn remove(&mut self, name: &str) -> bool {
+        let Some(library) = self.by_name.remove(name) else { return false };
+        self.functions.retain(|_, program| program.source.id != library.source.id);
+        true
+    }
+}
+
+/// The cache of scripts. When it is full, the oldest goes that came by EVAL, or else the oldest.
+#[derive(Default)]
+pub struct Catalog {
+    by_name: BTreeMap<String, Arc<Program>>,
+    by_text: hashbrown::HashMap<Arc<[u8]>, Arc<Program>>,
+    evaluated: VecDeque<Arc<Program>>,
+    loaded: VecDeque<Arc<Program>>,
+    bytes: usize,
+}
+
+impl Catalog {
+    /// The script with a SHA-1.
+    pub fn named(&self, name: &Sha1) -> Option<&Arc<Program>> {
+        self.by_name.get(std::str::from_utf8(name).ok()?)
+    }
+
+    /// The script with a text.
+    pub fn with_text(&self, text: &[u8]) -> Option<&Arc<Program>> {
+        self.by_text.get(text)
+    }
+
+    /// The number of scripts, and their memory.
+    pub fn size(&self) -> (usize, usize) {
+        (self.by_name.len(), self.bytes)
+    }
+
+    /// Adds a script, unless its name is taken. `is_loaded` says that it came by SCRIPT LOAD.
+    pub fn add(&mut self, script: &Arc<Program>, is_loaded: bool) {
+        if self.by_name.contains_key(&script.name) {
+            let at = is_loaded.then(|| self.evaluated.iter().position(|other| Arc::ptr_eq(other, script))).flatten();
+            return self.loaded.extend(at.and_then(|at| self.evaluated.remove(at)));
+        }
+        self.bytes += script.source.bytes();
+        while self.bytes > SCRIPT_CACHE_MAX_BYTES
+            && let Some(oldest) = self.evaluated.pop_front().or_else(|| self.loaded.pop_front())
+        {
+            self.by_name.remove(&oldest.name);
+            self.by_text.remove(&oldest.source.text);
+            self.bytes -= oldest.source.bytes();
+        }
+        self.by_name.insert(script.name.clone(), Arc::clone(script));
+        self.by_text.insert(Arc::clone(&script.source.text), Arc::clone(script));
+        if is_loaded { &mut self.loaded } else { &mut self.evaluated }.push_back(Arc::clone(script));
+    }
+}

@@ -1,0 +1,209 @@
+//! Decides which commands a script may call, and executes those that need no store.
+
+use std::sync::Arc;
+
+use super::host::{Abort, Environment, Event, Host};
+use super::invocation::Invocation;
+use crate::acl::Permissions;
+use crate::command::error::{CommandResult, NOT_INTEGER, OUT_OF_MEMORY, arity_error};
+use crate::command::{
+    CommandError, CommandOutcome, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, database, find,
+    find_subcommand, keys_of,
+};
+use crate::resp::{Protocol, Reply, ReplyBuffer, samples};
+use crate::types::Slot;
+use crate::types::number::parse_i64;
+use crate::types::slot::slot_of;
+
+const UNKNOWN: CommandError = CommandError::Static("ERR Unknown Redis command called from script");
+const ARITY: CommandError = CommandError::Static("ERR Wrong number of args calling Redis command from script");
+const NOT_ALLOWED: CommandError = CommandError::Static("ERR This Redis command is not allowed from script");
+const READ_ONLY: CommandError = CommandError::Static("ERR Write commands are not allowed from read-only scripts.");
+const OTHER_SLOT: CommandError =
+    CommandError::Static("ERR Script attempted to access keys that do not hash to the same slot");
+const NO_SLOT: CommandError = CommandError::Static(
+    "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
+);
+const ALL_SHARDS: CommandError =
+    CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
+
+/// The commands of one call.
+pub(super) struct Commands<'c> {
+    pub(super) host: &'c mut dyn Host,
+    /// The protocol in which the script gets replies.
+    pub(super) protocol: Protocol,
+    invocation: Invocation<'c>,
+    environment: Environment,
+    permissions: Option<Arc<Permissions>>,
+    /// The slot of the keys, if the shard has not all of them.
+    slot: Option<Slot>,
+    pub(super) has_written: bool,
+    /// The last error. It is counted when it is known not to end the script.
+    last_error: Option<String>,
+    spare: Vec<u8>,
+}
+
+impl<'c> Commands<'c> {
+    pub(super) fn new(
+        host: &'c mut dyn Host,
+        (invocation, environment): (Invocation<'c>, Environment),
+        permissions: Option<Arc<Permissions>>,
+        keys: &[&[u8]],
+    ) -> Self {
+        let slot = keys.first().filter(|_| !environment.shared.one_shard).map(|key| slot_of(key));
+        let (protocol, has_written, last_error, spare) = (Protocol::Resp2, false, None, Vec::new());
+        Self { host, protocol, invocation, environment, permissions, slot, has_written, last_error, spare }
+    }
+
+    /// The price of a command. Each byte that it may store is a step.
+    pub(super) fn steps(spec: Option<&CommandSpec>, args: &[&[u8]]) -> usize {
+        let of_command = match spec.map_or(Growth::Arguments, |spec| spec.growth) {
+            Growth::Arguments => 0,
+            Growth::Copy => 10_000,
+            offset @ Growth::Offset(_) => offset.bytes(args).min(1 << 29) as usize / 1024,
+        };
+        300 + of_command + args.iter().map(|arg| 32 + arg.len()).sum::<usize>()
+    }
+
+    /// Executes a command, or refuses it. Answers the reply.
+    pub(super) fn call(&mut self, spec: Option<&'static CommandSpec>, args: &[&[u8]]) -> Result<Vec<u8>, Abort> {
+        /// Where exactly a buffer cuts a reply must not matter.
+        const SLACK_BYTES: usize = 16 << 20;
+        let max_bytes = self.invocation.budget.memory_bytes;
+        let mut buffer = ReplyBuffer::default();
+        buffer.limit(max_bytes.saturating_add(SLACK_BYTES));
+        *buffer.open() = std::mem::take(&mut self.spare);
+        let reply = &mut buffer.reply(self.protocol);
+        let known = spec.filter(|spec| spec.level <= self.environment.level).ok_or(UNKNOWN);
+        let outcome = match known.and_then(|spec| self.check(spec, args).map(|()| spec)) {
+            Ok(spec) => self.execute(spec, args, reply)?,
+            Err(error) => {
+                spec.inspect(|spec| self.host.note(Event::Rejected(spec)));
+                CommandOutcome::Failed(error)
+            }
+        };
+        if let Some(text) = outcome.error().map(CommandError::to_string) {
+            reply.truncate(0);
+            reply.error(&text);
+            self.count_error(None);
+            self.last_error = Some(text);
+        }
+        if buffer.is_cut() || buffer.len() > max_bytes { Err(Abort::Memory) } else { Ok(buffer.into_vec()) }
+    }
+
+    /// Takes the memory of a reply back.
+    pub(super) fn recycle(&mut self, mut reply: Vec<u8>) {
+        reply.clear();
+        self.spare = reply;
+    }
+
+    /// Counts the last error of a command, unless the script has ended with it.
+    pub(super) fn count_error(&mut self, of_script: Option<&str>) {
+        if let Some(text) = self.last_error.take().filter(|text| !of_script.is_some_and(|own| own.starts_with(text))) {
+            self.host.note(Event::Error(&text));
+        }
+    }
+
+    /// `redis.acl_check_cmd`
+    pub(super) fn is_allowed(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
+        let spec = find(args[0]).filter(|spec| spec.level <= self.environment.level);
+        let spec = spec.ok_or("Invalid command passed to redis.acl_check_cmd()")?;
+        flags_of(spec, args).or(Err("Wrong number of args for redis.acl_check_cmd()"))?;
+        Ok(self
+            .permissions
+            .as_ref()
+            .is_none_or(|permissions| permissions.check(spec, self.environment.db, args).is_ok()))
+    }
+
+    fn check(&mut self, spec: &CommandSpec, args: &[&[u8]]) -> CommandResult {
+        use ServerCommand::{Debug, Echo, Ping, Publish, Select, Spublish, Time};
+        let flags = flags_of(spec, args)?;
+        let is_allowed = match spec.handler {
+            Handler::Server(Debug) => self.invocation.may_debug,
+            Handler::Server(command) => matches!(command, Echo | Ping | Publish | Select | Spublish | Time),
+            Handler::Read(_) | Handler::Write(_) => !flags.has(Flags::NOSCRIPT),
+        };
+        if !is_allowed {
+            return Err(NOT_ALLOWED);
+        }
+        if let Some(Err(denial)) = self.permissions.as_ref().map(|it| it.check(spec, self.environment.db, args)) {
+            self.host.note(Event::Denied(self.invocation.user, &denial));
+            return Err(CommandError::Text(format!(
+                "ERR ACL failure in script: {}",
+                denial.message(self.invocation.user)
+            )));
+        }
+        if self.invocation.is_read_only && (spec.is_write() || flags.has(Flags::MAY_REPLICATE)) {
+            return Err(READ_ONLY);
+        }
+        if self.invocation.is_over_memory && !self.has_written && flags.has(Flags::DENYOOM) {
+            return Err(CommandError::Static(OUT_OF_MEMORY));
+        }
+        if Waiting::of(spec, args).is_some() {
+            let name = spec.name.to_ascii_lowercase();
+            return Err(CommandError::Text(format!(
+                "ERR {name} command is not allowed with BLOCK option from scripts"
+            )));
+        }
+        if self.environment.shared.one_shard || matches!(spec.handler, Handler::Server(_)) {
+            return Ok(());
+        }
+        let keys = keys_of(spec, args)?;
+        let slot = if keys.is_empty() { Err(ALL_SHARDS) } else { self.slot.ok_or(NO_SLOT) }?;
+        if keys.iter().all(|&(at, _)| slot_of(args[at]) == slot) { Ok(()) } else { Err(OTHER_SLOT) }
+    }
+
+    fn execute(
+        &mut self,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> Result<CommandOutcome, Abort> {
+        let db = self.environment.db;
+        self.has_written |= spec.is_write();
+        let outcome = match spec.handler {
+            Handler::Server(command) if !spec.flags.has(Flags::MAY_REPLICATE) => {
+                self.answer(command, args, reply).map_or_else(CommandOutcome::Failed, |()| CommandOutcome::Done)
+            }
+            _ => self.host.execute(spec, db, args, reply)?,
+        };
+        self.host.note(Event::Executed(spec, db, args, outcome.error().is_some()));
+        Ok(outcome)
+    }
+
+    fn answer(&mut self, command: ServerCommand, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+        let Environment { db, now, shared, .. } = &mut self.environment;
+        match (command, &args[1..]) {
+            (ServerCommand::Ping, []) => reply.simple("PONG"),
+            (ServerCommand::Ping | ServerCommand::Echo, [text]) => reply.bulk(text),
+            (ServerCommand::Ping, _) => return Err(arity_error("ping")),
+            (ServerCommand::Time, _) => {
+                reply.array(2);
+                reply.bulk_display(now.0 / 1000);
+                reply.bulk_display(now.0 % 1000 * 1000);
+            }
+            (ServerCommand::Select, [number]) => {
+                *db = database(parse_i64(number).ok_or(NOT_INTEGER)?, shared.databases)?;
+                reply.ok();
+            }
+            (ServerCommand::Debug, [what, name]) if what.eq_ignore_ascii_case(b"protocol") => {
+                samples::write(name, reply).map_err(CommandError::Static)?;
+            }
+            // A script's time stands still.
+            (ServerCommand::Debug, [what, _]) if what.eq_ignore_ascii_case(b"sleep") => reply.ok(),
+            _ => return Err(NOT_ALLOWED),
+        }
+        Ok(())
+    }
+}
+
+/// The flags of a request's command or subcommand, if it has as many arguments as it must.
+fn flags_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<Flags, CommandError> {
+    let (arity, flags) = match args.get(1).filter(|_| !spec.subcommands.is_empty()) {
+        Some(name) => {
+            find_subcommand(spec, name).map(|subcommand| (subcommand.arity, subcommand.flags)).ok_or(UNKNOWN)?
+        }
+        None => (spec.arity, spec.flags),
+    };
+    if arity.accepts(args.len()) { Ok(flags) } else { Err(ARITY) }
+}

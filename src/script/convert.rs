@@ -1,0 +1,201 @@
+//! Replies as values of Lua, and values as replies.
+
+use super::vm::{Lua, Raise, Type};
+use crate::resp::{Protocol, Reply};
+use crate::types::number::{parse_f64, parse_i64};
+
+/// Tables that are nested deeper are answered with an error.
+const DEPTH_MAX: usize = 500;
+
+/// Pushes a table with one string, such as `{ok = "OK"}`.
+pub(super) fn push_wrapped(lua: Lua<'_>, field: &str, text: &[u8]) {
+    lua.push_bytes(text);
+    wrap(lua, field);
+}
+
+/// Replaces the top value by a table that has it as a field.
+fn wrap(lua: Lua<'_>, field: &str) {
+    lua.push_table(0, 1);
+    lua.insert(-2);
+    lua.set_field(-2, field);
+}
+
+/// Takes a reply that a handler has written, and pushes its value.
+pub(super) fn push_reply<'r>(lua: Lua<'_>, rest: &mut &'r [u8]) -> Result<(), Raise> {
+    let take = |rest: &mut &'r [u8], bytes: usize| &rest.split_off(..bytes + 2).expect("replies are whole")[..bytes];
+    lua.charge(8);
+    let line = take(rest, rest.iter().position(|&byte| byte == b'\r').expect("replies are made of lines"));
+    let (tag, text) = (line[0], &line[1..]);
+    let number = parse_i64(text).unwrap_or(0);
+    let count = number as usize;
+    match tag {
+        b'+' => push_wrapped(lua, "ok", text),
+        b'-' => push_wrapped(lua, "err", text),
+        b'(' => push_wrapped(lua, "big_number", text),
+        b':' => lua.push_number(number as f64),
+        b'_' => lua.push_nil(),
+        b'#' => lua.push_bool(text == b"t"),
+        b',' => {
+            lua.push_number(parse_f64(text).unwrap_or(f64::NAN));
+            wrap(lua, "double");
+        }
+        _ if number < 0 => lua.push_bool(false),
+        b'$' => lua.push_bytes(take(rest, count)),
+        b'=' => {
+            let text = take(rest, count);
+            push_wrapped(lua, "format", &text[..3]);
+            lua.push_bytes(&text[4..]);
+            lua.set_field(-2, "string");
+            wrap(lua, "verbatim_string");
+        }
+        b'%' | b'~' | b'|' => {
+            lua.reserve(8)?;
+            let table = lua.push_table(0, 0);
+            for _ in 0..count {
+                push_reply(lua, rest)?;
+                if tag == b'~' {
+                    lua.push_bool(true)
+                } else {
+                    push_reply(lua, rest)?
+                }
+                lua.set(table)?;
+            }
+            if tag == b'|' {
+                // Scripts do not see attributes.
+                lua.pop();
+                return push_reply(lua, rest);
+            }
+            wrap(lua, if tag == b'%' { "map" } else { "set" });
+        }
+        _ => {
+            lua.reserve(8)?;
+            let table = lua.push_table(count, 0);
+            for index in 1..=count {
+                push_reply(lua, rest)?;
+                lua.set_element(table, index);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The text of a value that stands for an error.
+pub(super) fn error_of(lua: Lua<'_>, at: i32) -> Option<String> {
+    let is_error = lua.type_of(at) == Type::Table && has(lua, at, "err", Type::String);
+    is_error.then(|| top_line(lua))
+}
+
+/// Pushes a field if it has a type.
+fn has(lua: Lua<'_>, table: i32, field: &str, wanted: Type) -> bool {
+    let has = lua.field(table, field) == wanted;
+    if !has {
+        lua.pop();
+    }
+    has
+}
+
+/// The string on top, without line breaks.
+fn top_line(lua: Lua<'_>) -> String {
+    let text = lua.bytes(-1).unwrap_or_default();
+    lua.charge(text.len() * 4);
+    String::from_utf8_lossy(text).replace(['\r', '\n'], " ")
+}
+
+/// Writes the result of a script. No code of the script runs meanwhile.
+pub(super) struct Writer<'w, 'r> {
+    pub(super) lua: Lua<'w>,
+    /// The protocol that the script has chosen.
+    pub(super) chosen: Protocol,
+    pub(super) reply: &'w mut Reply<'r>,
+}
+
+impl Writer<'_, '_> {
+    pub(super) fn value(&mut self, at: i32, depth: usize) -> Result<(), Raise> {
+        let (lua, reply) = (self.lua, &mut *self.reply);
+        lua.charge(16);
+        match lua.type_of(at) {
+            Type::String => {
+                let text = lua.bytes_argument(at)?;
+                lua.charge(text.len());
+                reply.bulk(text);
+            }
+            Type::Number => reply.integer(lua.number_argument(at)? as i64),
+            Type::Boolean if self.chosen == Protocol::Resp3 => reply.boolean(lua.is_true(at)),
+            Type::Boolean if lua.is_true(at) => reply.integer(1),
+            Type::Table if depth > DEPTH_MAX || lua.reserve(8).is_err() => reply.error("ERR reached lua stack limit"),
+            Type::Table => {
+                let top = lua.top();
+                lua.charge(64);
+                reply.check_limit();
+                if !self.reply.is_cut() && !self.scalar(at) {
+                    self.collection(at, depth + 1)?;
+                }
+                lua.truncate(top);
+            }
+            _ => reply.null(),
+        }
+        Ok(())
+    }
+
+    /// Writes a table that stands for a single value, if it is one.
+    fn scalar(&mut self, table: i32) -> bool {
+        let (lua, reply) = (self.lua, &mut *self.reply);
+        if let Some(text) = error_of(lua, table) {
+            reply.error(&text);
+        } else if has(lua, table, "ok", Type::String) {
+            reply.simple(&top_line(lua));
+        } else if has(lua, table, "double", Type::Number) {
+            reply.double(lua.number(-1).unwrap_or_default());
+        } else if has(lua, table, "big_number", Type::String) {
+            reply.big_number(&top_line(lua));
+        } else if has(lua, table, "verbatim_string", Type::Table)
+            && has(lua, -1, "string", Type::String)
+            && has(lua, -2, "format", Type::String)
+        {
+            let format: String = top_line(lua).chars().filter(char::is_ascii).chain([' '; 3]).take(3).collect();
+            lua.charge(lua.length(-2));
+            reply.verbatim(&format, lua.bytes(-2).unwrap_or_default());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Writes a map, a set or an array. Pairs are copied first, because the collector may empty a weak table.
+    fn collection(&mut self, table: i32, depth: usize) -> Result<(), Raise> {
+        let lua = self.lua;
+        let (copy, mut count) = (lua.push_table(0, 0), 0);
+        let is_map = has(lua, table, "map", Type::Table);
+        if is_map || has(lua, table, "set", Type::Table) {
+            lua.each_pair(-1, |key, value| {
+                for &at in &[key, value][..=usize::from(is_map)] {
+                    count += 1;
+                    lua.push_copy(at);
+                    lua.set_element(copy, count);
+                }
+                Ok(())
+            })?;
+            if is_map {
+                self.reply.map(count / 2)
+            } else {
+                self.reply.set(count)
+            }
+            return self.elements(copy, count, depth);
+        }
+        while lua.element(table, count + 1) != Type::Nil {
+            lua.pop();
+            count += 1;
+        }
+        self.reply.array(count);
+        self.elements(table, count, depth)
+    }
+
+    fn elements(&mut self, table: i32, count: usize, depth: usize) -> Result<(), Raise> {
+        for index in 1..=count {
+            self.lua.element(table, index);
+            self.value(self.lua.top(), depth)?;
+            self.lua.pop();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,217 @@
+//! Compiles texts into images, and runs calls on them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::commands::Commands;
+use super::context::Context;
+use super::convert::{Writer, error_of};
+use super::header::{self, Declaration};
+use super::host::{Abort, Environment, Host};
+use super::invocation::{Budget, Invocation};
+use super::libraries;
+use super::source::{Source, SourceId};
+use super::vm::{Image, Lua, Raise, Returned, Vm};
+use crate::acl::Permissions;
+use crate::command::error::CommandResult;
+use crate::command::{CommandError, split_keys};
+use crate::limits::{IDLE_INTERPRETERS_MAX, IMAGES_MAX_BYTES, SCRIPT_LOAD_MAX_BYTES, SCRIPT_LOAD_MAX_STEPS};
+use crate::resp::{Protocol, Reply};
+use crate::storage::StorageError;
+
+/// The stack of an image: the globals, the handler of errors, and the script or a library's functions.
+const GLOBALS: i32 = 1;
+const HANDLER: i32 = 2;
+const CODE: i32 = 3;
+
+/// Parsed permissions that an interpreter keeps.
+const PERMISSIONS_MAX: usize = 64;
+
+/// Interpreters that nobody uses now. Any of them gives the same result.
+static IDLE: Mutex<Vec<Interpreter>> = Mutex::new(Vec::new());
+
+struct Interpreter {
+    vm: Vm,
+    /// By the text, and by whether it is taken as a library.
+    images: BTreeMap<(SourceId, bool), Image>,
+    image_bytes: usize,
+    permissions: BTreeMap<Vec<u8>, Arc<Permissions>>,
+}
+
+/// An error of this process alone. In the log it stops the replica.
+fn failure(detail: String) -> CommandError {
+    StorageError::Corrupt { what: "script", detail }.into()
+}
+
+fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandError>) -> Result<T, CommandError> {
+    let idle = IDLE.lock().pop();
+    let mut interpreter = match idle {
+        Some(interpreter) => interpreter,
+        None => {
+            let vm = Vm::new().map_err(|error| failure(format!("no addresses for an interpreter: {error}")))?;
+            Interpreter { vm, images: BTreeMap::new(), image_bytes: 0, permissions: BTreeMap::new() }
+        }
+    };
+    let result = work(&mut interpreter);
+    let mut idle = IDLE.lock();
+    if idle.len() < IDLE_INTERPRETERS_MAX {
+        idle.push(interpreter);
+    }
+    result
+}
+
+/// Checks a text. Answers the functions of a library.
+pub(super) fn compile(source: &Source, is_library: bool) -> Result<Vec<Declaration>, String> {
+    with_interpreter(|interpreter| interpreter.compile(source, is_library)).map_err(|error| error.to_string())
+}
+
+/// Runs the script of a request that ends with an [`Invocation`].
+///
+/// # Errors
+/// The script's error. Unlike a command, a script that fails may have written.
+pub fn run(args: &[&[u8]], environment: Environment, host: &mut dyn Host, reply: &mut Reply<'_>) -> CommandResult {
+    let (invocation, request) = Invocation::split(args).ok_or(CommandError::Static("ERR the script is not named"))?;
+    if !invocation.refusal.is_empty() {
+        return Err(CommandError::Text(String::from_utf8_lossy(invocation.refusal).into_owned()));
+    }
+    let (keys, values) = split_keys(request)?;
+    with_interpreter(|interpreter| {
+        let key = (invocation.source, invocation.kind.is_function());
+        if !interpreter.images.contains_key(&key) {
+            let source = Source::find(&key.0).ok_or_else(|| failure("its text is missing".to_owned()))?;
+            interpreter.compile(&source, key.1)?;
+        }
+        let commands = Commands::new(host, (invocation, environment), interpreter.permissions(invocation.rules)?, keys);
+        let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes);
+        let result = interpreter.vm.run(&interpreter.images[&key], &context, invocation.budget, |lua| {
+            call(lua, &invocation, keys, values).map_err(|_| describe(lua, request[1]))?;
+            answer(lua, reply)
+        });
+        let mut commands = context.commands.expect("it was given above").into_inner();
+        let error = match result {
+            Ok(result) => result.err(),
+            Err(Abort::Storage(error)) => return Err(error.into()),
+            Err(Abort::Ended(text)) => Some(text.to_owned()),
+            Err(why @ (Abort::Steps | Abort::Memory)) => {
+                let setting = if matches!(why, Abort::Steps) { "script-max-steps" } else { "script-max-memory" };
+                let writes = if commands.has_written { "its writes so far stay" } else { "it has written nothing" };
+                Some(format!("ERR the script was ended at {setting}; {writes}"))
+            }
+        };
+        commands.count_error(error.as_deref());
+        error.map_or(Ok(()), |text| Err(CommandError::Text(text)))
+    })
+}
+
+impl Interpreter {
+    fn compile(&mut self, source: &Source, is_library: bool) -> Result<Vec<Declaration>, CommandError> {
+        let budget = Budget { steps: SCRIPT_LOAD_MAX_STEPS, memory_bytes: SCRIPT_LOAD_MAX_BYTES };
+        let context = Context::new(None, 0, budget.memory_bytes);
+        let code = header::split(&source.text).map_or(&*source.text, |(_, code)| code);
+        let prepared = self.vm.prepare(&context, budget, |lua| {
+            libraries::open(lua, code);
+            lua.push_closure(locate, 0);
+            if is_library {
+                load_library(lua, code)?
+            } else {
+                load_script(lua, code)?
+            }
+            // Else each call would begin with the same work of the collector.
+            lua.collect_garbage();
+            Ok(())
+        });
+        let (image, loaded) = prepared.map_err(|why| match why {
+            Abort::Steps if is_library => CommandError::Static("ERR FUNCTION LOAD timeout"),
+            _ => CommandError::Static("ERR the code is too large to be loaded"),
+        })?;
+        loaded.map_err(CommandError::Text)?;
+        while self.image_bytes + image.bytes() > IMAGES_MAX_BYTES && !self.images.is_empty() {
+            // The neighbour of a digest is as good as a random choice.
+            let mut keys = self.images.range((source.id, false)..).chain(&self.images).map(|(key, _)| *key);
+            self.image_bytes -= keys.next().and_then(|key| self.images.remove(&key)).map_or(0, |old| old.bytes());
+        }
+        self.image_bytes += image.bytes();
+        self.image_bytes -= self.images.insert((source.id, is_library), image).map_or(0, |old| old.bytes());
+        Ok(context.declared.into_inner())
+    }
+
+    fn permissions(&mut self, rules: &[u8]) -> Result<Option<Arc<Permissions>>, CommandError> {
+        if !rules.is_empty() && !self.permissions.contains_key(rules) {
+            if self.permissions.len() == PERMISSIONS_MAX {
+                self.permissions.clear();
+            }
+            let permissions = Permissions::parse(rules).map_err(|error| CommandError::Text(format!("ERR {error}")))?;
+            self.permissions.insert(rules.to_vec(), Arc::new(permissions));
+        }
+        Ok(self.permissions.get(rules).cloned())
+    }
+}
+
+fn top_text(lua: Lua<'_>) -> String {
+    String::from_utf8_lossy(lua.bytes(-1).unwrap_or(b"unknown error")).into_owned()
+}
+
+fn load_script(lua: Lua<'_>, code: &[u8]) -> Result<(), String> {
+    for name in ["KEYS", "ARGV"] {
+        lua.push_bool(false);
+        lua.set_field(GLOBALS, name);
+    }
+    let is_valid = lua.compile(code, c"@user_script");
+    if is_valid { Ok(()) } else { Err(format!("ERR Error compiling script (new function): {}", top_text(lua))) }
+}
+
+fn load_library(lua: Lua<'_>, code: &[u8]) -> Result<(), String> {
+    libraries::open_for_loading(lua, lua.push_table(0, 0));
+    libraries::show(lua);
+    if !lua.compile(code, c"@user_function") {
+        return Err(format!("ERR Error compiling function: {}", top_text(lua)));
+    }
+    if lua.call(0, Some(0), None).is_err() {
+        let why = error_of(lua, lua.top()).unwrap_or_else(|| top_text(lua));
+        return Err(format!("ERR Error registering functions: {why}"));
+    }
+    lua.push_copy(GLOBALS);
+    libraries::show(lua);
+    Ok(())
+}
+
+/// Leaves the result or the error on the stack.
+fn call(lua: Lua<'_>, invocation: &Invocation<'_>, keys: &[&[u8]], values: &[&[u8]]) -> Result<(), Raise> {
+    let is_function = invocation.kind.is_function();
+    if is_function {
+        lua.element(CODE, invocation.function);
+    }
+    for (name, strings) in [("KEYS", keys), ("ARGV", values)] {
+        let table = lua.push_table(strings.len(), 0);
+        for (string, index) in strings.iter().zip(1..) {
+            lua.push_bytes(string);
+            lua.set_element(table, index);
+        }
+        if !is_function {
+            lua.set_field(GLOBALS, name);
+        }
+    }
+    lua.call(if is_function { 2 } else { 0 }, Some(1), Some(HANDLER))
+}
+
+fn answer(lua: Lua<'_>, reply: &mut Reply<'_>) -> Result<(), String> {
+    let result = lua.top();
+    error_of(lua, result).map_or(Ok(()), Err)?;
+    let chosen = lua.context().commands.as_ref().map_or(Protocol::Resp2, |commands| commands.borrow().protocol);
+    Writer { lua, chosen, reply }.value(result, 0).map_err(|_| "ERR the script's result cannot be answered".to_owned())
+}
+
+/// The handler of errors: notes where the script was.
+fn locate(lua: Lua<'_>) -> Returned {
+    let position = lua.position().map(|(name, line)| format!(", on {}:{line}.", String::from_utf8_lossy(name)));
+    lua.context().error_position.set(position.unwrap_or_default());
+    Ok(1)
+}
+
+/// The reply for the error on the stack.
+fn describe(lua: Lua<'_>, name: &[u8]) -> String {
+    let text = error_of(lua, lua.top()).unwrap_or_else(|| format!("ERR {}", top_text(lua)));
+    format!("{text} script: {}{}", String::from_utf8_lossy(name), lua.context().error_position.take())
+}

@@ -1,0 +1,185 @@
+//! Lua's basic functions and `table`, as far as scripts may have them.
+
+use std::ffi::CString;
+
+use crate::script::vm::{Lua, ORIGINAL, Raise, Returned, Standard, Type};
+
+const READ_ONLY: &str = "Attempt to modify a readonly table";
+/// The field by which the metatable of a read-only view is known.
+const MARK: &str = "__readonly";
+/// Most values that Lua lets a C function return.
+const RESULTS_MAX: i64 = 8000;
+
+pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
+    for name in ["dofile", "loadfile", "print", "getfenv", "setfenv", "newproxy"] {
+        lua.push_nil();
+        lua.set_field(globals, name);
+    }
+    lua.define(globals, &[("pcall", pcall), ("loadstring", loadstring), ("load", load), ("collectgarbage", collect)]);
+    lua.guard(globals, &[("tostring", tostring), ("unpack", unpack), ("getmetatable", getmetatable)]);
+    lua.guard(globals, &[("setmetatable", refuse_views), ("rawset", refuse_views)]);
+}
+
+pub(super) fn open_table(lua: Lua<'_>) {
+    let table = lua.open(Standard::Table);
+    lua.guard(table, &[("insert", insert), ("remove", remove), ("sort", sort)]);
+    lua.guard(table, &[("concat", walk), ("maxn", walk), ("foreach", walk), ("foreachi", walk)]);
+}
+
+/// Replaces the table on top by a read-only view of it. That is for the errors that Redis gives: no change outlives a call.
+pub(super) fn protect(lua: Lua<'_>) {
+    let table = lua.top();
+    let view = lua.push_table(0, 0);
+    let meta = lua.push_table(0, 3);
+    lua.push_copy(table);
+    lua.set_field(meta, "__index");
+    lua.push_bool(true);
+    lua.set_field(meta, MARK);
+    lua.define(meta, &[("__newindex", |_| Err(READ_ONLY.into()))]);
+    lua.set_metatable(view);
+    lua.replace(table);
+}
+
+/// Makes it an error to read a field that a table lacks.
+pub(super) fn refuse_missing(lua: Lua<'_>, table: i32) {
+    fn missing(lua: Lua<'_>) -> Returned {
+        let name = String::from_utf8_lossy(lua.bytes_argument(2)?);
+        Err(format!("Script attempted to access nonexistent global variable '{name}'").into())
+    }
+    lua.define(lua.push_table(0, 1), &[("__index", missing)]);
+    lua.set_metatable(table);
+}
+
+/// Whether the metatable of the first argument has a field.
+fn has_metafield(lua: Lua<'_>, name: &str) -> bool {
+    let top = lua.top();
+    let has = top > 0 && lua.metatable(1) && lua.field(-1, name) != Type::Nil;
+    lua.truncate(top);
+    has
+}
+
+fn refuse_views(lua: Lua<'_>) -> Returned {
+    if has_metafield(lua, MARK) { Err(READ_ONLY.into()) } else { ORIGINAL }
+}
+
+fn getmetatable(lua: Lua<'_>) -> Returned {
+    if lua.type_of(1) != Type::String && !has_metafield(lua, MARK) {
+        return ORIGINAL;
+    }
+    lua.push_table(0, 0);
+    protect(lua);
+    Ok(1)
+}
+
+/// An address would differ between replicas.
+fn tostring(lua: Lua<'_>) -> Returned {
+    let is_object = matches!(lua.type_of(1), Type::Table | Type::Function | Type::Thread | Type::Null);
+    if !is_object || has_metafield(lua, "__tostring") {
+        lua.charge(40);
+        return ORIGINAL;
+    }
+    lua.return_bytes(format!("{}: 0x{:08x}", lua.type_name(1), lua.offset(1)).as_bytes())
+}
+
+/// The error of a command is a table. As in Redis, `pcall` answers its text.
+fn pcall(lua: Lua<'_>) -> Returned {
+    if lua.top() == 0 {
+        return Err(lua.bad_argument(1, "value expected"));
+    }
+    lua.push_bool(true);
+    lua.insert(1);
+    if lua.call(lua.top() - 2, None, None).is_ok() {
+        return Ok(lua.top());
+    }
+    if lua.type_of(2) == Type::Table && lua.field(2, "err") == Type::String {
+        lua.replace(2);
+    }
+    lua.truncate(2);
+    lua.push_bool(false);
+    lua.replace(1);
+    Ok(2)
+}
+
+fn loadstring(lua: Lua<'_>) -> Returned {
+    let text = lua.bytes_argument(1)?;
+    compile(lua, text, lua.bytes(2).unwrap_or(text))
+}
+
+/// The reader runs before the parser does.
+fn load(lua: Lua<'_>) -> Returned {
+    lua.truncate(2);
+    let mut text = lua.context().buffer();
+    loop {
+        lua.push_copy(1);
+        lua.call(0, Some(1), None)?;
+        let Some(piece @ [_, ..]) = lua.bytes(-1) else { break };
+        super::strings::append(lua, &mut text, piece);
+        lua.pop();
+    }
+    compile(lua, text.bytes(), lua.bytes(2).unwrap_or(b"=(load)"))
+}
+
+fn compile(lua: Lua<'_>, text: &[u8], name: &[u8]) -> Returned {
+    const NAME_MAX_BYTES: usize = 256;
+    let name: Vec<u8> = name.iter().copied().take_while(|&byte| byte != 0).take(NAME_MAX_BYTES).collect();
+    if lua.compile(text, &CString::new(name).unwrap_or_default()) {
+        return Ok(1);
+    }
+    lua.push_nil();
+    lua.insert(-2);
+    Ok(2)
+}
+
+/// The pace of the collector stays: a script could make each allocation a whole collection.
+fn collect(lua: Lua<'_>) -> Returned {
+    match lua.bytes(1).unwrap_or(b"collect") {
+        b"count" => return lua.return_number(lua.used_kilobytes() as f64),
+        b"step" => {
+            lua.collect_garbage();
+            return lua.return_bool(true);
+        }
+        b"collect" => lua.collect_garbage(),
+        b"stop" | b"restart" | b"setpause" | b"setstepmul" => {}
+        _ => return Err(lua.bad_argument(1, "invalid option")),
+    }
+    lua.return_number(0)
+}
+
+fn length(lua: Lua<'_>) -> i64 {
+    if lua.type_of(1) == Type::Table { lua.length(1) as i64 } else { 0 }
+}
+
+/// An argument that Lua takes as a C `int`.
+fn position(lua: Lua<'_>, at: i32, default: i64) -> Result<i64, Raise> {
+    let position = lua.optional_integer(at, default)?;
+    i32::try_from(position).map(i64::from).map_err(|_| lua.bad_argument(at, "out of range"))
+}
+
+fn charge_elements(lua: Lua<'_>, elements: i64) -> Returned {
+    lua.charge(usize::try_from(elements).unwrap_or(0).saturating_mul(2));
+    ORIGINAL
+}
+
+/// Lua's own count overflows (CVE-2025-46817).
+fn unpack(lua: Lua<'_>) -> Returned {
+    let count = position(lua, 3, length(lua))? - position(lua, 2, 1)?;
+    if count >= RESULTS_MAX { Err("too many results to unpack".into()) } else { charge_elements(lua, count) }
+}
+
+fn insert(lua: Lua<'_>) -> Returned {
+    if lua.top() == 3 { remove(lua) } else { ORIGINAL }
+}
+
+fn remove(lua: Lua<'_>) -> Returned {
+    let length = length(lua);
+    charge_elements(lua, length - position(lua, 2, length)?)
+}
+
+fn sort(lua: Lua<'_>) -> Returned {
+    let length = length(lua).max(1);
+    charge_elements(lua, length * i64::from(length.ilog2()) * 4)
+}
+
+fn walk(lua: Lua<'_>) -> Returned {
+    charge_elements(lua, length(lua) * 4)
+}

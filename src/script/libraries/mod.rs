@@ -1,0 +1,82 @@
+//! The globals of a script.
+//!
+//! A script gets no files, no clock, no debugger, no bytecode and no finalisers. A function whose work depends on its
+//! arguments takes that work from the budget.
+
+mod base;
+mod bit;
+mod json;
+mod math;
+mod msgpack;
+mod packing;
+mod pattern;
+mod redis;
+mod registration;
+mod strings;
+
+use super::analysis::may_name;
+use super::vm::{GLOBALS, Lua, Standard};
+use base::protect;
+
+/// Pushes a library's table.
+type Open = fn(Lua<'_>);
+
+/// Each call copies the image, so it has only those of these that its text can name.
+const OPTIONAL: &[(&str, Open)] = &[
+    ("table", base::open_table),
+    ("math", math::open),
+    ("bit", bit::open),
+    ("cjson", json::open),
+    ("cmsgpack", msgpack::open),
+    ("struct", packing::open),
+];
+
+/// Makes the globals for a text, and pushes their table. Code sees them through a read-only view.
+pub(super) fn open(lua: Lua<'_>, text: &[u8]) {
+    let globals = lua.open(Standard::Base);
+    base::restrict(lua, globals);
+    let add = |name, open: Open| {
+        open(lua);
+        protect(lua);
+        lua.set_field(globals, name);
+    };
+    add("string", strings::open);
+    add("redis", redis::open);
+    OPTIONAL.iter().filter(|(name, _)| may_name(text, name)).for_each(|&(name, open)| add(name, open));
+    add_alias(lua, globals);
+    base::refuse_missing(lua, globals);
+    lua.push_copy(globals);
+    protect(lua);
+    lua.push_copy(-1);
+    lua.set_field(globals, "_G");
+    lua.replace(GLOBALS);
+}
+
+/// Pushes the globals of a library while it is loaded. The functions that it registers go into a table.
+pub(super) fn open_for_loading(lua: Lua<'_>, functions: i32) {
+    let globals = lua.push_table(0, 2);
+    let api = lua.push_table(0, 8);
+    redis::add_basics(lua, api);
+    lua.push_copy(functions);
+    lua.push_closure(registration::register_function, 1);
+    lua.set_field(api, "register_function");
+    base::refuse_missing(lua, api);
+    protect(lua);
+    lua.set_field(globals, "redis");
+    add_alias(lua, globals);
+    base::refuse_missing(lua, globals);
+}
+
+/// Pops a table, which all code sees as its globals from now on.
+pub(super) fn show(lua: Lua<'_>) {
+    lua.metatable(GLOBALS);
+    lua.insert(-2);
+    lua.set_field(-2, "__index");
+    lua.pop();
+}
+
+/// Scripts for Valkey say `server`.
+fn add_alias(lua: Lua<'_>, globals: i32) {
+    lua.field(globals, "redis");
+    lua.set_field(globals, "server");
+}

@@ -1,0 +1,179 @@
+//! `redis`: commands, replies and the log.
+
+use std::cell::RefMut;
+
+use smallvec::SmallVec;
+
+use crate::limits::SCRIPT_LOG_LINE_MAX_BYTES;
+use crate::resp::Protocol;
+use crate::script::commands::Commands;
+use crate::script::convert::{push_reply, push_wrapped};
+use crate::script::source::sha1_hex;
+use crate::script::vm::{Lua, Raise, Returned, Type, abort};
+use crate::types::number::format_f64;
+
+/// A script may store the version, so it changes only with a feature level.
+const VERSION: (&str, u32) = ("7.2.0", 0x07_02_00);
+const LOG_STEPS: usize = 10_000;
+
+pub(super) fn open(lua: Lua<'_>) {
+    let api = lua.push_table(0, 32);
+    add_basics(lua, api);
+    lua.define(
+        api,
+        &[
+            ("call", call),
+            ("pcall", |lua| call(lua).or_else(|error| if matches!(error, Raise::Top) { Ok(1) } else { Err(error) })),
+            ("sha1hex", sha1hex),
+            ("error_reply", error_reply),
+            ("status_reply", status_reply),
+            ("setresp", setresp),
+            ("acl_check_cmd", acl_check_cmd),
+            ("set_repl", set_repl),
+            ("replicate_commands", |lua| lua.return_bool(true)),
+            ("breakpoint", |lua| lua.return_bool(false)),
+            ("debug", |_| Ok(0)),
+        ],
+    );
+    constants(lua, api, &[("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)]);
+}
+
+/// Adds what a library may use while it is loaded.
+pub(super) fn add_basics(lua: Lua<'_>, api: i32) {
+    lua.define(api, &[("log", log)]);
+    constants(lua, api, &[("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)]);
+    constants(lua, api, &[("REDIS_VERSION_NUM", VERSION.1)]);
+    lua.push_bytes(VERSION.0.as_bytes());
+    lua.set_field(api, "REDIS_VERSION");
+}
+
+fn constants(lua: Lua<'_>, table: i32, values: &[(&str, u32)]) {
+    for &(name, value) in values {
+        lua.push_number(value.into());
+        lua.set_field(table, name);
+    }
+}
+
+/// An error in the form of a command's.
+pub(super) fn error(lua: Lua<'_>, text: &str) -> Raise {
+    push_wrapped(lua, "err", format!("ERR {text}").as_bytes());
+    Raise::Top
+}
+
+fn commands(lua: Lua<'_>) -> Result<RefMut<'_, Commands<'_>>, Raise> {
+    Ok(lua.context().commands.as_ref().ok_or("a library cannot call commands while it is loaded")?.borrow_mut())
+}
+
+/// The arguments as a request.
+fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
+    if lua.top() == 0 {
+        return Err(error(lua, "Please specify at least one argument for this redis lib call"));
+    }
+    let mut args = SmallVec::new();
+    for at in 1..=lua.top() {
+        if lua.type_of(at) == Type::Number {
+            // Lua would keep 14 digits.
+            let number = lua.number_argument(at)?;
+            if number as i64 as f64 == number && number < i64::MAX as f64 {
+                lua.push_bytes(itoa::Buffer::new().format(number as i64).as_bytes());
+            } else {
+                lua.push_bytes(format_f64(number).as_bytes());
+            }
+            lua.replace(at);
+        }
+        let unfit = || error(lua, "Lua redis lib command arguments must be strings or integers");
+        args.push(lua.bytes(at).ok_or_else(unfit)?);
+    }
+    Ok(args)
+}
+
+fn call(lua: Lua<'_>) -> Returned {
+    let args = request(lua)?;
+    let spec = crate::command::find(args[0]);
+    lua.charge(Commands::steps(spec, &args));
+    let reply = commands(lua)?.call(spec, &args).unwrap_or_else(|why| abort(why));
+    lua.truncate(0);
+    push_reply(lua, &mut &reply[..])?;
+    let is_error = reply.starts_with(b"-");
+    commands(lua)?.recycle(reply);
+    if is_error { Err(Raise::Top) } else { Ok(1) }
+}
+
+fn acl_check_cmd(lua: Lua<'_>) -> Returned {
+    let args = request(lua)?;
+    lua.charge(Commands::steps(None, &args));
+    let is_allowed = commands(lua)?.is_allowed(&args);
+    lua.return_bool(is_allowed.map_err(|text| error(lua, text))?)
+}
+
+fn sha1hex(lua: Lua<'_>) -> Returned {
+    if lua.top() != 1 {
+        return Err(error(lua, "wrong number of arguments"));
+    }
+    let text = lua.bytes(1).unwrap_or_default();
+    lua.charge(100 + text.len());
+    lua.return_bytes(&sha1_hex(text))
+}
+
+/// The argument of a function that makes a reply. Without one, an error is pushed.
+fn reply_text(lua: Lua<'_>) -> Option<&[u8]> {
+    if lua.top() == 1 && lua.type_of(1) == Type::String {
+        return lua.bytes(1);
+    }
+    error(lua, "wrong number or type of arguments");
+    None
+}
+
+fn error_reply(lua: Lua<'_>) -> Returned {
+    if let Some(text) = reply_text(lua) {
+        let text = text.strip_prefix(b"-").unwrap_or(text);
+        let code = if text.contains(&b' ') { "" } else { "ERR " };
+        push_wrapped(lua, "err", [code.as_bytes(), text].concat().trim_ascii_end());
+    }
+    Ok(1)
+}
+
+fn status_reply(lua: Lua<'_>) -> Returned {
+    if let Some(text) = reply_text(lua) {
+        push_wrapped(lua, "ok", text);
+    }
+    Ok(1)
+}
+
+fn setresp(lua: Lua<'_>) -> Returned {
+    commands(lua)?.protocol = match (lua.top(), lua.number(1)) {
+        (1, Some(2.0)) => Protocol::Resp2,
+        (1, Some(3.0)) => Protocol::Resp3,
+        (1, _) => return Err(error(lua, "RESP version must be 2 or 3.")),
+        _ => return Err(error(lua, "redis.setresp() requires one argument.")),
+    };
+    Ok(0)
+}
+
+/// All writes reach all replicas, whatever the script asks for.
+fn set_repl(lua: Lua<'_>) -> Returned {
+    match (lua.top(), lua.number(1)) {
+        (1, Some(0.0..=3.0)) => Ok(0),
+        (1, _) => Err(error(lua, "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")),
+        _ => Err(error(lua, "redis.set_repl() requires one argument.")),
+    }
+}
+
+fn log(lua: Lua<'_>) -> Returned {
+    if lua.top() < 2 {
+        return Err(error(lua, "redis.log() requires two arguments or more."));
+    }
+    let level = lua.number(1).ok_or_else(|| error(lua, "First argument must be a number (log level)."))?;
+    let words = (2..=lua.top()).filter_map(|at| lua.bytes(at)).flat_map(|word| word.iter().chain(b" "));
+    let line: Vec<u8> = words.copied().take(SCRIPT_LOG_LINE_MAX_BYTES).collect();
+    lua.charge(LOG_STEPS + line.len() * 16);
+    let line = line.trim_ascii_end().escape_ascii();
+    match level as i64 {
+        0 => tracing::trace!("script: {line}"),
+        1 => tracing::debug!("script: {line}"),
+        2 => tracing::info!("script: {line}"),
+        3 => tracing::warn!("script: {line}"),
+        _ => return Err(error(lua, "Invalid debug level.")),
+    }
+    Ok(0)
+}

@@ -1,0 +1,68 @@
+//! The texts of scripts and libraries, found by their digests.
+//!
+//! A call names its text by SHA-256. Clients name scripts by SHA-1, of which collisions can be made: with those, replicas
+//! would run different code.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::RwLock;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use sha2::{Digest, Sha256};
+
+/// The SHA-256 of a text.
+pub type SourceId = [u8; 32];
+/// A SHA-1 in lower-case hexadecimal digits.
+pub type Sha1 = [u8; 40];
+
+/// All texts that anybody in this process holds.
+static SOURCES: RwLock<BTreeMap<SourceId, Weak<Source>>> = RwLock::new(BTreeMap::new());
+
+/// The text of a script or a library. The process has each only once.
+#[derive(Debug)]
+pub struct Source {
+    /// Its digest.
+    pub id: SourceId,
+    /// The text.
+    pub text: Arc<[u8]>,
+}
+
+impl Source {
+    /// Makes a text known for as long as somebody holds it.
+    pub fn of(text: &[u8]) -> Arc<Self> {
+        let id: SourceId = Sha256::digest(text).into();
+        let mut sources = SOURCES.write();
+        let known = sources.entry(id).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let source = Arc::new(Self { id, text: text.into() });
+            *known = Arc::downgrade(&source);
+            source
+        })
+    }
+
+    /// The text with a digest, if somebody holds it.
+    pub fn find(id: &SourceId) -> Option<Arc<Self>> {
+        SOURCES.read().get(id)?.upgrade()
+    }
+
+    /// The memory that it takes, with its places in tables.
+    pub fn bytes(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 512;
+        self.text.len() + OVERHEAD_BYTES
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        let mut sources = SOURCES.write();
+        // Somebody may have made the same text known again.
+        if sources.get(&self.id).is_some_and(|known| known.strong_count() == 0) {
+            sources.remove(&self.id);
+        }
+    }
+}
+
+pub(super) fn sha1_hex(text: &[u8]) -> Sha1 {
+    let sum = digest(&SHA1_FOR_LEGACY_USE_ONLY, text);
+    std::array::from_fn(|at| b"0123456789abcdef"[usize::from(sum.as_ref()[at / 2] >> (4 - at % 2 * 4) & 15)])
+}

@@ -1,0 +1,450 @@
+//! Lua's stack, through the operations that raise no error.
+//!
+//! The rules of Lua's C interface hold for callers:
+//! - A function may push 20 values. For more it calls [`Lua::reserve`].
+//! - The bytes of a string stay only while a stack or a table holds the string.
+
+use std::ffi::{CStr, c_void};
+
+use mlua_sys as ffi;
+
+use super::Core;
+use crate::script::context::Context;
+
+/// The index of the globals that compiled code gets.
+pub(crate) const GLOBALS: i32 = ffi::LUA_GLOBALSINDEX;
+
+/// Returned by a native that [guards](Lua::guard) a function of Lua's: that function is to answer.
+pub(crate) const ORIGINAL: Returned = Ok(-1);
+
+/// A function that scripts call. Its arguments are on the stack.
+pub(crate) type Native = fn(Lua<'_>) -> Returned;
+/// The number of results on the stack.
+pub(crate) type Returned = Result<i32, Raise>;
+
+/// An error for the script.
+pub(crate) enum Raise {
+    /// A text, which gets the script's line before it.
+    Message(String),
+    /// The value on top of the stack.
+    Top,
+}
+
+impl<T: Into<String>> From<T> for Raise {
+    fn from(text: T) -> Self {
+        Self::Message(text.into())
+    }
+}
+
+/// The type of a value. An argument that is missing is nil.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Type {
+    Nil,
+    Boolean,
+    Number,
+    String,
+    Table,
+    Function,
+    Thread,
+    /// `cjson.null`, the only userdata.
+    Null,
+}
+
+/// The libraries of Lua that scripts get a part of.
+#[derive(Clone, Copy)]
+pub(crate) enum Standard {
+    Base,
+    Table,
+    String,
+    Math,
+}
+
+/// The index of a value that [`Lua::push_closure`] has bound, from 1.
+pub(crate) const fn upvalue(number: i32) -> i32 {
+    ffi::lua_upvalueindex(number + 1)
+}
+
+/// C's `%.*g`.
+pub(crate) fn format_number(number: f64, precision: u8, out: &mut Vec<u8>) {
+    let mut text = [0u8; 32];
+    // SAFETY: the arguments fit the format, and the length is the buffer's.
+    let length =
+        unsafe { libc::snprintf(text.as_mut_ptr().cast(), text.len(), c"%.*g".as_ptr(), i32::from(precision), number) };
+    out.extend_from_slice(&text[..length as usize]);
+}
+
+/// Calls a native. It owns nothing when it raises the error, or when the original does.
+unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> i32 {
+    #[inline(never)]
+    fn call(lua: Lua<'_>, native: Native) -> Option<i32> {
+        /// A call takes as long as so many instructions.
+        const CALL_STEPS: usize = 10;
+        lua.charge(CALL_STEPS);
+        match native(lua) {
+            Ok(results) => return Some(results),
+            Err(Raise::Top) => {}
+            Err(Raise::Message(text)) => {
+                lua.truncate(0);
+                // SAFETY: the stack has room.
+                unsafe { ffi::luaL_where(lua.state, 1) };
+                lua.push_bytes(&[lua.bytes(1).unwrap_or_default(), text.as_bytes()].concat());
+            }
+        }
+        None
+    }
+    // SAFETY: `push_closure` has bound the native, and scripts cannot reach upvalues.
+    unsafe {
+        let native = std::mem::transmute::<*mut c_void, Native>(ffi::lua_touserdata(state, upvalue(0)));
+        match call(Lua::of(state), native) {
+            Some(results @ 0..) => results,
+            Some(_) => ffi::lua_tocfunction(state, upvalue(1)).expect("a guard has its original")(state),
+            None => ffi::lua_error(state),
+        }
+    }
+}
+
+/// A running Lua thread.
+#[derive(Clone, Copy)]
+pub(crate) struct Lua<'l> {
+    state: *mut ffi::lua_State,
+    core: &'l Core,
+}
+
+// SAFETY, of all blocks below: the state runs, callers keep the module's rules, and no metamethod is called unprotected.
+impl<'l> Lua<'l> {
+    /// # Safety
+    /// The state belongs to the call under way.
+    pub(super) unsafe fn of(state: *mut ffi::lua_State) -> Self {
+        let mut core = std::ptr::null_mut();
+        unsafe {
+            ffi::lua_getallocf(state, &raw mut core);
+            Self { state, core: &*core.cast() }
+        }
+    }
+
+    pub(crate) fn context(self) -> &'l Context<'l> {
+        unsafe { &*self.core.context.get().cast() }
+    }
+
+    /// Takes steps from the budget. It aborts the call when none are left.
+    #[inline]
+    pub(crate) fn charge(self, steps: usize) {
+        self.core.charge(steps);
+    }
+
+    /// Aborts the call if a buffer outside of Lua would be larger than the budget.
+    pub(crate) fn check_size(self, bytes: usize) {
+        if bytes > self.context().memory_bytes {
+            super::abort(super::Abort::Memory);
+        }
+    }
+
+    pub(crate) fn top(self) -> i32 {
+        unsafe { ffi::lua_gettop(self.state) }
+    }
+
+    /// Leaves so many values; those that are missing are nil.
+    pub(crate) fn truncate(self, top: i32) {
+        unsafe { ffi::lua_settop(self.state, top) }
+    }
+
+    pub(crate) fn pop(self) {
+        self.truncate(-2);
+    }
+
+    /// Makes room for so many more values.
+    pub(crate) fn reserve(self, values: i32) -> Result<(), Raise> {
+        if unsafe { ffi::lua_checkstack(self.state, values) } == 0 { Err("stack overflow".into()) } else { Ok(()) }
+    }
+
+    /// Moves the top value to an index; those above make room.
+    pub(crate) fn insert(self, at: i32) {
+        unsafe { ffi::lua_insert(self.state, at) }
+    }
+
+    /// Moves the top value into the place of another.
+    pub(crate) fn replace(self, at: i32) {
+        unsafe { ffi::lua_replace(self.state, at) }
+    }
+
+    pub(crate) fn type_of(self, at: i32) -> Type {
+        match unsafe { ffi::lua_type(self.state, at) } {
+            ffi::LUA_TNONE | ffi::LUA_TNIL => Type::Nil,
+            ffi::LUA_TBOOLEAN => Type::Boolean,
+            ffi::LUA_TNUMBER => Type::Number,
+            ffi::LUA_TSTRING => Type::String,
+            ffi::LUA_TTABLE => Type::Table,
+            ffi::LUA_TFUNCTION => Type::Function,
+            ffi::LUA_TTHREAD => Type::Thread,
+            _ => Type::Null,
+        }
+    }
+
+    pub(crate) fn type_name(self, at: i32) -> &'static str {
+        unsafe { CStr::from_ptr(ffi::luaL_typename(self.state, at)) }.to_str().unwrap_or_default()
+    }
+
+    pub(crate) fn is_true(self, at: i32) -> bool {
+        unsafe { ffi::lua_toboolean(self.state, at) != 0 }
+    }
+
+    /// A number, or a string that is one.
+    pub(crate) fn number(self, at: i32) -> Option<f64> {
+        unsafe { (ffi::lua_isnumber(self.state, at) != 0).then(|| ffi::lua_tonumber(self.state, at)) }
+    }
+
+    /// A string. A number becomes one in its place.
+    pub(crate) fn bytes(self, at: i32) -> Option<&'l [u8]> {
+        let mut length = 0;
+        unsafe {
+            let start = ffi::lua_tolstring(self.state, at, &raw mut length);
+            (!start.is_null()).then(|| std::slice::from_raw_parts(start.cast(), length))
+        }
+    }
+
+    /// Lua's `#`.
+    pub(crate) fn length(self, at: i32) -> usize {
+        unsafe { ffi::lua_objlen(self.state, at) }
+    }
+
+    /// The offset of an object in the heap.
+    pub(crate) fn offset(self, at: i32) -> u32 {
+        unsafe { ffi::lua_topointer(self.state, at) }.addr() as u32
+    }
+
+    pub(crate) fn push_copy(self, of: i32) {
+        unsafe { ffi::lua_pushvalue(self.state, of) }
+    }
+
+    pub(crate) fn push_nil(self) {
+        unsafe { ffi::lua_pushnil(self.state) }
+    }
+
+    pub(crate) fn push_null(self) {
+        unsafe { ffi::lua_pushlightuserdata(self.state, std::ptr::null_mut()) }
+    }
+
+    pub(crate) fn push_bool(self, value: bool) {
+        unsafe { ffi::lua_pushboolean(self.state, value.into()) }
+    }
+
+    pub(crate) fn push_number(self, value: f64) {
+        unsafe { ffi::lua_pushnumber(self.state, value) }
+    }
+
+    pub(crate) fn push_bytes(self, bytes: &[u8]) {
+        self.charge(bytes.len() / 16);
+        unsafe { ffi::lua_pushlstring_(self.state, bytes.as_ptr().cast(), bytes.len()) }
+    }
+
+    /// Pushes a table with room for so many elements and fields, and answers its index.
+    pub(crate) fn push_table(self, elements: usize, fields: u8) -> i32 {
+        unsafe { ffi::lua_createtable(self.state, elements.min(1 << 20) as i32, fields.into()) };
+        self.top()
+    }
+
+    /// Makes a function of a native and the top `bound` values.
+    pub(crate) fn push_closure(self, native: Native, bound: i32) {
+        unsafe {
+            ffi::lua_pushlightuserdata(self.state, native as *mut c_void);
+            self.insert(-1 - bound);
+            ffi::lua_pushcclosure(self.state, enter, bound + 1);
+        }
+    }
+
+    fn table(self, at: i32) -> i32 {
+        assert_eq!(self.type_of(at), Type::Table);
+        if at < 0 && at > ffi::LUA_REGISTRYINDEX { self.top() + 1 + at } else { at }
+    }
+
+    /// Pushes a field of a table.
+    pub(crate) fn field(self, table: i32, name: &str) -> Type {
+        let table = self.table(table);
+        self.push_bytes(name.as_bytes());
+        unsafe { ffi::lua_rawget_(self.state, table) };
+        self.type_of(-1)
+    }
+
+    /// Pushes an element of a table.
+    pub(crate) fn element(self, table: i32, index: usize) -> Type {
+        unsafe { ffi::lua_rawgeti_(self.state, self.table(table), index as i32) };
+        self.type_of(-1)
+    }
+
+    /// Pops a value into a field of a table.
+    pub(crate) fn set_field(self, table: i32, name: &str) {
+        let table = self.table(table);
+        self.push_bytes(name.as_bytes());
+        self.insert(-2);
+        unsafe { ffi::lua_rawset(self.state, table) }
+    }
+
+    /// Pops a value into an element of a table.
+    pub(crate) fn set_element(self, table: i32, index: usize) {
+        unsafe { ffi::lua_rawseti_(self.state, self.table(table), index as i32) }
+    }
+
+    /// Pops a value and the key below it into a table.
+    pub(crate) fn set(self, table: i32) -> Result<(), Raise> {
+        match self.type_of(-2) {
+            Type::Nil => return Err("table index is nil".into()),
+            Type::Number if self.number(-2).is_some_and(f64::is_nan) => return Err("table index is NaN".into()),
+            _ => unsafe { ffi::lua_rawset(self.state, self.table(table)) },
+        }
+        Ok(())
+    }
+
+    /// Visits the pairs of a table, with the indexes of copies of key and value. `visit` must not change the table.
+    pub(crate) fn each_pair(
+        self,
+        table: i32,
+        mut visit: impl FnMut(i32, i32) -> Result<(), Raise>,
+    ) -> Result<(), Raise> {
+        let (table, key) = (self.table(table), self.top() + 1);
+        self.push_nil();
+        while unsafe { ffi::lua_next(self.state, table) } != 0 {
+            self.charge(8);
+            self.push_copy(key);
+            visit(key + 2, key + 1)?;
+            self.truncate(key);
+        }
+        Ok(())
+    }
+
+    /// Replaces the key on top by its value in a table, as a script would read it.
+    pub(crate) fn index(self, table: i32) -> Result<(), Raise> {
+        unsafe extern "C-unwind" fn get(state: *mut ffi::lua_State) -> i32 {
+            unsafe { ffi::lua_gettable_(state, 1) };
+            1
+        }
+        self.push_copy(table);
+        self.insert(-2);
+        unsafe { ffi::lua_pushcfunction(self.state, get) };
+        self.insert(-3);
+        self.call(2, Some(1), None)
+    }
+
+    /// Pushes the metatable of a value, if it has one.
+    pub(crate) fn metatable(self, of: i32) -> bool {
+        unsafe { ffi::lua_getmetatable(self.state, of) != 0 }
+    }
+
+    /// Pops a table, which becomes the metatable of a value.
+    pub(crate) fn set_metatable(self, of: i32) {
+        unsafe { ffi::lua_setmetatable(self.state, of) };
+    }
+
+    /// Calls the function below its arguments. After an error, what the handler made of it is on top.
+    pub(crate) fn call(self, arguments: i32, results: Option<i32>, handler: Option<i32>) -> Result<(), Raise> {
+        let results = results.unwrap_or(ffi::LUA_MULTRET);
+        let status = unsafe { ffi::lua_pcall(self.state, arguments, results, handler.unwrap_or(0)) };
+        if status == 0 { Ok(()) } else { Err(Raise::Top) }
+    }
+
+    /// Pushes the function of a text, or the error. Bytecode is refused: Lua does not verify it.
+    pub(crate) fn compile(self, text: &[u8], name: &CStr) -> bool {
+        const BYTECODE_MARK: u8 = 0x1b;
+        if text.first() == Some(&BYTECODE_MARK) {
+            self.push_bytes(b"attempt to load a binary chunk");
+            return false;
+        }
+        self.charge(text.len() * 4);
+        // The parser does not keep the name from the collector (CVE-2025-49844).
+        self.push_bytes(name.to_bytes());
+        let status = unsafe { ffi::luaL_loadbuffer(self.state, text.as_ptr().cast(), text.len(), name.as_ptr()) };
+        self.replace(-2);
+        status == 0
+    }
+
+    /// Opens a library, pushes its table, and answers the index.
+    pub(crate) fn open(self, library: Standard) -> i32 {
+        let open = match library {
+            Standard::Base => ffi::luaopen_base,
+            Standard::Table => ffi::luaopen_table,
+            Standard::String => ffi::luaopen_string,
+            Standard::Math => ffi::luaopen_math,
+        };
+        unsafe { ffi::lua_pushcfunction(self.state, open) };
+        assert!(self.call(0, Some(1), None).is_ok(), "a library opens");
+        self.top()
+    }
+
+    /// Puts natives into a table.
+    pub(crate) fn define(self, table: i32, natives: &[(&str, Native)]) {
+        for &(name, native) in natives {
+            self.push_closure(native, 0);
+            self.set_field(table, name);
+        }
+    }
+
+    /// Puts natives in front of the C functions of a table; see [`ORIGINAL`].
+    pub(crate) fn guard(self, table: i32, natives: &[(&str, Native)]) {
+        for &(name, native) in natives {
+            self.field(table, name);
+            self.push_closure(native, 1);
+            self.set_field(table, name);
+        }
+    }
+
+    pub(crate) fn collect_garbage(self) {
+        self.charge(self.used_kilobytes() * 256);
+        unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOLLECT, 0) };
+    }
+
+    pub(crate) fn used_kilobytes(self) -> usize {
+        unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOUNT, 0) as usize }
+    }
+
+    fn frame(self, level: i32) -> Option<ffi::lua_Debug> {
+        unsafe {
+            let mut frame = std::mem::zeroed();
+            let is_there = ffi::lua_getstack(self.state, level, &raw mut frame) != 0
+                && ffi::lua_getinfo(self.state, c"nSl".as_ptr(), &raw mut frame) != 0;
+            is_there.then_some(frame)
+        }
+    }
+
+    /// The name of the text and the line of the nearest caller that is written in Lua.
+    pub(crate) fn position(self) -> Option<(&'l [u8], i32)> {
+        let frame = (1..4).filter_map(|level| self.frame(level)).find(|frame| frame.currentline > 0)?;
+        Some((unsafe { CStr::from_ptr(frame.source) }.to_bytes(), frame.currentline))
+    }
+
+    /// The error about an argument of the running native.
+    pub(crate) fn bad_argument(self, at: i32, why: &str) -> Raise {
+        let name = self.frame(0).map(|frame| frame.name).filter(|name| !name.is_null());
+        let name = name.map_or(c"?", |name| unsafe { CStr::from_ptr(name) }).to_string_lossy();
+        format!("bad argument #{at} to '{name}' ({why})").into()
+    }
+
+    fn expected(self, at: i32, wanted: &str) -> Raise {
+        self.bad_argument(at, &format!("{wanted} expected, got {}", self.type_name(at)))
+    }
+
+    pub(crate) fn bytes_argument(self, at: i32) -> Result<&'l [u8], Raise> {
+        self.bytes(at).ok_or_else(|| self.expected(at, "string"))
+    }
+
+    pub(crate) fn number_argument(self, at: i32) -> Result<f64, Raise> {
+        self.number(at).ok_or_else(|| self.expected(at, "number"))
+    }
+
+    pub(crate) fn optional_integer(self, at: i32, default: i64) -> Result<i64, Raise> {
+        if self.type_of(at) == Type::Nil { Ok(default) } else { Ok(self.number_argument(at)? as i64) }
+    }
+
+    pub(crate) fn return_bytes(self, bytes: &[u8]) -> Returned {
+        self.push_bytes(bytes);
+        Ok(1)
+    }
+
+    pub(crate) fn return_number(self, number: impl Into<f64>) -> Returned {
+        self.push_number(number.into());
+        Ok(1)
+    }
+
+    pub(crate) fn return_bool(self, value: bool) -> Returned {
+        self.push_bool(value);
+        Ok(1)
+    }
+}

@@ -1,0 +1,243 @@
+//! SCRIPT and FUNCTION.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::call::{Call, DONE, Executed, late_error, late_ok};
+use crate::command::{CommandError, find};
+use crate::resp::Reply;
+use crate::runtime::block_in_place;
+use crate::script::{Libraries, Library};
+use crate::server::Server;
+use crate::server::replies::{LateReply, busy_error, lossy};
+use crate::storage::rdb::functions;
+use crate::types::glob;
+
+/// `SCRIPT subcommand …`
+pub(super) fn script(call: &mut Call<'_>) -> Executed {
+    let (server, protocol, args) = (Arc::clone(call.server), call.session.protocol, call.args);
+    match call.subcommand().as_str() {
+        "DEBUG" if call.is_word(2, "no") => call.ok(),
+        "DEBUG" => Err(CommandError::Static("ERR there is no debugger: a script runs on all replicas")),
+        "EXISTS" => {
+            let mut reply = call.reply();
+            reply.array(args.len() - 2);
+            args[2..].iter().for_each(|name| reply.integer(server.script_named(name).is_some().into()));
+            DONE
+        }
+        "FLUSH" if is_mode(&args[2..]) => Ok(Some(Box::pin(async move {
+            server.flush_scripts().await.map_or_else(|text| late_error(&server, protocol, &text), |()| late_ok())
+        }))),
+        "FLUSH" => Err(CommandError::Static("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+        "KILL" => kill(call, false),
+        "LOAD" => {
+            let script = server.script_with_text(args[2], true).map_err(CommandError::Text)?;
+            Ok(Some(Box::pin(async move {
+                // The client can go on with this node, and others answer NOSCRIPT.
+                if server.cluster.is_some()
+                    && let Err(error) = server.share_script(&script).await
+                {
+                    tracing::warn!(%error, script = script.name, "a script may be loaded on this node only");
+                }
+                late_bulk(&script.name)
+            })))
+        }
+        _ => call.help("SCRIPT"),
+    }
+}
+
+/// `FUNCTION subcommand …`
+pub(super) fn function(call: &mut Call<'_>) -> Executed {
+    match (call.subcommand().as_str(), call.args.len()) {
+        ("DUMP", _) => {
+            let known = call.server.known_scripts();
+            call.reply().bulk(&functions::dump(known.libraries.iter().map(|library| &*library.source.text)));
+            DONE
+        }
+        ("HELP", _) => call.help("FUNCTION"),
+        ("KILL", _) => kill(call, true),
+        ("LIST", _) => list(call),
+        ("STATS", _) => stats(call),
+        ("DELETE" | "FLUSH", ..=3) => change(call, b"DEL"),
+        ("LOAD", _) | ("RESTORE", ..=4) => change(call, b"SET"),
+        _ => Err(call.wrong_subcommand()),
+    }
+}
+
+fn is_mode(args: &[&[u8]]) -> bool {
+    args.len() <= 1 && args.iter().all(|mode| mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async"))
+}
+
+fn late_bulk(text: &str) -> LateReply {
+    format!("${}\r\n{text}\r\n", text.len()).into_bytes().into()
+}
+
+/// Changes the libraries. What holds up or refuses the write `like` does so here too.
+fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let like = find(like).expect("it is in the table");
+    server.write_refusal(like, None).map_or(Ok(()), Err)?;
+    let change = LibraryChange::parse(&server, call.args).map_err(CommandError::Text)?;
+    Ok(Some(Box::pin(async move {
+        while server.pause_concerns(like) {
+            server.wait_unpaused().await;
+        }
+        match (server.change_libraries(|libraries| change.apply(libraries)).await, &change) {
+            (Ok(()), LibraryChange::Load { library, .. }) => late_bulk(&library.name),
+            (Ok(()), _) => late_ok(),
+            (Err(text), _) => late_error(&server, protocol, &text),
+        }
+    })))
+}
+
+/// FUNCTION LOAD, RESTORE, DELETE or FLUSH.
+pub(in crate::server) enum LibraryChange {
+    Load { library: Arc<Library>, replaces: bool },
+    Restore { libraries: Vec<Arc<Library>>, replaces: bool, flushes: bool },
+    Delete(String),
+}
+
+impl LibraryChange {
+    /// Reads a request, and compiles its libraries. An error is the reply.
+    pub(in crate::server) fn parse(server: &Server, args: &[&[u8]]) -> Result<Self, String> {
+        let load = |text: &[u8]| {
+            let same = server.known_scripts().libraries.iter().find(|library| *library.source.text == *text).cloned();
+            same.map_or_else(|| block_in_place(|| Library::load(text)), Ok)
+        };
+        let is = |arg: &[u8], word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
+        match args {
+            [_, name, library] if is(name, "delete") => Ok(Self::Delete(lossy(library).into_owned())),
+            [_, name, mode @ ..] if is(name, "flush") && is_mode(mode) => {
+                Ok(Self::Restore { libraries: Vec::new(), replaces: false, flushes: true })
+            }
+            [_, name, ..] if is(name, "flush") => Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".to_owned()),
+            [_, name, options @ .., text] if is(name, "load") => match options.iter().find(|it| !is(it, "replace")) {
+                Some(option) => Err(format!("ERR Unknown option given: {}", lossy(option))),
+                None => Ok(Self::Load { library: load(text)?, replaces: !options.is_empty() }),
+            },
+            [_, name, payload, policy @ ..] if is(name, "restore") => {
+                let policy = policy.first().copied().unwrap_or(b"append");
+                let (replaces, flushes) = (is(policy, "replace"), is(policy, "flush"));
+                if !replaces && !flushes && !is(policy, "append") {
+                    return Err(
+                        "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into()
+                    );
+                }
+                let texts = functions::restore(payload).map_err(|error| format!("ERR DUMP {error}"))?;
+                let libraries = texts.iter().map(|text| load(text)).collect::<Result<_, _>>()?;
+                Ok(Self::Restore { libraries, replaces, flushes })
+            }
+            _ => Err("ERR syntax error".to_owned()),
+        }
+    }
+
+    pub(in crate::server) fn apply(&self, all: &mut Libraries) -> Result<(), String> {
+        match self {
+            Self::Delete(name) if all.remove(name) => Ok(()),
+            Self::Delete(_) => Err("ERR Library not found".to_owned()),
+            Self::Load { library, replaces } => {
+                if *replaces {
+                    all.remove(&library.name);
+                }
+                all.add(library)
+            }
+            Self::Restore { libraries, replaces, flushes } => {
+                if *flushes {
+                    *all = Libraries::default();
+                }
+                if let Some(taken) = libraries.iter().find(|library| all.remove(&library.name) && !replaces) {
+                    return Err(format!("ERR Library {} already exists", taken.name));
+                }
+                libraries.iter().try_for_each(|library| all.add(library))
+            }
+        }
+    }
+}
+
+/// `SCRIPT KILL` and `FUNCTION KILL`
+fn kill(call: &mut Call<'_>, is_function: bool) -> Executed {
+    let mut scripts = call.server.counters.scripts.long();
+    if scripts.is_empty() {
+        return Err(CommandError::Static("NOTBUSY No scripts in execution right now."));
+    }
+    scripts.retain(|script| !script.is_logged);
+    if scripts.is_empty() {
+        return Err(CommandError::Static(
+            "UNKILLABLE the script may write and is in the log; it ends by itself or at script-max-steps",
+        ));
+    }
+    let oldest = scripts.iter().find(|script| script.is_function == is_function).ok_or(busy_error(!is_function))?;
+    oldest.is_killed.store(true, Relaxed);
+    call.ok()
+}
+
+/// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
+fn list(call: &mut Call<'_>) -> Executed {
+    let (mut pattern, mut with_code, mut args) = (None, false, call.args[2..].iter());
+    while let Some(arg) = args.next() {
+        if !with_code && arg.eq_ignore_ascii_case(b"withcode") {
+            with_code = true;
+        } else if pattern.is_none() && arg.eq_ignore_ascii_case(b"libraryname") {
+            pattern = Some(*args.next().ok_or(CommandError::Static("ERR library name argument was not given"))?);
+        } else {
+            return Err(CommandError::Text(format!("ERR Unknown argument {}", lossy(arg))));
+        }
+    }
+    let (known, pattern) = (call.server.known_scripts(), glob::Pattern::new(pattern.unwrap_or(b"*"), true));
+    let libraries: Vec<_> = known.libraries.iter().filter(|library| pattern.matches(library.name.as_bytes())).collect();
+    let reply = &mut call.reply();
+    reply.array(libraries.len());
+    for library in libraries {
+        reply.map(3 + usize::from(with_code));
+        bulks(reply, &["library_name", &library.name, "engine", "LUA", "functions"]);
+        reply.array(library.functions.len());
+        for function in &library.functions {
+            reply.map(3);
+            bulks(reply, &["name", &function.name, "description"]);
+            match &function.description {
+                Some(description) => reply.bulk(description),
+                None => reply.null(),
+            }
+            reply.bulk(b"flags");
+            reply.set(function.flags.names().count());
+            function.flags.names().for_each(|name| reply.simple(name));
+        }
+        if with_code {
+            reply.bulk(b"library_code");
+            reply.bulk(&library.source.text);
+        }
+    }
+    DONE
+}
+
+fn bulks(reply: &mut Reply<'_>, texts: &[&str]) {
+    texts.iter().for_each(|text| reply.bulk(text.as_bytes()));
+}
+
+/// `FUNCTION STATS`
+fn stats(call: &mut Call<'_>) -> Executed {
+    let running = call.server.counters.scripts.long().into_iter().find(|script| script.is_function);
+    let known = call.server.known_scripts();
+    let reply = &mut call.reply();
+    reply.map(2);
+    reply.bulk(b"running_script");
+    if let Some(script) = running {
+        reply.map(3);
+        bulks(reply, &["name", &lossy(&script.request[1]), "command"]);
+        reply.array(script.request.len());
+        script.request.iter().for_each(|arg| reply.bulk(arg));
+        reply.bulk(b"duration_ms");
+        reply.integer(script.begun.elapsed().as_millis() as i64);
+    } else {
+        reply.null();
+    }
+    reply.bulk(b"engines");
+    reply.map(1);
+    reply.bulk(b"LUA");
+    reply.map(2);
+    reply.bulk(b"libraries_count");
+    reply.integer(known.libraries.iter().len() as i64);
+    reply.bulk(b"functions_count");
+    reply.integer(known.libraries.function_count() as i64);
+    DONE
+}

@@ -1,0 +1,250 @@
+//! The scripts and libraries of the process.
+//!
+//! Libraries are in the metadata. In a cluster, so are the scripts of SCRIPT LOAD. This is their compiled form, which follows
+//! the metadata when somebody asks for it.
+//!
+//! | name in the metadata | value |
+//! |---|---|
+//! | `lua/library/NAME` | the text |
+//! | `lua/script/SHA1` | the text |
+//! | `lua/flushed` | a random number of the last SCRIPT FLUSH |
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::time::{Instant, timeout_at};
+
+use super::Server;
+use crate::acl::{Context, Denial};
+use crate::clock;
+use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
+use crate::cluster::state::Changes;
+use crate::command::CommandSpec;
+use crate::limits::{LIBRARIES_MAX_BYTES, SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES};
+use crate::script::{Budget, Catalog, Libraries, Library, Program, Sha1};
+use crate::settings::{Setting, Settings};
+use crate::stats::scripts::ScriptObserver;
+use crate::types::Db;
+
+const LIBRARY: &str = "lua/library/";
+const SCRIPT: &str = "lua/script/";
+const FLUSHED: &str = "lua/flushed";
+/// How long a change may take.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(20);
+
+/// What clients can call.
+#[derive(Default)]
+pub(super) struct Known {
+    pub(super) scripts: Catalog,
+    pub(super) libraries: Libraries,
+    /// The metadata that it has followed.
+    epoch: u64,
+    flushed: Option<Vec<u8>>,
+}
+
+/// The server's part in scripts.
+#[derive(Default)]
+pub struct Scripts {
+    known: RwLock<Known>,
+    /// The metadata of a server that is in no cluster.
+    alone: OnceLock<Arc<Metadata>>,
+    /// Changes of this node wait for each other, and so do not conflict.
+    changing: tokio::sync::Mutex<()>,
+    steps: AtomicU64,
+    memory_bytes: AtomicUsize,
+    /// `DEBUG SET-DISABLE-DENY-SCRIPTS`
+    pub(super) may_debug: AtomicBool,
+}
+
+impl Scripts {
+    pub(super) fn apply_settings(&self, settings: &Settings) {
+        self.steps.store(settings.unsigned(Setting::ScriptMaxSteps), Relaxed);
+        self.memory_bytes.store(settings.unsigned(Setting::ScriptMaxMemory) as usize, Relaxed);
+    }
+
+    pub(super) fn budget(&self) -> Budget {
+        Budget { steps: self.steps.load(Relaxed), memory_bytes: self.memory_bytes.load(Relaxed) }
+    }
+}
+
+impl Known {
+    fn follow(&mut self, metadata: &Metadata) {
+        self.epoch = metadata.epoch();
+        let flushed = metadata.get(FLUSHED);
+        if flushed != self.flushed {
+            (self.scripts, self.flushed) = (Catalog::default(), flushed);
+        }
+        let before = std::mem::take(&mut self.libraries);
+        let found = metadata.map_prefixed(LIBRARY, |name, text| {
+            before.get(name).filter(|library| *library.source.text == *text).cloned().ok_or_else(|| text.to_vec())
+        });
+        for library in found {
+            if let Err(error) = library.or_else(|text| Library::load(&text)).and_then(|it| self.libraries.add(&it)) {
+                tracing::error!(%error, "a library of functions cannot be loaded");
+            }
+        }
+    }
+}
+
+impl Server {
+    pub(super) fn start_scripts(self: &Arc<Self>, alone: Option<&Arc<Metadata>>) {
+        alone.map(|metadata| self.scripts.alone.get_or_init(|| Arc::clone(metadata)));
+        self.counters.scripts.observer.get_or_init(|| Box::new(Observer(Arc::downgrade(self))));
+    }
+
+    fn metadata(&self) -> Option<&Arc<Metadata>> {
+        self.scripts.alone.get().or_else(|| self.cluster.as_ref()?.metadata())
+    }
+
+    /// The scripts and libraries, as this node's metadata have them.
+    pub(super) fn known_scripts(&self) -> RwLockReadGuard<'_, Known> {
+        let known = self.scripts.known.read();
+        let Some(metadata) = self.metadata().filter(|metadata| metadata.epoch() != known.epoch) else { return known };
+        drop(known);
+        let mut known = self.scripts.known.write();
+        known.follow(metadata);
+        RwLockWriteGuard::downgrade(known)
+    }
+
+    /// Finds or compiles a script, and keeps it. `is_loaded` says that it comes by SCRIPT LOAD.
+    pub(super) fn script_with_text(&self, text: &[u8], is_loaded: bool) -> Result<Arc<Program>, String> {
+        let known = self.known_scripts().scripts.with_text(text).cloned();
+        let script = match known {
+            Some(script) if !is_loaded => return Ok(script),
+            Some(script) => script,
+            None => Program::script(text)?,
+        };
+        self.scripts.known.write().scripts.add(&script, is_loaded);
+        Ok(script)
+    }
+
+    pub(super) fn script_named(&self, name: &[u8]) -> Option<Arc<Program>> {
+        let mut name = Sha1::try_from(name).ok()?;
+        name.make_ascii_lowercase();
+        let known = self.known_scripts().scripts.named(&name).cloned();
+        known.or_else(|| {
+            let text = self.metadata()?.get(&format!("{SCRIPT}{}", String::from_utf8_lossy(&name)))?;
+            self.script_with_text(&text, true).ok()
+        })
+    }
+
+    /// Gives a script to all nodes of the cluster. Others make room for it, as in any cache.
+    pub(super) async fn share_script(&self, script: &Program) -> Result<(), String> {
+        let (name, text) = (format!("{SCRIPT}{}", script.name), &script.source.text);
+        if self.metadata().is_some_and(|metadata| metadata.get(&name).is_some()) {
+            return Ok(());
+        }
+        self.change_scripts(|metadata| {
+            let others = metadata.map_prefixed(SCRIPT, |other, text| (format!("{SCRIPT}{other}"), text.len()));
+            let (before, behind) = others.split_at(others.partition_point(|(other, _)| *other < name));
+            let (mut changes, mut bytes) = (Changes::new(), text.len());
+            // The neighbours of a digest are as good as a random choice.
+            for (index, (other, length)) in behind.iter().chain(before).enumerate() {
+                bytes += length;
+                if index + 1 >= SHARED_SCRIPTS_MAX || bytes > SHARED_SCRIPTS_MAX_BYTES {
+                    changes.push((other.clone(), None));
+                }
+            }
+            changes.push((name.clone(), Some(text.to_vec())));
+            Ok(changes)
+        })
+        .await
+    }
+
+    /// Empties the cache of scripts on all nodes.
+    pub(super) async fn flush_scripts(&self) -> Result<(), String> {
+        if self.cluster.is_none() {
+            self.scripts.known.write().scripts = Catalog::default();
+            return Ok(());
+        }
+        self.change_scripts(|metadata| {
+            let mut changes = metadata.map_prefixed(SCRIPT, |name, _| (format!("{SCRIPT}{name}"), None));
+            changes.push((FLUSHED.to_owned(), Some(clock::entropy().to_le_bytes().to_vec())));
+            Ok(changes)
+        })
+        .await
+    }
+
+    /// Changes the libraries of all nodes. `edit` may be called several times.
+    pub(super) async fn change_libraries(
+        &self,
+        edit: impl Fn(&mut Libraries) -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.change_scripts(|_| {
+            let before = self.known_scripts().libraries.clone();
+            let mut after = before.clone();
+            edit(&mut after)?;
+            if after.bytes() > LIBRARIES_MAX_BYTES {
+                return Err(format!("ERR all libraries together may take {LIBRARIES_MAX_BYTES} bytes at most"));
+            }
+            let gone = before.iter().filter(|old| after.get(&old.name).is_none()).map(|old| (old, None));
+            let new = after.iter().filter(|new| before.get(&new.name).is_none_or(|old| old.source.id != new.source.id));
+            let changed = gone.chain(new.map(|new| (new, Some(new.source.text.to_vec()))));
+            Ok(changed.map(|(library, text)| (format!("{LIBRARY}{}", library.name), text)).collect())
+        })
+        .await
+    }
+
+    /// Commits what `decide` makes of the current metadata. An error is the client's reply.
+    async fn change_scripts(&self, decide: impl Fn(&Metadata) -> Result<Changes, String>) -> Result<(), String> {
+        let metadata = self.metadata().ok_or("CLUSTERDOWN this node is in no cluster")?;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let mut proposed = Changes::new();
+        let changing = async {
+            let _turn = self.scripts.changing.lock().await;
+            loop {
+                if let Some(node) = &self.cluster {
+                    while node.current_epoch().await.is_err() {
+                        tokio::time::sleep(RETRY).await;
+                    }
+                }
+                // A transaction whose answer was lost is sent again, and conflicts with itself.
+                if !proposed.is_empty() && proposed.iter().all(|(name, value)| metadata.get(name) == *value) {
+                    return Ok(());
+                }
+                let epoch = metadata.epoch();
+                proposed = decide(metadata)?;
+                let transaction = Transaction::new(Some(epoch), proposed.clone());
+                if proposed.is_empty() || self.commit(metadata, transaction, deadline).await? {
+                    return Ok(());
+                }
+            }
+        };
+        timeout_at(deadline, changing).await.unwrap_or_else(|_| {
+            let outcome = if proposed.is_empty() { "CLUSTERDOWN nothing was changed" } else { "ERR outcome unknown" };
+            Err(format!("{outcome}: the metadata cannot be written now"))
+        })
+    }
+
+    /// Answers false after a conflict.
+    async fn commit(&self, metadata: &Metadata, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
+        let committed = match &self.cluster {
+            Some(node) => node.commit_everywhere(transaction, deadline).await,
+            None => match metadata.transact(transaction).await {
+                Err(MetadataError::Conflict) => Ok(false),
+                other => other.map(|()| true).map_err(|error| error.to_string()),
+            },
+        };
+        committed.map_err(|why| format!("ERR outcome unknown: {why}"))
+    }
+}
+
+struct Observer(Weak<Server>);
+
+impl ScriptObserver for Observer {
+    fn executed(&self, _: &'static CommandSpec, db: Db, args: &[&[u8]]) {
+        if let Some(server) = self.0.upgrade().filter(|server| server.monitors.any()) {
+            server.monitors.show_of_script(db, args);
+        }
+    }
+
+    fn denied(&self, user: &[u8], denial: &Denial) {
+        if let Some(server) = self.0.upgrade() {
+            server.log_denial_of("", user, denial, Context::Lua);
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Runs a script for a read, for a log entry or for a dry run, and watches its time.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use super::Shard;
+use crate::clock;
+use crate::command::error::CommandResult;
+use crate::command::{
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, ServerCommand, keys_of,
+};
+use crate::level::Level;
+use crate::resp::Reply;
+use crate::runtime::block_in_place;
+use crate::script::{self, Abort, Environment, Event, Host, Invocation};
+use crate::stats::counters::Tally;
+use crate::stats::scripts::LongScript;
+use crate::storage::EngineKind;
+use crate::storage::store::Store;
+use crate::types::Db;
+use crate::types::rng::Rng;
+
+/// After this time a script is long, and again after each it lets the other tasks of its thread go.
+const TURN: Duration = Duration::from_millis(10);
+/// The time in which another thread takes those tasks.
+const HAND_OVER: Duration = Duration::from_micros(200);
+/// A script has escaped its budget when it has used the processor for so long for each step, and for [`ESCAPE_MIN`].
+const ESCAPE_NS_PER_STEP: u64 = 60;
+const ESCAPE_MIN: Duration = Duration::from_secs(10);
+/// FUNCTION STATS shows so many arguments, and so many bytes of each.
+const SHOWN_MAX: usize = 128;
+
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+const TOO_SLOW: &str = "ERR the script was ended: it takes far more time than script-max-steps stands for";
+const OTHER_ENGINE: &str =
+    "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
+
+/// Executes a read, a write, PUBLISH or SPUBLISH of a script.
+pub(super) type Execute<'e> =
+    dyn FnMut(&'static CommandSpec, Db, &[&[u8]], &mut Reply<'_>) -> Result<CommandOutcome, Abort> + 'e;
+
+/// The occasion of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occasion {
+    Read,
+    /// An entry that this process has proposed.
+    OwnEntry,
+    /// Any other entry.
+    Replay,
+    DryRun,
+}
+
+impl Occasion {
+    /// Whether the script's commands appear in statistics and in MONITOR.
+    fn is_counted(self) -> bool {
+        matches!(self, Self::Read | Self::OwnEntry)
+    }
+}
+
+struct Run<'r> {
+    shard: &'r Shard,
+    args: &'r [&'r [u8]],
+    occasion: Occasion,
+    execute: &'r mut Execute<'r>,
+    /// The time of the last command that the shard has executed.
+    command_ns: u64,
+    turn_began: Option<Instant>,
+    /// Once it is long: its entry in the list, and the thread's processor time at which it has escaped.
+    long: Option<(Arc<LongScript>, Duration)>,
+}
+
+impl Shard {
+    pub(super) fn run_script(
+        &self,
+        args: &[&[u8]],
+        (environment, occasion): (Environment, Occasion),
+        reply: &mut Reply<'_>,
+        execute: &mut Execute<'_>,
+    ) -> CommandResult {
+        let mut run = Run { shard: self, args, occasion, execute, command_ns: 0, turn_began: None, long: None };
+        script::run(args, environment, &mut run, reply)
+    }
+
+    /// Runs a script that only reads.
+    pub(super) fn read_script(
+        &self,
+        context: &ReadContext<'_>,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+    ) -> CommandResult {
+        let seed = || context.with_rng(Rng::next_u64);
+        let environment = Environment {
+            db: context.db,
+            now: context.now,
+            seed: seed(),
+            level: Level::in_force(),
+            shared: *context.shared,
+        };
+        self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {
+            let (rng, hits, misses, found_nothing) = (Rng::new(seed()).into(), 0.into(), 0.into(), Cell::default());
+            let context = ReadContext { db, rng, hits, misses, found_nothing, ..*context };
+            self.execute_read(spec, &context, args, reply, tally).map_err(Abort::Storage)
+        })
+    }
+
+    /// Sends the message of a script's PUBLISH or SPUBLISH.
+    pub(super) fn publish_for_script(&self, spec: &CommandSpec, args: &[&[u8]]) {
+        if matches!(spec.handler, Handler::Server(ServerCommand::Spublish)) {
+            self.pubsub.publish_sharded(args[1], args[2]);
+        } else {
+            self.pubsub.publish(args[1], args[2]);
+        }
+    }
+}
+
+/// Holds a script in the log to one engine, which its first command chooses: no entry may read one engine to change another.
+#[derive(Default)]
+pub(super) struct OneEngine(Option<EngineKind>);
+
+impl OneEngine {
+    /// The engine of a command, if that is the script's.
+    pub(super) fn admit(
+        &mut self,
+        store: &Store,
+        databases: u16,
+        (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
+    ) -> Result<EngineKind, CommandError> {
+        let placement = store.placement();
+        let used = || EngineKind::ALL.into_iter().filter(|&kind| placement.uses(kind));
+        let mut engines = smallvec::SmallVec::<[EngineKind; 8]>::new();
+        if used().count() == 1 || matches!(spec.databases, Databases::Whole(_) | Databases::All) {
+            engines.extend(used());
+        } else {
+            let keys = keys_of(spec, args)?;
+            engines.extend(keys.iter().map(|&(at, _)| placement.engine_for(db, args[at])));
+            let has_pattern = || args[2..].iter().any(|arg| arg.contains(&b'*'));
+            if keys.is_empty() || (spec.flags.has(Flags::READS_BY_PATTERN) && has_pattern()) {
+                engines.extend(placement.engines_of(db));
+            }
+            if let (Databases::Destination(of), Some(&(last, _))) = (spec.databases, keys.last()) {
+                engines.push(placement.engine_for(of(db, databases, args)?, args[last]));
+            }
+        }
+        let own = *self.0.get_or_insert(engines[0]);
+        if engines.iter().all(|&engine| engine == own) { Ok(own) } else { Err(CommandError::Static(OTHER_ENGINE)) }
+    }
+}
+
+fn processor_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+impl Run<'_> {
+    fn become_long(&self, begun: Instant) -> (Arc<LongScript>, Duration) {
+        let (invocation, request) = Invocation::split(self.args).expect("it runs");
+        let name = invocation.kind.spec().name.to_ascii_lowercase().into_bytes();
+        let shown = request[1..].iter().take(SHOWN_MAX).map(|arg| arg[..arg.len().min(SHOWN_MAX)].to_vec());
+        let script = Arc::new(LongScript {
+            shard: self.shard.id(),
+            begun,
+            request: [name].into_iter().chain(shown).collect(),
+            is_function: invocation.kind.is_function(),
+            is_logged: self.occasion != Occasion::Read,
+            is_killed: false.into(),
+        });
+        self.shard.counters.scripts.begin(&script);
+        let allowed = Duration::from_nanos(invocation.budget.steps.saturating_mul(ESCAPE_NS_PER_STEP));
+        (script, processor_time() + allowed.max(ESCAPE_MIN))
+    }
+}
+
+impl Host for Run<'_> {
+    fn execute(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> Result<CommandOutcome, Abort> {
+        let begun = self.occasion.is_counted().then(clock::instant);
+        let outcome = (self.execute)(spec, db, args, reply);
+        self.command_ns = begun.map_or(0, |begun| begun.elapsed().as_nanos() as u64);
+        outcome
+    }
+
+    fn note(&mut self, event: Event<'_>) {
+        let counters = &self.shard.counters;
+        let Some(observer) = counters.scripts.observer.get().filter(|_| self.occasion.is_counted()) else { return };
+        match event {
+            Event::Executed(spec, db, args, has_failed) => {
+                let nanos = std::mem::take(&mut self.command_ns);
+                counters.of_request(spec, args).record(nanos, has_failed, counters.tracks_latency());
+                observer.executed(spec, db, args);
+            }
+            Event::Rejected(spec) => drop(counters.of(spec).rejected.fetch_add(1, Relaxed)),
+            Event::Denied(user, denial) => observer.denied(user, denial),
+            Event::Error(text) => counters.errors.count(text),
+        }
+    }
+
+    fn poll(&mut self) -> Result<(), Abort> {
+        let began = *self.turn_began.get_or_insert_with(clock::instant);
+        if began.elapsed() < TURN {
+            return Ok(());
+        }
+        self.turn_began = None;
+        let long = self.long.take().unwrap_or_else(|| self.become_long(began));
+        let (script, escaped_at) = self.long.insert(long);
+        // A thread whose tasks were taken does not get them back.
+        block_in_place(|| std::thread::sleep(HAND_OVER));
+        if processor_time() > *escaped_at {
+            // Replicas cannot agree on a time. They can agree to leave out a command that panics.
+            assert!(!script.is_logged, "a script in the log takes far more time than its steps stand for");
+            return Err(Abort::Ended(TOO_SLOW));
+        }
+        if script.is_killed.load(Relaxed) && !script.is_logged { Err(Abort::Ended(KILLED)) } else { Ok(()) }
+    }
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        if let Some((script, _)) = &self.long {
+            self.shard.counters.scripts.end(script);
+        }
+    }
+}

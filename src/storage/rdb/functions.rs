@@ -1,0 +1,45 @@
+//! The payload of FUNCTION DUMP and FUNCTION RESTORE.
+//!
+//! ```text
+//! payload := (245 | code: string)* | version: u16 | CRC-64 of all before it: u64
+//! ```
+
+use super::file::OP_FUNCTION;
+use super::input::Input;
+use super::output::Output;
+use super::{RestoreError, VERSION, body_of, crc64};
+use crate::limits::LIBRARIES_MAX_BYTES;
+
+/// The payload with the texts of libraries.
+pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
+    let mut payload = Vec::new();
+    for text in texts {
+        payload.push(OP_FUNCTION);
+        Output::new(&mut payload, true).string(text);
+    }
+    payload.extend(VERSION.to_le_bytes());
+    payload.extend(crc64(0, &payload).to_le_bytes());
+    payload
+}
+
+/// The texts in a payload.
+///
+/// # Errors
+/// When it is damaged, or holds anything else.
+pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
+    /// So many bytes count for a text besides its own.
+    const TEXT_BYTES: usize = 512;
+    let (mut input, mut texts, mut bytes) = (Input::new(body_of(payload)?, "functions"), Vec::new(), 0);
+    while input.end().is_err() {
+        if input.u8()? != OP_FUNCTION {
+            return Err(input.error("something else than a library").into());
+        }
+        let text = input.string()?;
+        bytes += TEXT_BYTES + text.len();
+        if bytes > LIBRARIES_MAX_BYTES {
+            return Err(input.error("more code than all libraries may have").into());
+        }
+        texts.push(text.into_owned());
+    }
+    Ok(texts)
+}
