@@ -81,6 +81,11 @@ impl Tracker {
         self.options.lock().clone()
     }
 
+    /// Number of its prefixes.
+    pub fn prefix_count(&self) -> usize {
+        self.options.lock().prefixes.len()
+    }
+
     /// The keys that it hears of.
     pub fn mode(&self) -> TrackingMode {
         self.options.lock().mode

@@ -14,7 +14,7 @@ use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
 use crate::pubsub::{Inbox, Subscription, Tracker};
 use crate::shard::Mailbox;
 
-/// Bytes that a watched key or a subscription is taken to cost.
+/// Bytes that a watched key, a subscription or a tracked prefix is taken to cost.
 const NAME_BYTES: usize = 128;
 
 /// What others may see and change of a connection.
@@ -163,7 +163,10 @@ impl Client {
         let buffers = [&self.query_bytes, &self.output_bytes, &self.queued_bytes];
         let buffers: usize = buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum();
         let subscriptions: usize = Subscription::ALL.iter().map(|&kind| self.inbox.count(kind)).sum();
-        buffers + self.feed.lock().len() + (self.watched_keys.load(Ordering::Relaxed) + subscriptions) * NAME_BYTES
+        let prefixes = self.tracker.lock().as_ref().map_or(0, |tracker| tracker.prefix_count());
+        buffers
+            + self.feed.lock().len()
+            + (self.watched_keys.load(Ordering::Relaxed) + subscriptions + prefixes) * NAME_BYTES
     }
 
     /// Orders the connection to close.
