@@ -206,7 +206,7 @@ impl Host for Run<'_> {
         if began.elapsed() < TURN {
             return Ok(());
         }
-        self.turn_began = None;
+        self.turn_began = Some(clock::instant());
         let long = self.long.take().unwrap_or_else(|| self.become_long(began));
         let (script, escaped_at) = self.long.insert(long);
         // A thread whose tasks were taken does not get them back.

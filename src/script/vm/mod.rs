@@ -27,9 +27,10 @@ use heap::{Heap, Saved};
 pub(super) use stack::{GLOBALS, Lua, ORIGINAL, Raise, Returned, Standard, Type, format_number, upvalue};
 
 /// Instructions that are counted at once.
-const INSTRUCTIONS_PER_HOOK: i32 = 1000;
-/// Steps between two questions to the host.
-const STEPS_PER_POLL: u64 = 10_000;
+const INSTRUCTIONS_PER_HOOK: i32 = 100;
+/// Steps before the first question to the host, and between two. One step may take a second.
+const FIRST_POLL_STEPS: u64 = 4000;
+const STEPS_PER_POLL: u64 = 150;
 /// Steps of one allocation, besides those for its bytes.
 const ALLOCATION_STEPS: usize = 8;
 
@@ -157,7 +158,7 @@ impl Vm {
         core.heap.allow(budget.memory_bytes);
         core.steps.set(0);
         core.steps_max.set(budget.steps);
-        core.poll_at.set(STEPS_PER_POLL.min(budget.steps));
+        core.poll_at.set(FIRST_POLL_STEPS.min(budget.steps));
         core.context.set(std::ptr::from_ref(context).cast());
         let result = catch_unwind(AssertUnwindSafe(|| work(core)));
         core.heap.release();
