@@ -44,7 +44,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "server",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard", "acl", "script", "cluster",
+            "shard", "acl", "script", "cluster", "metrics",
         ],
     ),
     ("cli", &["types", "clock", "resp", "storage", "settings", "server"]),

@@ -590,7 +590,9 @@ impl<'p> Execution<'_, 'p> {
                     return Ok(());
                 }
                 self.part = part;
+                let begun = clock::instant();
                 let swept = self.expire(until, limit as usize);
+                self.shard.counters.slowlog.monitor("expire-cycle", begun.elapsed().as_nanos() as u64);
                 self.part = Part::Other;
                 swept
             }

@@ -65,9 +65,11 @@ pub(super) fn role(call: &mut Call<'_>) -> Executed {
     if let Some((own, state)) = server.cluster.as_ref().and_then(|node| Some((node.number, node.state()?))) {
         for status in server.router().shards().filter(|shard| shard.is_leader()).map(|shard| shard.status()) {
             for (node, matched) in status.matched.iter().filter(|(node, _)| **node != own) {
-                let Some(record) = state.nodes.get(node) else { continue };
+                let Some(record) = state.record_for(*node, server.tls.serves(call.session.client.local)) else {
+                    continue;
+                };
                 let lag = status.applied.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
-                *lags.entry((record.host.clone(), record.port)).or_insert(0) += lag;
+                *lags.entry((record.host, record.port)).or_insert(0) += lag;
             }
         }
     }
