@@ -15,9 +15,10 @@ IDS = ("0", "1-1", "2", "3-0", "5-*", "-", "+", "$", ">", "(1-0", f"{2**64 - 1}-
 TEXTS = ("", "*", "#", "[a", "(b", "*->a", "string*", "[^a-", "{}", "\r\n", b"\x00\xff", "x" * 70, "y" * 3000, "HYLL")
 LIBRARY = "#!lua name=a\nredis.register_function('a', function(keys, args) return {keys, args} end)"
 BY_NAME = {
-    ("group", "field", "member", "consumer", "function"): ("a", "a", "b"),
+    ("group", "field", "member", "consumer", "function", "username"): ("a", "a", "b"),
     ("id", "lastid", "last-id", "start", "end"): IDS,
     ("min", "max"): ("-", "+", "[a", "(b", 0, 1),
+    ("subcommand",): ("GETREG", "DECODE", "ENCODING", "TODENSE"),
     ("encoding",): ("u1", "u8", "u63", "i5", "i64"),
     ("rule",): ("on", "+@all", "-get", "~*", "%R~a", "&*", ">a", "(+get ~a)", "(", "+client|id", "reset"),
     ("script",): ("return {KEYS, ARGV}", "return cjson.decode(ARGV[1])", "return {cmsgpack.unpack(ARGV[1])}",
@@ -122,6 +123,8 @@ class Requests:
             words[at : at + chance.choice((0, 1, 9))] = replacement
         if name in CONNECTING:
             words[:2] = HOST, self.closed_port
+        if name in ("keyrange", "keycount") and chance.random() < 0.7:
+            words[:2] = "[btree.", f"(btree.{chance.choice(TYPES)}"
         if name == "client|pause":
             words[:1] = [1]
         return [*name.split("|"), *words]
