@@ -16,7 +16,7 @@ TEXTS = ("", "*", "#", "[a", "(b", "*->a", "string*", "[^a-", "{}", "\r\n", b"\x
 LIBRARY = "#!lua name=a\nredis.register_function('a', function(keys, args) return {keys, args} end)"
 BY_NAME = {
     ("group", "field", "member", "consumer", "function", "username"): ("a", "a", "b"),
-    ("id", "lastid", "last-id", "start", "end"): IDS,
+    ("id", "lastid", "last-id", "start", "end"): (0, 1, 2, 3, 20, ">") * 3 + IDS,
     ("min", "max"): ("-", "+", "[a", "(b", 0, 1),
     ("subcommand",): ("GETREG", "DECODE", "ENCODING", "TODENSE"),
     ("encoding",): ("u1", "u8", "u63", "i5", "i64"),
