@@ -98,6 +98,7 @@ test-servers:
 	$(step) "redis's own tests, engines on disk" redis-tests/run --engine disk $(STORED_UNITS)
 	$(step) "differential" $(MAKE) differential COMMANDS=200000
 	$(step) "client libraries" tests/clients/run
+	$(step) "queues, locks, caches and chats" tests/clients/programs
 	$(step) "scripts: language and sandbox" tests/scripts/language
 	$(step) "crash loop" tests/crash/run --rounds 3
 	$(step) "full disk" tests/crash/disk_full
@@ -169,6 +170,11 @@ redis-tests: setup build ## Redis's own test suite (ENGINE=hash|lsm|btree|all UN
 .PHONY: clients
 clients: setup build ## smoke tests with redis-py, ioredis and node-redis
 	tests/clients/run --engine $(if $(filter all,$(ENGINE)),hash,$(ENGINE)) $(ARGS)
+
+.PHONY: programs
+programs: setup build ## BullMQ, Celery, RQ, Sidekiq, Django and others on clusters that lose a node
+	tests/clients/programs --cluster $(ARGS)
+	tests/clients/programs --cluster --shards 4 $(ARGS)
 
 .PHONY: crash
 crash: setup build ## the long crash loop (CRASH_ROUNDS=50), losses of power (POWER_ROUNDS=100, as root) and the full disk

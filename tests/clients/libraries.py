@@ -10,11 +10,28 @@ from harness import alone
 
 PYTHON_PACKAGES = {"redis": "8.1.0"}
 NODE_PACKAGES = {"ioredis": "5.9.2", "redis": "5.12.1"}
+PYTHON_PROGRAMS = {
+    "celery": "5.7.0",
+    "channels": "4.3.2",
+    "channels-redis": "4.3.0",
+    "django": "5.2.20",
+    "kombu": "5.7.0",
+    "limits": "5.8.0",
+    "redis": "8.2.1",
+    "rq": "3.1.0",
+}
+NODE_PROGRAMS = {
+    "@socket.io/redis-adapter": "8.3.0",
+    "bullmq": "6.9.0",
+    "ioredis": "6.2.0",
+    "socket.io": "4.8.4",
+    "socket.io-client": "4.8.4",
+}
 
 
-def install_python(place: Path) -> str:
+def install_python(place: Path, packages: dict = PYTHON_PACKAGES) -> str:
     """A virtual environment with the Python packages; returns its interpreter."""
-    wanted = " ".join(f"{name}=={version}" for name, version in PYTHON_PACKAGES.items())
+    wanted = " ".join(f"{name}=={version}" for name, version in packages.items())
     stamp, python = place / ".installed", str(place / "bin" / "python")
     with alone("clients"):
         if not stamp.exists() or stamp.read_text() != wanted:
@@ -24,9 +41,9 @@ def install_python(place: Path) -> str:
     return python
 
 
-def install_node(place: Path) -> Path:
+def install_node(place: Path, packages: dict = NODE_PACKAGES) -> Path:
     """A folder with the Node packages; returns their node_modules."""
-    wanted = json.dumps({"private": True, "dependencies": NODE_PACKAGES})
+    wanted = json.dumps({"private": True, "dependencies": packages})
     stamp = place / ".installed"
     with alone("clients"):
         if not stamp.exists() or stamp.read_text() != wanted:

@@ -44,6 +44,12 @@ def fill(source, keys: int):
         execute(client, [("SET", "large", random.randbytes(600_000)), ("XGROUP", "CREATE", "jobs", "g", 0, "MKSTREAM")])
 
 
+def load_library(source, name: str) -> bool:
+    """Returns whether the source knows functions."""
+    code = f"#!lua name={name}\nredis.register_function('{name}', function() return '{name}' end)"
+    return source.call("COMMAND", "INFO", "FUNCTION") != [None] and bool(source.call("FUNCTION", "LOAD", code))
+
+
 class Writes(threading.Thread):
     """Writes to a source. Most leave other data when they are executed twice or not at all."""
 

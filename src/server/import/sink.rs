@@ -15,6 +15,7 @@ use crate::cluster::router::{Args, NO_SHARDS, Route};
 use crate::command::{CommandSpec, Flags, Handler, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
+use crate::server::commands::scripts::LibraryChange;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
@@ -24,6 +25,7 @@ use crate::types::{Db, ReadPolicy};
 const ATTEMPTS_MAX: usize = 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
+const UNKNOWN: &str = "ERR outcome unknown";
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
 
@@ -35,8 +37,12 @@ pub(super) struct Sink<'s> {
     server: &'s Arc<Server>,
 }
 
+/// The fault that follows from an error of a write.
 fn refused(args: &[&[u8]], why: &str) -> Fault {
     const SHOWN_BYTES: usize = 64;
+    if [UNKNOWN, "CLUSTERDOWN", "TRYAGAIN"].iter().any(|passing| why.starts_with(passing)) {
+        return Fault::CopyAgain(why.to_owned());
+    }
     let shown = args.iter().take(2).map(|arg| arg[..arg.len().min(SHOWN_BYTES)].escape_ascii().to_string());
     Fault::Stop(format!("the source's {} cannot be executed here: {why}", shown.collect::<Vec<_>>().join(" ")))
 }
@@ -71,6 +77,10 @@ impl<'s> Sink<'s> {
         let mut parts = vec![Part::new(); router.len()];
         for (db, args) in &chunk.writes {
             let args: Args<'_> = args.iter().map(Vec::as_slice).collect();
+            if args[0] == b"FUNCTION" {
+                self.change_libraries(&args).await?;
+                continue;
+            }
             let known = find(args[0]).filter(|spec| spec.arity.accepts(args.len()));
             let Some(spec) = known.filter(|spec| matches!(spec.handler, Handler::Write(_))) else {
                 return Err(refused(&args, "kvorum has no such write"));
@@ -102,6 +112,19 @@ impl<'s> Sink<'s> {
         Ok(())
     }
 
+    /// Executes FUNCTION. Every master of a cluster sends the same change, so a repeated one is no error.
+    async fn change_libraries(&self, args: &[&[u8]]) -> Result<(), Fault> {
+        let mut change = LibraryChange::parse(self.server, args).map_err(|error| refused(args, &error))?;
+        if let LibraryChange::Load { replaces, .. } | LibraryChange::Restore { replaces, .. } = &mut change {
+            *replaces = true;
+        }
+        let changing = self.server.change_libraries(|libraries| match &change {
+            LibraryChange::Delete(name) if libraries.get(name).is_none() => Ok(()),
+            _ => change.apply(libraries),
+        });
+        changing.await.map_err(|error| refused(args, &error))
+    }
+
     /// Executes the parts side by side, and empties them.
     async fn submit(&self, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
         let mut executing = Vec::new();
@@ -123,15 +146,12 @@ impl<'s> Sink<'s> {
                 .zip(&part)
                 .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
             let Some((error, args)) = failed else { return Ok(()) };
-            let is_unknown = error.starts_with("ERR outcome unknown");
             // The commands of a copy may be executed twice, those of a stream may not.
-            if error == NO_LEADER || (is_unknown && is_copy) {
-                tokio::time::sleep(ATTEMPT_PAUSE).await;
-            } else if is_unknown || error.starts_with("CLUSTERDOWN") || error.starts_with("TRYAGAIN") {
-                return Err(Fault::CopyAgain(error.into_owned()));
-            } else {
+            let may_repeat = error == NO_LEADER || (is_copy && error.starts_with(UNKNOWN));
+            if !may_repeat {
                 return Err(refused(args, &error));
             }
+            tokio::time::sleep(ATTEMPT_PAUSE).await;
         }
         Err(Fault::CopyAgain(NO_LEADER.to_owned()))
     }

@@ -4,6 +4,7 @@ use super::source::{Fault, Position, Write};
 use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS, TRANSACTION_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::storage::rdb::file::translate_payload;
+use crate::storage::rdb::{payload, value_of};
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs};
 
@@ -70,6 +71,11 @@ impl Decoder {
                     args[3] = translate_payload(&args[3]).map_err(|error| damaged(&error))?;
                     args.push("REPLACE".into());
                     writes.push((*db, with_absolute_expiry(args, now)));
+                }
+                b"FUNCTION" if args.len() > 2 && args[1].eq_ignore_ascii_case(b"restore") => {
+                    // Only the version in its footer may be too new.
+                    args[2] = payload(value_of(&args[2]).unwrap_or_default());
+                    writes.push((*db, args));
                 }
                 _ => writes.push((*db, with_absolute_expiry(args, now))),
             }
