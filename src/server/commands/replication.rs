@@ -47,6 +47,7 @@ pub(super) fn replicaof(call: &mut Call<'_>) -> Executed {
 
 /// `ROLE`: the replicas of a node are the followers of the shards that it leads. Offsets count log entries.
 pub(super) fn role(call: &mut Call<'_>) -> Executed {
+    let is_tls = call.server.tls.serves(call.session.client.local);
     let (server, mut reply) = (call.server, call.reply());
     if let Some(status) = server.import_status() {
         reply.array(5);
@@ -65,7 +66,7 @@ pub(super) fn role(call: &mut Call<'_>) -> Executed {
     if let Some((own, state)) = server.cluster.as_ref().and_then(|node| Some((node.number, node.state()?))) {
         for status in server.router().shards().filter(|shard| shard.is_leader()).map(|shard| shard.status()) {
             for (node, matched) in status.matched.iter().filter(|(node, _)| **node != own) {
-                let Some(record) = state.record_for(*node, server.tls.serves(call.session.client.local)) else {
+                let Some(record) = state.record_for(*node, is_tls) else {
                     continue;
                 };
                 let lag = status.applied.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
