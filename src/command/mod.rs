@@ -56,4 +56,4 @@ pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,
     ServerCommand, Shards, Subcommand, find_subcommand,
 };
-pub use table::{find, member_argument};
+pub use table::{find, looked_up_arguments};

@@ -139,14 +139,16 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     None
 }
 
-/// Which argument is a field or member, in commands that look one up. For reading ahead: what is wrong here costs a vain look.
+/// The likely positions of a request's key, and of its field or member. For reading ahead: a wrong guess costs a vain look.
 ///
 /// It compares names itself: asking the table would cost every pipelined GET and SET a second look-up.
 #[inline]
-pub fn member_argument(name: &[u8]) -> usize {
-    let has_score =
-        matches!(name.len(), 4 | 7) && (name.eq_ignore_ascii_case(b"zadd") || name.eq_ignore_ascii_case(b"zincrby"));
-    if has_score { 3 } else { 2 }
+pub fn looked_up_arguments(name: &[u8]) -> (usize, usize) {
+    match name.first_chunk().map(|start| start.map(|letter| letter.to_ascii_lowercase())).as_ref() {
+        Some(b"zadd" | b"zinc") => (1, 3),
+        Some(b"eval" | b"fcal") => (3, 4),
+        _ => (1, 2),
+    }
 }
 
 /// All commands, family by family.

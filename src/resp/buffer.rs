@@ -268,6 +268,9 @@ impl ReplyBuffer {
     /// copied.
     pub fn into_vec(mut self) -> Vec<u8> {
         debug_assert_eq!(self.sent, 0, "these are bytes on their way elsewhere");
+        if self.closed.chunks.is_empty() {
+            return self.open;
+        }
         self.closed.close(&mut self.open);
         if self.closed.chunks.len() == 1 {
             return self.closed.pop().unwrap_or_default();

@@ -69,10 +69,12 @@ impl<'c> Commands<'c> {
     pub(super) fn call(&mut self, spec: Option<&'static CommandSpec>, args: &[&[u8]]) -> Result<Vec<u8>, Abort> {
         /// Where exactly a buffer cuts a reply must not matter.
         const SLACK_BYTES: usize = 16 << 20;
+        const TYPICAL_BYTES: usize = 256;
         let max_bytes = self.invocation.budget.memory_bytes;
         let mut buffer = ReplyBuffer::default();
         buffer.limit(max_bytes.saturating_add(SLACK_BYTES));
         *buffer.open() = std::mem::take(&mut self.spare);
+        buffer.open().reserve(TYPICAL_BYTES);
         let reply = &mut buffer.reply(self.protocol);
         let known = spec.filter(|spec| spec.level <= self.environment.level).ok_or(UNKNOWN);
         let outcome = match known.and_then(|spec| self.check(spec, args).map(|()| spec)) {

@@ -304,7 +304,7 @@ impl<'p> Execution<'_, 'p> {
     /// Executes an entry whose clients wait on this node.
     fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
         let Proposal { batches, ops, local, answers, notifications, messages, .. } = proposal;
-        let mut local = Records::over(local);
+        let mut local = Commands::new(Records::over(local));
         let (mut args, mut local_args) = (Vec::new(), Vec::new());
         let mut ops = ops.iter();
         let mut failure = None;
@@ -374,7 +374,7 @@ impl<'p> Execution<'_, 'p> {
         &mut self,
         op: Op,
         batch: &Submitted,
-        local: &mut Records<'l>,
+        local: &mut Commands<'l>,
         args: &mut Vec<&'p [u8]>,
         local_args: &mut Vec<&'l [u8]>,
         replies: &mut ReplyBuffer,
@@ -386,7 +386,7 @@ impl<'p> Execution<'_, 'p> {
                 (spec, self.write(spec, db, args, &mut replies.reply(batch.protocol)), args)
             }
             Op::Read { spec, db } => {
-                local.next(local_args)?;
+                local.next(self.store, local_args)?;
                 let reply = &mut replies.reply(batch.protocol);
                 (spec, self.read(spec, db, local_args, batch.touch, reply), local_args)
             }

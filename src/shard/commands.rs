@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::log_entry::{Record, Records};
-use crate::command::member_argument;
+use crate::command::looked_up_arguments;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp, StorageResult};
@@ -15,7 +15,7 @@ struct Prefetched<'p> {
     db: Db,
     /// Where its arguments end.
     end: usize,
-    /// Its first argument, with the slot of that as a key.
+    /// Its likely key, with the slot of that.
     first: Option<(&'p [u8], Slot)>,
 }
 
@@ -58,7 +58,7 @@ impl<'p> Commands<'p> {
         Ok(Some(Record::Command { db }))
     }
 
-    /// The first argument of the last command, with the slot of that as a key: it was computed to read ahead.
+    /// The likely key of the last command, with the slot of that: it was computed to read ahead.
     #[inline]
     pub(super) fn first_argument(&self) -> Option<(&'p [u8], Slot)> {
         self.prefetched[self.taken.checked_sub(1)?].first
@@ -72,8 +72,9 @@ impl<'p> Commands<'p> {
             match self.records.next(&mut self.scratch)? {
                 Some(Record::Command { db }) => {
                     let mut first = None;
-                    if let Some(&key) = self.scratch.get(1) {
-                        let member = self.scratch.get(member_argument(self.scratch[0])).copied();
+                    let (key, member) = looked_up_arguments(self.scratch.first().copied().unwrap_or_default());
+                    if let Some(&key) = self.scratch.get(key) {
+                        let member = self.scratch.get(member).copied();
                         let at = Address::new(db, key);
                         first = Some((key, at.slot));
                         look_ups.push(LookUp { at, member });

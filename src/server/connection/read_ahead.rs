@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::command::member_argument;
+use crate::command::looked_up_arguments;
 use crate::limits::ARGUMENTS_KEPT_MAX;
 
 /// The parsed requests of a connection, as ranges of its input.
@@ -66,8 +66,8 @@ impl ReadAhead {
             let start = if request == 0 { 0 } else { self.ends[request - 1] };
             let ranges = &self.ranges[start..self.ends[request]];
             let argument = |index: usize| ranges.get(index).map(|range| &input[range.clone()]);
-            let name = argument(0)?;
-            Some((argument(1)?, argument(member_argument(name))))
+            let (key, member) = looked_up_arguments(argument(0)?);
+            Some((argument(key)?, argument(member)))
         })
     }
 }

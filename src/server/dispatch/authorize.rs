@@ -101,7 +101,7 @@ impl Dispatcher<'_> {
             for queued in &transaction.commands {
                 permissions.check(queued.spec, db, &queued.borrowed())?;
                 if matches!(queued.spec.handler, Handler::Server(ServerCommand::Select)) {
-                    db = selected(&queued.args, self.server.shared().databases).unwrap_or(db);
+                    db = selected(&queued.borrowed(), self.server.shared().databases).unwrap_or(db);
                 }
             }
         }

@@ -98,7 +98,8 @@ impl<'s> Dispatcher<'s> {
         name: Option<&[u8]>,
         look_ups: impl Iterator<Item = (&'k [u8], Option<&'k [u8]>)>,
     ) {
-        let reads = name.and_then(find).is_some_and(|spec| matches!(spec.handler, Handler::Read(_)));
+        let reads =
+            name.and_then(find).is_some_and(|it| matches!(it.handler, Handler::Read(_)) || it.flags.has(Flags::SCRIPT));
         if !reads || self.router.is_empty() || self.server.counters.scripts.any_long() {
             return;
         }

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use crate::cluster::forward;
 use crate::cluster::merge::{Part, error_of_write, merge};
 use crate::cluster::node::ClusterNode;
-use crate::cluster::router::{Router, Split};
+use crate::cluster::router::{Args, Router, Split};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandSpec, Handler};
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
@@ -246,7 +246,7 @@ impl PendingBatches {
     }
 
     /// Adds a transaction.
-    pub fn push_transaction(&mut self, position: usize, commands: &[(&'static CommandSpec, Db, Vec<&[u8]>)]) {
+    pub fn push_transaction(&mut self, position: usize, commands: &[(&'static CommandSpec, Db, Args<'_>)]) {
         let index = match self.find(position) {
             Some(index) => index,
             None => {

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::dispatcher::{Dispatcher, Outcome};
 use super::pending::PendingBatches;
-use super::transaction::Transaction;
+use super::transaction::{Queued, Transaction};
 use crate::cluster::router::{Route, Router};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find, find_subcommand, split_keys};
@@ -179,7 +179,8 @@ impl Server {
     pub(super) fn prepare_scripts(&self, whose: (&Router, &Session), transaction: &mut Transaction) -> Vec<Prepared> {
         let mut all = Vec::new();
         for queued in &mut transaction.commands {
-            if let (Handler::Server(ServerCommand::Script), [_, name, text]) = (queued.spec.handler, &queued.args[..])
+            if let Handler::Server(ServerCommand::Script) = queued.spec.handler
+                && let [_, name, text] = queued.borrowed()[..]
                 && name.eq_ignore_ascii_case(b"load")
             {
                 // An EVALSHA behind it needs it now. The command answers in its turn.
@@ -189,19 +190,22 @@ impl Server {
                 continue;
             }
             let sent = queued.borrowed();
-            match self.prepare_script(whose, queued.spec, &sent) {
+            let invoked = match self.prepare_script(whose, queued.spec, &sent) {
                 Ok(prepared) => {
                     // The transaction is planned already.
                     let prepared = Prepared { spec: queued.spec, ..prepared };
-                    let request = prepared.request(&sent).iter().map(|arg| arg.to_vec()).collect();
-                    queued.args = request;
+                    let invoked = Queued::new(queued.spec, &prepared.request(&sent));
                     all.push(prepared);
+                    invoked
                 }
                 Err(error) => {
                     let (kind, text) = (Kind::of(queued.spec), error.to_string());
-                    queued.args.push(Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode());
+                    let refusal = Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode();
+                    Queued::new(queued.spec, &[&sent[..], &[&refusal]].concat())
                 }
-            }
+            };
+            drop(sent);
+            *queued = invoked;
         }
         all
     }

@@ -146,7 +146,7 @@ impl Dispatcher<'_> {
             if matches!(spec.handler, Handler::Server(ServerCommand::Select)) {
                 transaction.selected = selected(args, self.server.shared().databases).or(transaction.selected);
             }
-            transaction.commands.push(Queued { spec, args: args.iter().map(|arg| arg.to_vec()).collect() });
+            transaction.commands.push(Queued::new(spec, args));
             session.note_transaction();
         }
         Self::answer(session, batches, out, |reply| reply.simple("QUEUED"))
@@ -310,15 +310,14 @@ impl Dispatcher<'_> {
     }
 
     fn plan(&self, session: &Session, transaction: &Transaction) -> Result<Plan, CommandError> {
-        let shared_databases = self.server.shared().databases;
         let (mut db, mut slot): (Db, Option<Slot>) = (session.db, None);
-        let (mut databases, mut mixed, mut writes) = (Vec::new(), false, false);
-        for Queued { spec, args } in &transaction.commands {
+        let (mut databases, mut mixed, mut writes) = (Vec::with_capacity(transaction.commands.len()), false, false);
+        for queued @ Queued { spec, .. } in &transaction.commands {
             match spec.handler {
                 Handler::Server(command) => {
                     mixed = true;
                     if command == ServerCommand::Select {
-                        db = selected(args, shared_databases).unwrap_or(db);
+                        db = selected(&queued.borrowed(), self.server.shared().databases).unwrap_or(db);
                     }
                     continue;
                 }
@@ -327,7 +326,7 @@ impl Dispatcher<'_> {
             }
             databases.push(db);
             if self.router.len() > 1 {
-                let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+                let args = queued.borrowed();
                 for (index, _) in keys_of(spec, &args).unwrap_or_default() {
                     if *slot.get_or_insert_with(|| slot_of(args[index])) != slot_of(args[index]) {
                         return Err(CommandError::Static(CROSS_SLOT));
@@ -389,7 +388,8 @@ impl Dispatcher<'_> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         let Some(transaction) = &session.transaction else { return Outcome::Done };
-        if transaction.commands.iter().any(|queued| self.server.pause_concerns_request(queued.spec, &queued.args)) {
+        let mut concerned = transaction.commands.iter().filter(|queued| self.server.pause_concerns(queued.spec));
+        if concerned.any(|queued| self.server.pause_concerns_request(queued.spec, &queued.borrowed())) {
             return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
         let planned = if transaction.aborted { Err(ABORTED) } else { self.plan(session, transaction) };
@@ -418,7 +418,7 @@ impl Dispatcher<'_> {
         let _scripts = self.server.prepare_scripts((self.router, session), &mut transaction);
         if joins {
             let mut databases = plan.databases.iter();
-            let commands: Vec<(&'static CommandSpec, Db, Vec<&[u8]>)> = transaction
+            let commands: Vec<_> = transaction
                 .commands
                 .iter()
                 .zip(&mut databases)

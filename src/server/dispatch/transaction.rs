@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use crate::cluster::ask;
+use crate::cluster::router::Args;
 use crate::command::{CommandSpec, database};
 use crate::server::Server;
 use crate::server::connection::session::Session;
@@ -15,20 +17,24 @@ use crate::types::{Db, ReadPolicy, ShardId, Slot};
 /// A command that waits for EXEC.
 pub(in crate::server) struct Queued {
     pub(in crate::server) spec: &'static CommandSpec,
-    pub(super) args: Vec<Vec<u8>>,
+    /// Its arguments, one after the other.
+    bytes: Vec<u8>,
+    lengths: SmallVec<[usize; 4]>,
 }
 
 impl Queued {
-    /// Bytes that it takes to keep a command.
-    pub(super) fn cost(args: &[&[u8]]) -> usize {
-        /// The smallest piece of memory that an allocator gives.
-        const PIECE_BYTES: usize = 16;
-        let strings: usize = args.iter().map(|arg| arg.len().next_multiple_of(PIECE_BYTES)).sum();
-        size_of::<Self>() + args.len() * size_of::<Vec<u8>>() + strings
+    pub(super) fn new(spec: &'static CommandSpec, args: &[&[u8]]) -> Self {
+        Self { spec, bytes: args.concat(), lengths: args.iter().map(|arg| arg.len()).collect() }
     }
 
-    pub(in crate::server) fn borrowed(&self) -> Vec<&[u8]> {
-        self.args.iter().map(Vec::as_slice).collect()
+    /// Bytes that it takes to keep a command and to borrow its arguments.
+    pub(super) fn cost(args: &[&[u8]]) -> usize {
+        size_of::<Self>() + args.iter().map(|arg| arg.len() + size_of::<(usize, &[u8])>()).sum::<usize>()
+    }
+
+    pub(in crate::server) fn borrowed(&self) -> Args<'_> {
+        let mut rest = &self.bytes[..];
+        self.lengths.iter().map(|&length| rest.split_off(..length).expect("the lengths add up")).collect()
     }
 }
 
@@ -92,7 +98,9 @@ impl WatchList {
 impl Session {
     /// Begins a transaction.
     pub(super) fn begin_transaction(&mut self) {
-        self.transaction = Some(Box::default());
+        const TYPICAL_COMMANDS: usize = 8;
+        let commands = Vec::with_capacity(TYPICAL_COMMANDS);
+        self.transaction = Some(Box::new(Transaction { commands, ..Transaction::default() }));
         self.note_transaction();
     }
 
