@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood
-//!          read policy u8 | with flag 128, texts of scripts: count varint | for each: length varint, bytes
+//!          read policy u8 | with flag 64, texts of scripts: count varint | for each: length varint, bytes
 //!          commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
 //!          length varint, records of the writes | length varint, records of the reads
 //!          with flag 128: the client's tracker u64
@@ -60,7 +60,7 @@ const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
 const FLAG_WORK: u8 = 4;
-const FLAG_TEXTS: u8 = 128;
+const FLAG_TEXTS: u8 = 64;
 /// Where it has the texts.
 const TEXTS_AT: usize = 4;
 const FLAG_TRACKER: u8 = 128;
