@@ -3,12 +3,11 @@
 
     benches/pubsub/run.py [--scale 1.0]
 
-A message counts when all subscribers have it. This program reads the sockets and may be the bottleneck, so the table also
+A message counts when all subscribers have it. This program reads their sockets and may be the bottleneck, so the table also
 has the server's CPU time for a command.
 """
 
 import argparse
-import random
 import resource
 import select
 import subprocess
@@ -45,6 +44,12 @@ def receive(clients, bytes_each: int):
                     poll.unregister(descriptor)
 
 
+def benchmark(server, pipeline: int, commands: int, rest: str) -> subprocess.Popen:
+    """Starts redis-benchmark."""
+    options = f"-p {server.port} -c {CONNECTIONS} -P {pipeline} -n {commands} -q {rest}"
+    return start_process(["redis-benchmark", *options.split()], stdout=subprocess.DEVNULL)
+
+
 def publish(subscribers: int):
     def prepare(server, pipeline: int, commands: int):
         clients = [server.client() for _ in range(subscribers)]
@@ -52,10 +57,9 @@ def publish(subscribers: int):
             client.call("SUBSCRIBE", "channel")
 
         def run():
-            options = f"-p {server.port} -c {CONNECTIONS} -P {pipeline} -n {commands} -q PUBLISH channel {VALUE}"
-            process = start_process(["redis-benchmark", *options.split()], stdout=subprocess.DEVNULL)
+            process = benchmark(server, pipeline, commands, f"PUBLISH channel {VALUE}")
             receive(clients, commands * len(Client.encode(["message", "channel", VALUE])))
-            process.kill()
+            assert process.wait() == 0
 
         return run
 
@@ -63,19 +67,11 @@ def publish(subscribers: int):
 
 
 def tracked_get(server, pipeline: int, commands: int):
-    clients, keys = [server.client() for _ in range(CONNECTIONS)], range(min(KEYS, commands))
-    clients[0].call("MSET", *(part for key in keys for part in (f"key:{key}", VALUE)))
-    for client in clients:
-        client.call("HELLO", 3)
-        client.call("CLIENT", "TRACKING", "ON")
-    gets, chance = [Client.encode(["GET", f"key:{key}"]) for key in keys], random.Random(1)
-    requests = [b"".join(chance.choices(gets, k=pipeline)) for _ in range(commands // pipeline)]
+    keys = min(KEYS, commands)
+    server.call("MSET", *(part for key in range(keys) for part in (f"key:{key:012}", VALUE)))
 
     def run():
-        while requests:
-            for client in clients:
-                client.send(requests.pop())
-            receive(clients, pipeline * len(f"${len(VALUE)}\r\n{VALUE}\r\n"))
+        assert benchmark(server, pipeline, commands, f"-3 --enable-tracking -r {keys} -t get").wait() == 0
 
     return run
 
@@ -85,7 +81,7 @@ CASES = [
     ("PUBLISH, 1 subscriber", publish(1), {1: 150_000, 16: 1_200_000}),
     ("PUBLISH, 100 subscribers", publish(100), {1: 40_000, 16: 120_000}),
     ("PUBLISH, 1,000 subscribers", publish(1000), {1: 5_000, 16: 12_000}),
-    ("GET with tracking", tracked_get, {1: 120_000, 16: 800_000}),
+    ("GET with tracking", tracked_get, {1: 120_000, 16: 2_000_000}),
 ]
 
 
