@@ -614,6 +614,7 @@ impl<'p> Execution<'_, 'p> {
             }
             Record::Keyspaces { list } => self.begin_change(list),
             Record::Transfer { db, engines, key, expires_at, object } => {
+                self.shard.invalidations.note_expired(self.store, self.header.now, db, key);
                 self.transfer(Address::new(db, key), engines, expires_at, object)
             }
             Record::Reached { position } => {

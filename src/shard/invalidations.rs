@@ -10,10 +10,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 
 use super::Shard;
-use super::key_events::{KeyBefore, KeyEvent, KeySubscriber, is_there};
+use super::key_events::{KeyEvent, KeySubscriber};
 use crate::command::{CommandSpec, Databases};
 use crate::pubsub::{PubSub, TrackerId};
 use crate::storage::store::Store;
+use crate::storage::{Address, Kind};
 use crate::types::{Db, UnixMs};
 
 /// Changed keys that are not reported yet. Only the state machine uses it.
@@ -49,15 +50,23 @@ impl Invalidations {
         }
     }
 
-    /// Reports the expired keys among those of a write. The write may remove them without counting a change, and then no
-    /// sweep finds them.
-    pub(super) fn note_expired(&self, store: &Store, keys: &[KeyBefore]) {
-        for KeyBefore { db, key, .. } in keys.iter().filter(|key| !key.was_there && self.any()) {
-            if is_there(store, UnixMs(i64::MIN), *db, key) {
-                self.pubsub.tracking.invalidate(TrackerId::NONE, &[key]);
-            }
+    /// Reports a key that is about to be written or moved, if it or one of its fields waits for the sweep. The write may
+    /// remove those without counting a change, and then no sweep finds them.
+    pub(super) fn note_expired(&self, store: &Store, now: UnixMs, db: Db, key: &[u8]) {
+        if self.any() && waits_for_sweep(store, now, Address::new(db, key)) {
+            self.pubsub.tracking.invalidate(TrackerId::NONE, &[key]);
         }
     }
+}
+
+fn waits_for_sweep(store: &Store, now: UnixMs, at: Address<'_>) -> bool {
+    let engine = store.engine(at.db, at.key);
+    let Ok(Some(meta)) = engine.meta(at, UnixMs(i64::MIN)) else { return false };
+    let has_due_fields = || match engine.hash(at, now) {
+        Ok(Some(hash)) => hash.has_due_fields(),
+        Ok(None) | Err(_) => true,
+    };
+    meta.expires_at.is_some_and(|expiry| expiry < now) || (meta.kind == Kind::Hash && has_due_fields())
 }
 
 impl KeySubscriber for Invalidations {

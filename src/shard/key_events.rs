@@ -109,7 +109,7 @@ impl Shard {
             ChangedKeys::All => self.wanted_keys(&|_| true),
         };
         let before: Vec<_> = keys.into_iter().map(|(db, key)| KeyBefore::new(store, now, db, key)).collect();
-        self.invalidations.note_expired(store, &before);
+        before.iter().for_each(|it| self.invalidations.note_expired(store, now, it.db, &it.key));
         before
     }
 

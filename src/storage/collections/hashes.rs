@@ -56,6 +56,14 @@ impl<'a> HashRead<'a> {
         }
     }
 
+    /// Is true if a field has expired and waits for the sweep.
+    pub fn has_due_fields(&self) -> bool {
+        match self {
+            Self::Native(hash) => hash.has_due_fields(),
+            Self::Rows(hash) => hash.has_due_fields(),
+        }
+    }
+
     /// The whole hash; `None` when all its fields have expired.
     pub(in crate::storage) fn object(&self) -> StorageResult<Option<Object>> {
         let mut fields = Vec::with_capacity(usize::try_from(self.len()).unwrap_or(0));

@@ -235,7 +235,7 @@ impl<'a> HashFields<'a> {
     /// Number of fields that have not expired.
     pub fn live_len(&self) -> u64 {
         match self.form {
-            Form::Large(hash) if hash.first_expiry().is_some_and(|at| self.now > at) => {
+            Form::Large(hash) if self.has_due_fields() => {
                 hash.records().iter().filter(|blob| !Record::of(blob).is_expired(self.now)).count() as u64
             }
             _ => self.len(),
@@ -265,6 +265,11 @@ impl<'a> HashFields<'a> {
     /// Whether any field has an expiry.
     pub fn has_expiries(&self) -> bool {
         matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some())
+    }
+
+    /// Is true if a field has expired and waits for the sweep.
+    pub fn has_due_fields(&self) -> bool {
+        matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some_and(|at| self.now > at))
     }
 
     /// Visits the fields in order until `visit` wants no more.

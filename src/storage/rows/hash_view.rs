@@ -105,6 +105,11 @@ impl<'a> RowHash<'a> {
         self.times.is_some_and(|times| times.count > 0)
     }
 
+    /// Is true if a field has expired and waits for the sweep.
+    pub fn has_due_fields(&self) -> bool {
+        self.due.is_some()
+    }
+
     /// Whether a field is there, expired or not.
     ///
     /// # Errors
