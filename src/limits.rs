@@ -136,6 +136,12 @@ pub const PEER_QUEUE_MAX_BYTES: usize = 32 * 1024 * 1024;
 pub const PEER_CHUNK_BYTES: usize = 256 * 1024;
 /// How long a node that does not answer is offered the same messages. Then all that wait for it are dropped.
 pub const PUBLISH_RETRY_MAX: Duration = Duration::from_secs(10);
+/// How long a node may rely on the slots in which another has subscribers. SSUBSCRIBE waits so long for a silent node.
+pub const SLOT_LEASE: Duration = Duration::from_secs(2);
+/// Nodes that one PUBSUB asks at a time.
+pub const PUBSUB_QUESTIONS_IN_FLIGHT_MAX: usize = 64;
+/// Bytes of the keys that a node remembers for client-side caching. Beyond them, random ones are invalidated.
+pub const TRACKED_KEYS_MAX_BYTES: usize = 128 * 1024 * 1024;
 /// How long a node may hear nothing from a shard's leader before it empties the caches of its clients.
 pub const TRACKING_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Prefixes that one client may track. Each changed key is compared with all of them.

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -88,7 +89,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let records = if number == asked {
                     timeout(HEARTBEAT, queue.next()).await.unwrap_or_default()
                 } else {
-                    Vec::new()
+                    Bytes::new()
                 };
                 Ok(answer(number, &led_shards(&node), records))
             })
@@ -117,15 +118,16 @@ fn led_shards(node: &ClusterNode) -> Vec<(ShardId, u64)> {
     terms.filter(|(shard, _)| shard.is_leader() && shard.leads()).map(|(shard, term)| (shard.id(), term)).collect()
 }
 
-fn answer(feed: u64, led: &[(ShardId, u64)], records: Vec<u8>) -> Body {
+fn answer(feed: u64, led: &[(ShardId, u64)], records: Bytes) -> Body {
     let mut bytes = feed.to_le_bytes().to_vec();
     push_varint(&mut bytes, led.len() as u64);
     for (shard, term) in led {
         bytes.extend_from_slice(&shard.0.to_le_bytes());
         bytes.extend_from_slice(&term.to_le_bytes());
     }
-    bytes.extend(records);
-    bytes.into()
+    let mut body = Body::from(bytes);
+    body.push(records);
+    body
 }
 
 /// The way by which this node hears of a shard.
@@ -143,8 +145,8 @@ struct Listener {
 }
 
 impl Listener {
-    /// Notes the shards that a feed covers. Answers whether all shards are covered.
-    fn hear(&self, feed: u64, led: &[(ShardId, u64)]) -> bool {
+    /// Notes the shards that a feed covers.
+    fn hear(&self, feed: u64, led: &[(ShardId, u64)]) {
         let (tracking, heard_at) = (&self.node.factory.pubsub.tracking, clock::instant());
         let mut sources = self.sources.lock();
         let mut has_gap = false;
@@ -154,13 +156,20 @@ impl Listener {
         }
         if has_gap {
             tracking.invalidate_all_here();
+            drop(sources);
+            if self.hears_all() {
+                tracking.is_listening.send_replace(true);
+            }
         }
+    }
+
+    /// Is true if the leaders of all shards were heard lately.
+    fn hears_all(&self) -> bool {
+        let (sources, now) = (self.sources.lock(), clock::instant());
         let is_heard = |shard: &ShardId| {
-            sources.get(shard).is_some_and(|source| heard_at.duration_since(source.heard_at) < TRACKING_SILENCE_MAX)
+            sources.get(shard).is_some_and(|source| now.duration_since(source.heard_at) < TRACKING_SILENCE_MAX)
         };
-        let hears_all = self.node.state().is_some_and(|state| state.shards.keys().all(is_heard));
-        tracking.hears_all_leaders.send_if_modified(|before| std::mem::replace(before, hears_all) != hears_all);
-        hears_all
+        self.node.state().is_some_and(|state| state.shards.keys().all(is_heard))
     }
 
     /// Takes in an answer, and returns the number of its feed.
@@ -204,12 +213,17 @@ async fn listen(node: &Arc<ClusterNode>) {
             peers.entry(peer).or_insert_with(|| tasks.spawn(Arc::clone(&listener).read_feed(peer)));
         }
         peers.extract_if(.., |peer, _| !state.nodes.contains_key(peer)).for_each(|(_, task)| task.abort());
-        if !listener.hear(0, &led_shards(node)) && emptied_at.elapsed() >= TRACKING_SILENCE_MAX {
-            emptied_at = clock::instant();
-            tracking.invalidate_all_here();
+        listener.hear(0, &led_shards(node));
+        if emptied_at.elapsed() >= TRACKING_SILENCE_MAX {
+            if !listener.hears_all() {
+                emptied_at = clock::instant();
+                tracking.invalidate_all_here();
+            }
+            // A shard without a leader must not hold up every new client.
+            tracking.is_listening.send_replace(true);
         }
         sleep(HEARTBEAT).await;
     }
     tasks.shutdown().await;
-    tracking.hears_all_leaders.send_replace(false);
+    tracking.is_listening.send_replace(false);
 }

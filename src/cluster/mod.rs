@@ -20,6 +20,7 @@
 //! | [`remote_wait`] | clients that wait at a shard's leader on another node |
 //! | `observer` | who is there and who leads, for this node and for the log |
 //! | [`ask`] | small questions between nodes, and changes of the metadata |
+//! | `subscriptions` | who subscribes on other nodes; `publishing` carries messages there, `invalidations` changed keys |
 //! | `clocks` | what time it is |
 //! | [`replication`] | the hold of a live import; the counts of WAIT |
 //! | `levels` | one feature level for all nodes |
@@ -84,6 +85,7 @@ pub mod start;
 pub mod state;
 pub mod status;
 pub mod subscriber;
+mod subscriptions;
 mod surplus;
 mod survey;
 pub mod users;

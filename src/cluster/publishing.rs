@@ -12,18 +12,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::node::ClusterNode;
 use super::services;
-use crate::bus::{Body, Bus, Class, Incoming};
+use crate::bus::{Body, Class, Incoming};
 use crate::clock;
 use crate::codec::{DecodeError, Reader};
 use crate::level::Level;
 use crate::limits::PUBLISH_RETRY_MAX;
-use crate::pubsub::{PeerQueue, PubSub};
+use crate::pubsub::{Peer, PubSub};
 use crate::types::NodeId;
 
 /// The pause before a chunk is repeated.
@@ -75,37 +74,39 @@ async fn follow_peers(node: Arc<ClusterNode>) {
             None => joined.await,
         }
     };
-    let mut peers: BTreeMap<NodeId, (Arc<PeerQueue>, JoinHandle<()>)> = BTreeMap::new();
+    let mut peers: BTreeMap<NodeId, (Arc<Peer>, JoinHandle<()>)> = BTreeMap::new();
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         peers.extract_if(.., |peer, _| !state.nodes.contains_key(peer)).for_each(|(_, (_, task))| task.abort());
-        for &peer in state.nodes.keys().filter(|&&peer| peer != node.number) {
-            peers.entry(peer).or_insert_with(|| {
-                let queue = Arc::<PeerQueue>::default();
-                let sending = send_forever(Arc::clone(&node.bus), node.process, peer, Arc::clone(&queue));
-                (queue, node.bus.runtime().spawn(sending))
+        for &id in state.nodes.keys().filter(|&&id| id != node.number) {
+            peers.entry(id).or_insert_with(|| {
+                let peer = Arc::<Peer>::default();
+                let sending = send_forever(Arc::clone(&node), id, Arc::clone(&peer));
+                (peer, node.bus.runtime().spawn(sending))
             });
         }
-        node.factory.pubsub.set_peers(peers.values().map(|(queue, _)| Arc::clone(queue)).collect());
+        node.factory.pubsub.set_peers(peers.iter().map(|(&id, (peer, _))| (id, Arc::clone(peer))).collect());
         if states.changed().await.is_err() {
             return;
         }
     }
 }
 
-async fn send_forever(bus: Arc<Bus>, process: u64, peer: NodeId, queue: Arc<PeerQueue>) {
+async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
+    let (bus, queue) = (&node.bus, &peer.queue);
     let mut quiet_until = clock::instant();
     for number in 0..u64::MAX {
-        let records = Bytes::from(queue.next().await);
+        let records = queue.next().await;
         if !Level::MEMBERSHIP.is_in_force() {
             continue;
         }
-        let head = [process.to_le_bytes(), number.to_le_bytes()].concat();
+        let head = [node.process.to_le_bytes(), number.to_le_bytes()].concat();
         let begun = clock::instant();
         loop {
             let mut body = Body::from(head.clone());
             body.push(records.clone());
-            if bus.call(&peer.into(), Class::Forward, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await.is_ok() {
+            if bus.call(&id.into(), Class::Forward, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await.is_ok() {
+                peer.slot_lease.renew(node.request_slot_lease(id)).await;
                 break;
             }
             if begun.elapsed() >= PUBLISH_RETRY_MAX {
@@ -116,7 +117,7 @@ async fn send_forever(bus: Arc<Bus>, process: u64, peer: NodeId, queue: Arc<Peer
         }
         if begun >= quiet_until && queue.take_dropped() {
             quiet_until = begun + WARNING_PAUSE;
-            tracing::warn!(node = peer.0, "a node is away or too slow: its subscribers have missed messages");
+            tracing::warn!(node = id.0, "a node is away or too slow: its subscribers have missed messages");
         }
     }
 }

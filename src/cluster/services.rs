@@ -24,6 +24,12 @@ pub(super) const MEMBERSHIP: u8 = SERVICE_FIRST_FREE + 8;
 pub(super) const IDENTIFY: u8 = SERVICE_FIRST_FREE + 9;
 /// Messages for subscribers; see `publishing`.
 pub(super) const PUBLISH: u8 = SERVICE_FIRST_FREE + 10;
+/// How many subscribers have you? See `subscriptions`.
+pub(super) const COUNT_SUBSCRIBERS: u8 = SERVICE_FIRST_FREE + 20;
+/// In which slots have you subscribers? See `subscriptions`.
+pub(super) const GRANT_SLOT_LEASE: u8 = SERVICE_FIRST_FREE + 21;
+/// I have subscribers in more slots now.
+pub(super) const REVOKE_SLOT_LEASE: u8 = SERVICE_FIRST_FREE + 22;
 /// Which keys have changed? See `invalidations`.
 pub(super) const INVALIDATIONS: u8 = SERVICE_FIRST_FREE + 11;
 /// Obey the newest users; see `users`.

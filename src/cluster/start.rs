@@ -14,7 +14,7 @@ use super::shard_factory::ShardFactory;
 use super::subscriber::Subscriber;
 use super::{
     addresses, ask, clocks, controller, coordinator, evictor, forward, invalidations, join, membership, observer,
-    publishing, recovery, remote_wait, reports, scripts, surplus,
+    publishing, recovery, remote_wait, reports, scripts, subscriptions, surplus,
 };
 use crate::bus::{Bus, BusOptions};
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
@@ -78,6 +78,7 @@ impl ClusterNode {
         join::serve(self);
         forward::serve(self);
         evictor::serve(self);
+        subscriptions::serve(self);
         publishing::serve(self);
         invalidations::serve(self);
         remote_wait::serve(self);

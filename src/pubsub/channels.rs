@@ -9,16 +9,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bincode::{Decode, Encode};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
+use super::slot_leases::{GrantedLeases, HeldLease};
 use super::tracking::Tracking;
-use crate::codec::{DecodeError, Reader, push_sized};
+use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized};
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
 use crate::resp::{Protocol, Reply};
+use crate::types::NodeId;
 use crate::types::glob::Pattern;
+use crate::types::slot::slot_of;
 
 /// The subscriptions of all clients of the process.
 #[derive(Default)]
@@ -26,13 +31,36 @@ pub struct PubSub {
     state: Mutex<State>,
     /// The clients that cache keys.
     pub tracking: Tracking,
+    /// The slots of the shard channels, as other nodes know them.
+    pub slot_leases: GrantedLeases,
 }
+
+/// Another node as a receiver of messages.
+#[derive(Default)]
+pub struct Peer {
+    /// The messages that wait for it.
+    pub queue: PeerQueue,
+    /// The slots in which it has subscribers.
+    pub slot_lease: HeldLease,
+}
+
+/// The channels or patterns that PUBSUB asks about.
+#[derive(Encode, Decode)]
+pub enum Selection {
+    /// Those with these names.
+    Named(Vec<Vec<u8>>),
+    /// Those whose names match a pattern.
+    Matching(Vec<u8>),
+}
+
+/// Channels or patterns that have subscribers, with the number of those.
+pub type SubscriberCounts = BTreeMap<Vec<u8>, usize>;
 
 #[derive(Default)]
 struct State {
     /// By kind of subscription.
     topics: [HashMap<Vec<u8>, Topic>; 3],
-    peers: Vec<Arc<PeerQueue>>,
+    peers: BTreeMap<NodeId, Arc<Peer>>,
     /// The hard output limit of subscribers; 0 for none.
     limit_bytes: usize,
     /// Room for the push that is being delivered.
@@ -69,9 +97,16 @@ impl PubSub {
         Ok(())
     }
 
-    /// Replaces the queues to the other nodes.
-    pub fn set_peers(&self, peers: Vec<Arc<PeerQueue>>) {
+    /// Replaces the other nodes.
+    pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
         self.state.lock().peers = peers;
+    }
+
+    /// Sends a node the messages of all slots again.
+    pub fn give_up_lease_of(&self, peer: NodeId) {
+        if let Some(peer) = self.state.lock().peers.get(&peer) {
+            peer.slot_lease.revoke();
+        }
     }
 
     /// Sets the bytes of messages at which an inbox overflows; 0 for [`INBOX_MAX_BYTES`].
@@ -81,22 +116,28 @@ impl PubSub {
 
     /// Adds a subscription. `confirm` is called when the inbox counts it, and before the first message can arrive.
     pub fn subscribe(&self, inbox: &Arc<Inbox>, kind: Subscription, name: &[u8], confirm: impl FnOnce()) {
-        inbox.change(kind, |names| names.insert(name.to_vec()));
+        inbox.add(kind, name);
         confirm();
         let pattern = (kind == Subscription::Pattern).then(|| Box::new(Pattern::new(name, false)));
         let new = Topic { pattern, subscribers: BTreeMap::new() };
         let topics = &mut self.state.lock().topics[kind as usize];
+        if kind == Subscription::ShardChannel && !topics.contains_key(name) {
+            self.slot_leases.add_channel(slot_of(name));
+        }
         topics.entry(name.to_vec()).or_insert(new).subscribers.insert(inbox.id, Arc::clone(inbox));
     }
 
     /// Removes a subscription, if the client has it. No message of it arrives afterwards.
     pub fn unsubscribe(&self, inbox: &Inbox, kind: Subscription, name: &[u8]) {
-        inbox.change(kind, |names| names.remove(name));
+        inbox.remove(kind, name);
         let topics = &mut self.state.lock().topics[kind as usize];
         let Some(topic) = topics.get_mut(name) else { return };
         topic.subscribers.remove(&inbox.id);
         if topic.subscribers.is_empty() {
             topics.remove(name);
+            if kind == Subscription::ShardChannel {
+                self.slot_leases.remove_channel(slot_of(name));
+            }
             // Each message walks the table of patterns, with its empty places.
             topics.shrink_to(4 * topics.len());
         }
@@ -109,11 +150,6 @@ impl PubSub {
         }
     }
 
-    /// The channels or patterns that have subscribers.
-    pub fn names(&self, kind: Subscription) -> Vec<Vec<u8>> {
-        self.state.lock().topics[kind as usize].keys().cloned().collect()
-    }
-
     /// Number of channels or patterns that have subscribers.
     pub fn count(&self, kind: Subscription) -> usize {
         self.state.lock().topics[kind as usize].len()
@@ -124,21 +160,36 @@ impl PubSub {
         self.state.lock().topics.iter().any(|topics| !topics.is_empty())
     }
 
-    /// Number of subscribers of a channel or pattern.
-    pub fn subscribers(&self, kind: Subscription, name: &[u8]) -> usize {
-        self.state.lock().topics[kind as usize].get(name).map_or(0, |topic| topic.subscribers.len())
+    /// Counts this node's subscribers.
+    pub fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
+        let count = |(name, topic): (&Vec<u8>, &Topic)| (name.clone(), topic.subscribers.len());
+        match selection {
+            Selection::Named(names) => {
+                let find = |name| self.state.lock().topics[kind as usize].get_key_value::<Vec<u8>>(name).map(count);
+                names.iter().filter_map(find).collect()
+            }
+            Selection::Matching(pattern) => {
+                // Publishers do not wait for the matching.
+                let all: Vec<_> = self.state.lock().topics[kind as usize].iter().map(count).collect();
+                let pattern = Pattern::new(pattern, false);
+                all.into_iter().filter(|(name, _)| pattern.matches(name)).collect()
+            }
+        }
     }
 }
 
 impl State {
     fn publish(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
-        for peer in &self.peers {
-            peer.push(|records| {
-                records.push(is_sharded.into());
-                push_sized(records, channel);
-                push_sized(records, message);
-            });
-        }
+        let sharded = (is_sharded && !self.peers.is_empty()).then(|| (slot_of(channel), Instant::now()));
+        let peers = self.peers.values();
+        let peers = peers.filter(|peer| sharded.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
+        PeerQueue::push_to_all(peers.map(|peer| &peer.queue), || {
+            let mut record = Vec::with_capacity(1 + 2 * VARINT_MAX_BYTES + channel.len() + message.len());
+            record.push(is_sharded.into());
+            push_sized(&mut record, channel);
+            push_sized(&mut record, message);
+            record
+        });
         self.deliver(is_sharded, channel, message)
     }
 

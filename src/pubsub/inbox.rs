@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+use bincode::{Decode, Encode};
 use parking_lot::Mutex;
 
 use crate::limits::INBOX_MAX_BYTES;
@@ -14,7 +15,7 @@ use crate::resp::{Protocol, Reply};
 const FIRST_ROOM_BYTES: usize = 1024;
 
 /// The kinds of subscription. Each has its own names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Subscription {
     /// `SUBSCRIBE`
     Channel,
@@ -44,6 +45,7 @@ pub struct Inbox {
     is_closed: AtomicBool,
     /// By kind of subscription.
     names: Mutex<[BTreeSet<Vec<u8>>; 3]>,
+    names_bytes: AtomicUsize,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -64,6 +66,7 @@ impl Inbox {
             is_subscribed: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             names: Mutex::default(),
+            names_bytes: AtomicUsize::new(0),
             wake: Box::new(wake),
         })
     }
@@ -151,11 +154,25 @@ impl Inbox {
         self.names.lock()[kind as usize].len()
     }
 
-    /// Changes the client's own list of subscriptions.
-    pub(super) fn change<T>(&self, kind: Subscription, change: impl FnOnce(&mut BTreeSet<Vec<u8>>) -> T) -> T {
+    /// Bytes of the names of its subscriptions, and of the pushes that wait.
+    pub fn memory_bytes(&self) -> usize {
+        self.names_bytes.load(Relaxed) + self.state.lock().bytes.len()
+    }
+
+    /// Adds a name to the client's own list of subscriptions.
+    pub(super) fn add(&self, kind: Subscription, name: &[u8]) {
+        if self.names.lock()[kind as usize].insert(name.to_vec()) {
+            self.names_bytes.fetch_add(name.len(), Relaxed);
+            self.is_subscribed.store(true, Relaxed);
+        }
+    }
+
+    /// Removes a name from that list.
+    pub(super) fn remove(&self, kind: Subscription, name: &[u8]) {
         let mut names = self.names.lock();
-        let result = change(&mut names[kind as usize]);
-        self.is_subscribed.store(names.iter().any(|names| !names.is_empty()), Relaxed);
-        result
+        if names[kind as usize].remove(name) {
+            self.names_bytes.fetch_sub(name.len(), Relaxed);
+            self.is_subscribed.store(names.iter().any(|names| !names.is_empty()), Relaxed);
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A publisher encodes a message once and appends it to the [`Inbox`] of each subscriber. The subscriber's connection sends
 //! all that has gathered there with one write. The publisher also appends the message to a [`PeerQueue`] for each other
-//! node, which the cluster layer empties.
+//! node, which the cluster layer empties. `slot_leases` leaves out the nodes that have no use for a shard channel.
 //!
 //! # Invariants
 //! - Nothing here waits for a socket or locks a store. So the state machine may publish.
@@ -12,12 +12,14 @@
 mod channels;
 mod inbox;
 mod peer_queue;
+mod slot_leases;
 mod tracked_keys;
 mod tracker;
 mod tracking;
 
-pub use channels::PubSub;
+pub use channels::{Peer, PubSub, Selection, SubscriberCounts};
 pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
+pub use slot_leases::{GrantedLeases, HeldLease, SlotBits};
 pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions};
 pub use tracking::{Tracking, TrackingCounts};

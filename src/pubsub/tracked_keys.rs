@@ -28,6 +28,7 @@ pub(super) struct TrackedKeys {
     table: HashTable<TrackedKey>,
     hasher: DefaultHashBuilder,
     readers: usize,
+    key_bytes: usize,
     /// Counts the random choices, and is the seed of the next.
     draws: u64,
 }
@@ -36,6 +37,11 @@ impl TrackedKeys {
     /// Number of keys.
     pub(super) fn len(&self) -> usize {
         self.table.len()
+    }
+
+    /// Bytes of all keys.
+    pub(super) fn key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     /// Number of pairs of a key and a reader.
@@ -51,7 +57,10 @@ impl TrackedKeys {
     pub(super) fn insert(&mut self, key: &[u8], reader: KeyReader, is_on: impl Fn(TrackerId) -> bool) {
         let hash = |key: &[u8]| self.hasher.hash_one(key);
         let entry = self.table.entry(hash(key), |other| *other.key == *key, |other| hash(&other.key));
-        let new = || TrackedKey { key: SmallVec::from_slice(key), readers: SmallVec::new() };
+        let new = || {
+            self.key_bytes += key.len();
+            TrackedKey { key: SmallVec::from_slice(key), readers: SmallVec::new() }
+        };
         let readers = &mut entry.or_insert_with(new).into_mut().readers;
         if readers.binary_search_by_key(&reader.tracker, |other| other.tracker).is_ok() {
             return;
@@ -75,6 +84,7 @@ impl TrackedKeys {
         readers.retain(|reader| stays(*reader));
         self.readers += readers.len();
         if readers.is_empty() {
+            self.key_bytes -= key.len();
             entry.remove();
         }
     }
@@ -92,6 +102,7 @@ impl TrackedKeys {
             if let Ok(entry) = self.table.get_bucket_entry(bucket as usize) {
                 let (removed, _) = entry.remove();
                 self.readers -= removed.readers.len();
+                self.key_bytes -= removed.key.len();
                 return Some(removed);
             }
         }

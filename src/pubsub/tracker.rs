@@ -81,9 +81,10 @@ impl Tracker {
         self.options.lock().clone()
     }
 
-    /// Number of its prefixes.
-    pub fn prefix_count(&self) -> usize {
-        self.options.lock().prefixes.len()
+    /// Number of its prefixes, and their bytes.
+    pub fn prefix_sizes(&self) -> (usize, usize) {
+        let prefixes = &self.options.lock().prefixes;
+        (prefixes.len(), prefixes.iter().map(Vec::len).sum())
     }
 
     /// The keys that it hears of.

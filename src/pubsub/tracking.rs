@@ -22,7 +22,8 @@ use super::inbox::Inbox;
 use super::peer_queue::PeerQueue;
 use super::tracked_keys::{KeyReader, TrackedKeys};
 use super::tracker::{Tracker, TrackerId, TrackingOptions};
-use crate::codec::{DecodeError, Reader, push_sized, push_varint};
+use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
+use crate::limits::TRACKED_KEYS_MAX_BYTES;
 
 /// The trackers of the process and their keys.
 #[derive(Default)]
@@ -31,8 +32,8 @@ pub struct Tracking {
     is_wanted: AtomicBool,
     /// Signalled for each new tracker.
     pub demand: Notify,
-    /// Is true while this node of a cluster hears from the leaders of all shards.
-    pub hears_all_leaders: watch::Sender<bool>,
+    /// Is true once this node of a cluster has heard from the leaders of all shards, or has given up waiting for them.
+    pub is_listening: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -88,10 +89,9 @@ impl Tracking {
                 state.prefixes.remove(prefix);
             }
         }
-        if state.trackers.is_empty() {
-            state.keys = TrackedKeys::default();
-        }
+        let _freed_without_the_lock = state.trackers.is_empty().then(|| std::mem::take(&mut state.keys));
         self.note_demand(&state);
+        drop(state);
     }
 
     /// Replaces the feeds of the other nodes.
@@ -115,8 +115,8 @@ impl Tracking {
     /// Notes keys that a client is about to read.
     pub fn note_read<'k>(&self, tracker: &Tracker, keys: impl Iterator<Item = &'k [u8]>) {
         let reader = KeyReader { tracker: tracker.id, writes: tracker.writes.load(Relaxed) };
-        let state = &mut *self.state.lock();
         for key in keys {
+            let state = &mut *self.state.lock();
             state.keys.insert(key, reader, |id| state.trackers.contains_key(&id));
             state.evict();
         }
@@ -139,14 +139,15 @@ impl Tracking {
     /// Tells the trackers of all nodes that keys have changed.
     pub fn invalidate(&self, writer: TrackerId, keys: &[&[u8]]) {
         let mut state = self.state.lock();
-        for feed in &state.feeds {
-            feed.push(|records| {
-                records.push(1);
-                records.extend_from_slice(&writer.0.to_le_bytes());
-                push_varint(records, keys.len() as u64);
-                keys.iter().for_each(|key| push_sized(records, key));
-            });
-        }
+        PeerQueue::push_to_all(state.feeds.iter().map(Arc::as_ref), || {
+            let keys_bytes: usize = keys.iter().map(|key| VARINT_MAX_BYTES + key.len()).sum();
+            let mut record = Vec::with_capacity(1 + size_of::<u64>() + VARINT_MAX_BYTES + keys_bytes);
+            record.push(1);
+            record.extend_from_slice(&writer.0.to_le_bytes());
+            push_varint(&mut record, keys.len() as u64);
+            keys.iter().for_each(|key| push_sized(&mut record, key));
+            record
+        });
         if let Some(writer) = state.trackers.get(&writer) {
             writer.holds_pushes.store(true, Relaxed);
         }
@@ -155,7 +156,7 @@ impl Tracking {
 
     /// Tells the trackers of all nodes that any key may have changed.
     pub fn invalidate_all(&self) {
-        self.state.lock().feeds.iter().for_each(|feed| feed.push(|records| records.push(0)));
+        PeerQueue::push_to_all(self.state.lock().feeds.iter().map(Arc::as_ref), || vec![0]);
         self.invalidate_all_here();
     }
 
@@ -224,10 +225,9 @@ impl State {
         }
     }
 
-    /// Invalidates keys until the table is within its limit.
+    /// Invalidates keys until the table is within its limits.
     fn evict(&mut self) {
-        while self.keys_max > 0
-            && self.keys.len() > self.keys_max
+        while ((self.keys_max > 0 && self.keys.len() > self.keys_max) || self.keys.key_bytes() > TRACKED_KEYS_MAX_BYTES)
             && let Some(evicted) = self.keys.remove_any()
         {
             let trackers = evicted.readers.iter().filter_map(|reader| self.trackers.get(&reader.tracker));

@@ -117,7 +117,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.0",
         group: Group::Pubsub,
         arity: Arity::at_least(2),
-        summary: "Looks at the subscriptions of this node's clients.",
+        summary: "Looks at the subscriptions of clients.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {

@@ -115,10 +115,10 @@ fn turn_on(call: &mut Call<'_>, options: TrackingOptions) -> Executed {
         tracker.has_begun.store(true, Relaxed);
         return call.ok();
     }
-    let mut hears_all = tracking.hears_all_leaders.subscribe();
+    let mut is_listening = tracking.is_listening.subscribe();
     Ok(Some(Box::pin(async move {
         // Each leader that is first heard after the reply costs the client its cache.
-        let _ = tokio::time::timeout(TRACKING_SILENCE_MAX, hears_all.wait_for(|hears_all| *hears_all)).await;
+        let _ = tokio::time::timeout(TRACKING_SILENCE_MAX, is_listening.wait_for(|is| *is)).await;
         tracker.has_begun.store(true, Relaxed);
         late_ok()
     })))

@@ -1,11 +1,12 @@
 //! The commands that subscribe and publish, and `PUBSUB`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::call::{Call, DONE, Executed};
 use crate::pubsub::Subscription::{self, Channel, Pattern, ShardChannel};
+use crate::pubsub::{Selection, SubscriberCounts};
 use crate::resp::Reply;
-use crate::types::glob;
 
 /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
 pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
@@ -15,7 +16,12 @@ pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     }
     call.session.is_subscribed = true;
     call.server.check_again(&call.session.client, call.session.user_generation);
-    DONE
+    let Some(node) = server.cluster.clone().filter(|_| kind == ShardChannel) else { return DONE };
+    // The confirmations stay in the inbox meanwhile.
+    Ok(Some(Box::pin(async move {
+        node.revoke_outdated_slot_leases().await;
+        Vec::new().into()
+    })))
 }
 
 /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
@@ -72,7 +78,7 @@ pub(super) fn pubsub(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "CHANNELS" if call.args.len() <= 3 => channels(call, Channel),
         "HELP" => call.help("PUBSUB"),
-        "NUMPAT" => call.integer(call.server.pubsub.count(Pattern) as i64),
+        "NUMPAT" => numpat(call),
         "NUMSUB" => numsub(call, Channel),
         "SHARDCHANNELS" if call.args.len() <= 3 => channels(call, ShardChannel),
         "SHARDNUMSUB" => numsub(call, ShardChannel),
@@ -81,24 +87,45 @@ pub(super) fn pubsub(call: &mut Call<'_>) -> Executed {
 }
 
 fn channels(call: &mut Call<'_>, kind: Subscription) -> Executed {
-    let mut names = call.server.pubsub.names(kind);
-    if let Some(pattern) = call.args.get(2) {
-        let pattern = glob::Pattern::new(pattern, false);
-        names.retain(|name| pattern.matches(name));
-    }
-    let mut reply = call.reply();
-    reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name));
-    DONE
+    let pattern = call.args.get(2).copied().unwrap_or(b"*");
+    with_subscribers(call, kind, Selection::Matching(pattern.to_vec()), |reply, counts| {
+        reply.array(counts.len());
+        counts.keys().for_each(|name| reply.bulk(name));
+    })
+}
+
+fn numpat(call: &mut Call<'_>) -> Executed {
+    let all = Selection::Matching(b"*".to_vec());
+    with_subscribers(call, Pattern, all, |reply, counts| reply.integer(counts.len() as i64))
 }
 
 fn numsub(call: &mut Call<'_>, kind: Subscription) -> Executed {
-    let (server, names) = (call.server, &call.args[2..]);
-    let mut reply = call.reply();
-    reply.array(2 * names.len());
-    for name in names {
-        reply.bulk(name);
-        reply.integer(server.pubsub.subscribers(kind, name) as i64);
-    }
-    DONE
+    let names: Vec<_> = call.args[2..].iter().map(|name| name.to_vec()).collect();
+    with_subscribers(call, kind, Selection::Named(names.clone()), move |reply, counts| {
+        reply.array(2 * names.len());
+        for name in &names {
+            reply.bulk(name);
+            reply.integer(counts.get(name).map_or(0, |&count| count as i64));
+        }
+    })
+}
+
+/// Answers from the subscribers of all nodes. Clients that are redirected ask every node, so they get this one's alone.
+fn with_subscribers(
+    call: &mut Call<'_>,
+    kind: Subscription,
+    selection: Selection,
+    answer: impl FnOnce(&mut Reply<'_>, &SubscriberCounts) + Send + 'static,
+) -> Executed {
+    let (server, protocol) = (call.server, call.session.protocol);
+    let Some(node) = server.cluster.clone().filter(|_| !server.limits.redirects.load(Relaxed)) else {
+        answer(&mut call.reply(), &server.pubsub.subscribers(kind, &selection));
+        return DONE;
+    };
+    Ok(Some(Box::pin(async move {
+        let counts = node.subscribers(kind, &selection).await;
+        let mut bytes = Vec::new();
+        answer(&mut Reply::new(&mut bytes, protocol), &counts);
+        bytes.into()
+    })))
 }

@@ -163,8 +163,10 @@ impl Client {
         let buffers = [&self.query_bytes, &self.output_bytes, &self.queued_bytes];
         let buffers: usize = buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum();
         let subscriptions: usize = Subscription::ALL.iter().map(|&kind| self.inbox.count(kind)).sum();
-        let prefixes = self.tracker.lock().as_ref().map_or(0, |tracker| tracker.prefix_count());
+        let (prefixes, prefix_bytes) = self.tracker.lock().as_ref().map_or((0, 0), |tracker| tracker.prefix_sizes());
         buffers
+            + self.inbox.memory_bytes()
+            + prefix_bytes
             + self.feed.lock().len()
             + (self.watched_keys.load(Ordering::Relaxed) + subscriptions + prefixes) * NAME_BYTES
     }
