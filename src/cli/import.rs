@@ -244,13 +244,18 @@ impl Import {
     fn library(&mut self, text: &[u8]) -> Result<(), AdminError> {
         self.finish()?;
         let replace: &[&[u8]] = if self.replace { &[b"REPLACE"] } else { &[] };
-        match self.node.call(&[&[b"FUNCTION", &b"LOAD"[..]], replace, &[text]].concat())? {
-            // The files of all nodes of a cluster have the same libraries.
-            Reply::Error(error) if !self.node.libraries()?.iter().any(|other| other == text) => {
-                self.tally.fail(text, &error)
+        match self.node.call(&[&[b"FUNCTION", &b"LOAD"[..]], replace, &[text]].concat()) {
+            Ok(_) => {}
+            Err(AdminError::Refused { message, .. }) if verdict(&message, false) == Verdict::Failed => {
+                // The files of all nodes of a cluster have the same libraries.
+                if !self.node.libraries()?.iter().any(|other| other == text) {
+                    self.tally.fail(text, &message);
+                    return Ok(());
+                }
             }
-            _ => self.tally.functions += 1,
+            Err(error) => return Err(error),
         }
+        self.tally.functions += 1;
         Ok(())
     }
 

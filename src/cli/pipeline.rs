@@ -38,13 +38,14 @@ pub(super) struct Pipeline {
 impl Pipeline {
     /// The texts of the node's libraries of functions.
     pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>, AdminError> {
-        match self.call(&[b"FUNCTION", b"DUMP"])? {
-            Reply::Bytes(payload) => {
+        match self.call(&[b"FUNCTION", b"DUMP"]) {
+            Ok(Reply::Bytes(payload)) => {
                 crate::storage::rdb::functions::restore(&payload).map_err(|error| self.strange(&error.to_string()))
             }
-            Reply::Error(error) if !error.starts_with("ERR") => Err(self.strange(&error)),
-            // A server that does not know the command has none.
-            _ => Ok(Vec::new()),
+            Ok(_) => Err(self.strange("FUNCTION DUMP gave no string")),
+            // A server that does not know the command, or not at its feature level, has none.
+            Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => Ok(Vec::new()),
+            Err(error) => Err(error),
         }
     }
 
