@@ -50,7 +50,7 @@ impl<'c> Commands<'c> {
         permissions: Option<Arc<Permissions>>,
         keys: &[&[u8]],
     ) -> Self {
-        let slot = keys.first().filter(|_| !environment.shared.one_shard).map(|key| slot_of(key));
+        let slot = keys.first().filter(|_| !invocation.may_cross_slots).map(|key| slot_of(key));
         let (protocol, has_written, last_error, spare) = (Protocol::Resp2, false, None, Vec::new());
         Self { host, protocol, invocation, environment, permissions, slot, has_written, last_error, spare }
     }
@@ -147,7 +147,7 @@ impl<'c> Commands<'c> {
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             )));
         }
-        if self.environment.shared.one_shard || matches!(spec.handler, Handler::Server(_)) {
+        if self.invocation.may_cross_slots || matches!(spec.handler, Handler::Server(_)) {
             return Ok(());
         }
         let keys = keys_of(spec, args)?;

@@ -6,7 +6,7 @@
 //! ```text
 //! invocation = kind u8 | flags u8 | source: 32 bytes | function | steps | memory_bytes | user | rules | refusal
 //! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO
-//! flags      = 1 read-only | 2 over maxmemory | 4 DEBUG is allowed
+//! flags      = 1 read-only | 2 over maxmemory | 4 DEBUG is allowed | 8 keys of any slot
 //! function, steps, memory_bytes = varint
 //! user, rules, refusal = length varint | bytes
 //! ```
@@ -69,6 +69,8 @@ pub struct Invocation<'a> {
     pub is_over_memory: bool,
     /// `DEBUG SET-DISABLE-DENY-SCRIPTS` is on.
     pub may_debug: bool,
+    /// The shard has all keys, and the script may use them.
+    pub may_cross_slots: bool,
     /// The text.
     pub source: SourceId,
     /// The number of the function in its library, from 1.
@@ -86,7 +88,10 @@ pub struct Invocation<'a> {
 impl<'a> Invocation<'a> {
     /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let flags = u8::from(self.is_read_only) | u8::from(self.is_over_memory) << 1 | u8::from(self.may_debug) << 2;
+        let flags = u8::from(self.is_read_only)
+            | u8::from(self.is_over_memory) << 1
+            | u8::from(self.may_debug) << 2
+            | u8::from(self.may_cross_slots) << 3;
         let mut out = Vec::with_capacity(64);
         out.extend([self.kind.0, flags]);
         out.extend(self.source);
@@ -115,6 +120,7 @@ impl<'a> Invocation<'a> {
             is_read_only: flags & 1 != 0,
             is_over_memory: flags & 2 != 0,
             may_debug: flags & 4 != 0,
+            may_cross_slots: flags & 8 != 0,
             source: reader.array()?,
             function: reader.varint()? as usize,
             budget: Budget { steps: reader.varint()?, memory_bytes: reader.varint()? as usize },
