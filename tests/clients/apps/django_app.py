@@ -2,20 +2,14 @@
 
 import asyncio
 
-from channels.layers import channel_layers
+from channels_redis.core import RedisChannelLayer
+from channels_redis.pubsub import RedisPubSubChannelLayer
 from django.conf import settings
 from django.core.cache import cache
-from steps import TAG, URL, run
+from steps import OTHER_URL, TAG, URL, run
 
-CONFIG = {"hosts": [{"address": URL, "socket_timeout": None}], "prefix": f"{TAG}asgi"}
 CACHE = {"LOCATION": URL, "KEY_PREFIX": TAG, "OPTIONS": {"socket_timeout": None}}
-settings.configure(
-    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", **CACHE}},
-    CHANNEL_LAYERS={
-        "queues": {"BACKEND": "channels_redis.core.RedisChannelLayer", "CONFIG": CONFIG},
-        "pubsub": {"BACKEND": "channels_redis.pubsub.RedisPubSubChannelLayer", "CONFIG": CONFIG},
-    },
-)
+settings.configure(CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", **CACHE}})
 loop, stored = asyncio.new_event_loop(), {}
 
 
@@ -50,10 +44,16 @@ async def close():
         await layer.flush()
 
 
-layers = {name: [channel_layers.make_backend(name) for _ in range(2)] for name in settings.CHANNEL_LAYERS}
+layers = {
+    name: [layer(hosts=[{"address": url, "socket_timeout": None}], prefix=f"{TAG}asgi") for url in (URL, OTHER_URL)]
+    for name, layer in {"queues": RedisChannelLayer, "pubsub": RedisPubSubChannelLayer}.items()
+}
+if TAG:
+    # One of its scripts has its keys in ARGV, so it needs a single shard.
+    del layers["queues"]
 steps = run(step)
 assert cache.get_many(stored) == stored
 cache.delete_many(stored)
 assert not cache.get_many(stored)
 loop.run_until_complete(close())
-print(f"{len(stored)} values cached, {steps} messages to groups on each layer")
+print(f"{len(stored)} values cached, {steps} messages to groups by {' and '.join(layers)}")

@@ -6,13 +6,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 from redis import Redis, ResponseError
 from redis.exceptions import LockNotOwnedError
-from steps import URL, run
+from steps import OTHER_URL, TAG, URL, run
 
 inside = threading.Lock()
 
 
-def contend(token: str) -> int:
-    lock = Redis.from_url(URL, socket_timeout=None).lock("lock", timeout=600, sleep=0.005)
+def contend(token: str, url: str) -> int:
+    lock = Redis.from_url(url, socket_timeout=None).lock(f"{TAG}lock", timeout=600, sleep=0.005)
 
     def step(_):
         try:
@@ -33,4 +33,4 @@ def contend(token: str) -> int:
 
 
 with ThreadPoolExecutor() as pool:
-    print(f"held {sum(pool.map(contend, 'abc'))} times, by one at a time")
+    print(f"held {sum(pool.map(contend, 'abc', (URL, OTHER_URL, URL)))} times, by one at a time")

@@ -22,3 +22,8 @@ if sys.argv[1:] == ["worker"]:
 else:
     run(step)
     assert queue.enqueue(abs, -7).latest_result(timeout=600).return_value == 7
+    if os.path.exists("faults"):
+        # RQ keeps the job of a worker that met an error, and leaves it to an operator to run it again.
+        for place in (queue.intermediate_queue, queue.started_job_registry, queue.failed_job_registry):
+            for job in map(queue.fetch_job, place.get_job_ids()):
+                queue.enqueue(job.func, *job.args)

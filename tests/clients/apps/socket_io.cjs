@@ -8,8 +8,8 @@ const { Server } = require("socket.io");
 const { io } = require("socket.io-client");
 const { run } = require("./steps.cjs");
 
-async function serve() {
-  const [publisher, subscriber] = [new Redis(process.env.REDIS_URL), new Redis(process.env.REDIS_URL)];
+async function serve(url) {
+  const [publisher, subscriber] = [new Redis(url), new Redis(url)];
   await Promise.all([once(publisher, "ready"), once(subscriber, "ready")]);
   const http = createServer();
   const server = new Server(http, { adapter: createAdapter(publisher, subscriber, { requestsTimeout: 120_000 }) });
@@ -19,7 +19,7 @@ async function serve() {
 }
 
 async function main() {
-  const [one, other] = [await serve(), await serve()];
+  const [one, other] = [await serve(process.env.REDIS_URL), await serve(process.env.OTHER_URL)];
   const client = io(`http://127.0.0.1:${other.httpServer.address().port}`, { transports: ["websocket"] });
   await once(client, "connect");
   const steps = await run(async (number) => {

@@ -4,7 +4,7 @@ import itertools
 import os
 import time
 
-URL, TAG = os.environ["REDIS_URL"], os.environ["KVORUM_TAG"]
+URL, OTHER_URL, TAG = os.environ["REDIS_URL"], os.environ["OTHER_URL"], os.environ["KVORUM_TAG"]
 STEPS_AFTER_STOP = 10
 
 
