@@ -45,7 +45,7 @@ impl ClusterNode {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let value = record.as_ref().map(crate::codec::encode).transpose().map_err(|error| error.to_string())?;
         // A loss of power must not keep the end of the import and lose its last writes.
-        self.replicas_of_all(Some(Request::Sync)).await;
+        self.replicas_of_all(Some(Request::Sync), Duration::MAX).await;
         loop {
             let state = self.current_state().await?;
             if state.import == record {
@@ -64,13 +64,13 @@ impl ClusterNode {
 
     /// Lets the time of all nodes that answer go on to the moment that the import has reached.
     pub async fn tell_import_time(&self, time_ms: i64) {
-        self.replicas_of_all(Some(Request::ImportTime(time_ms))).await;
+        self.replicas_of_all(Some(Request::ImportTime(time_ms)), Duration::MAX).await;
     }
 
     /// Counts the leaders and the followers that have reached the marks, each in the shard with the fewest. A shard without
-    /// a mark gets its leader's last entry.
-    pub async fn count_copies(&self, marks: &mut Marks, on_disk: bool) -> (usize, usize) {
-        let answers = self.replicas_of_all(on_disk.then_some(Request::Sync)).await;
+    /// a mark gets its leader's last entry. A node that does not answer in time is not counted.
+    pub async fn count_copies(&self, marks: &mut Marks, on_disk: bool, timeout: Duration) -> (usize, usize) {
+        let answers = self.replicas_of_all(on_disk.then_some(Request::Sync), timeout).await;
         let Some(state) = self.state() else { return (0, 0) };
         let counts = state.shards.keys().map(|shard| {
             let replicas = || answers.iter().filter_map(|replicas| replicas.get(&shard.0)).filter(|it| it.is_sound());
@@ -83,14 +83,11 @@ impl ClusterNode {
         counts.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1))).unwrap_or_default()
     }
 
-    /// The answers of the nodes that give one. Without a request they only tell how their replicas are.
-    async fn replicas_of_all(&self, request: Option<Request>) -> Vec<Replicas> {
+    /// The answers of the nodes that give one in time. Without a request they only tell how their replicas are.
+    async fn replicas_of_all(&self, request: Option<Request>, timeout: Duration) -> Vec<Replicas> {
         let nodes: Vec<NodeId> = self.state().map(|state| state.nodes.keys().copied().collect()).unwrap_or_default();
-        join_all(nodes.into_iter().map(|node| self.replicas_of_one(node, request)))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+        let asking = nodes.into_iter().map(|node| tokio::time::timeout(timeout, self.replicas_of_one(node, request)));
+        join_all(asking).await.into_iter().filter_map(|answer| answer.ok()?).collect()
     }
 
     async fn replicas_of_one(&self, node: NodeId, request: Option<Request>) -> Option<Replicas> {

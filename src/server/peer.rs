@@ -48,19 +48,22 @@ impl Peer {
         Ok(())
     }
 
-    /// Reads a line. A master that prepares a copy sends empty ones, which are skipped.
-    pub(super) async fn line(&mut self) -> io::Result<String> {
-        loop {
-            let mut line = Vec::new();
-            let mut bounded = (&mut self.stream).take(PEER_REPLY_MAX_BYTES as u64);
-            within(self.timeout, bounded.read_until(b'\n', &mut line)).await?;
-            if !line.ends_with(b"\n") {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            if !line.trim_ascii().is_empty() {
-                return Ok(lossy(line.trim_ascii()).into_owned());
-            }
+    /// Waits for as long as a master sends newlines, as it does while it prepares a copy.
+    pub(super) async fn skip_keepalives(&mut self) -> io::Result<()> {
+        while within(self.timeout, self.stream.fill_buf()).await?.starts_with(b"\n") {
+            self.stream.consume(1);
         }
+        Ok(())
+    }
+
+    pub(super) async fn line(&mut self) -> io::Result<String> {
+        let mut line = Vec::new();
+        let mut bounded = (&mut self.stream).take(PEER_REPLY_MAX_BYTES as u64);
+        within(self.timeout, bounded.read_until(b'\n', &mut line)).await?;
+        if !line.ends_with(b"\n") {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(lossy(line.trim_ascii()).into_owned())
     }
 
     /// Reads a reply that is not an array.
@@ -79,10 +82,14 @@ impl Peer {
         }
     }
 
-    pub(super) async fn call(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<Answer> {
+    pub(super) async fn request(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<()> {
         let mut request = Vec::new();
         push_request(&mut request, &args.iter().map(AsRef::as_ref).collect::<Vec<_>>());
-        self.send(&request).await?;
+        self.send(&request).await
+    }
+
+    pub(super) async fn call(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<Answer> {
+        self.request(args).await?;
         self.reply().await
     }
 }

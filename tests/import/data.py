@@ -1,8 +1,10 @@
 """Keys of all types for a source, writes that go on meanwhile, and the comparison of two servers."""
 
 import random
+import re
 import threading
 import time
+from pathlib import Path
 
 from harness import Client, ReplyError
 
@@ -42,6 +44,21 @@ def fill(source, keys: int):
         for first in range(0, keys, BATCH):
             execute(client, [creation(number) for number in range(first, min(keys, first + BATCH))])
         execute(client, [("SET", "large", random.randbytes(600_000)), ("XGROUP", "CREATE", "jobs", "g", 0, "MKSTREAM")])
+
+
+def all_writes(payload: bytes, rounds: int):
+    """Yields, for each round, the commands of both lists of requests in another order."""
+    chance, here = random.Random(1), Path(__file__).resolve().parent
+    text = (here / "commands.txt").read_text() + (here.parent / "notifications" / "commands.txt").read_text()
+    lines = [line for line in text.splitlines() if not line.startswith("#")]
+
+    def value(match):
+        kind = chance.choice("sphltzgx") if match[1] == "k" else match[1]
+        return str(chance.randrange(4)) if kind == "n" else f"{kind}{chance.randrange(2)}"
+
+    for _ in range(rounds):
+        commands = re.sub(r"%([^d])", value, ";".join(chance.sample(lines, len(lines)))).split(";")
+        yield [[payload if word == "%d" else word for word in command.split()] for command in commands]
 
 
 def load_library(source, name: str) -> bool:
@@ -108,8 +125,14 @@ def values(client: Client, keys: list, optional: set) -> list:
         elif kind == "hash":
             has_times = "HPEXPIRETIME" in optional and key.startswith(b"{")
             found[at] = dict(zip(value[::2], value[1::2])), has_times and client.call("HPEXPIRETIME", key, "FIELDS", 2, 0, 1)
-        elif key == b"jobs":
-            value.append(client.call("XPENDING", key, "g"))
+        elif kind == "zset":
+            value[1::2] = map(float, value[1::2])
+        elif kind == "stream":
+            for _, name, _, _, _, _, _, last_id, *_ in client.call("XINFO", "GROUPS", key):
+                value.append((name, last_id, client.call("XPENDING", key, name)))
+        elif kind == "string" and value.startswith(b"HYLL"):
+            # Its header caches the count.
+            found[at] = value[16:]
     return list(zip(keys, kinds, found, times))
 
 

@@ -21,6 +21,9 @@ use crate::server::replies::lossy;
 /// The first and the longest pause between two counts of replicas.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
 const COUNT_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The first count waits so long for a node. Each further one waits twice as long, so that a slow disk is counted too.
+const ANSWER_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const ANSWER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// `REPLICAOF host port | NO ONE [FORCE]`
 pub(super) fn replicaof(call: &mut Call<'_>) -> Executed {
@@ -130,19 +133,22 @@ type Copies = (usize, usize);
 
 fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_ms: i64, on_disk: bool) -> Executed {
     let (server, client, protocol) = (Arc::clone(call.server), Arc::clone(&call.session.client), call.session.protocol);
+    // Nothing blocks in a transaction: the first count is the answer.
+    let wanted = if call.session.is_in_exec { (0, 0) } else { wanted };
     Ok(Some(Box::pin(async move {
         let waiter = Arc::new(Waiter::default());
         let _shown = Shown::new(&client, &waiter);
         let counting = async {
-            let (mut marks, mut pause) = (Marks::new(), COUNT_PAUSE_MIN);
+            let (mut marks, mut pause, mut timeout) = (Marks::new(), COUNT_PAUSE_MIN, ANSWER_TIMEOUT_MIN);
             loop {
-                let counted = count_copies(&server, &mut marks, on_disk).await;
+                let counted = count_copies(&server, &mut marks, on_disk, timeout).await;
                 known = (known.0.max(counted.0), known.1.max(counted.1));
                 if known.0 >= wanted.0 && known.1 >= wanted.1 {
                     break;
                 }
                 tokio::time::sleep(pause).await;
                 pause = COUNT_PAUSE_MAX.min(pause * 2);
+                timeout = ANSWER_TIMEOUT_MAX.min(timeout * 2);
             }
         };
         tokio::select! {
@@ -164,9 +170,9 @@ fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_m
     })))
 }
 
-async fn count_copies(server: &Server, marks: &mut Marks, on_disk: bool) -> Copies {
+async fn count_copies(server: &Server, marks: &mut Marks, on_disk: bool, timeout: Duration) -> Copies {
     if let Some(node) = &server.cluster {
-        return node.count_copies(marks, on_disk).await;
+        return node.count_copies(marks, on_disk, timeout).await;
     }
     let log = Arc::clone(&server.log);
     let syncing = tokio::task::spawn_blocking(move || log.policy() != FsyncPolicy::Memory && log.sync().is_ok());

@@ -4,6 +4,7 @@
 //! copy := "$" length CRLF file  |  "$EOF:" mark CRLF file mark         the second is diskless; the mark has 40 bytes
 //! ```
 
+use std::cell::Cell;
 use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
@@ -18,15 +19,21 @@ use crate::storage::rdb::payload;
 use crate::types::Db;
 
 /// Receives a copy and sends it on. Answers how many pieces of modules' data it has left out.
-pub(super) async fn receive(peer: &mut Peer, master: usize, chunks: mpsc::Sender<Chunk>) -> Result<u64, Fault> {
+pub(super) async fn receive(
+    peer: &mut Peer,
+    master: usize,
+    chunks: mpsc::Sender<Chunk>,
+    value_max_bytes: u64,
+) -> Result<u64, Fault> {
     let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
-    let parsing = tokio::task::spawn_blocking(move || parse(Pieces { received, piece: Bytes::new() }, master, &chunks));
+    let parsing = tokio::task::spawn_blocking(move || parse(received, master, &chunks, value_max_bytes));
     download(peer, pieces).await?;
     parsing.await.map_err(|error| Fault::Stop(error.to_string()))?
 }
 
 /// Reads the file and nothing behind it. Ends early when the parser has.
 async fn download(peer: &mut Peer, pieces: mpsc::Sender<Bytes>) -> io::Result<()> {
+    peer.skip_keepalives().await?;
     let header = peer.line().await?;
     let mark = header.strip_prefix("$EOF:").unwrap_or_default().as_bytes();
     let length = if mark.is_empty() { header.strip_prefix('$').and_then(|it| it.parse().ok()) } else { Some(u64::MAX) };
@@ -47,30 +54,42 @@ async fn download(peer: &mut Peer, pieces: mpsc::Sender<Bytes>) -> io::Result<()
 }
 
 /// The file, for a thread that may block.
-struct Pieces {
+struct Pieces<'r> {
     received: mpsc::Receiver<Bytes>,
     piece: Bytes,
+    /// The bytes that the current record may still have.
+    room: &'r Cell<u64>,
 }
 
-impl Read for Pieces {
+impl Read for Pieces<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.piece.is_empty() {
             let Some(piece) = self.received.blocking_recv() else { return Ok(0) };
             self.piece = piece;
         }
-        (&mut self.piece).reader().read(out)
+        let count = (&mut self.piece).reader().read(out)?;
+        let room = self.room.get().checked_sub(count as u64);
+        self.room.set(room.ok_or_else(|| io::Error::other("a key with its value is longer than proto-max-bulk-len"))?);
+        Ok(count)
     }
 }
 
-fn parse(file: Pieces, master: usize, chunks: &mpsc::Sender<Chunk>) -> Result<u64, Fault> {
+fn parse(
+    received: mpsc::Receiver<Bytes>,
+    master: usize,
+    chunks: &mpsc::Sender<Chunk>,
+    value_max_bytes: u64,
+) -> Result<u64, Fault> {
     let unreadable = |error: FileError| Fault::Stop(format!("the source's copy cannot be read: {error}"));
     let send = |writes| {
         let sent = chunks.blocking_send(Chunk { master, writes, reaches: None });
         sent.map_err(|_| Fault::Stop("the sink has ended".to_owned()))
     };
-    let mut reader = FileReader::new(file).map_err(unreadable)?;
+    let room = Cell::new(value_max_bytes);
+    let mut reader = FileReader::new(Pieces { received, piece: Bytes::new(), room: &room }).map_err(unreadable)?;
     let (mut writes, mut bytes, mut skipped) = (Vec::new(), 0, 0);
     while let Some(record) = reader.next_record().map_err(unreadable)? {
+        room.set(value_max_bytes);
         let (db, args) = match record {
             Record::Key(entry) => {
                 let expiry = entry.expires_at.map_or(0, |at| at.0.max(1)).to_string();

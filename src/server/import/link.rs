@@ -8,12 +8,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 
 use super::copy;
-use super::source::{Chunk, Fault, Master, Position, Source, ask};
+use super::source::{Chunk, Fault, Master, Position, Source, ask, refusal};
 use super::stream::Decoder;
 use crate::clock;
 use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::server::Server;
 use crate::server::peer::{Peer, push_request, within};
+use crate::settings::Setting;
 
 /// The pause before a new connection. The master's backlog must hold what is written meanwhile.
 const RECONNECT: Duration = Duration::from_millis(100);
@@ -56,7 +57,9 @@ impl Link<'_> {
             Some(decoder) => (decoder.position.history.clone(), (decoder.position.offset + 1).to_string()),
             None => ("?".to_owned(), "-1".to_owned()),
         };
-        let answer = ask(&mut peer, &["PSYNC", &history, &next]).await?;
+        peer.request(&["PSYNC", &history, &next]).await?;
+        peer.skip_keepalives().await?;
+        let answer = peer.reply().await?.map_err(|error| refusal("PSYNC", &error))?;
         let strange = || Fault::Stop(format!("the source answers PSYNC with {answer}"));
         let words: Vec<&str> = answer.split(' ').collect();
         let decoder = match (&words[..], decoder) {
@@ -72,7 +75,8 @@ impl Link<'_> {
             (["FULLRESYNC", history, offset], decoder) => {
                 let position =
                     Position { history: (*history).to_owned(), offset: offset.parse().map_err(|_| strange())? };
-                let skipped = copy::receive(&mut peer, self.number, self.chunks.clone()).await?;
+                let value_max_bytes = self.server.settings.unsigned(Setting::ProtoMaxBulkLen);
+                let skipped = copy::receive(&mut peer, self.number, self.chunks.clone(), value_max_bytes).await?;
                 if skipped > 0 {
                     tracing::warn!(skipped, "the import leaves out data of modules that belong to no key");
                     self.server.import.status.lock().skipped_module_data += skipped;

@@ -29,7 +29,7 @@ use futures_util::future::select_all;
 use tokio::sync::{mpsc, watch};
 
 use self::sink::Sink;
-use self::source::{Address, Fault, Position, Source};
+use self::source::{Address, CLOCK_MARGIN_MS, Fault, Position, Source};
 use self::status::{Phase, Running, Status};
 use super::Server;
 use crate::clock;
@@ -42,8 +42,6 @@ use crate::settings::Setting;
 const COPIES_MAX: u64 = 10;
 /// The pause before the next copy, and between two steps of the shards' time.
 const PAUSE: Duration = Duration::from_secs(1);
-/// By so much the source's clock may be behind this one.
-const CLOCK_MARGIN_MS: i64 = 2_000;
 
 const OR_FORCE: &str = "REPLICAOF NO ONE FORCE accepts the keys as they are";
 
@@ -69,23 +67,32 @@ impl Server {
         let before = self.import_status();
         match &before {
             Some(status) if status.phase == Phase::Elsewhere => return Err(status.problem.clone()),
-            Some(status) if status.phase != Phase::Stopped && (&status.host, status.port) == (&host, port) => {
+            Some(Status { phase: Phase::Stopped | Phase::Complete, .. }) => {}
+            Some(status) if (&status.host, status.port) == (&host, port) => {
                 return Ok(());
             }
             _ => {}
         }
         let source = Source { settings: Arc::clone(&self.settings), seeds: vec![Address { host: host.clone(), port }] };
         source.masters().await.map_err(|fault| fault.to_string())?;
-        if before.is_none() && !Sink::new(self).is_empty().await? {
-            return Err("this server has keys, which an import would replace; FLUSHALL deletes them".to_owned());
+        if before.is_none() {
+            Sink::new(self).check_empty().await?;
         }
         if let Some(running) = running.take() {
             running.abandon().await;
         }
+        // A hold whose outcome is unknown must not find the status of an earlier, complete import.
+        let problem = "it has not begun".to_owned();
+        *self.import.status.lock() = Status { host: host.clone(), port, problem, ..Status::default() };
         self.hold_for_import(Some((&host, port))).await?;
+        // Clients could write until now.
+        if before.is_none()
+            && let Err(problem) = Sink::new(self).check_empty().await
+        {
+            return self.hold_for_import(None).await.and(Err(problem));
+        }
         tracing::warn!(host, port, "an import begins; clients cannot write until REPLICAOF NO ONE");
-        *self.import.status.lock() =
-            Status { host, port, phase: Phase::Copying, problem: String::new(), ..Status::default() };
+        self.import.status.lock().enter(Phase::Copying, String::new());
         let (keep_on, abandoned) = watch::channel(());
         *running = Some(Running { keep_on, task: tokio::spawn(run(Arc::clone(self), source, abandoned)) });
         Ok(())

@@ -25,6 +25,7 @@ use crate::types::{Db, ReadPolicy};
 const ATTEMPTS_MAX: usize = 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
+const HAS_KEYS: &str = "this server has keys, which an import would replace; FLUSHALL deletes them";
 const UNKNOWN: &str = "ERR outcome unknown";
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
@@ -52,17 +53,17 @@ impl<'s> Sink<'s> {
         Self { server }
     }
 
-    /// Is true if no database has a key.
-    pub(super) async fn is_empty(&self) -> Result<bool, String> {
+    /// Fails if a database has a key.
+    pub(super) async fn check_empty(&self) -> Result<(), String> {
         let (router, dbsize) = (self.server.router(), find(b"DBSIZE").expect("it is in the table"));
         for position in 0..router.len() {
             let mut batch = CommandBatch::default();
             self.server.databases().for_each(|db| batch.push_read(dbsize, db, &[b"DBSIZE"]));
             if let Some(reply) = ReplyReader::new(&self.execute(position, batch).await).find(|it| *it != b":0\r\n") {
-                return ReplyReader::new(reply).error().map_or(Ok(false), |error| Err(lossy(error).into_owned()));
+                return Err(ReplyReader::new(reply).error().map_or(HAS_KEYS.into(), lossy).into_owned());
             }
         }
-        if router.is_empty() { Err(NO_SHARDS.to_owned()) } else { Ok(true) }
+        if router.is_empty() { Err(NO_SHARDS.to_owned()) } else { Ok(()) }
     }
 
     /// Deletes all keys.

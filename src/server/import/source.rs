@@ -4,10 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use crate::clock;
 use crate::cluster::records;
 use crate::server::peer::Peer;
 use crate::settings::{Setting, Settings};
 use crate::types::Db;
+
+/// By so much the source's clock may be behind this one.
+pub(super) const CLOCK_MARGIN_MS: i64 = 2_000;
 
 /// A reason why an import does not simply go on.
 #[derive(Debug, thiserror::Error)]
@@ -76,11 +80,14 @@ pub(super) struct Source {
 
 /// Sends a command that the import cannot do without.
 pub(super) async fn ask(peer: &mut Peer, args: &[&str]) -> Result<String, Fault> {
-    peer.call(args).await?.map_err(|error| {
-        let passes = ["LOADING", "BUSY", "NOMASTERLINK", "ERR max number"].iter().any(|code| error.starts_with(code));
-        let text = format!("the source refuses {}: {error}", args[0]);
-        if passes { Fault::Link(text) } else { Fault::Stop(text) }
-    })
+    peer.call(args).await?.map_err(|error| refusal(args[0], &error))
+}
+
+/// The fault that follows from an error of the source.
+pub(super) fn refusal(command: &str, error: &str) -> Fault {
+    let passes = ["LOADING", "BUSY", "NOMASTERLINK", "ERR max number"].iter().any(|code| error.starts_with(code));
+    let text = format!("the source refuses {command}: {error}");
+    if passes { Fault::Link(text) } else { Fault::Stop(text) }
 }
 
 /// A field of INFO.
@@ -142,9 +149,16 @@ impl Source {
 
     async fn masters_known_to(&self, address: &Address) -> Result<Vec<Master>, Fault> {
         let mut peer = self.connect(address).await?;
+        let asked_ms = clock::now().0;
         let info = ask(&mut peer, &["INFO"]).await?;
         if field(&info, "kvorum_version").is_some() {
             return Err(Fault::Stop(format!("{address} is a kvorum server, which replicates by raft only")));
+        }
+        let time_us = field(&info, "server_time_usec").and_then(|time| time.parse::<i64>().ok());
+        if let Some(behind_ms) = time_us.map(|time_us| asked_ms - time_us / 1000).filter(|&ms| ms > CLOCK_MARGIN_MS) {
+            return Err(Fault::Stop(format!(
+                "the clock of {address} is {behind_ms} ms behind, so keys would expire early"
+            )));
         }
         if field(&info, "cluster_enabled") == Some("1") {
             return masters_in(&ask(&mut peer, &["CLUSTER", "NODES"]).await?, address);

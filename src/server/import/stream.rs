@@ -10,6 +10,9 @@ use crate::types::{Db, UnixMs};
 
 const LIMITS: ParseLimits =
     ParseLimits { max_args: MULTIBULK_MAX_ARGS, max_bulk_bytes: BULK_MAX_BYTES_MAX, authenticated: true };
+/// The memory that keeping an argument takes besides its bytes.
+const ARGUMENT_BYTES: usize = 64;
+const TOO_LARGE: &str = "a command or transaction is too large";
 
 /// Decodes the stream of one master.
 #[derive(Default)]
@@ -23,6 +26,8 @@ pub(super) struct Decoder {
     parser: RequestParser,
     /// The selected database and the writes of a transaction whose EXEC has not come.
     open: Option<(Db, Vec<Write>)>,
+    /// The arguments that were parsed behind `position`.
+    arguments: usize,
     /// Other masters have other keys.
     is_of_cluster: bool,
 }
@@ -43,6 +48,10 @@ impl Decoder {
         let damaged = |why: &dyn std::fmt::Display| Fault::Stop(format!("the source's stream cannot be read: {why}"));
         let (mut done, mut end) = (Vec::new(), 0);
         while self.parser.parse(&self.input, &LIMITS).map_err(|error| damaged(&error))? == Parsed::Request {
+            self.arguments += self.parser.args(&self.input).count();
+            if self.arguments > TRANSACTION_MAX_BYTES / ARGUMENT_BYTES {
+                return Err(damaged(&TOO_LARGE));
+            }
             let mut args: Vec<Vec<u8>> = self.parser.args(&self.input).map(<[u8]>::to_vec).collect();
             args[0].make_ascii_uppercase();
             let (db, writes) = self.open.as_mut().map_or((&mut self.db, &mut done), |(db, writes)| (db, writes));
@@ -60,6 +69,19 @@ impl Decoder {
                 }
                 // They change no key. Every chunk is acknowledged, so GETACK needs no answer of its own.
                 b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" => {}
+                // The source has only cached the count.
+                b"PFCOUNT" => {}
+                // It has succeeded at the source, and only MSET takes keys of several slots.
+                b"MSETNX" => {
+                    args[0] = "MSET".into();
+                    writes.push((*db, args));
+                }
+                b"XADD" | b"XTRIM" => writes.push((*db, without_trim_limit(args))),
+                b"EVAL" | b"EVALSHA" => {
+                    let problem =
+                        "the source sends scripts instead of their writes; set its lua-replicate-commands to yes";
+                    return Err(Fault::Stop(problem.to_owned()));
+                }
                 // One master's deletion must not hit a key that another master has now.
                 b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" | b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS"
                     if self.is_of_cluster =>
@@ -80,17 +102,31 @@ impl Decoder {
                 _ => writes.push((*db, with_absolute_expiry(args, now))),
             }
             if self.open.is_none() {
-                end = self.parser.consumed();
+                (end, self.arguments) = (self.parser.consumed(), 0);
             }
         }
         self.position.offset += end as u64;
         self.input.drain(..end);
         self.parser.discard(end);
         if self.input.len() > TRANSACTION_MAX_BYTES {
-            return Err(damaged(&"a command or transaction is too large"));
+            return Err(damaged(&TOO_LARGE));
         }
         Ok(done)
     }
+}
+
+/// The source makes an approximate trim an exact one, and leaves its LIMIT in the command. That must not count again.
+fn without_trim_limit(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    let mut at = 2;
+    while let [option, value, ..] = args.get(at..).unwrap_or_default() {
+        match &option.to_ascii_uppercase()[..] {
+            b"LIMIT" => drop(args.drain(at..at + 2)),
+            b"MAXLEN" | b"MINID" => at += 2 + usize::from(value == b"="),
+            b"NOMKSTREAM" | b"KEEPREF" | b"DELREF" | b"ACKED" => at += 1,
+            _ => break,
+        }
+    }
+    args
 }
 
 /// Redis 6 sends times to live. Counted from the shards' time, which lags, they would end too early.
