@@ -16,10 +16,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "scripts"))
 from harness import alone, cache_dir, require  # noqa: E402
 
 VERSION = "7.0.15"
-# The harness calls FUNCTION FLUSH before anything else, outside every test, so a server without
-# that command would run nothing at all. This is the only change made to the unpacked copy.
-HARNESS_FILE = "tests/support/server.tcl"
-HARNESS_CHANGE = ("    r function flush\n", "    catch {r function flush}\n")
 
 
 def source_entries() -> tuple:
@@ -97,11 +93,6 @@ def fetched() -> Path:
         link = tree / "src" / program
         link.unlink(missing_ok=True)
         link.symlink_to(shutil.which(program))
-    harness = tree / HARNESS_FILE
-    text = harness.read_text()
-    if HARNESS_CHANGE[0] not in text:
-        raise SystemExit(f"{HARNESS_FILE} is not as expected: no line {HARNESS_CHANGE[0].strip()!r}")
-    harness.write_text(text.replace(*HARNESS_CHANGE))
     shutil.rmtree(work)
     (tree / ".complete").touch()
     return tree
