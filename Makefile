@@ -113,6 +113,7 @@ test-servers:
 	$(step) "lists of keyspaces that change" tests/keyspaces/lists_that_change
 	$(step) "RDB both ways" tests/rdb/run --cluster
 	$(step) "live import, MIGRATE, WAIT" tests/import/run
+	$(step) "live export" tests/import/export
 	$(step) "damaged payloads" tests/rdb/corrupt
 	$(step) "eviction" tests/eviction/run
 	$(step) "robustness" tests/robustness/run

@@ -128,6 +128,12 @@ pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(60);
 /// drop the last replies.
 pub const LINGER_MAX: Duration = Duration::from_secs(1);
 
+/// Bytes of changes that may wait for a Redis replica, unless an output limit says otherwise.
+pub const FEED_MAX_BYTES: usize = 1 << 30;
+
+/// Longest DEBUG SLEEP of a script. Each replica and each replay sleeps too.
+pub const SCRIPT_SLEEP_MAX: Duration = Duration::from_millis(100);
+
 /// Bytes of pushes that may wait for a client's connection to take them, unless an output limit says otherwise.
 pub const INBOX_MAX_BYTES: usize = 1 << 30;
 /// Bytes of messages, or of invalidations, that may wait for another node. Further ones are dropped.

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use super::effects::Effects;
 use super::error::{CommandError, STRING_TOO_LONG};
 use super::events::{EventClass, EventFilter, Notification};
 use crate::level::Level;
@@ -172,6 +173,8 @@ pub struct WriteContext<'a> {
     pub found_nothing: bool,
     /// The events that the handler has named, of all classes; none while notifications are off.
     pub notifications: Vec<Notification>,
+    /// The effects that the handler has named; `None` unless a Redis replica needs them.
+    pub effects: Option<Box<Effects>>,
 }
 
 impl<'a> WriteContext<'a> {
@@ -192,6 +195,7 @@ impl<'a> WriteContext<'a> {
             misses: 0,
             found_nothing: false,
             notifications: Vec::new(),
+            effects: None,
         }
     }
 
@@ -250,6 +254,14 @@ impl<'a> WriteContext<'a> {
     pub fn count(&mut self, found: bool) {
         let counter = if found { &mut self.hits } else { &mut self.misses };
         *counter += 1;
+    }
+
+    /// Names an encoded request that Redis replicas execute instead of this command.
+    #[inline]
+    pub fn effect(&mut self, request: impl FnOnce() -> Vec<u8>) {
+        if let Some(effects) = &mut self.effects {
+            effects.0.push((self.db, request()));
+        }
     }
 
     /// Names an event of a key of the selected database.

@@ -15,6 +15,7 @@ pub mod categories;
 pub mod context;
 pub mod cursor;
 pub mod docs;
+pub mod effects;
 pub mod error;
 pub mod events;
 pub mod key_positions;

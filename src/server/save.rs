@@ -8,8 +8,8 @@
 //! none by default: what makes writes durable is the log, and a file is for others to read.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, Seek, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
@@ -21,8 +21,8 @@ use crate::datadir::UNFINISHED_RDB_PREFIX;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::raft::SnapshotError;
 use crate::script::Libraries;
-use crate::settings::{SavePoint, Setting};
-use crate::shard::{Shard, ShardImage};
+use crate::settings::{SavePoint, Setting, Settings};
+use crate::shard::{Feed, Shard, ShardImage};
 use crate::storage::rdb::SaveOptions;
 use crate::storage::rdb::file::FileWriter;
 
@@ -72,6 +72,8 @@ pub struct Saves {
     tried_ms: AtomicI64,
     /// Changes that had been made when the last file that was finished was begun.
     changes: AtomicU64,
+    /// Held while a copy for a Redis replica is written.
+    copying: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Saves {
@@ -86,6 +88,7 @@ impl Saves {
             started_ms: now_ms,
             tried_ms: AtomicI64::new(0),
             changes: AtomicU64::new(changes),
+            copying: Arc::default(),
         }
     }
 
@@ -188,6 +191,35 @@ impl Server {
         futures_util::future::try_join_all(caught_up).await
     }
 
+    /// Writes all shards to a file without a name, for a live export. The feed gets every change that the file lacks.
+    pub(super) async fn copy_for_replica(
+        self: &Arc<Self>,
+        libraries: Libraries,
+        only_functions: bool,
+        feed: Option<Arc<Feed>>,
+    ) -> io::Result<File> {
+        let turn = Arc::clone(&self.saves.copying).lock_owned().await;
+        let shards = if only_functions {
+            Vec::new()
+        } else {
+            let all = self.complete_replicas().await.ok().filter(|shards| shards.len() == self.router().len());
+            all.ok_or_else(|| io::Error::other("this node lacks a complete replica of some shard"))?
+        };
+        let server = Arc::clone(self);
+        let writing = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            // SAVE puts the process's id here, which is never 0.
+            let path = server.settings.dir().join(format!("{UNFINISHED_RDB_PREFIX}0.rdb"));
+            let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
+            fs::remove_file(path)?;
+            let images = shards.iter().map(|shard| shard.image(feed.as_ref())).collect::<Result<_, _>>();
+            let mut file = write_file(file, &libraries, images.map_err(io::Error::other)?, &server.settings)?;
+            file.rewind()?;
+            Ok(file)
+        });
+        writing.await?
+    }
+
     async fn write_rdb(self: &Arc<Self>) -> Result<(), SaveError> {
         let shards = self.complete_replicas().await?;
         let name = self.settings.string(Setting::Dbfilename).to_string();
@@ -217,11 +249,10 @@ impl Server {
         let written = tokio::task::spawn_blocking({
             let (part, path) = (part.clone(), path.clone());
             move || {
-                let images = shards.iter().map(|shard| shard.image()).collect::<Result<Vec<_>, _>>();
-                let compress = server.settings.bool(Setting::Rdbcompression);
-                let checksum = server.settings.bool(Setting::Rdbchecksum);
+                let images = shards.iter().map(|shard| shard.image(None)).collect::<Result<Vec<_>, _>>();
                 let libraries = server.known_scripts().libraries.clone();
-                write_file(&part, &libraries, images.map_err(io::Error::other)?, compress, checksum)?;
+                write_file(File::create(&part)?, &libraries, images.map_err(io::Error::other)?, &server.settings)?
+                    .sync_all()?;
                 fs::rename(&part, &path)?;
                 File::open(&dir)?.sync_all()
             }
@@ -235,14 +266,9 @@ impl Server {
     }
 }
 
-fn write_file(
-    path: &Path,
-    libraries: &Libraries,
-    images: Vec<ShardImage>,
-    compress: bool,
-    checksum: bool,
-) -> io::Result<()> {
-    let mut writer = FileWriter::new(File::create(path)?, checksum)?;
+fn write_file(file: File, libraries: &Libraries, images: Vec<ShardImage>, settings: &Settings) -> io::Result<File> {
+    let compress = settings.bool(Setting::Rdbcompression);
+    let mut writer = FileWriter::new(file, settings.bool(Setting::Rdbchecksum))?;
     writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
     writer.aux(b"redis-bits", b"64")?;
     writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
@@ -259,7 +285,7 @@ fn write_file(
     }
     let mut file = writer.finish()?;
     file.flush()?;
-    file.sync_all()
+    Ok(file)
 }
 
 #[cfg(test)]

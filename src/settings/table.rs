@@ -414,11 +414,11 @@ settings! {
         ReplBacklogSize: "repl-backlog-size", Kind::Bytes { min: 1, max: i64::MAX }, "1mb", COMPAT;
         /// Seconds Redis keeps the backlog without replicas.
         ReplBacklogTtl: "repl-backlog-ttl", COUNT, "3600", COMPAT;
-        /// Seconds that a live import waits for a silent source, and REPLICAOF NO ONE for the import.
+        /// Seconds that a live import or export waits for a silent peer, and REPLICAOF NO ONE for the import.
         ReplTimeout: "repl-timeout", Kind::Int { min: 1, max: INT_MAX }, "60", RUNTIME;
-        /// Seconds between Redis's pings to replicas.
+        /// Seconds between pings to Redis replicas.
         ReplPingReplicaPeriod: "repl-ping-replica-period" | "repl-ping-slave-period",
-            Kind::Int { min: 1, max: INT_MAX }, "10", COMPAT;
+            Kind::Int { min: 1, max: INT_MAX }, "10", RUNTIME;
         /// Whether Redis sends dumps to replicas without a file.
         ReplDisklessSync: "repl-diskless-sync", Kind::Bool, "yes", COMPAT;
         /// Seconds Redis waits for more replicas before it sends a dump.

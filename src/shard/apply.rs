@@ -25,8 +25,9 @@ use super::queue::{Proposal, Settings};
 use super::scripts::{Occasion, OneEngine};
 use super::store_lock::takes_long;
 use super::waits::Moments;
-use super::{Replies, Shard, proposer, snapshot};
+use super::{Replies, Shard, propagation, proposer, snapshot};
 use crate::clock;
+use crate::command::effects::Effects;
 use crate::command::events::{EventClass, EventFilter};
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared, WriteContext, table,
@@ -197,6 +198,7 @@ fn execute(
         planted: settings.planted.clone(),
         begun: clock::instant(),
         tally,
+        effects: shard.feeds.any().then(Effects::default),
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
         let result = match proposal {
@@ -268,6 +270,7 @@ impl StateMachine for Machine {
         self.guarded("restoring a snapshot", |shard| {
             // Nobody reads what is half there.
             shard.out_of_service.store(true, Ordering::Relaxed);
+            shard.feeds.end("a snapshot has replaced a replica of this node");
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
             shard.note_service();
             shard.note_free();
@@ -298,6 +301,8 @@ pub(super) struct Execution<'a, 'p> {
     /// When the command now executed began: when the one before it ended, so that the clock is read once for each.
     begun: Instant,
     tally: Tally,
+    /// The effects that Redis replicas get together next; `None` without such a replica.
+    effects: Option<Effects>,
 }
 
 impl<'p> Execution<'_, 'p> {
@@ -338,6 +343,8 @@ impl<'p> Execution<'_, 'p> {
                 }
                 if failure.is_some() {
                     outcome = fail(CommandError::Static(STOPPED_UNKNOWN), &mut replies.reply(batch.protocol), start);
+                } else {
+                    self.send_effects();
                 }
                 if batch.wants_ends {
                     ends.push(replies.len());
@@ -447,8 +454,22 @@ impl<'p> Execution<'_, 'p> {
                 other => self.internal(other)?,
             }
         }
+        // The log does not say where a transaction ends, so all of this is one.
+        self.send_effects();
         self.shard.invalidations.report(TrackerId::NONE);
         Ok(())
+    }
+
+    #[inline]
+    fn send_effects(&mut self) {
+        if let Some(effects) = &mut self.effects {
+            self.shard.feeds.send(effects);
+        }
+    }
+
+    /// Notes the effect of a record that has replaced or removed a key.
+    fn propagate_value(&mut self, at: Address<'_>) -> StorageResult<()> {
+        self.effects.as_mut().map_or(Ok(()), |effects| effects.push_value(self.store, at, self.header.now))
     }
 
     /// Runs a write.
@@ -534,6 +555,9 @@ impl<'p> Execution<'_, 'p> {
         context.first_argument = self.commands.first_argument();
         context.store.begin_command();
         let absent = AbsentKeys::before(&context, spec, args);
+        if let Some(effects) = &mut self.effects {
+            propagation::before(effects, &mut context, spec, args)?;
+        }
         let planted = self.planted.as_ref();
         let result = catch_unwind(AssertUnwindSafe(|| {
             if let Some(planted) = planted {
@@ -550,6 +574,12 @@ impl<'p> Execution<'_, 'p> {
         };
         if let Some(absent) = absent {
             self.shard.notify_all(self.shared.events, &absent.events(&context, result.is_ok()));
+        }
+        if let Some(effects) = &mut self.effects
+            && result.is_ok()
+            && !matches!(propagation::after(effects, &mut context, spec, args), Ok(true))
+        {
+            self.shard.feeds.end("a change cannot be expressed as a request");
         }
         let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
         let only = context.only_changed.take();
@@ -600,17 +630,20 @@ impl<'p> Execution<'_, 'p> {
                 let at = Address::new(db, key);
                 self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
                 self.shard.tell(KeyEvent::Changed(db, key));
-                self.store.engine_mut(db, key).put_object(at, Object::decode(object)?, expires_at)
+                self.store.engine_mut(db, key).put_object(at, Object::decode(object)?, expires_at)?;
+                self.propagate_value(at)
             }
             Record::Remove { db, key } => {
                 let at = Address::new(db, key);
                 self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
                 self.shard.tell(KeyEvent::Changed(db, key));
-                self.store.engine_mut(db, key).remove(at, UnixMs(i64::MIN)).map(|_removed| ())
+                self.store.engine_mut(db, key).remove(at, UnixMs(i64::MIN))?;
+                self.propagate_value(at)
             }
             Record::Evict { db, only_volatile, key } => {
                 let at = Address::new(db, key);
-                self.shard.apply_eviction(self.store, at, only_volatile, self.header.now, self.shared.events)
+                self.shard.apply_eviction(self.store, at, only_volatile, self.header.now, self.shared.events)?;
+                self.propagate_value(at)
             }
             Record::Keyspaces { list } => self.begin_change(list),
             Record::Transfer { db, engines, key, expires_at, object } => {
@@ -630,6 +663,12 @@ impl<'p> Execution<'_, 'p> {
         let (mut expired, mut expired_fields) = (0, 0);
         let (shard, planted) = (self.shard, self.planted.as_ref());
         let (level, filter) = (self.header.level, self.shared.events);
+        let mut propagate = |db, args: &[&[u8]]| {
+            if let Some(effects) = &mut self.effects {
+                effects.push(db, args);
+                shard.feeds.send(effects);
+            }
+        };
         self.store.for_each_engine(|kind, engine| {
             // Keys in memory do not wait for others that are on a disk.
             let is_memory = kind == EngineKind::Hash && level >= Level::VALUE_CONDITIONS;
@@ -640,10 +679,12 @@ impl<'p> Execution<'_, 'p> {
                     planted.panic_if_expiry_is_meant(key);
                 }
                 shard.tell(KeyEvent::Expired(db, key));
+                propagate(db, &[b"DEL", key]);
                 shard.notify(filter, EventClass::Expired, "expired", db, key);
             })?;
             let mut hashes: Vec<(Db, Vec<u8>)> = Vec::new();
-            let fields = engine.expire_fields_due(until, limit, &mut |db, key, _| {
+            let fields = engine.expire_fields_due(until, limit, &mut |db, key, field| {
+                propagate(db, &[b"HDEL", key, field]);
                 shard.tell(KeyEvent::Changed(db, key));
                 if filter.is_on() && hashes.last().is_none_or(|last| last.0 != db || last.1 != key) {
                     hashes.push((db, key.to_vec()));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Shard;
+use super::feed::Feed;
 use crate::storage::hash::{HashEngine, HashSnapshot, SlotCursor};
 use crate::storage::rows::RowEngine;
 use crate::storage::{Address, EncodingSettings, Engine, Object, ScanCursor, StorageResult};
@@ -30,13 +31,16 @@ pub struct ShardImage {
 }
 
 impl Shard {
-    /// Holds on to the values as they are now.
+    /// Holds on to the values as they are now. The feed gets all later changes.
     ///
     /// # Errors
     /// When an engine's files cannot be written or read, and when the shard has stopped.
-    pub fn image(self: &Arc<Self>) -> StorageResult<ShardImage> {
+    pub fn image(self: &Arc<Self>, feed: Option<&Arc<Feed>>) -> StorageResult<ShardImage> {
         let databases = self.shared().databases;
         let mut store = self.store.write();
+        if let Some(feed) = feed {
+            self.feeds.add(feed);
+        }
         if self.stopped.load(Ordering::Relaxed) {
             // There may be half an entry.
             return Err(io::Error::other("the shard has stopped").into());

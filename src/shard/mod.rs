@@ -22,6 +22,7 @@ mod deciding;
 mod entry_times;
 mod eviction;
 mod fault_injection;
+mod feed;
 mod history;
 mod image;
 mod invalidations;
@@ -31,6 +32,7 @@ mod moving;
 mod notifications;
 mod outcome;
 mod panics;
+mod propagation;
 mod proposer;
 mod queue;
 mod reads;
@@ -59,6 +61,7 @@ pub use command_batch::{CommandBatch, Mailbox, Replies, is_heavy};
 pub use cross_engine::spans_engines;
 pub use eviction::{Candidate, Inquiry, Offer};
 pub use fault_injection::{Defect, PanicWhen, PlantedPanic};
+pub use feed::Feed;
 pub use image::{ShardImage, VisitValue};
 pub use moving::Progress;
 pub use proposer::DISK_FULL;
@@ -152,6 +155,7 @@ pub struct Shard {
     blocked: BlockedClients,
     /// Changed keys that clients may have cached.
     invalidations: invalidations::Invalidations,
+    feeds: feed::Feeds,
     group: std::sync::OnceLock<Group>,
     log: Arc<SharedLog>,
     /// The time of the last applied entry, in ms.
@@ -240,6 +244,7 @@ impl Shard {
             received_texts: Mutex::default(),
             watches: Watches::new(clock::entropy()),
             blocked: BlockedClients::default(),
+            feeds: feed::Feeds::default(),
             invalidations: invalidations::Invalidations::new(Arc::clone(&options.pubsub)),
             group: std::sync::OnceLock::new(),
             log: Arc::clone(&options.log),
@@ -665,6 +670,9 @@ impl Shard {
     fn note_service(&self) {
         let is_out = self.stopped.load(Ordering::Relaxed) || self.history.is_foreign.load(Ordering::Relaxed);
         self.out_of_service.store(is_out, Ordering::Relaxed);
+        if is_out {
+            self.feeds.end("a replica of this node is out of service");
+        }
     }
 
     /// Answers everybody whose commands wait for a shard that has stopped.

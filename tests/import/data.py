@@ -70,10 +70,10 @@ def load_library(source, name: str) -> bool:
 class Writes(threading.Thread):
     """Writes to a source. Most leave other data when they are executed twice or not at all."""
 
-    def __init__(self, source, keys: int, databases: int):
+    def __init__(self, source, keys: int, databases: int, fields_expire: bool = True):
         super().__init__(daemon=True)
         self.client, self.keys, self.databases = source.client(), keys, databases
-        self.fields_expire = self.client.call("COMMAND", "INFO", "HEXPIRE") != [None]
+        self.fields_expire = fields_expire and self.client.call("COMMAND", "INFO", "HEXPIRE") != [None]
         self.rounds, self.ending, self.is_done = 0, False, False
         self.write()
 

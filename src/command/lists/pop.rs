@@ -2,6 +2,7 @@
 
 use super::end_of;
 use crate::command::context::WriteContext;
+use crate::command::effects::{request, word};
 use crate::command::error::{CommandError, CommandResult};
 use crate::command::error::{NEGATIVE_COUNT, arity_error};
 use crate::command::events::EventClass;
@@ -68,6 +69,9 @@ fn pop(
     let (at, now) = (ctx.at(key), ctx.now);
     let taken = ctx.engine_mut(at).list_pop(at, end, count, now, popped)?;
     ctx.removed(taken, EventClass::List, pop_event(end), key);
+    if taken > 0 {
+        ctx.effect(|| request(&[pop_event(end).as_bytes(), key, &word(taken)]));
+    }
     Ok(taken)
 }
 

@@ -143,12 +143,46 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         handler: Handler::Server(ServerCommand::Module),
         ..CommandSpec::BASE
     },
+    CommandSpec {
+        name: "PSYNC",
+        since: "2.8.0",
+        group: Group::Server,
+        arity: Arity::at_least(3),
+        flags: ADMINISTRATIVE.or(Flags::NO_MULTI),
+        summary: "Begins a live export to a Redis replica, always with a full copy.",
+        complexity: "O(N)",
+        args: &[Arg::string("replicationid"), Arg::integer("offset")],
+        handler: Handler::Server(ServerCommand::Psync),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
+        name: "REPLCONF",
+        since: "3.0.0",
+        group: Group::Server,
+        arity: Arity::at_least(1),
+        flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+        summary: "Sets options of the SYNC or PSYNC that follows.",
+        complexity: "O(1)",
+        handler: Handler::Server(ServerCommand::Replconf),
+        ..CommandSpec::BASE
+    },
     REPLICAOF,
     CommandSpec {
         name: "SLAVEOF",
         since: "1.0.0",
         deprecated: Some(Deprecation { since: "5.0.0", replaced_by: "`REPLICAOF`" }),
         ..REPLICAOF
+    },
+    CommandSpec {
+        name: "SYNC",
+        since: "1.0.0",
+        group: Group::Server,
+        arity: Arity::exactly(1),
+        flags: ADMINISTRATIVE.or(Flags::NO_MULTI),
+        summary: "Returns an RDB file, and then all changes as commands.",
+        complexity: "O(N)",
+        handler: Handler::Server(ServerCommand::Sync),
+        ..CommandSpec::BASE
     },
     CommandSpec {
         name: "WAITAOF",

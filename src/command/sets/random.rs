@@ -3,6 +3,7 @@
 use super::algebra::arrange;
 use super::basic::len;
 use crate::command::context::{ReadContext, WriteContext};
+use crate::command::effects::request;
 use crate::command::error::{CommandResult, NEGATIVE_COUNT, SYNTAX};
 use crate::command::events::EventClass;
 use crate::command::gathered::Gathered;
@@ -53,6 +54,7 @@ fn remove(ctx: &mut WriteContext<'_>, key: &[u8], members: &[&[u8]]) -> StorageR
     let (at, now) = (ctx.at(key), ctx.now);
     let removed = ctx.engine_mut(at).set_remove(at, members, now)?;
     ctx.removed(removed as u64, EventClass::Set, "spop", key);
+    ctx.effect(|| request(&[&[b"SREM", key], members].concat()));
     Ok(())
 }
 

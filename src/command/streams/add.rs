@@ -4,6 +4,7 @@ use super::args::{AddOptions, edit, id_time, reply_id, strict_id};
 use super::references;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
+use crate::command::effects::{request, word};
 use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::command::events::EventClass;
@@ -46,12 +47,14 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         if let Some(trim) = &options.trim {
             trimmed = references::trim(stream, trim, limit, options.references.unwrap_or_default())?;
         }
-        Ok((id, true))
+        Ok(((id, stream.head().len), true))
     })?;
     match added {
-        Some(id) => {
+        Some((id, len)) => {
+            ctx.effect(|| request(&[&[args[0], args[1], &word(id)], fields].concat()));
             ctx.changed(1, EventClass::Stream, "xadd", args[1]);
             if trimmed > 0 {
+                ctx.effect(|| options.references.unwrap_or_default().trim_effect(args[1], len));
                 ctx.notify(EventClass::Stream, "xtrim", args[1]);
             }
             reply_id(id, reply);
@@ -68,9 +71,13 @@ pub(super) fn xtrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     let limit = trim.limit(ctx.store.encoding());
     let removed = edit(ctx, args[1], false, |stream| {
         let removed = references::trim(stream, &trim, limit, options.references.unwrap_or_default())?;
-        Ok((removed, removed > 0))
+        Ok(((removed, stream.head().len), removed > 0))
     })?;
-    reply_count(ctx, removed.unwrap_or(0), "xtrim", args[1], reply);
+    let (removed, len) = removed.unwrap_or_default();
+    if removed > 0 {
+        ctx.effect(|| options.references.unwrap_or_default().trim_effect(args[1], len));
+    }
+    reply_count(ctx, removed, "xtrim", args[1], reply);
     Ok(())
 }
 

@@ -1,11 +1,11 @@
 //! XCLAIM and XAUTOCLAIM: pending entries change hands.
 
 use super::args::{Gathered, edit, integer_or, no_group, range_start, reply_id, reply_one, strict_id};
-use super::read::consumer_of;
+use super::read::{consumer_of, note_new_consumer};
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
+use crate::command::effects::{request, word};
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
-use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::streams::{ConsumerId, GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
 use crate::types::number::parse_i64;
@@ -77,6 +77,18 @@ impl Claim {
         Ok(claim)
     }
 
+    /// The XCLAIM that changes these entries whatever the time. `args` name key, group and consumer.
+    fn effect(&self, args: &[&[u8]], ids: &[StreamId]) -> Vec<u8> {
+        let mut words: Vec<_> = ids.iter().map(word).collect();
+        words.extend([word("TIME"), word(self.delivered_at.0), word("LASTID"), word(self.last_id)]);
+        words.extend(self.deliveries.into_iter().flat_map(|count| [word("RETRYCOUNT"), word(count)]));
+        words.extend(self.force.then(|| word("FORCE")));
+        words.extend(self.just_id.then(|| word("JUSTID")));
+        let mut all = vec![b"XCLAIM", args[1], args[2], args[3], b"0"];
+        all.extend(words.iter().map(Vec::as_slice));
+        request(&all)
+    }
+
     /// Claims one entry. Answers whether it was claimed, and whether anything changed.
     fn one(
         &self,
@@ -132,6 +144,7 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let ids: Vec<StreamId> = args[5..].iter().map_while(|id| StreamId::parse(id, 0)).collect();
     let now = ctx.now;
     let claim = Claim::parse(args, 5 + ids.len(), min_idle_ms, now)?;
+    let mut changed_ids = Vec::new();
     let done = edit(ctx, key, false, |stream| {
         let (group, head) = stream.group(group)?.ok_or_else(|| no_group(key, group))?;
         let moves_on = claim.last_id > head.last;
@@ -139,11 +152,10 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
             stream.set_group(group, claim.last_id, head.entries_read)?;
         }
         let (consumer, is_new) = consumer_of(stream, group, consumer, now)?;
-        let mut changes = 0;
         let mut claimed = Gathered::new();
         for id in ids {
             let (is_claimed, changed) = claim.one(stream, (group, consumer), id, now)?;
-            changes += u64::from(changed);
+            changed_ids.extend(changed.then_some(id));
             if is_claimed {
                 reply_claimed(&*stream, id, claim.just_id, &mut claimed, reply)?;
             }
@@ -151,12 +163,17 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         if claimed.count() > 0 {
             stream.touch_consumer(group, consumer, None, Some(now))?;
         }
-        changes += u64::from(moves_on && changes == 0);
+        let changes = (changed_ids.len() as u64).max(moves_on.into());
         Ok(((claimed, changes, is_new), true))
     })?;
     let (claimed, changes, is_new) = done.ok_or_else(|| no_group(key, group))?;
     ctx.dirty += changes;
-    ctx.changed(u64::from(is_new), EventClass::Stream, "xgroup-createconsumer", key);
+    if is_new {
+        note_new_consumer(ctx, key, group, consumer);
+    }
+    if changes > 0 {
+        ctx.effect(|| claim.effect(args, &changed_ids));
+    }
     claimed.finish(reply);
     Ok(())
 }
@@ -199,6 +216,7 @@ pub(super) fn xautoclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
             attempts: count.saturating_mul(ATTEMPTS_FACTOR),
             claimed: Gathered::new(),
             gone: Vec::new(),
+            changed: Vec::new(),
         };
         while auto.step(stream, (group, consumer), &claim, now, reply)? {}
         if auto.claimed.count() > 0 {
@@ -213,7 +231,12 @@ pub(super) fn xautoclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
     })?;
     let (next, auto, changes, is_new) = done.ok_or_else(|| no_group(key, group))?;
     ctx.dirty += changes;
-    ctx.changed(u64::from(is_new), EventClass::Stream, "xgroup-createconsumer", key);
+    if is_new {
+        note_new_consumer(ctx, key, group, consumer);
+    }
+    if changes > 0 {
+        ctx.effect(|| claim.effect(args, &auto.changed));
+    }
     reply.array(3);
     reply_id(next.unwrap_or(StreamId::MIN), reply);
     auto.claimed.finish(reply);
@@ -242,6 +265,8 @@ struct Auto {
     claimed: Gathered,
     /// Ids of entries that are no longer there.
     gone: Vec<StreamId>,
+    /// Those, and the ids of claimed entries.
+    changed: Vec<StreamId>,
 }
 
 impl Auto {
@@ -267,6 +292,7 @@ impl Auto {
             self.attempts -= 1;
             let (is_claimed, changed) = claim.one(stream, place, id, now)?;
             self.left -= u64::from(changed);
+            self.changed.extend(changed.then_some(id));
             if is_claimed {
                 reply_claimed(&*stream, id, claim.just_id, &mut self.claimed, like)?;
             } else if changed {

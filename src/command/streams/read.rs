@@ -3,6 +3,7 @@
 use super::args::{Gathered, INVALID_ID, count_option, edit, reply_entry, reply_id, reply_one};
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
+use crate::command::effects::{request, word};
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
 use crate::command::events::EventClass;
 use crate::resp::{Protocol, Reply};
@@ -222,7 +223,7 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
         from.push(read.from(position)?);
     }
     let mut streams = Streams { gathered: Gathered::new() };
-    for (from, key) in from.into_iter().zip(read.keys) {
+    for ((from, key), id) in from.into_iter().zip(read.keys).zip(read.ids) {
         let now = ctx.now;
         // The same stream may be named thousands of times.
         let is_unread = streams.gathered.is_cut();
@@ -237,13 +238,26 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
         })?;
         let Some((entries, changes, is_new)) = served else { continue };
         ctx.dirty += changes;
-        ctx.changed(u64::from(is_new), EventClass::Stream, "xgroup-createconsumer", key);
+        if is_new {
+            note_new_consumer(ctx, key, group, consumer);
+        }
         if let Some(entries) = entries {
+            ctx.effect(|| {
+                let no_ack = read.no_ack.then_some(&b"NOACK"[..]);
+                let options = [args[0], b"GROUP", group, consumer, b"COUNT", &word(read.count)];
+                request(&[&options, no_ack.as_slice(), &[b"STREAMS", key, id]].concat())
+            });
             streams.add(key, entries, reply);
         }
     }
     ctx.found_nothing = streams.finish(reply) == 0;
     Ok(())
+}
+
+/// Counts a consumer that [`consumer_of`] has made.
+pub(super) fn note_new_consumer(ctx: &mut WriteContext<'_>, key: &[u8], group: &[u8], consumer: &[u8]) {
+    ctx.changed(1, EventClass::Stream, "xgroup-createconsumer", key);
+    ctx.effect(|| request(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]));
 }
 
 /// A consumer that asks for something, made if it is not there; answers whether it was made.

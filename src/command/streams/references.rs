@@ -1,5 +1,6 @@
 //! Removing entries that groups may refer to: KEEPREF, DELREF and ACKED.
 
+use crate::command::effects::{request, word};
 use crate::storage::StorageResult;
 use crate::storage::streams::{GroupId, IdRange, StreamEdit, Threshold, Trim};
 use crate::types::StreamId;
@@ -20,10 +21,22 @@ pub(super) enum References {
 }
 
 impl References {
+    const WORDS: [(&str, Self); 3] = [("KEEPREF", Self::Keep), ("DELREF", Self::Delete), ("ACKED", Self::Acknowledged)];
+
+    /// The effect of a trim that has left so many entries. An approximate trim would depend on the replica's nodes.
+    pub(super) fn trim_effect(self, key: &[u8], len: u64) -> Vec<u8> {
+        let len = word(len);
+        let mut args = vec![b"XTRIM", key, b"MAXLEN", &len];
+        // Redis 7 does not know the word for the default.
+        args.extend(
+            Self::WORDS.iter().filter(|(_, it)| *it == self && self != Self::Keep).map(|(name, _)| name.as_bytes()),
+        );
+        request(&args)
+    }
+
     /// The treatment that a word asks for.
     pub(super) fn parse(word: &[u8]) -> Option<Self> {
-        let words = [("KEEPREF", Self::Keep), ("DELREF", Self::Delete), ("ACKED", Self::Acknowledged)];
-        words.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).map(|(_, found)| found)
+        Self::WORDS.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).map(|(_, found)| found)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::out::length;
 use crate::command::context::WriteContext;
+use crate::command::effects::{request, word};
 use crate::command::error::{CommandError, CommandResult, NEGATIVE_COUNT, SYNTAX};
 use crate::command::events::EventClass;
 use crate::command::items::Pairs;
@@ -126,7 +127,9 @@ fn pop_first(
             reply.bulk(member);
             reply.double(score);
         })?;
-        ctx.removed(removed, EventClass::SortedSet, if end == End::Min { "zpopmin" } else { "zpopmax" }, key);
+        let name = if end == End::Min { "zpopmin" } else { "zpopmax" };
+        ctx.removed(removed, EventClass::SortedSet, name, key);
+        ctx.effect(|| request(&[name.as_bytes(), key, &word(removed)]));
         ctx.only_changed = (keys.len() > 1).then(|| key.to_vec());
         return Ok(true);
     }

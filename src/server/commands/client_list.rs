@@ -23,6 +23,8 @@ pub(super) enum Class {
     Normal,
     /// Has a subscription.
     Pubsub,
+    /// Has sent SYNC or PSYNC.
+    Replica,
     /// A class that Redis has and we have no members of.
     Other,
 }
@@ -30,7 +32,13 @@ pub(super) enum Class {
 impl Class {
     /// The class of a client.
     pub(super) fn of(client: &Client) -> Self {
-        if client.inbox.is_subscribed() { Self::Pubsub } else { Self::Normal }
+        if client.replica.get().is_some() {
+            Self::Replica
+        } else if client.inbox.is_subscribed() {
+            Self::Pubsub
+        } else {
+            Self::Normal
+        }
     }
 
     /// Reads the name of a class.
@@ -38,7 +46,8 @@ impl Class {
         match lossy(name).to_ascii_lowercase().as_str() {
             "normal" => Ok(Self::Normal),
             "pubsub" => Ok(Self::Pubsub),
-            "master" | "replica" | "slave" => Ok(Self::Other),
+            "replica" | "slave" => Ok(Self::Replica),
+            "master" => Ok(Self::Other),
             _ => Err(CommandError::Text(format!("ERR Unknown client type '{}'", lossy(name)))),
         }
     }
@@ -102,6 +111,7 @@ pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64) {
     let mut flags = String::new();
     for (flag, set) in [
         ('O', client.monitor.load(Relaxed)),
+        ('S', client.replica.get().is_some()),
         ('P', client.inbox.is_subscribed()),
         ('x', client.queued.load(Relaxed) >= 0),
         ('b', client.blocked.load(Relaxed)),

@@ -1,4 +1,4 @@
-//! Redis's commands about replication, answered by raft and by the live import.
+//! Redis's commands about replication, answered by raft and by the live import and export.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::client;
 use crate::cluster::replication::Marks;
 use crate::command::CommandError;
-use crate::command::error::SYNTAX;
+use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::raft::FsyncPolicy;
 use crate::resp::Reply;
 use crate::server::Server;
@@ -46,6 +46,39 @@ pub(super) fn replicaof(call: &mut Call<'_>) -> Executed {
             |()| late_ok(),
         )
     })))
+}
+
+/// `REPLCONF [option value ...]`
+pub(super) fn replconf(call: &mut Call<'_>) -> Executed {
+    if call.args.len().is_multiple_of(2) {
+        return Err(SYNTAX);
+    }
+    let mut wishes = call.session.wishes;
+    for at in (2..call.args.len()).step_by(2) {
+        match lossy(call.args[at - 1]).to_ascii_lowercase().as_str() {
+            "listening-port" => wishes.port = call.integer_at(at)?.try_into().or(Err(NOT_INTEGER))?,
+            "rdb-only" => wishes.only_copy = call.integer_at(at)? != 0,
+            "rdb-filter-only" if call.is_word(at, "functions") => wishes.only_functions = true,
+            "capa" | "ip-address" | "version" => {}
+            other => return Err(CommandError::Text(format!("ERR Unrecognized REPLCONF option: {other}"))),
+        }
+    }
+    wishes.only_copy |= wishes.only_functions;
+    call.session.wishes = wishes;
+    call.ok()
+}
+
+/// `SYNC`, `PSYNC replicationid offset`: the session ends, and the live export takes its connection.
+pub(super) fn sync(call: &mut Call<'_>) -> Executed {
+    if call.args.len() > 3 {
+        return Err(CommandError::Static("ERR PSYNC FAILOVER is not supported: raft chooses the leaders"));
+    }
+    call.session.end_pushes(call.server);
+    call.server.monitors.remove(&call.session.client);
+    call.session.wishes.is_psync = call.args.len() > 1;
+    call.session.wishes.has_asked = true;
+    call.session.closing = true;
+    DONE
 }
 
 /// `ROLE`: the replicas of a node are the followers of the shards that it leads. Offsets count log entries.

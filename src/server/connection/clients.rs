@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use super::redis_replica::RedisReplica;
 use super::waiter::Waiter;
 use crate::acl::DEFAULT_USER;
 use crate::command::CommandSpec;
@@ -83,6 +84,8 @@ pub struct Client {
     pub inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Mutex<Option<Arc<Tracker>>>,
+    /// Its progress, after SYNC or PSYNC.
+    pub replica: OnceLock<RedisReplica>,
     /// It is to be closed.
     killed: AtomicBool,
     /// Its name and its library's.
@@ -152,6 +155,7 @@ impl Client {
             feed: Mutex::default(),
             inbox: Inbox::new(id, move || woken.poke()),
             tracker: Mutex::default(),
+            replica: OnceLock::new(),
             killed: AtomicBool::new(false),
             labels: Mutex::default(),
             mailbox,
@@ -187,9 +191,9 @@ impl Client {
         self.tracker.lock().as_ref().map_or(-1, |tracker| tracker.redirect())
     }
 
-    /// Is true for a monitor or a subscriber. Such a client may be silent for any time.
+    /// Is true for a monitor, a subscriber or a Redis replica. Such a client may be silent for any time.
     pub fn is_listening(&self) -> bool {
-        self.monitor.load(Ordering::Relaxed) || self.inbox.is_subscribed()
+        self.monitor.load(Ordering::Relaxed) || self.inbox.is_subscribed() || self.replica.get().is_some()
     }
 
     /// Changes the client's name.

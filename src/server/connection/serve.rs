@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt;
 
 use super::buffers::{fresh_buffer, recycle};
 use super::clients::Client;
+use super::export::export;
 use super::read_ahead::ReadAhead;
 use super::session::{ReplyMode, Session};
 use super::socket::{End, Socket};
@@ -90,6 +91,10 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
     }
     let end = connection.serve().await;
     if let End::Closed = end {
+        let Connection { server, session, socket, .. } = &mut connection;
+        if session.wishes.has_asked {
+            Box::pin(export(server, &session.client, socket, session.wishes)).await;
+        }
         let expects_input = connection.input.len() > connection.parser.consumed() || !connection.read_ahead.is_empty();
         connection.socket.finish(expects_input).await;
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use super::clients::Client;
+use super::redis_replica::Wishes;
 use crate::acl::{Channels, DEFAULT_USER, User};
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
 use crate::pubsub::Tracker;
@@ -64,6 +65,8 @@ pub struct Session {
     /// What was queued since MULTI, if a transaction is open.
     pub transaction: Option<Box<Transaction>>,
     pub(in crate::server) watches: Watches,
+    /// Its choices as a Redis replica.
+    pub wishes: Wishes,
     /// What others see of it.
     pub client: Arc<Client>,
 }
@@ -89,6 +92,7 @@ impl Session {
             has_opted: false,
             transaction: None,
             watches: Watches::default(),
+            wishes: Wishes::default(),
             client,
         }
     }

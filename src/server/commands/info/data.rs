@@ -70,7 +70,16 @@ pub(super) fn replication(out: &mut Writer, server: &Server) {
         Some(status) => import(out, &status),
         None => out.field("role", "master"),
     }
-    out.field("connected_slaves", 0);
+    let replicas: Vec<_> = server
+        .clients
+        .all()
+        .iter()
+        .filter_map(|client| Some((client.peer.ip(), client.replica.get()?.describe(clock::now().0)?)))
+        .collect();
+    out.field("connected_slaves", replicas.len());
+    for (number, (ip, progress)) in replicas.iter().enumerate() {
+        out.field(format_args!("slave{number}"), format_args!("ip={ip},{progress}"));
+    }
     out.field("master_failover_state", "no-failover");
     out.field("master_replid", &server.run_id);
     out.field("master_replid2", "0".repeat(server.run_id.len()));

@@ -1,0 +1,51 @@
+//! Effects: the requests that change a Redis replica as a write has changed the store.
+//!
+//! A Redis replica has neither the time nor the seed of a log entry. So an effect depends on no clock and no chance, and never
+//! waits.
+
+use crate::resp::{Protocol, Reply};
+use crate::storage::rdb::{self, SaveOptions};
+use crate::storage::store::Store;
+use crate::storage::{Address, StorageResult};
+use crate::types::{Db, UnixMs};
+
+/// Encoded requests in order, each with its database.
+#[derive(Default)]
+pub struct Effects(pub Vec<(Db, Vec<u8>)>);
+
+/// Encodes a request.
+pub fn request(args: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut out = Reply::new(&mut bytes, Protocol::Resp2);
+    out.array(args.len());
+    args.iter().for_each(|arg| out.bulk(arg));
+    bytes
+}
+
+/// A number or an id as an argument.
+pub fn word(value: impl std::fmt::Display) -> Vec<u8> {
+    value.to_string().into_bytes()
+}
+
+impl Effects {
+    /// Adds a request.
+    pub fn push(&mut self, db: Db, args: &[&[u8]]) {
+        self.0.push((db, request(args)));
+    }
+
+    /// Adds the request that replaces a key with its whole value, or removes it.
+    ///
+    /// # Errors
+    /// When the value cannot be read.
+    pub fn push_value(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
+        match store.engine(at.db, at.key).object(at, now)? {
+            Some((object, expires_at)) => {
+                let payload = rdb::dump(&object, SaveOptions { encoding: store.encoding(), compress: false });
+                let expiry = word(expires_at.map_or(0, |at| at.0));
+                self.push(at.db, &[b"RESTORE", at.key, &expiry, &payload, b"REPLACE", b"ABSTTL"]);
+            }
+            None => self.push(at.db, &[b"DEL", at.key]),
+        }
+        Ok(())
+    }
+}

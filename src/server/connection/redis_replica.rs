@@ -1,0 +1,53 @@
+//! A client that is a Redis replica, or is about to become one.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::{Arc, Weak};
+
+use crate::shard::Feed;
+
+/// The choices of REPLCONF, SYNC and PSYNC.
+#[derive(Clone, Copy, Default)]
+pub struct Wishes {
+    /// The port on which the replica serves its own clients.
+    pub port: u16,
+    /// No stream follows the copy.
+    pub only_copy: bool,
+    /// The copy has no keys.
+    pub only_functions: bool,
+    /// The client has sent SYNC or PSYNC, its last request.
+    pub has_asked: bool,
+    /// It expects `+FULLRESYNC` before the copy.
+    pub is_psync: bool,
+}
+
+/// The progress of a live export.
+pub struct RedisReplica {
+    port: u16,
+    feed: Weak<Feed>,
+    /// The copy is sent.
+    pub(super) is_online: AtomicBool,
+    acknowledged_bytes: AtomicU64,
+    acknowledged_at_ms: AtomicI64,
+}
+
+impl RedisReplica {
+    pub(super) fn new(port: u16, feed: &Arc<Feed>, now_ms: i64) -> Self {
+        let feed = Arc::downgrade(feed);
+        Self { port, feed, is_online: false.into(), acknowledged_bytes: 0.into(), acknowledged_at_ms: now_ms.into() }
+    }
+
+    pub(super) fn acknowledge(&self, offset: u64, now_ms: i64) {
+        self.acknowledged_bytes.store(offset, Relaxed);
+        self.acknowledged_at_ms.store(now_ms, Relaxed);
+    }
+
+    /// Its line of `INFO replication` behind the address; `None` when the export has ended.
+    pub fn describe(&self, now_ms: i64) -> Option<String> {
+        let state = if self.is_online.load(Relaxed) { "online" } else { "send_bulk" };
+        let offset = self.acknowledged_bytes.load(Relaxed);
+        let lag = (now_ms - self.acknowledged_at_ms.load(Relaxed)) / 1000;
+        let lag_bytes = self.feed.upgrade()?.offset().saturating_sub(offset);
+        Some(format!("port={},state={state},offset={offset},lag={lag},lag_bytes={lag_bytes}", self.port))
+    }
+}
