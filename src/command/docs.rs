@@ -106,7 +106,7 @@ fn getkeys(request: &[&[u8]], with_flags: bool, reply: &mut Reply<'_>) -> Comman
         return Err(WRONG_ARITY);
     }
     let keys = keys_of(spec, request)?;
-    if keys.is_empty() {
+    if keys.is_empty() && !spec.flags.has(super::Flags::NO_MANDATORY_KEYS) {
         return Err(INVALID);
     }
     reply.array(keys.len());

@@ -1,6 +1,7 @@
 //! Decides which commands a script may call, and executes those that need no store.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::host::{Abort, Environment, Event, Host};
 use super::invocation::Invocation;
@@ -10,9 +11,10 @@ use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, database, find,
     find_subcommand, keys_of,
 };
+use crate::limits::SCRIPT_SLEEP_MAX;
 use crate::resp::{Protocol, Reply, ReplyBuffer, samples};
 use crate::types::Slot;
-use crate::types::number::parse_i64;
+use crate::types::number::{parse_f64, parse_i64};
 use crate::types::slot::slot_of;
 
 const UNKNOWN: CommandError = CommandError::Static("ERR Unknown Redis command called from script");
@@ -191,8 +193,12 @@ impl<'c> Commands<'c> {
             (ServerCommand::Debug, [what, name]) if what.eq_ignore_ascii_case(b"protocol") => {
                 samples::write(name, reply).map_err(CommandError::Static)?;
             }
-            // A script's time stands still.
-            (ServerCommand::Debug, [what, _]) if what.eq_ignore_ascii_case(b"sleep") => reply.ok(),
+            // A script's time stands still meanwhile.
+            (ServerCommand::Debug, [what, seconds]) if what.eq_ignore_ascii_case(b"sleep") => {
+                let wanted = parse_f64(seconds).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+                std::thread::sleep(wanted.unwrap_or_default().min(SCRIPT_SLEEP_MAX));
+                reply.ok();
+            }
             _ => return Err(NOT_ALLOWED),
         }
         Ok(())

@@ -187,7 +187,6 @@ fn sorted(
                 elements.reverse();
             }
         }
-        By::Nothing if options.store.is_none() => {}
         By::Nothing => {
             elements.sort_unstable();
             if options.descending {

@@ -143,8 +143,9 @@ pub(super) fn digest_value(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), Com
 /// `DEBUG OBJECT key`
 pub(super) fn object(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     let text = keys.first(|engine, at, now| {
-        let (object, _) = engine.object(at, now)?.ok_or(NO_SUCH_KEY)?;
-        let encoding = engine.encoding(at, now)?.ok_or(NO_SUCH_KEY)?;
+        // It shows a key that waits for the sweep too.
+        let (object, _) = engine.object(at, UnixMs(i64::MIN))?.ok_or(NO_SUCH_KEY)?;
+        let encoding = engine.encoding(at, UnixMs(i64::MIN))?.ok_or(NO_SUCH_KEY)?;
         let idle_seconds = engine.idle_seconds(at, now)?.unwrap_or(0);
         let accessed = (now.0 / 1000 - i64::try_from(idle_seconds).unwrap_or(0)) & LRU_CLOCK_MASK;
         Ok(format!(
