@@ -306,6 +306,12 @@ pub const SCRIPT_MEMORY_MAX_BYTES: usize = 1 << 30;
 pub const SCRIPT_LOAD_MAX_STEPS: u64 = 50_000_000;
 /// Memory for the same.
 pub const SCRIPT_LOAD_MAX_BYTES: usize = 32 << 20;
+/// Processor time for the same, for all texts of one request.
+pub const SCRIPT_LOAD_MAX_MS: u64 = 2000;
+/// The stack of a thread that may run scripts: 200 nested callbacks with 1000 levels of JSON in the last, in any build.
+pub const THREAD_STACK_BYTES: usize = 8 << 20;
+/// Bytes that the statistics keep of an error's code. A script can make up any code.
+pub const ERROR_CODE_MAX_BYTES: usize = 64;
 /// Longest line of `redis.log`.
 pub const SCRIPT_LOG_LINE_MAX_BYTES: usize = 1024;
 /// Texts in a node's cache of scripts.
@@ -316,7 +322,7 @@ pub const SCRIPT_GENERATION_BYTES: usize = 2 << 20;
 pub const SHARED_SCRIPTS_MAX: usize = 4096;
 /// Their texts.
 pub const SHARED_SCRIPTS_MAX_BYTES: usize = 8 << 20;
-/// Texts of all libraries.
+/// Texts and declarations of all libraries.
 pub const LIBRARIES_MAX_BYTES: usize = 16 << 20;
 /// Functions of one library.
 pub const LIBRARY_FUNCTIONS_MAX: usize = 4096;

@@ -337,6 +337,11 @@ pub fn instant() -> std::time::Instant {
     std::time::Instant::now()
 }
 
+/// The time for which this thread has used a processor.
+pub fn processor_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 /// 64 random bits from the operating system.
 pub fn entropy() -> u64 {
     let mut bytes = [0u8; 8];

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::analysis::only_reads;
 use super::header::{Declaration, ScriptFlags, flags_of_script, name_of_library};
+use super::host::IsLate;
 use super::interpreter::compile;
 use super::source::{Sha1, Source, sha1_hex};
 use crate::limits::{SCRIPT_CACHE_MAX_BYTES, SCRIPT_TEXT_MAX_BYTES};
@@ -36,9 +37,9 @@ impl Program {
     ///
     /// # Errors
     /// The reply to a text that is none.
-    pub fn script(text: &[u8]) -> Result<Arc<Self>, String> {
+    pub fn script(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, flags) = (source_of(text)?, flags_of_script(text)?);
-        compile(&source, false)?;
+        compile(&source, false, is_late)?;
         let name = String::from_utf8_lossy(&sha1_hex(text)).into_owned();
         Ok(Arc::new(Self { source, name, function: 0, flags, only_reads: only_reads(text) }))
     }
@@ -61,13 +62,20 @@ impl Library {
     ///
     /// # Errors
     /// The reply to a text that is none.
-    pub fn load(text: &[u8]) -> Result<Arc<Self>, String> {
+    pub fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, name) = (source_of(text)?, name_of_library(text)?);
-        let functions = compile(&source, true)?;
+        let functions = compile(&source, true, is_late)?;
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());
         }
         Ok(Arc::new(Self { name, source, functions, only_reads: only_reads(text) }))
+    }
+
+    /// The memory of its text and its functions. A short text can declare much.
+    pub fn bytes(&self) -> usize {
+        const FUNCTION_BYTES: usize = 256;
+        let bytes = |it: &Declaration| FUNCTION_BYTES + 3 * it.name.len() + it.description.as_ref().map_or(0, Vec::len);
+        self.source.bytes() + self.functions.iter().map(bytes).sum::<usize>()
     }
 }
 
@@ -100,9 +108,9 @@ impl Libraries {
         self.functions.len()
     }
 
-    /// The memory of all texts.
+    /// The memory of all libraries.
     pub fn bytes(&self) -> usize {
-        self.iter().map(|library| library.source.bytes()).sum()
+        self.iter().map(|library| library.bytes()).sum()
     }
 
     /// Adds a library.
@@ -128,7 +136,9 @@ impl Libraries {
     /// Removes a library. Answers whether it was there.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
-        self.functions.retain(|_, program| program.source.id != library.source.id);
+        for function in &library.functions {
+            self.functions.remove(&function.name.as_bytes().to_ascii_lowercase());
+        }
         true
     }
 }

@@ -4,8 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use super::commands::Commands;
 use super::header::Declaration;
-use super::host::Abort;
-use crate::types::rng::Rng;
+use super::host::{Abort, IsLate};
 
 /// Deepest nesting of JSON, whatever a script asks for: each level takes a frame of the thread's stack.
 pub(super) const JSON_DEPTH_MAX: usize = 1000;
@@ -15,7 +14,10 @@ pub(crate) struct Context<'c> {
     pub(super) commands: Option<RefCell<Commands<'c>>>,
     /// The functions that a library has registered.
     pub(super) declared: RefCell<Vec<Declaration>>,
-    pub(super) rng: RefCell<Rng>,
+    /// Takes the host's place while there are no commands.
+    pub(super) is_late: IsLate<'c>,
+    /// The state of `math.random`.
+    pub(super) random_state: Cell<u64>,
     pub(super) json: JsonOptions,
     /// The budget of memory.
     pub(super) memory_bytes: usize,
@@ -50,15 +52,27 @@ impl<'c> Context<'c> {
             sparse_ratio: 2.into(),
             sparse_safe: 10.into(),
         };
-        let (commands, rng) = (commands.map(RefCell::new), Rng::new(seed).into());
+        let (commands, random_state) = (commands.map(RefCell::new), seed.into());
         let (declared, error_position, buffered_bytes) = Default::default();
-        Self { commands, declared, rng, json, memory_bytes, error_position, buffered_bytes }
+        Self {
+            commands,
+            declared,
+            is_late: &|| false,
+            random_state,
+            json,
+            memory_bytes,
+            error_position,
+            buffered_bytes,
+        }
     }
 
     /// Asks the host whether the call may go on.
     pub(super) fn poll(&self) -> Result<(), Abort> {
-        let commands = self.commands.as_ref().and_then(|commands| commands.try_borrow_mut().ok());
-        commands.map_or(Ok(()), |mut commands| commands.host.poll())
+        match &self.commands {
+            Some(commands) => commands.try_borrow_mut().map_or(Ok(()), |mut commands| commands.host.poll()),
+            None if (self.is_late)() => Err(Abort::Steps),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn buffer(&self) -> Buffer<'_> {

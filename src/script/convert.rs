@@ -96,9 +96,7 @@ fn has(lua: Lua<'_>, table: i32, field: &str, wanted: Type) -> bool {
 
 /// The string on top, without line breaks.
 fn top_line(lua: Lua<'_>) -> String {
-    let text = lua.bytes(-1).unwrap_or_default();
-    lua.charge(text.len() * 4);
-    String::from_utf8_lossy(text).replace(['\r', '\n'], " ")
+    lua.line(-1).unwrap_or_default()
 }
 
 /// Writes the result of a script. No code of the script runs meanwhile.
@@ -106,6 +104,8 @@ pub(super) struct Writer<'w, 'r> {
     pub(super) lua: Lua<'w>,
     /// The protocol that the script has chosen.
     pub(super) chosen: Protocol,
+    /// The length of the replies before this one.
+    pub(super) start: usize,
     pub(super) reply: &'w mut Reply<'r>,
 }
 
@@ -113,6 +113,8 @@ impl Writer<'_, '_> {
     pub(super) fn value(&mut self, at: i32, depth: usize) -> Result<(), Raise> {
         let (lua, reply) = (self.lua, &mut *self.reply);
         lua.charge(16);
+        // A small table can name one string or table any number of times.
+        lua.check_size(reply.len().saturating_sub(self.start));
         match lua.type_of(at) {
             Type::String => {
                 let text = lua.bytes_argument(at)?;

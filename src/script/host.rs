@@ -20,6 +20,9 @@ pub enum Abort {
     Storage(StorageError),
 }
 
+/// Answers true when a client's text has taken too long to load. A text that was accepted once must never be late.
+pub type IsLate<'l> = &'l dyn Fn() -> bool;
+
 /// The circumstances of a call.
 #[derive(Clone, Copy)]
 pub struct Environment {

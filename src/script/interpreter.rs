@@ -9,7 +9,7 @@ use super::commands::Commands;
 use super::context::Context;
 use super::convert::{Writer, error_of};
 use super::header::{self, Declaration};
-use super::host::{Abort, Environment, Host};
+use super::host::{Abort, Environment, Host, IsLate};
 use super::invocation::{Budget, Invocation};
 use super::libraries;
 use super::source::{Source, SourceId};
@@ -63,8 +63,8 @@ fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandE
 }
 
 /// Checks a text. Answers the functions of a library.
-pub(super) fn compile(source: &Source, is_library: bool) -> Result<Vec<Declaration>, String> {
-    with_interpreter(|interpreter| interpreter.compile(source, is_library)).map_err(|error| error.to_string())
+pub(super) fn compile(source: &Source, is_library: bool, is_late: IsLate<'_>) -> Result<Vec<Declaration>, String> {
+    with_interpreter(|interpreter| interpreter.compile(source, is_library, is_late)).map_err(|error| error.to_string())
 }
 
 /// Runs the script of a request that ends with an [`Invocation`].
@@ -81,7 +81,7 @@ pub fn run(args: &[&[u8]], environment: Environment, host: &mut dyn Host, reply:
         let key = (invocation.source, invocation.kind.is_function());
         if !interpreter.images.contains_key(&key) {
             let source = Source::find(&key.0).ok_or_else(|| failure("its text is missing".to_owned()))?;
-            interpreter.compile(&source, key.1)?;
+            interpreter.compile(&source, key.1, &|| false)?;
         }
         let commands = Commands::new(host, (invocation, environment), interpreter.permissions(invocation.rules)?, keys);
         let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes);
@@ -106,9 +106,15 @@ pub fn run(args: &[&[u8]], environment: Environment, host: &mut dyn Host, reply:
 }
 
 impl Interpreter {
-    fn compile(&mut self, source: &Source, is_library: bool) -> Result<Vec<Declaration>, CommandError> {
+    fn compile(
+        &mut self,
+        source: &Source,
+        is_library: bool,
+        is_late: IsLate<'_>,
+    ) -> Result<Vec<Declaration>, CommandError> {
         let budget = Budget { steps: SCRIPT_LOAD_MAX_STEPS, memory_bytes: SCRIPT_LOAD_MAX_BYTES };
-        let context = Context::new(None, 0, budget.memory_bytes);
+        let mut context = Context::new(None, 0, budget.memory_bytes);
+        context.is_late = is_late;
         let code = header::split(&source.text).map_or(&*source.text, |(_, code)| code);
         let prepared = self.vm.prepare(&context, budget, |lua| {
             libraries::open(lua, code);
@@ -150,7 +156,7 @@ impl Interpreter {
 }
 
 fn top_text(lua: Lua<'_>) -> String {
-    String::from_utf8_lossy(lua.bytes(-1).unwrap_or(b"unknown error")).into_owned()
+    lua.line(-1).unwrap_or_else(|| "unknown error".to_owned())
 }
 
 fn load_script(lua: Lua<'_>, code: &[u8]) -> Result<(), String> {
@@ -200,7 +206,9 @@ fn answer(lua: Lua<'_>, reply: &mut Reply<'_>) -> Result<(), String> {
     let result = lua.top();
     error_of(lua, result).map_or(Ok(()), Err)?;
     let chosen = lua.context().commands.as_ref().map_or(Protocol::Resp2, |commands| commands.borrow().protocol);
-    Writer { lua, chosen, reply }.value(result, 0).map_err(|_| "ERR the script's result cannot be answered".to_owned())
+    Writer { lua, chosen, start: reply.len(), reply }
+        .value(result, 0)
+        .map_err(|_| "ERR the script's result cannot be answered".to_owned())
 }
 
 /// The handler of errors: notes where the script was.

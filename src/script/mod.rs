@@ -23,7 +23,7 @@ mod vm;
 
 pub use catalog::{Catalog, Libraries, Library, Program};
 pub use header::{Declaration, ScriptFlags};
-pub use host::{Abort, Environment, Event, Host};
+pub use host::{Abort, Environment, Event, Host, IsLate};
 pub use interpreter::run;
 pub use invocation::{Budget, Invocation, Kind, as_sent};
 pub use source::{Sha1, Source, SourceId};

@@ -23,7 +23,7 @@ use crate::clock;
 use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
 use crate::cluster::state::Changes;
 use crate::command::CommandSpec;
-use crate::limits::{LIBRARIES_MAX_BYTES, SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES};
+use crate::limits::{LIBRARIES_MAX_BYTES, SCRIPT_LOAD_MAX_MS, SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES};
 use crate::script::{Budget, Catalog, Libraries, Library, Program, Sha1};
 use crate::settings::{Setting, Settings};
 use crate::stats::scripts::ScriptObserver;
@@ -71,6 +71,21 @@ impl Scripts {
     }
 }
 
+/// Begins the time in which this thread may load the texts of one request. The result says when that is over.
+pub(super) fn load_timer() -> impl Fn() -> bool {
+    let (allowed, begun, used) = (Duration::from_millis(SCRIPT_LOAD_MAX_MS), clock::instant(), clock::processor_time());
+    // The second clock takes a system call.
+    move || begun.elapsed() > allowed && clock::processor_time() > used + allowed
+}
+
+/// An error is the client's reply.
+pub(super) fn check_library_bytes(bytes: usize) -> Result<(), String> {
+    if bytes > LIBRARIES_MAX_BYTES {
+        return Err(format!("ERR all libraries together may take {LIBRARIES_MAX_BYTES} bytes at most"));
+    }
+    Ok(())
+}
+
 impl Known {
     fn follow(&mut self, metadata: &Metadata) {
         self.epoch = metadata.epoch();
@@ -83,7 +98,9 @@ impl Known {
             before.get(name).filter(|library| *library.source.text == *text).cloned().ok_or_else(|| text.to_vec())
         });
         for library in found {
-            if let Err(error) = library.or_else(|text| Library::load(&text)).and_then(|it| self.libraries.add(&it)) {
+            if let Err(error) =
+                library.or_else(|text| Library::load(&text, &|| false)).and_then(|it| self.libraries.add(&it))
+            {
                 tracing::error!(%error, "a library of functions cannot be loaded");
             }
         }
@@ -116,7 +133,7 @@ impl Server {
         let script = match known {
             Some(script) if !is_loaded => return Ok(script),
             Some(script) => script,
-            None => Program::script(text)?,
+            None => Program::script(text, &load_timer())?,
         };
         self.scripts.known.write().scripts.add(&script, is_loaded);
         Ok(script)
@@ -178,9 +195,7 @@ impl Server {
             let before = self.known_scripts().libraries.clone();
             let mut after = before.clone();
             edit(&mut after)?;
-            if after.bytes() > LIBRARIES_MAX_BYTES {
-                return Err(format!("ERR all libraries together may take {LIBRARIES_MAX_BYTES} bytes at most"));
-            }
+            check_library_bytes(after.bytes())?;
             let gone = before.iter().filter(|old| after.get(&old.name).is_none()).map(|old| (old, None));
             let new = after.iter().filter(|new| before.get(&new.name).is_none_or(|old| old.source.id != new.source.id));
             let changed = gone.chain(new.map(|new| (new, Some(new.source.text.to_vec()))));

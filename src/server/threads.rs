@@ -7,6 +7,7 @@ use anyhow::Context;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{logging, run};
+use crate::limits::THREAD_STACK_BYTES;
 use crate::settings::{Setting, Settings};
 
 /// How long the process waits for its threads when the server has ended.
@@ -38,6 +39,7 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name(name)
+        .thread_stack_size(THREAD_STACK_BYTES)
         .enable_all()
         .build()
         .with_context(|| format!("cannot start the threads {name}"))

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::Shard;
-use crate::clock;
+use crate::clock::{self, processor_time};
 use crate::command::error::CommandResult;
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, ServerCommand, keys_of,
@@ -147,10 +147,6 @@ impl OneEngine {
         let own = *self.0.get_or_insert(engines[0]);
         if engines.iter().all(|&engine| engine == own) { Ok(own) } else { Err(CommandError::Static(OTHER_ENGINE)) }
     }
-}
-
-fn processor_time() -> Duration {
-    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 impl Run<'_> {

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::limits::ERROR_CODE_MAX_BYTES;
+
 /// Most different error codes that are counted apart.
 const ERROR_CODES_MAX: usize = 128;
 
@@ -21,6 +23,7 @@ impl ErrorStats {
     #[cold]
     pub fn count(&self, text: &str) {
         self.total.fetch_add(1, Ordering::Relaxed);
+        let text = &text[..text.floor_char_boundary(ERROR_CODE_MAX_BYTES)];
         let code = text.split([' ', '\r', '\n']).next().unwrap_or("ERR");
         let mut by_code = self.by_code.lock();
         if let Some(count) = by_code.get_mut(code) {

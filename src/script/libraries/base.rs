@@ -1,12 +1,12 @@
-//! Lua's basic functions and `table`, as far as scripts may have them.
+//! Lua's basic functions, `table` and `coroutine`, as far as scripts may have them.
 
 use std::ffi::CString;
 
-use crate::script::vm::{Lua, ORIGINAL, Raise, Returned, Standard, Type};
+use crate::script::vm::{GLOBALS, Lua, ORIGINAL, Raise, Returned, Standard, Type, upvalue};
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 /// The field by which the metatable of a read-only view is known.
-const MARK: &str = "__readonly";
+const MARK: &str = "__kvorum_view";
 /// Most values that Lua lets a C function return.
 const RESULTS_MAX: i64 = 8000;
 
@@ -23,7 +23,36 @@ pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
 pub(super) fn open_table(lua: Lua<'_>) {
     let table = lua.open(Standard::Table);
     lua.guard(table, &[("insert", insert), ("remove", remove), ("sort", sort)]);
-    lua.guard(table, &[("concat", walk), ("maxn", walk), ("foreach", walk), ("foreachi", walk)]);
+    lua.guard(table, &[("concat", walk), ("maxn", walk), ("foreach", visit), ("foreachi", visit)]);
+}
+
+pub(super) fn open_coroutine(lua: Lua<'_>) {
+    lua.field(GLOBALS, "coroutine");
+    lua.guard(lua.top(), &[("create", create), ("wrap", create)]);
+}
+
+/// Each coroutine has its own count, so any number of short ones could run without a call of the hook.
+fn create(lua: Lua<'_>) -> Returned {
+    if lua.type_of(1) != Type::Function || lua.is_built_in(1) {
+        return Err(lua.bad_argument(1, "Lua function expected"));
+    }
+    call_bound(lua)?;
+    lua.count_each_instruction();
+    Ok(1)
+}
+
+/// Passes the arguments to the function that is bound to the running native.
+fn call_bound(lua: Lua<'_>) -> Returned {
+    charge_strings(lua)?;
+    lua.push_copy(upvalue(1));
+    lua.insert(1);
+    lua.call(lua.top() - 1, Some(1), None).map(|()| 1)
+}
+
+/// Guards a function that reads all its arguments. They may be one large string a thousand times.
+pub(super) fn charge_strings(lua: Lua<'_>) -> Returned {
+    lua.charge((1..=lua.top()).map(|at| 1 + lua.string_length(at)).sum());
+    ORIGINAL
 }
 
 /// Replaces the table on top by a read-only view of it. That is for the errors that Redis gives: no change outlives a call.
@@ -43,7 +72,7 @@ pub(super) fn protect(lua: Lua<'_>) {
 /// Makes it an error to read a field that a table lacks.
 pub(super) fn refuse_missing(lua: Lua<'_>, table: i32) {
     fn missing(lua: Lua<'_>) -> Returned {
-        let name = String::from_utf8_lossy(lua.bytes_argument(2)?);
+        let name = lua.line(2).ok_or_else(|| lua.bad_argument(2, "string expected"))?;
         Err(format!("Script attempted to access nonexistent global variable '{name}'").into())
     }
     lua.define(lua.push_table(0, 1), &[("__index", missing)]);
@@ -175,9 +204,23 @@ fn remove(lua: Lua<'_>) -> Returned {
     charge_elements(lua, length - position(lua, 2, length)?)
 }
 
+/// No price can be named beforehand: a prepared order makes Lua's quicksort quadratic.
 fn sort(lua: Lua<'_>) -> Returned {
-    let length = length(lua).max(1);
-    charge_elements(lua, length * i64::from(length.ilog2()) * 4)
+    if lua.type_of(2) != Type::Nil {
+        return visit(lua);
+    }
+    lua.truncate(1);
+    lua.push_less_than();
+    walk(lua)
+}
+
+/// Guards a function that calls its second argument again and again. The hook does not see a built-in function.
+fn visit(lua: Lua<'_>) -> Returned {
+    if lua.is_built_in(2) {
+        lua.truncate(2);
+        lua.push_closure(call_bound, 1);
+    }
+    walk(lua)
 }
 
 fn walk(lua: Lua<'_>) -> Returned {

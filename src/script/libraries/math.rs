@@ -1,7 +1,7 @@
 //! `math`, with chance from the call's seed and with functions that do not depend on the machine's C library.
 
+use super::base::charge_strings;
 use crate::script::vm::{Lua, Returned, Standard};
-use crate::types::rng::Rng;
 
 pub(super) fn open(lua: Lua<'_>) {
     let math = lua.open(Standard::Math);
@@ -13,10 +13,18 @@ pub(super) fn open(lua: Lua<'_>) {
     lua.define(math, from_libm!(sin(1) cos(1) tan(1) asin(1) acos(1) atan(1) atan2(1, 2)));
     lua.define(math, from_libm!(sinh(1) cosh(1) tanh(1) exp(1) log(1) log10(1) pow(1, 2)));
     lua.define(math, &[("random", random), ("randomseed", randomseed)]);
+    lua.guard(math, &[("min", charge_strings), ("max", charge_strings)]);
+}
+
+/// POSIX's `lrand48`. Redis has it too, so a script that sets the seed gets the same numbers from both.
+fn next_random(lua: Lua<'_>) -> i32 {
+    let state = &lua.context().random_state;
+    state.update(|state| state.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) % (1 << 48));
+    (state.get() >> 17) as i32
 }
 
 fn random(lua: Lua<'_>) -> Returned {
-    let fraction = (lua.context().rng.borrow_mut().next_u64() >> 11) as f64 / (1u64 << 53) as f64;
+    let fraction = f64::from(next_random(lua) % i32::MAX) / f64::from(i32::MAX);
     let (low, high) = match lua.top() {
         0 => return lua.return_number(fraction),
         1 => (1.0, lua.number_argument(1)?.trunc()),
@@ -30,6 +38,6 @@ fn random(lua: Lua<'_>) -> Returned {
 }
 
 fn randomseed(lua: Lua<'_>) -> Returned {
-    *lua.context().rng.borrow_mut() = Rng::new(lua.number_argument(1)? as i64 as u64);
+    lua.context().random_state.set((lua.number_argument(1)? as i64 as u64) << 16 | 0x330e);
     Ok(0)
 }

@@ -24,6 +24,7 @@ type Open = fn(Lua<'_>);
 /// Each call copies the image, so it has only those of these that its text can name.
 const OPTIONAL: &[(&str, Open)] = &[
     ("table", base::open_table),
+    ("coroutine", base::open_coroutine),
     ("math", math::open),
     ("bit", bit::open),
     ("cjson", json::open),

@@ -1,14 +1,16 @@
 //! `string`: the functions that search, and bounds for the others.
 
+use super::base::charge_strings;
 use super::pattern::Matcher;
 use crate::script::context::Buffer;
-use crate::script::vm::{Lua, ORIGINAL, Raise, Returned, Standard, Type, upvalue};
+use crate::script::vm::{Lua, Raise, Returned, Standard, Type, upvalue};
 
 pub(super) fn open(lua: Lua<'_>) {
     let string = lua.open(Standard::String);
     lua.define(string, &[("find", find), ("match", first_match), ("gmatch", gmatch), ("gfind", gmatch)]);
     lua.define(string, &[("gsub", gsub), ("rep", rep)]);
-    lua.guard(string, &[("lower", walk), ("upper", walk), ("reverse", walk), ("format", walk)]);
+    lua.guard(string, &[("lower", charge_strings), ("upper", charge_strings), ("reverse", charge_strings)]);
+    lua.guard(string, &[("char", charge_strings), ("format", format)]);
 }
 
 /// Appends to a buffer, within the budgets.
@@ -18,9 +20,9 @@ pub(super) fn append(lua: Lua<'_>, buffer: &mut Buffer<'_>, bytes: &[u8]) {
     buffer.extend(bytes);
 }
 
-fn walk(lua: Lua<'_>) -> Returned {
-    lua.charge(lua.bytes_argument(1)?.len() + 40 * lua.top() as usize);
-    ORIGINAL
+fn format(lua: Lua<'_>) -> Returned {
+    lua.charge(40 * lua.top() as usize);
+    charge_strings(lua)
 }
 
 fn rep(lua: Lua<'_>) -> Returned {

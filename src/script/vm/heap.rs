@@ -21,6 +21,9 @@ const CLASSES: usize = 128;
 /// Memory that stays with the process after a call.
 const KEPT_BYTES: usize = 1 << 20;
 
+// Lua counts the bytes of a text in an `int` (CVE-2025-46819), and raises an error for a table of 2^27 fields.
+const _: () = assert!(SCRIPT_MEMORY_MAX_BYTES < i32::MAX as usize);
+
 pub(super) struct Heap {
     base: *mut u8,
     /// Nothing from this offset on was handed out.

@@ -86,7 +86,7 @@ unsafe extern "C-unwind" fn allocate(core: *mut c_void, old: *mut c_void, had: u
 
 unsafe extern "C-unwind" fn count(state: *mut ffi::lua_State, _: *mut ffi::lua_Debug) {
     // SAFETY: Lua calls the hook with a running state.
-    unsafe { Lua::of(state) }.charge(INSTRUCTIONS_PER_HOOK as usize);
+    unsafe { Lua::of(state).charge(ffi::lua_gethookcount(state) as usize) };
 }
 
 /// An interpreter that runs one call at a time.

@@ -4,7 +4,7 @@
 //! - A function may push 20 values. For more it calls [`Lua::reserve`].
 //! - The bytes of a string stay only while a stack or a table holds the string.
 
-use std::ffi::{CStr, c_void};
+use std::ffi::{CStr, c_char, c_void};
 
 use mlua_sys as ffi;
 
@@ -103,6 +103,20 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> i32 {
     }
 }
 
+/// Gives the parser a text in small pieces. It may take the square of a text's length, and calls no hook.
+unsafe extern "C-unwind" fn read(state: *mut ffi::lua_State, text: *mut c_void, length: *mut usize) -> *const c_char {
+    const PIECE_BYTES: usize = 256;
+    // SAFETY: Lua passes what `Lua::compile` gave it.
+    unsafe {
+        let rest = &mut *text.cast::<&[u8]>();
+        let piece;
+        (piece, *rest) = rest.split_at(rest.len().min(PIECE_BYTES));
+        Lua::of(state).charge(piece.len() * 4);
+        *length = piece.len();
+        piece.as_ptr().cast()
+    }
+}
+
 /// A running Lua thread.
 #[derive(Clone, Copy)]
 pub(crate) struct Lua<'l> {
@@ -190,7 +204,26 @@ impl<'l> Lua<'l> {
 
     /// A number, or a string that is one.
     pub(crate) fn number(self, at: i32) -> Option<f64> {
-        unsafe { (ffi::lua_isnumber(self.state, at) != 0).then(|| ffi::lua_tonumber(self.state, at)) }
+        let is_number = self.type_of(at) == Type::Number || {
+            self.charge(self.string_length(at));
+            unsafe { ffi::lua_isnumber(self.state, at) != 0 }
+        };
+        is_number.then(|| unsafe { ffi::lua_tonumber(self.state, at) })
+    }
+
+    /// The length of a string, and 0 for any other value.
+    pub(crate) fn string_length(self, at: i32) -> usize {
+        if self.type_of(at) == Type::String { self.length(at) } else { 0 }
+    }
+
+    /// A string as one line of UTF-8, for a status or an error.
+    pub(crate) fn line(self, at: i32) -> Option<String> {
+        /// A byte may become three, and an error is copied on its way to the client.
+        const BYTES_PER_BYTE: usize = 12;
+        let bytes = self.bytes(at)?;
+        self.check_size(bytes.len() * BYTES_PER_BYTE);
+        self.charge(bytes.len() * 4);
+        Some(String::from_utf8_lossy(bytes).replace(['\r', '\n'], " "))
     }
 
     /// A string. A number becomes one in its place.
@@ -250,6 +283,33 @@ impl<'l> Lua<'l> {
             self.insert(-1 - bound);
             ffi::lua_pushcclosure(self.state, enter, bound + 1);
         }
+    }
+
+    /// Pushes Lua's `<` as a function that takes its work from the budget.
+    pub(crate) fn push_less_than(self) {
+        unsafe extern "C-unwind" fn less_than(state: *mut ffi::lua_State) -> i32 {
+            let lua = unsafe { Lua::of(state) };
+            lua.charge(8 + lua.string_length(1) / 16);
+            lua.push_bool(unsafe { ffi::lua_lessthan(state, 1, 2) } != 0);
+            1
+        }
+        unsafe { ffi::lua_pushcfunction(self.state, less_than) }
+    }
+
+    /// Whether a value is a function that is not written in Lua.
+    pub(crate) fn is_built_in(self, at: i32) -> bool {
+        unsafe { ffi::lua_iscfunction(self.state, at) != 0 }
+    }
+
+    /// Makes the hook see each instruction of the coroutine on top, which `coroutine.create` or `wrap` has answered.
+    pub(crate) fn count_each_instruction(self) {
+        let top = self.top();
+        unsafe {
+            ffi::lua_getupvalue(self.state, top, 1);
+            assert_eq!(self.type_of(-1), Type::Thread);
+            ffi::lua_sethook(ffi::lua_tothread(self.state, -1), Some(super::count), ffi::LUA_MASKCOUNT, 1);
+        }
+        self.truncate(top);
     }
 
     fn table(self, at: i32) -> i32 {
@@ -342,16 +402,15 @@ impl<'l> Lua<'l> {
     }
 
     /// Pushes the function of a text, or the error. Bytecode is refused: Lua does not verify it.
-    pub(crate) fn compile(self, text: &[u8], name: &CStr) -> bool {
+    pub(crate) fn compile(self, mut text: &[u8], name: &CStr) -> bool {
         const BYTECODE_MARK: u8 = 0x1b;
         if text.first() == Some(&BYTECODE_MARK) {
             self.push_bytes(b"attempt to load a binary chunk");
             return false;
         }
-        self.charge(text.len() * 4);
         // The parser does not keep the name from the collector (CVE-2025-49844).
         self.push_bytes(name.to_bytes());
-        let status = unsafe { ffi::luaL_loadbuffer(self.state, text.as_ptr().cast(), text.len(), name.as_ptr()) };
+        let status = unsafe { ffi::lua_load(self.state, read, (&raw mut text).cast(), name.as_ptr()) };
         self.replace(-2);
         status == 0
     }

@@ -10,6 +10,7 @@ use crate::runtime::block_in_place;
 use crate::script::{Libraries, Library};
 use crate::server::Server;
 use crate::server::replies::{LateReply, busy_error, lossy};
+use crate::server::scripts::{check_library_bytes, load_timer};
 use crate::storage::rdb::functions;
 use crate::types::glob;
 
@@ -100,9 +101,12 @@ pub(in crate::server) enum LibraryChange {
 impl LibraryChange {
     /// Reads a request, and compiles its libraries. An error is the reply.
     pub(in crate::server) fn parse(server: &Server, args: &[&[u8]]) -> Result<Self, String> {
-        let load = |text: &[u8]| {
+        let (is_late, mut bytes) = (load_timer(), 0);
+        let mut load = |text: &[u8]| {
             let same = server.known_scripts().libraries.iter().find(|library| *library.source.text == *text).cloned();
-            same.map_or_else(|| block_in_place(|| Library::load(text)), Ok)
+            let library = same.map_or_else(|| block_in_place(|| Library::load(text, &is_late)), Ok)?;
+            bytes += library.bytes();
+            check_library_bytes(bytes).map(|()| library)
         };
         let is = |arg: &[u8], word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
         match args {
