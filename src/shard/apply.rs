@@ -22,6 +22,7 @@ use super::notifications::AbsentKeys;
 use super::outcome::{LEFT_OUT, conclude, fail};
 use super::panics::Part;
 use super::queue::{Proposal, Settings};
+use super::script_growth::ScriptGrowth;
 use super::scripts::{Occasion, OneEngine};
 use super::store_lock::takes_long;
 use super::waits::Moments;
@@ -506,6 +507,7 @@ impl<'p> Execution<'_, 'p> {
         let (shard, Header { now, level, .. }) = (self.shard, self.header);
         let (mut rng, mut engine, is_own) = (Rng::new(seed), OneEngine::default(), shard.queue.is_own(&self.header));
         let environment = Environment { db, now, seed: rng.next_u64(), level, shared: self.shared };
+        let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
         shard.run_script(args, (environment, occasion), reply, &mut |spec, db, args, reply| {
             if let Handler::Server(_) = spec.handler {
@@ -525,7 +527,9 @@ impl<'p> Execution<'_, 'p> {
                 Err(error) => return Ok(CommandOutcome::Failed(error)),
             }
             if spec.is_write() {
-                return self.change(spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage);
+                growth.before(self.store, (spec, db, args))?;
+                let outcome = self.change(spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage)?;
+                return growth.after(self.store, (spec, db, args), &outcome).map(|()| outcome);
             }
             let rng = Rng::new(rng.next_u64()).into();
             let context = ReadContext { now, rng, ..shard.read_context(self.store, &self.shared, db, now) };

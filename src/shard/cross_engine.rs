@@ -31,6 +31,7 @@ use super::notifications::{AbsentKeys, misses_of_read};
 use super::outcome::conclude;
 use super::proposer::clock_seed;
 use super::queue::{CrossEngineWrite, Proposal};
+use super::script_growth::ScriptGrowth;
 use super::scripts::Occasion;
 use super::{Replies, Shard, proposer};
 use crate::command::error::OUT_OF_MEMORY;
@@ -340,13 +341,18 @@ impl Shard {
                 let mut rng = Rng::new(seed);
                 let environment =
                     Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared: *shared };
+                let mut growth = ScriptGrowth::new(args, &environment);
                 let how = (environment, Occasion::DryRun);
                 let result = self.run_script(args, how, reply, &mut |spec, db, args, reply| {
                     if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
                         return Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT));
                     }
-                    self.run_step(scratch, (now, rng.next_u64()), (spec, db, args), changes, reply)
-                        .map_err(Abort::Storage)
+                    let command = (spec, db, args);
+                    growth.before(scratch, command)?;
+                    let outcome = self
+                        .run_step(scratch, (now, rng.next_u64()), command, changes, reply)
+                        .map_err(Abort::Storage)?;
+                    growth.after(scratch, command, &outcome).map(|()| outcome)
                 });
                 conclude(result, false, reply, start)?
             }

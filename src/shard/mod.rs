@@ -38,6 +38,7 @@ mod queue;
 mod reads;
 mod remedy;
 mod replica;
+mod script_growth;
 mod script_texts;
 mod scripts;
 mod snapshot;

@@ -39,22 +39,33 @@ impl Object {
 
     /// Bytes of its longest string: of itself, an element, a member, a field, a value or a name.
     pub fn longest_string_bytes(&self) -> usize {
-        fn longest<'s>(strings: impl Iterator<Item = &'s Vec<u8>>) -> usize {
-            strings.map(Vec::len).max().unwrap_or(0)
-        }
+        let mut longest = 0;
+        self.each_string(|string| longest = longest.max(string.len()));
+        longest
+    }
+
+    /// A size that does not depend on the engine: its strings, and some bytes for each.
+    pub fn nominal_bytes(&self) -> usize {
+        const BYTES_PER_STRING: usize = 16;
+        let mut bytes = 0;
+        self.each_string(|string| bytes += BYTES_PER_STRING + string.len());
+        bytes
+    }
+
+    fn each_string(&self, mut visit: impl FnMut(&Vec<u8>)) {
         match self {
-            Self::String(string) => string.len(),
-            Self::Hash(pairs) => longest(pairs.iter().flat_map(|(field, value)| [field, value])),
-            Self::ExpiringHash(fields) => longest(fields.iter().flat_map(|field| [&field.field, &field.value])),
-            Self::List(strings) | Self::Set(strings) => longest(strings.iter()),
-            Self::Zset(members) => longest(members.iter().map(|(member, _score)| member)),
+            Self::String(string) => visit(string),
+            Self::Hash(pairs) => pairs.iter().flat_map(|(field, value)| [field, value]).for_each(visit),
+            Self::ExpiringHash(fields) => fields.iter().flat_map(|field| [&field.field, &field.value]).for_each(visit),
+            Self::List(strings) | Self::Set(strings) => strings.iter().for_each(visit),
+            Self::Zset(members) => members.iter().map(|(member, _score)| member).for_each(visit),
             Self::Stream(stream) => {
                 let entries = stream.nodes.iter().flat_map(|node| &node.entries);
                 let texts = entries.flat_map(|entry| &entry.fields).flat_map(|(field, value)| [field, value]);
                 let names = stream.groups.iter().flat_map(|group| {
                     std::iter::once(&group.name).chain(group.consumers.iter().map(|consumer| &consumer.name))
                 });
-                longest(texts.chain(names))
+                texts.chain(names).for_each(visit)
             }
         }
     }
