@@ -1,5 +1,7 @@
 """Celery with the server as its broker and as its store of results."""
 
+import os
+
 from celery import Celery
 from steps import TAG, URL, note, run
 
@@ -21,3 +23,8 @@ def step(number):
 if __name__ == "__main__":
     run(step)
     assert job.delay(-1).get() == -1
+    if os.path.exists("faults"):
+        # Jobs that an ended worker had fetched ahead would come back only after an hour.
+        channel = app.connection().default_channel
+        for tag in channel.client.zrevrangebyscore(channel.unacked_index_key, "+inf", 0):
+            channel.qos.restore_by_tag(tag.decode())

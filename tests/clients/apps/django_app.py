@@ -1,6 +1,7 @@
 """Django's cache, and both channel layers of channels_redis."""
 
 import asyncio
+import logging
 
 from channels_redis.core import RedisChannelLayer
 from channels_redis.pubsub import RedisPubSubChannelLayer
@@ -11,6 +12,8 @@ from steps import OTHER_URL, TAG, URL, run
 CACHE = {"LOCATION": URL, "KEY_PREFIX": TAG, "OPTIONS": {"socket_timeout": None}}
 settings.configure(CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", **CACHE}})
 loop, stored = asyncio.new_event_loop(), {}
+# At the exit it would repeat the errors of a fault, behind the summary.
+logging.getLogger("asyncio").disabled = True
 
 
 async def chat(name: str, number: int):
