@@ -195,6 +195,7 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 .PHONY: faults
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
 	tests/faults/run --rounds $(FAULT_ROUNDS) $(ARGS)
+	tests/scripts/replicas --long --rounds 3
 
 .PHONY: faults-members
 faults-members: setup build ## faults and fail points while nodes come and go (MEMBER_ROUNDS=300)

@@ -1,4 +1,4 @@
-//! Changes of the scripts and libraries in the metadata, which every node has before their client is answered.
+//! SCRIPT and FUNCTION across nodes: every node has a change before its client is answered, and a KILL finds its script.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,16 +9,31 @@ use tokio::time::{Instant, timeout};
 use super::metadata::Transaction;
 use super::node::ClusterNode;
 use super::services;
+use crate::stats::scripts::Kill;
 
 /// How long a change waits for another node.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers when this node has all that was committed.
+/// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::CATCH_UP, node.handler(|node, _, ()| async move { node.current_epoch().await }));
+    let kill = node.handler(|node, _, is_function| async move { Ok(node.factory.counters.scripts.kill(is_function)) });
+    node.bus.serve(services::KILL_SCRIPT, kill);
 }
 
 impl ClusterNode {
+    /// Asks one node after the other until one ends a script: a script runs where its shard is, not where its client is.
+    pub async fn kill_script_elsewhere(&self, is_function: bool) -> Kill {
+        let mut outcome = Kill::NotBusy;
+        let Some(state) = self.state() else { return outcome };
+        for &other in state.nodes.keys() {
+            if outcome != Kill::Done && other != self.number && self.is_connected(other) {
+                outcome = outcome.max(self.call(other, services::KILL_SCRIPT, &is_function).await.unwrap_or(outcome));
+            }
+        }
+        outcome
+    }
+
     /// Waits until this node has every change that was committed before the call.
     ///
     /// # Errors

@@ -32,6 +32,8 @@ pub(super) const GRANT_SLOT_LEASE: u8 = SERVICE_FIRST_FREE + 21;
 pub(super) const REVOKE_SLOT_LEASE: u8 = SERVICE_FIRST_FREE + 22;
 /// Which keys have changed? See `invalidations`.
 pub(super) const INVALIDATIONS: u8 = SERVICE_FIRST_FREE + 11;
+/// End a script that runs long; see `scripts`.
+pub(super) const KILL_SCRIPT: u8 = SERVICE_FIRST_FREE + 12;
 /// Obey the newest users; see `users`.
 pub(super) const USERS: u8 = SERVICE_FIRST_FREE + 13;
 /// Offer keys, or evict them; see `evictor`.

@@ -38,7 +38,7 @@ pub struct ReadContext<'a> {
     pub now: UnixMs,
     /// Settings.
     pub shared: &'a Shared,
-    /// Randomness of reads (RANDOMKEY, HRANDFIELD); it need not agree between replicas.
+    /// Randomness of reads (RANDOMKEY, HRANDFIELD). In a script of the log it is the same on every replica.
     pub rng: Cell<Rng>,
     /// Keys that were looked up and found.
     pub hits: Cell<u64>,

@@ -2,7 +2,7 @@
 //!
 //! Comments and strings count as code. That only makes a script seem to do more than it does.
 
-use crate::command::{Handler, ServerCommand, find};
+use crate::command::{Flags, Handler, ServerCommand, find};
 
 /// With these, a script can reach a global without naming it.
 const INDIRECT: [&str; 3] = ["_G", "load", "loadstring"];
@@ -47,7 +47,9 @@ fn is_read(text: &[u8]) -> Option<bool> {
     };
     let (name, rest) = split_name(rest);
     let is_whole = matches!(rest.strip_prefix(&[*quote])?.trim_ascii_start(), [b',' | b')', ..]);
-    Some(is_whole && matches!(find(name)?.handler, Handler::Read(_) | Handler::Server(Echo | Ping | Select | Time)))
+    // A script that only reads may not call PFCOUNT, which writes in Redis.
+    let spec = find(name).filter(|spec| !spec.flags.has(Flags::MAY_REPLICATE))?;
+    Some(is_whole && matches!(spec.handler, Handler::Read(_) | Handler::Server(Echo | Ping | Select | Time)))
 }
 
 #[cfg(test)]
@@ -62,6 +64,7 @@ mod tests {
         for text in [
             "redis.call('set', 'k', 1)",
             "redis.call('get' .. 'del', 'k')",
+            "redis.call('pfcount', 'k')",
             "redis.call(ARGV[1])",
             "local call = redis.call",
             "local r = redis",

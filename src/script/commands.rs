@@ -57,6 +57,11 @@ impl<'c> Commands<'c> {
         Self { host, protocol, invocation, environment, permissions, slot, has_written, last_error, spare }
     }
 
+    /// The command with a name. One of a later feature level is unknown, and costs what it costs in a build that lacks it.
+    pub(super) fn find(&self, name: &[u8]) -> Option<&'static CommandSpec> {
+        find(name).filter(|spec| spec.level <= self.environment.level)
+    }
+
     /// The price of a command. Each byte that it may store is a step.
     pub(super) fn steps(spec: Option<&CommandSpec>, args: &[&[u8]]) -> usize {
         let of_command = match spec.map_or(Growth::Arguments, |spec| spec.growth) {
@@ -78,8 +83,7 @@ impl<'c> Commands<'c> {
         *buffer.open() = std::mem::take(&mut self.spare);
         buffer.open().reserve(TYPICAL_BYTES);
         let reply = &mut buffer.reply(self.protocol);
-        let known = spec.filter(|spec| spec.level <= self.environment.level).ok_or(UNKNOWN);
-        let outcome = match known.and_then(|spec| self.check(spec, args).map(|()| spec)) {
+        let outcome = match spec.ok_or(UNKNOWN).and_then(|spec| self.check(spec, args).map(|()| spec)) {
             Ok(spec) => self.execute(spec, args, reply)?,
             Err(error) => {
                 spec.inspect(|spec| self.host.note(Event::Rejected(spec)));
@@ -110,8 +114,7 @@ impl<'c> Commands<'c> {
 
     /// `redis.acl_check_cmd`
     pub(super) fn is_allowed(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
-        let spec = find(args[0]).filter(|spec| spec.level <= self.environment.level);
-        let spec = spec.ok_or("Invalid command passed to redis.acl_check_cmd()")?;
+        let spec = self.find(args[0]).ok_or("Invalid command passed to redis.acl_check_cmd()")?;
         flags_of(spec, args).or(Err("Wrong number of args for redis.acl_check_cmd()"))?;
         Ok(self
             .permissions

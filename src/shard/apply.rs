@@ -509,7 +509,8 @@ impl<'p> Execution<'_, 'p> {
         let environment = Environment { db, now, seed: rng.next_u64(), level, shared: self.shared };
         let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
-        shard.run_script(args, (environment, occasion), reply, &mut |spec, db, args, reply| {
+        let place = (self.index, self.ordinal);
+        shard.run_logged_script((place, args), (environment, occasion), reply, &mut |spec, db, args, reply| {
             if let Handler::Server(_) = spec.handler {
                 if is_own {
                     shard.publish_for_script(spec, args);

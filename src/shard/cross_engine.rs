@@ -85,8 +85,8 @@ enum Stop {
     Asks(BTreeSet<Key>),
     /// In words.
     Fails(String),
-    /// It would bring a value from a disk into memory, of which there is too little.
-    OutOfMemory,
+    /// Nothing is executed, and this is the reply.
+    Refused(&'static str),
 }
 
 /// The values that a dry run works on.
@@ -108,6 +108,8 @@ pub(super) struct Changes {
     keys: BTreeSet<Key>,
     notifications: Vec<Notification>,
     messages: Vec<Step>,
+    /// The error of a script that was killed or took too long. None of the changes counts then.
+    interruption: Option<&'static str>,
 }
 
 /// Whether a command may read one engine and change another. `databases` is how many there are.
@@ -213,8 +215,8 @@ impl Shard {
                 // Those before it are decided without it. What it did is on the scratch store, so they begin anew.
                 Err((position, _)) if position > 0 => waiting = &waiting[..position],
                 Err((_, Stop::Asks(more))) => asked.extend(more),
-                Err((_, Stop::OutOfMemory)) => {
-                    let refusal = Replies::error(OUT_OF_MEMORY, 1, waiting[0].submitted.protocol);
+                Err((_, Stop::Refused(text))) => {
+                    let refusal = Replies::error(text, 1, waiting[0].submitted.protocol);
                     return Plan { replies: vec![refusal], ..Plan::default() };
                 }
                 Err((_, Stop::Fails(text))) => {
@@ -242,6 +244,10 @@ impl Shard {
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
+            // Only the first is not tried again after a stop, so only there a script can be killed.
+            if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
+                break;
+            }
             let stops = |stop| (position, stop);
             // It takes no more than its client may be sent.
             let mut replies = submitted.mailbox.take_buffer();
@@ -278,6 +284,9 @@ impl Shard {
                 return Err((position, Stop::Fails(format!("{name} failed: this is a defect of the server"))));
             };
             let (changes, outcome) = executed.map_err(|error| stops(fails(error)))?;
+            if let Some(text) = changes.interruption {
+                return Err(stops(Stop::Refused(text)));
+            }
             let more: BTreeSet<Key> = scene.scratch.take_asked();
             let more: BTreeSet<Key> = more.into_iter().filter(|key| !scene.before.contains_key(key)).collect();
             if !more.is_empty() {
@@ -285,7 +294,7 @@ impl Shard {
             }
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
             if self.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
-                return Err(stops(Stop::OutOfMemory));
+                return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
             }
             scene.changed.extend(changes.keys);
             plan.replies.push(Replies::single(replies, outcome));
@@ -343,7 +352,7 @@ impl Shard {
                     Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared: *shared };
                 let mut growth = ScriptGrowth::new(args, &environment);
                 let how = (environment, Occasion::DryRun);
-                let result = self.run_script(args, how, reply, &mut |spec, db, args, reply| {
+                let ran = self.run_script(args, how, reply, &mut |spec, db, args, reply| {
                     if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
                         return Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT));
                     }
@@ -354,7 +363,8 @@ impl Shard {
                         .map_err(Abort::Storage)?;
                     growth.after(scratch, command, &outcome).map(|()| outcome)
                 });
-                conclude(result, false, reply, start)?
+                changes.interruption = changes.interruption.or(ran.interruption);
+                conclude(ran.result, false, reply, start)?
             }
             Handler::Write(handler) => {
                 let mut before = Vec::new();

@@ -8,7 +8,8 @@
 //! to there would go past it, as if it had applied them.
 //!
 //! # What was left out
-//! A replica that has left out something that panics (`panics`) has a state that the log does not lead to either.
+//! A replica that has left out something that panics (`panics`) or never ends (`slow_scripts`) has a state
+//! that the log does not lead to either.
 //!
 //! # What is done
 //! Such a replica serves nothing. It says so in its directory, because after a restart neither its files nor what is left of the log need show
@@ -138,11 +139,16 @@ impl Shard {
         self.set_rows_are_foreign(node != self.node);
     }
 
-    /// A part of an entry was left out here, see `panics`.
+    /// A part of an entry was left out here, see `panics` and `slow_scripts`.
     #[cold]
     pub(super) fn note_left_out(&self, index: LogIndex) {
-        self.history.withheld.fetch_max(index.0, Ordering::Relaxed);
+        self.withhold_up_to(index);
         self.set_rows_are_foreign(true);
+    }
+
+    /// When this replica leads, one that lacks an entry gets a snapshot instead.
+    pub(super) fn withhold_up_to(&self, index: LogIndex) {
+        self.history.withheld.fetch_max(index.0, Ordering::Relaxed);
     }
 
     /// An operator accepts for a while that this replica's state counts, if no other that can be reached has a better one.

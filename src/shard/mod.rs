@@ -41,6 +41,7 @@ mod replica;
 mod script_growth;
 mod script_texts;
 mod scripts;
+mod slow_scripts;
 mod snapshot;
 mod store_lock;
 mod tasks;
@@ -90,6 +91,7 @@ use history::History;
 use key_events::KeySubscriber;
 use panics::Panics;
 use queue::Queue;
+use slow_scripts::SlowScripts;
 use tasks::{Tasks, Turn};
 use watch::Watches;
 
@@ -191,6 +193,7 @@ pub struct Shard {
     stopped_in_passing: AtomicBool,
     history: History,
     panics: Panics,
+    slow_scripts: SlowScripts,
     /// One of the two: it has stopped, or its rows are foreign.
     out_of_service: AtomicBool,
     /// Reads have found the store taken for long; see `store_lock`.
@@ -221,6 +224,7 @@ impl Shard {
         keyed_hash::draw_secret(clock::entropy());
         let log_end = options.log.view(options.id).last_index().unwrap_or_default();
         let panics = Panics::open(&options.dir, options.cluster.is_some(), log_end)?;
+        let slow_scripts = SlowScripts::open(&options.dir, log_end)?;
         let history = History::open(&options.dir, options.cluster.is_some())?;
         let keyspaces = moving::Keyspaces::new(Arc::clone(&options.rules));
         let log = Arc::clone(&options.log);
@@ -269,6 +273,7 @@ impl Shard {
             out_of_service: AtomicBool::new(history.is_foreign.load(Ordering::Relaxed)),
             history,
             panics,
+            slow_scripts,
             busy: AtomicBool::new(false),
             free_again: tokio::sync::Notify::new(),
             acknowledges_early: AtomicBool::new(false),

@@ -249,6 +249,11 @@ fn write(path: &Path, known: &[Known]) -> io::Result<()> {
         };
         let _ = writeln!(text, "{index} {part} {times} {name}");
     }
+    replace_file(path, &text)
+}
+
+/// Replaces a small file, atomically and durably.
+pub(super) fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
     file.write_all(text.as_bytes())?;

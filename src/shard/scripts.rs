@@ -28,7 +28,9 @@ const TURN: Duration = Duration::from_millis(10);
 const HAND_OVER: Duration = Duration::from_micros(200);
 /// A script has escaped its budget when it has used the processor for so long for each step, and for [`ESCAPE_MIN`].
 const ESCAPE_NS_PER_STEP: u64 = 60;
-const ESCAPE_MIN: Duration = Duration::from_secs(10);
+pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
+/// A follower allows so many times as long: it should finish a script that its leader has answered.
+const FOLLOWER_PATIENCE: u32 = 2;
 /// FUNCTION STATS shows so many arguments, and so many bytes of each.
 const SHOWN_MAX: usize = 128;
 
@@ -47,6 +49,8 @@ pub(super) enum Occasion {
     Read,
     /// An entry that this process has proposed.
     OwnEntry,
+    /// A script whose end this replica has noted before. No time ends it.
+    Repetition,
     /// Any other entry.
     Replay,
     DryRun,
@@ -59,6 +63,15 @@ impl Occasion {
     }
 }
 
+/// The end of a run.
+pub(super) struct Ran {
+    pub(super) result: CommandResult,
+    /// The error, if the time or a client has ended the script. Another run would end elsewhere.
+    pub(super) interruption: Option<&'static str>,
+    /// Without its first steps.
+    pub(super) took: Duration,
+}
+
 struct Run<'r> {
     shard: &'r Shard,
     args: &'r [&'r [u8]],
@@ -66,7 +79,9 @@ struct Run<'r> {
     execute: &'r mut Execute<'r>,
     /// The time of the last command that the shard has executed.
     command_ns: u64,
-    turn_began: Option<Instant>,
+    /// The beginnings of its first turn and of the current one.
+    began: Option<(Instant, Instant)>,
+    interruption: Option<&'static str>,
     /// Once it is long: its entry in the list, and the thread's processor time at which it has escaped.
     long: Option<(Arc<LongScript>, Duration)>,
 }
@@ -78,9 +93,12 @@ impl Shard {
         (environment, occasion): (Environment, Occasion),
         reply: &mut Reply<'_>,
         execute: &mut Execute<'_>,
-    ) -> CommandResult {
-        let mut run = Run { shard: self, args, occasion, execute, command_ns: 0, turn_began: None, long: None };
-        script::run(args, environment, &mut run, reply)
+    ) -> Ran {
+        let mut run =
+            Run { shard: self, args, occasion, execute, command_ns: 0, began: None, interruption: None, long: None };
+        let result = script::run(args, environment, &mut run, reply);
+        let took = run.began.map_or(Duration::ZERO, |(first, _)| first.elapsed());
+        Ran { result, interruption: run.interruption, took }
     }
 
     /// Runs a script that only reads.
@@ -104,6 +122,7 @@ impl Shard {
             let context = ReadContext { db, rng, hits, misses, found_nothing, ..*context };
             self.execute_read(spec, &context, args, reply, tally).map_err(Abort::Storage)
         })
+        .result
     }
 
     /// Sends the message of a script's PUBLISH or SPUBLISH.
@@ -159,12 +178,17 @@ impl Run<'_> {
             begun,
             request: [name].into_iter().chain(shown).collect(),
             is_function: invocation.kind.is_function(),
-            is_logged: self.occasion != Occasion::Read,
+            is_logged: !matches!(self.occasion, Occasion::Read | Occasion::DryRun),
             is_killed: false.into(),
         });
         self.shard.counters.scripts.begin(&script);
-        let allowed = Duration::from_nanos(invocation.budget.steps.saturating_mul(ESCAPE_NS_PER_STEP));
-        (script, processor_time() + allowed.max(ESCAPE_MIN))
+        let allowed = Duration::from_nanos(invocation.budget.steps.saturating_mul(ESCAPE_NS_PER_STEP)).max(ESCAPE_MIN);
+        let escaped_at = match self.occasion {
+            Occasion::Repetition => Duration::MAX,
+            Occasion::Replay if self.shard.replicated => processor_time() + allowed * FOLLOWER_PATIENCE,
+            _ => processor_time() + allowed,
+        };
+        (script, escaped_at)
     }
 }
 
@@ -198,21 +222,23 @@ impl Host for Run<'_> {
     }
 
     fn poll(&mut self) -> Result<(), Abort> {
-        let began = *self.turn_began.get_or_insert_with(clock::instant);
-        if began.elapsed() < TURN {
+        let now = clock::instant();
+        let (began, turn_began) = *self.began.get_or_insert((now, now));
+        if now - turn_began < TURN {
             return Ok(());
         }
-        self.turn_began = Some(clock::instant());
         let long = self.long.take().unwrap_or_else(|| self.become_long(began));
         let (script, escaped_at) = self.long.insert(long);
         // A thread whose tasks were taken does not get them back.
         block_in_place(|| std::thread::sleep(HAND_OVER));
+        // On a busy machine the sleep may take longer than a turn.
+        self.began = Some((began, clock::instant()));
         if processor_time() > *escaped_at {
-            // Replicas cannot agree on a time. They can agree to leave out a command that panics.
-            assert!(!script.is_logged, "a script in the log takes far more time than its steps stand for");
-            return Err(Abort::Ended(TOO_SLOW));
+            self.interruption = Some(TOO_SLOW);
+        } else if script.is_killed.load(Relaxed) && !script.is_logged {
+            self.interruption = Some(KILLED);
         }
-        if script.is_killed.load(Relaxed) && !script.is_logged { Err(Abort::Ended(KILLED)) } else { Ok(()) }
+        self.interruption.map_or(Ok(()), |text| Err(Abort::Ended(text)))
     }
 }
 

@@ -36,6 +36,19 @@ pub struct LongScript {
     pub is_killed: AtomicBool,
 }
 
+/// The outcome of SCRIPT KILL or FUNCTION KILL. Of several nodes' outcomes, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode)]
+pub enum Kill {
+    /// No script runs long.
+    NotBusy,
+    /// Those that do are in the log.
+    Unkillable,
+    /// The other of the two commands would end one.
+    OtherKind,
+    /// One will end.
+    Done,
+}
+
 /// The scripts of all shards.
 #[derive(Default)]
 pub struct RunningScripts {
@@ -55,6 +68,19 @@ impl RunningScripts {
     /// Those that run long, the oldest first.
     pub fn long(&self) -> Vec<Arc<LongScript>> {
         self.long.lock().clone()
+    }
+
+    /// Ends the oldest script, or the oldest function, that is not in the log.
+    pub fn kill(&self, is_function: bool) -> Kill {
+        let mut outcome = Kill::NotBusy;
+        for script in self.long.lock().iter() {
+            if !script.is_logged && script.is_function == is_function {
+                script.is_killed.store(true, Relaxed);
+                return Kill::Done;
+            }
+            outcome = outcome.max(if script.is_logged { Kill::Unkillable } else { Kill::OtherKind });
+        }
+        outcome
     }
 
     /// Adds a script.

@@ -89,7 +89,7 @@ fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
 
 fn call(lua: Lua<'_>) -> Returned {
     let args = request(lua)?;
-    let spec = crate::command::find(args[0]);
+    let spec = commands(lua)?.find(args[0]);
     lua.charge(Commands::steps(spec, &args));
     let reply = commands(lua)?.call(spec, &args).unwrap_or_else(|why| abort(why));
     lua.truncate(0);

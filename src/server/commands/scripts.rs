@@ -1,7 +1,6 @@
 //! SCRIPT and FUNCTION.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use crate::command::{CommandError, find};
@@ -11,6 +10,7 @@ use crate::script::{Libraries, Library};
 use crate::server::Server;
 use crate::server::replies::{LateReply, busy_error, lossy};
 use crate::server::scripts::{check_library_bytes, load_timer};
+use crate::stats::scripts::Kill;
 use crate::storage::rdb::functions;
 use crate::types::glob;
 
@@ -160,19 +160,24 @@ impl LibraryChange {
 
 /// `SCRIPT KILL` and `FUNCTION KILL`
 fn kill(call: &mut Call<'_>, is_function: bool) -> Executed {
-    let mut scripts = call.server.counters.scripts.long();
-    if scripts.is_empty() {
-        return Err(CommandError::Static("NOTBUSY No scripts in execution right now."));
-    }
-    scripts.retain(|script| !script.is_logged);
-    if scripts.is_empty() {
-        return Err(CommandError::Static(
+    let conclude = move |outcome| match outcome {
+        Kill::NotBusy => Err(CommandError::Static("NOTBUSY No scripts in execution right now.")),
+        Kill::Unkillable => Err(CommandError::Static(
             "UNKILLABLE the script may write and is in the log; it ends by itself or at script-max-steps",
-        ));
-    }
-    let oldest = scripts.iter().find(|script| script.is_function == is_function).ok_or(busy_error(!is_function))?;
-    oldest.is_killed.store(true, Relaxed);
-    call.ok()
+        )),
+        Kill::OtherKind => Err(busy_error(!is_function)),
+        Kill::Done => Ok(()),
+    };
+    let here = call.server.counters.scripts.kill(is_function);
+    let Some(node) = call.server.cluster.clone().filter(|_| here != Kill::Done) else {
+        conclude(here)?;
+        return call.ok();
+    };
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let concluded = conclude(here.max(node.kill_script_elsewhere(is_function).await));
+        concluded.map_or_else(|error| late_error(&server, protocol, &error.to_string()), |()| late_ok())
+    })))
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
