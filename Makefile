@@ -223,9 +223,10 @@ bench: setup build ## throughput, CPU and memory beside redis-server; writes ben
 bench-cluster: setup build ## what a cluster costs, beside standalone and etcd; writes benches/cluster/RESULTS.md
 	benches/cluster/run.py $(ARGS)
 
-.PHONY: bench-pubsub
-bench-pubsub: setup build ## PUBLISH and GET with tracking beside redis-server
-	benches/pubsub/run.py $(ARGS)
+.PHONY: bench-features
+bench-features: setup build ## scripts, transactions, PUBLISH and tracking beside redis-server; writes benches/features/RESULTS.md
+	cargo build --release --locked --example load
+	benches/features/run.py $(ARGS) | tee benches/features/RESULTS.md
 
 .PHONY: bench-members
 bench-members: setup build ## what growing, shrinking and repair cost; writes benches/membership/RESULTS.md
