@@ -130,6 +130,8 @@ pub const LINGER_MAX: Duration = Duration::from_secs(1);
 
 /// Bytes of changes that may wait for a Redis replica, unless an output limit says otherwise.
 pub const FEED_MAX_BYTES: usize = 1 << 30;
+/// Effects of one command, transaction or entry beyond which Redis replicas take a new copy instead.
+pub const EFFECTS_MAX_BYTES: usize = 128 << 20;
 
 /// Longest DEBUG SLEEP of a script. Each replica and each replay sleeps too.
 pub const SCRIPT_SLEEP_MAX: Duration = Duration::from_millis(100);

@@ -93,6 +93,7 @@ pub(super) fn needs_of<'a>(
             needs.push(Need::Range([args[1], args[2]], Rights { read, write: false }));
         }
         ("KEYSPACE", "INFO" | "LIST") => needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")]),
+        ("SYNC" | "PSYNC", _) => needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")]),
         ("CLUSTER", "GETKEYSINSLOT" | "COUNTKEYSINSLOT") => needs.push(Need::Database(db)),
         _ => {}
     }

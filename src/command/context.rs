@@ -260,7 +260,7 @@ impl<'a> WriteContext<'a> {
     #[inline]
     pub fn effect(&mut self, request: impl FnOnce() -> Vec<u8>) {
         if let Some(effects) = &mut self.effects {
-            effects.0.push((self.db, request()));
+            effects.push_encoded(self.db, request);
         }
     }
 

@@ -584,7 +584,7 @@ impl<'p> Execution<'_, 'p> {
             && result.is_ok()
             && !matches!(propagation::after(effects, &mut context, spec, args), Ok(true))
         {
-            self.shard.feeds.end("a change cannot be expressed as a request");
+            effects.give_up();
         }
         let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
         let only = context.only_changed.take();

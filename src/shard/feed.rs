@@ -107,7 +107,9 @@ impl Feeds {
     /// Moves effects to all feeds. Several become a transaction.
     #[cold]
     pub(super) fn send(&self, effects: &mut Effects) {
-        let requests = std::mem::take(&mut effects.0);
+        let Some(requests) = effects.take() else {
+            return self.end("a change is too large, or no request expresses it");
+        };
         let Some(&(first_db, _)) = requests.first() else { return };
         self.change(|state| {
             state.select(first_db);

@@ -3,6 +3,8 @@
 //! Most requests are their own effect. The effects of those with times, conditions or fractions are read from the store
 //! afterwards. A handler names its effects itself if only it knows them ([`WriteContext::effect`]).
 
+use std::collections::BTreeSet;
+
 use super::key_events::{ChangedKeys, changed_keys};
 use crate::command::effects::{Effects, word};
 use crate::command::{CommandSpec, Databases, Group, WriteContext, keys_of};
@@ -46,8 +48,9 @@ pub(super) fn after(
     spec: &CommandSpec,
     args: &[&[u8]],
 ) -> StorageResult<bool> {
-    if let Some(named) = context.effects.take().filter(|named| !named.0.is_empty()) {
-        effects.0.extend(named.0);
+    let Some(named) = context.effects.take().and_then(|mut named| named.take()) else { return Ok(false) };
+    if !named.is_empty() {
+        named.into_iter().for_each(|(db, request)| effects.push_encoded(db, || request));
     } else if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
         if !context.shared.one_shard {
             // The request would concern the keys of the other shards too.
@@ -97,7 +100,11 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             // The others end with `FIELDS count …`.
             let fields = args.iter().skip(find(2, b"FIELDS").map_or(2, |at| at + 2));
             let step = if spec.name == "HSETEX" { 2 } else { 1 };
-            fields.step_by(step).try_for_each(|name| field(effects, context, key, name))?;
+            let mut seen = BTreeSet::new();
+            fields
+                .step_by(step)
+                .filter(|&name| seen.insert(name))
+                .try_for_each(|name| field(effects, context, key, name))?;
         }
         _ => effects.push(db, args),
     }
