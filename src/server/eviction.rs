@@ -1,10 +1,7 @@
 //! The server's part of eviction: it passes the settings on, and disconnects clients above `maxmemory-clients`.
 
 use std::cmp::Reverse;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-
-use parking_lot::Mutex;
 
 use super::Server;
 use super::connection::clients::Client;
@@ -15,23 +12,6 @@ use crate::types::eviction::{Order, Policy};
 
 /// Logs that are kept in memory only take this part of `maxmemory` together.
 const MEMORY_LOG_DIVISOR: u64 = 32;
-
-/// The memory of all clients, beside `maxmemory-clients`.
-#[derive(Default)]
-pub(super) struct ClientMemory {
-    /// 0 for no limit.
-    max_bytes: AtomicUsize,
-    /// The sum of the clients' `counted_bytes`. Those that have left are in it until the next count.
-    counted_bytes: Mutex<usize>,
-}
-
-impl ClientMemory {
-    /// Is true if there is a limit.
-    #[inline]
-    pub(super) fn is_limited(&self) -> bool {
-        self.max_bytes.load(Relaxed) != 0
-    }
-}
 
 /// The memory of a client that counts towards the limit.
 fn evictable_bytes(client: &Client) -> usize {

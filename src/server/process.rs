@@ -7,10 +7,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use super::connection::clients::{Client, Clients};
+use super::connection::clients::{Client, ClientMemory, Clients};
 use super::connection::monitor::Monitors;
 use super::ending::Ends;
-use super::eviction::ClientMemory;
 use super::import::status::Import;
 use super::keyspaces::KnownKeyspaces;
 use super::memory;

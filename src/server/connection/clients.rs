@@ -299,3 +299,20 @@ impl Clients {
         self.by_id.lock().values().cloned().collect()
     }
 }
+
+/// The memory of all clients, beside `maxmemory-clients`.
+#[derive(Default)]
+pub(in crate::server) struct ClientMemory {
+    /// 0 for no limit.
+    pub(in crate::server) max_bytes: AtomicUsize,
+    /// The sum of the clients' `counted_bytes`. Those that have left are in it until the next count.
+    pub(in crate::server) counted_bytes: Mutex<usize>,
+}
+
+impl ClientMemory {
+    /// Is true if there is a limit.
+    #[inline]
+    pub(in crate::server) fn is_limited(&self) -> bool {
+        self.max_bytes.load(Ordering::Relaxed) != 0
+    }
+}
