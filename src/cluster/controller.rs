@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use super::node::ClusterNode;
 use super::subscriber::Subscriber;
-use super::{founding, keyspaces, leaders, levels, membership, replicas, settings, surplus};
+use super::{founding, keyspaces, leaders, levels, membership, replicas, surplus};
 use crate::cluster::router::{Router, Target};
 use crate::cluster::state::ClusterState;
 use crate::datadir;
@@ -97,6 +97,7 @@ async fn round(
     let mut troubles = Vec::new();
     state.removed.iter().for_each(|gone| node.bus.forget(*gone));
     troubles.extend(levels::follow(node, state).await.err());
+    troubles.extend(node.obey_settings(server).err());
     super::replication::follow(node);
     note_transit(node, state);
     replicas::follow(node, state);
@@ -108,7 +109,6 @@ async fn round(
     surplus::follow(node, state);
     troubles.extend(levels::raise(node, state).await.err());
     leaders::spread(node, state, led_since);
-    troubles.extend(settings::follow(server, node, state).err());
     troubles
 }
 

@@ -44,6 +44,7 @@
 pub mod access;
 mod addresses;
 pub mod ask;
+mod catch_up;
 mod clocks;
 mod closed;
 mod controller;

@@ -1,22 +1,13 @@
-//! SCRIPT and FUNCTION across nodes: every node has a change before its client is answered, and a KILL finds its script.
+//! SCRIPT KILL and FUNCTION KILL across nodes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use tokio::time::{Instant, timeout};
-
-use super::metadata::Transaction;
 use super::node::ClusterNode;
 use super::services;
 use crate::stats::scripts::Kill;
 
-/// How long a change waits for another node.
-const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    node.bus.serve(services::CATCH_UP, node.handler(|node, _, ()| async move { node.current_epoch().await }));
     let kill = node.handler(|node, _, is_function| async move { Ok(node.factory.counters.scripts.kill(is_function)) });
     node.bus.serve(services::KILL_SCRIPT, kill);
 }
@@ -32,30 +23,5 @@ impl ClusterNode {
             }
         }
         outcome
-    }
-
-    /// Waits until this node has every change that was committed before the call.
-    ///
-    /// # Errors
-    /// In words.
-    pub async fn current_epoch(&self) -> Result<u64, String> {
-        Ok(self.current_state().await?.epoch)
-    }
-
-    /// Commits a transaction, and waits until the nodes that answer have it. Answers false after a conflict.
-    ///
-    /// # Errors
-    /// In words; the outcome is unknown then.
-    pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
-        if !self.commit(transaction, deadline).await? {
-            return Ok(false);
-        }
-        let state = self.current_state().await?;
-        let others = state.nodes.keys().copied().filter(|&other| other != self.number && self.is_connected(other));
-        let asking: Vec<_> =
-            others.map(|other| timeout(SPREAD_TIMEOUT, self.call::<(), u64>(other, services::CATCH_UP, &()))).collect();
-        // The others get it when they are back.
-        join_all(asking).await;
-        Ok(true)
     }
 }

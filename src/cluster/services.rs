@@ -40,5 +40,5 @@ pub(super) const USERS: u8 = SERVICE_FIRST_FREE + 13;
 pub(super) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;
 /// Hold for an import, or sync your log; see `replication`.
 pub(super) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;
-/// Answer when you have the newest metadata; see `scripts`.
+/// Answer when you have the newest metadata; see `catch_up`.
 pub(super) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;

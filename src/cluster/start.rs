@@ -13,8 +13,8 @@ use super::node::ClusterNode;
 use super::shard_factory::ShardFactory;
 use super::subscriber::Subscriber;
 use super::{
-    addresses, ask, clocks, controller, coordinator, evictor, forward, invalidations, join, membership, observer,
-    publishing, recovery, remote_wait, reports, scripts, subscriptions, surplus,
+    addresses, ask, catch_up, clocks, controller, coordinator, evictor, forward, invalidations, join, membership,
+    observer, publishing, recovery, remote_wait, reports, scripts, subscriptions, surplus,
 };
 use crate::bus::{Bus, BusOptions};
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
@@ -85,6 +85,7 @@ impl ClusterNode {
         super::replication::serve(self);
         ask::serve(self);
         scripts::serve(self);
+        catch_up::serve(self, server.clone());
         addresses::serve(self);
         membership::serve(self);
         reports::serve(self);

@@ -86,7 +86,7 @@ settings! {
         /// Connections that the operating system may hold before they are accepted.
         TcpBacklog: "tcp-backlog", SMALL_COUNT, "511", START;
         /// Seconds between probes of idle connections by the operating system; 0 sends none.
-        TcpKeepalive: "tcp-keepalive", SMALL_COUNT, "300", RUNTIME;
+        TcpKeepalive: "tcp-keepalive", SMALL_COUNT, "300", CLUSTER_WIDE;
         /// Threads that serve connections and run commands; 0 is one less than the machine has cores, which leaves
         /// one to the log, the engines and the kernel.
         IoThreads: "io-threads", Kind::Int { min: 0, max: 128 }, "0", START;
@@ -219,7 +219,7 @@ settings! {
         MaxmemoryPolicy: "maxmemory-policy", Kind::Enum(&["volatile-lru", "volatile-lfu", "volatile-random",
             "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"]), "noeviction", CLUSTER_WIDE;
         /// Half the number of keys that are compared to find one to evict.
-        MaxmemorySamples: "maxmemory-samples", Kind::Int { min: 1, max: INT_MAX }, "5", RUNTIME;
+        MaxmemorySamples: "maxmemory-samples", Kind::Int { min: 1, max: INT_MAX }, "5", CLUSTER_WIDE;
         /// Effort of an eviction cycle, from 0 to 100.
         MaxmemoryEvictionTenacity: "maxmemory-eviction-tenacity", Kind::Int { min: 0, max: 100 }, "10", COMPAT;
         /// Memory for the buffers of all clients together; 0 sets no limit.
@@ -233,24 +233,25 @@ settings! {
         /// Most connections at a time; more are refused with an error.
         Maxclients: "maxclients", Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", RUNTIME;
         /// Seconds after which an idle client is disconnected; 0 never does.
-        Timeout: "timeout", SMALL_COUNT, "0", RUNTIME;
+        Timeout: "timeout", SMALL_COUNT, "0", CLUSTER_WIDE;
         /// Milliseconds after which a running script makes the server answer BUSY; 0 for never.
-        BusyReplyThreshold: "busy-reply-threshold" | "lua-time-limit", COUNT, "5000", RUNTIME;
+        BusyReplyThreshold: "busy-reply-threshold" | "lua-time-limit", COUNT, "5000", CLUSTER_WIDE;
         /// Steps after which a script is ended. An instruction of Lua is one step, a command some hundred.
-        ScriptMaxSteps: "script-max-steps", Kind::Int { min: 100_000, max: i64::MAX }, "1000000000", RUNTIME;
+        ScriptMaxSteps: "script-max-steps", Kind::Int { min: 100_000, max: i64::MAX }, "1000000000", CLUSTER_WIDE;
         /// Memory of the interpreter at which a script is ended.
-        ScriptMaxMemory: "script-max-memory", Kind::Bytes { min: MIB, max: 1024 * MIB }, "256mb", RUNTIME;
+        ScriptMaxMemory: "script-max-memory", Kind::Bytes { min: MIB, max: 1024 * MIB }, "256mb", CLUSTER_WIDE;
         /// Longest argument of a command, and longest string that commands may build.
-        ProtoMaxBulkLen: "proto-max-bulk-len", Kind::Bytes { min: MIB, max: BULK_MAX_BYTES_MAX }, "512mb", RUNTIME;
+        ProtoMaxBulkLen: "proto-max-bulk-len", Kind::Bytes { min: MIB, max: BULK_MAX_BYTES_MAX }, "512mb", CLUSTER_WIDE;
         /// Bytes of unprocessed input beyond which a client is disconnected.
-        ClientQueryBufferLimit: "client-query-buffer-limit", Kind::Bytes { min: MIB, max: i64::MAX }, "1gb", RUNTIME;
+        ClientQueryBufferLimit: "client-query-buffer-limit", Kind::Bytes { min: MIB, max: i64::MAX }, "1gb",
+            CLUSTER_WIDE;
         /// When a client that does not read its replies is disconnected, for each class (`normal`,
         /// `replica`, `pubsub`): a hard limit, a soft limit, and the seconds it may be exceeded.
         ClientOutputBufferLimit: "client-output-buffer-limit",
             words(special::output_buffer_limits, "groups of class, hard limit, soft limit and seconds"),
-            "normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60", RUNTIME;
+            "normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60", CLUSTER_WIDE;
         /// Keys remembered for client-side caching. Beyond them, random ones are invalidated; 0 for no limit.
-        TrackingTableMaxKeys: "tracking-table-max-keys", COUNT, "1000000", RUNTIME;
+        TrackingTableMaxKeys: "tracking-table-max-keys", COUNT, "1000000", CLUSTER_WIDE;
     }
     Security {
         /// Password of the default user; empty asks for none.
@@ -268,9 +269,10 @@ settings! {
         /// With no, this node admits the users of its configuration in the place of its cluster's: the way in after a lost password.
         ObeyClusterUsers: "obey-cluster-users", Kind::Bool, "yes", START;
         /// Entries kept by ACL LOG.
-        AcllogMaxLen: "acllog-max-len", COUNT, "128", RUNTIME;
+        AcllogMaxLen: "acllog-max-len", COUNT, "128", CLUSTER_WIDE;
         /// Channels that a new user may use.
-        AclPubsubDefault: "acl-pubsub-default", Kind::Enum(&["allchannels", "resetchannels"]), "resetchannels", RUNTIME;
+        AclPubsubDefault: "acl-pubsub-default", Kind::Enum(&["allchannels", "resetchannels"]), "resetchannels",
+            CLUSTER_WIDE;
     }
     Observability {
         /// How much is logged.
@@ -279,31 +281,32 @@ settings! {
         Logfile: "logfile", Kind::String, "", START;
         /// Microseconds a command takes to enter the slow log; 0 logs every command, -1 none.
         SlowlogLogSlowerThan: "slowlog-log-slower-than" | "commandlog-execution-slower-than",
-            Kind::Int { min: -1, max: i64::MAX }, "10000", RUNTIME;
+            Kind::Int { min: -1, max: i64::MAX }, "10000", CLUSTER_WIDE;
         /// Entries that the slow log keeps.
-        SlowlogMaxLen: "slowlog-max-len" | "commandlog-slow-execution-max-len", COUNT, "128", RUNTIME;
+        SlowlogMaxLen: "slowlog-max-len" | "commandlog-slow-execution-max-len", COUNT, "128", CLUSTER_WIDE;
         /// Bytes of a request from which COMMANDLOG keeps it; -1 keeps none and costs nothing. (Valkey's default is 1 MiB.)
         CommandlogRequestLargerThan: "commandlog-request-larger-than", Kind::Int { min: -1, max: i64::MAX }, "-1",
-            RUNTIME;
+            CLUSTER_WIDE;
         /// Large requests that COMMANDLOG keeps.
-        CommandlogLargeRequestMaxLen: "commandlog-large-request-max-len", COUNT, "128", RUNTIME;
+        CommandlogLargeRequestMaxLen: "commandlog-large-request-max-len", COUNT, "128", CLUSTER_WIDE;
         /// Bytes of a reply from which COMMANDLOG keeps its command; -1 keeps none. (Valkey's default is 1 MiB.)
-        CommandlogReplyLargerThan: "commandlog-reply-larger-than", Kind::Int { min: -1, max: i64::MAX }, "-1", RUNTIME;
+        CommandlogReplyLargerThan: "commandlog-reply-larger-than", Kind::Int { min: -1, max: i64::MAX }, "-1",
+            CLUSTER_WIDE;
         /// Commands with large replies that COMMANDLOG keeps.
-        CommandlogLargeReplyMaxLen: "commandlog-large-reply-max-len", COUNT, "128", RUNTIME;
+        CommandlogLargeReplyMaxLen: "commandlog-large-reply-max-len", COUNT, "128", CLUSTER_WIDE;
         /// Counts time and bytes of each slot for CLUSTER SLOT-STATS.
-        ClusterSlotStatsEnabled: "cluster-slot-stats-enabled", Kind::Bool, "no", RUNTIME;
+        ClusterSlotStatsEnabled: "cluster-slot-stats-enabled", Kind::Bool, "no", CLUSTER_WIDE;
         /// TCP port for `/metrics`, `/healthz` and `/readyz`; 0 is none. It has neither a password nor TLS.
         HttpPort: "http-port", Kind::Int { min: 0, max: 65535 }, "0", START;
         /// The address of `http-port`.
         HttpBind: "http-bind", Kind::String, "127.0.0.1", START;
         /// Milliseconds an event takes to be kept for LATENCY; 0 keeps none.
-        LatencyMonitorThreshold: "latency-monitor-threshold", COUNT, "0", RUNTIME;
+        LatencyMonitorThreshold: "latency-monitor-threshold", COUNT, "0", CLUSTER_WIDE;
         /// Whether the latency of each command is tracked.
-        LatencyTracking: "latency-tracking", Kind::Bool, "yes", RUNTIME;
+        LatencyTracking: "latency-tracking", Kind::Bool, "yes", CLUSTER_WIDE;
         /// Percentiles that INFO latencystats reports.
         LatencyTrackingInfoPercentiles: "latency-tracking-info-percentiles",
-            words(special::percentiles, "numbers from 0 to 100"), "50 99 99.9", RUNTIME;
+            words(special::percentiles, "numbers from 0 to 100"), "50 99 99.9", CLUSTER_WIDE;
     }
     Encodings {
         /// Fields up to which a hash is kept compactly.

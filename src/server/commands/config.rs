@@ -74,6 +74,10 @@ fn set(call: &mut Call<'_>) -> Executed {
         texts.push((name, value));
     }
     let server = call.server;
+    let in_cluster = server.cluster.as_ref().is_some_and(|node| node.state().is_some());
+    // Also those that have the value here: other nodes may have another.
+    let named = || texts.iter().filter_map(|(name, _)| Setting::named(name));
+    let mut cluster_wide = Vec::new();
     let changed = server
         .settings
         .set_many(&texts, call.origin(), |changed| {
@@ -82,6 +86,9 @@ fn set(call: &mut Call<'_>) -> Executed {
             }
             server.reload_tls(&texts)?;
             server.apply_settings();
+            // Now, while no change from another node can replace the values.
+            let shared = named().filter(|setting| in_cluster && setting.spec().cluster_wide);
+            cluster_wide.extend(shared.map(|setting| (setting, server.settings.get(setting))));
             Ok(())
         })
         .map_err(|error| CommandError::Text(error.to_string()))?;
@@ -89,10 +96,6 @@ fn set(call: &mut Call<'_>) -> Executed {
     if !ignored.is_empty() {
         tracing::warn!("CONFIG SET stored settings that have no effect in this server: {}", ignored.join(", "));
     }
-    // Also those that have the value here: other nodes may have another.
-    let in_cluster = server.cluster.as_ref().is_some_and(|node| node.state().is_some());
-    let named = || texts.iter().filter_map(|(name, _)| Setting::named(name));
-    let cluster_wide: Vec<Setting> = named().filter(|setting| in_cluster && setting.spec().cluster_wide).collect();
     let is_to_be_told = |setting: &Setting| in_cluster || changed.contains(setting);
     let replicated: Vec<Setting> = named().filter(|set| REPLICATED.contains(set) && is_to_be_told(set)).collect();
     // An empty password that is only written back must not take away one that ACL SETUSER or another node has set.
@@ -109,13 +112,11 @@ fn set(call: &mut Call<'_>) -> Executed {
             let text = format!("ERR this node has stored the settings, but changing the password failed: {problem}");
             return late_error(&server, protocol, &text);
         }
-        if let Some(node) = server.cluster.as_ref().filter(|_| !cluster_wide.is_empty()) {
-            let value = |setting: &Setting| (setting.spec().name, server.settings.get(*setting));
-            let values: Vec<_> = cluster_wide.iter().map(value).collect();
-            if let Err(problem) = node.set_cluster_wide(&values).await {
-                let text = format!("ERR outcome unknown: this node obeys, but perhaps no other will: {problem}");
-                return late_error(&server, protocol, &text);
-            }
+        if let Some(node) = server.cluster.as_ref().filter(|_| !cluster_wide.is_empty())
+            && let Err(problem) = node.set_cluster_wide(&*server, &cluster_wide).await
+        {
+            let text = format!("ERR outcome unknown: this node obeys, but perhaps no other will: {problem}");
+            return late_error(&server, protocol, &text);
         }
         for setting in replicated {
             let (name, value) = (setting.spec().name, server.settings.get(setting));
