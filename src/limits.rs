@@ -265,6 +265,8 @@ pub const HTTP_CONNECTIONS_MAX: usize = 32;
 pub const HTTP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of the head of an HTTP request.
 pub const HTTP_REQUEST_MAX_BYTES: usize = 16 * 1024;
+/// Different error codes that are counted apart.
+pub const ERROR_CODES_MAX: usize = 128;
 /// Keys that HOTKEYS tracks for each metric.
 pub const HOT_KEYS_TRACKED_MAX: usize = 4096;
 /// Bytes of a key that HOTKEYS keeps.

@@ -80,6 +80,8 @@ const POLICIES: &[Arg] = &[Arg::word("flush", "FLUSH"), Arg::word("append", "APP
 const ANY_NODE: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
 
 const CONTAINER: CommandSpec = CommandSpec {
+    // Clients pile up behind a script that has to be killed.
+    flags: Flags::BEYOND_MAXCLIENTS,
     level: Level::MEMBERSHIP,
     group: Group::Scripting,
     arity: Arity::at_least(2),

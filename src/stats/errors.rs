@@ -5,10 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::limits::ERROR_CODE_MAX_BYTES;
-
-/// Most different error codes that are counted apart.
-const ERROR_CODES_MAX: usize = 128;
+use crate::limits::{ERROR_CODE_MAX_BYTES, ERROR_CODES_MAX};
 
 /// Errors that were answered since start or `CONFIG RESETSTAT`, by commands of the shard and of the
 /// server alike.
@@ -28,7 +25,8 @@ impl ErrorStats {
         let mut by_code = self.by_code.lock();
         if let Some(count) = by_code.get_mut(code) {
             *count += 1;
-        } else if by_code.len() < ERROR_CODES_MAX {
+        } else if by_code.len() < ERROR_CODES_MAX || code == "OOM" {
+            // An alert depends on OOM, so the codes that scripts invent must not crowd it out.
             by_code.insert(code.to_owned(), 1);
         }
     }

@@ -56,6 +56,9 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
     let choice = parse(call, metrics)?;
     let (server, db, protocol) = (Arc::clone(call.server), call.session.db, call.session.protocol);
     Ok(Some(Box::pin(async move {
+        // Any user may ask. Many walks at once would take the threads that snapshots and files need.
+        static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _turn = ONE_AT_A_TIME.lock().await;
         let walking = Arc::clone(&server);
         let rows = match tokio::task::spawn_blocking(move || rows(&walking, db, &choice)).await {
             Ok(Ok(rows)) => rows,
