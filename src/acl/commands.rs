@@ -5,6 +5,8 @@ use crate::command::categories::Category;
 use crate::command::{CommandSpec, Subcommand, find, find_subcommand};
 
 const UNKNOWN: &str = "Unknown command or category name in ACL";
+/// The commands of Redis that kvorum does not have. The ACL file of a Redis with replicas names them.
+const ABSENT: [&str; 5] = ["failover", "psync", "replconf", "restore-asking", "sync"];
 
 /// The commands that a rule names.
 #[derive(Clone)]
@@ -14,6 +16,8 @@ enum Target {
     Command(&'static CommandSpec),
     /// A command with this subcommand or first argument, in lower case.
     FirstArgument(&'static CommandSpec, Vec<u8>),
+    /// One of [`ABSENT`].
+    Absent(&'static str),
 }
 
 impl Target {
@@ -22,7 +26,9 @@ impl Target {
             return Category::find(category).map(Self::Category).ok_or(UNKNOWN);
         }
         let mut parts = name.split(|&byte| byte == b'|');
-        let spec = parts.next().and_then(find).ok_or(UNKNOWN)?;
+        let Some(spec) = parts.next().and_then(find) else {
+            return ABSENT.into_iter().find(|absent| absent.as_bytes() == name).map(Self::Absent).ok_or(UNKNOWN);
+        };
         let Some(first) = parts.next() else { return Ok(Self::Command(spec)) };
         let is_subcommand = find_subcommand(spec, first).is_some();
         match parts.next() {
@@ -46,6 +52,7 @@ impl Target {
     fn text(&self) -> Vec<u8> {
         match self {
             Self::Category(category) => category.name.into(),
+            Self::Absent(name) => (*name).into(),
             Self::Command(spec) => spec.name.to_ascii_lowercase().into(),
             Self::FirstArgument(spec, first) => [spec.name.to_ascii_lowercase().as_bytes(), first].join(&b'|'),
         }
@@ -80,6 +87,7 @@ impl CommandRules {
     pub(super) fn allow(&self, spec: &CommandSpec, subcommand: Option<&Subcommand>, args: &[&[u8]]) -> bool {
         let last = self.rules.iter().rfind(|(_, target)| match target {
             Target::Category(category) => category.contains(spec, subcommand),
+            Target::Absent(_) => false,
             Target::Command(named) => named.name == spec.name,
             Target::FirstArgument(named, first) => {
                 named.name == spec.name && args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(first))

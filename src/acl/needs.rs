@@ -94,7 +94,7 @@ pub(super) fn needs_of<'a>(
         }
         ("KEYSPACE", "INFO" | "LIST") => needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")]),
         ("SYNC" | "PSYNC", _) => needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")]),
-        ("CLUSTER", "GETKEYSINSLOT" | "COUNTKEYSINSLOT") => needs.push(Need::Database(db)),
+        ("CLUSTER", "GETKEYSINSLOT" | "COUNTKEYSINSLOT" | "SLOT-STATS") => needs.push(Need::Database(db)),
         _ => {}
     }
     needs

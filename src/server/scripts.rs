@@ -259,7 +259,8 @@ impl ScriptObserver for Observer {
 
     fn denied(&self, user: &[u8], denial: &Denial) {
         if let Some(server) = self.0.upgrade() {
-            server.log_denial_of("", user, denial, Context::Lua);
+            // Libraries parse this field, and fail on an empty one.
+            server.log_denial_of("id=0", user, denial, Context::Lua);
         }
     }
 }

@@ -80,7 +80,7 @@ impl Server {
                 }
                 user.permissions().rules() == before.permissions().rules() || may_go_on(&client, user)
             });
-            login.is_revoked |= !stays || (client.inbox.is_subscribed() && !self.admits(&client));
+            login.is_revoked |= !stays || (!self.admits(&client) && is_receiving(&client));
             if login.is_revoked && !login.is_changing_users {
                 client.kill();
                 self.clients.remove(client.id);
@@ -99,18 +99,23 @@ impl Server {
     }
 
     /// Changes users for a client; in a cluster on all nodes. `edit` may be called several times.
+    ///
+    /// The client's `command` and subcommand are checked again, because a node that was cut off has allowed them by old rules.
     pub(super) async fn change_users<T>(
         &self,
         client: &Client,
+        command: [&str; 2],
         edit: impl Fn(&mut Users) -> Result<T, String>,
     ) -> Result<T, String> {
         let _turn = self.acl.changing.lock().await;
         client.login.lock().is_changing_users = true;
         let edit = |users: &mut Users| {
-            if client.login.lock().is_revoked {
-                Err("the user of this connection is no longer valid".to_owned())
-            } else {
+            let in_force = self.acl.users();
+            let user = Some(client.login.lock()).filter(|it| !it.is_revoked).and_then(|it| in_force.get(&it.user));
+            if user.is_some_and(|user| may_run(client, user, &command.map(str::as_bytes))) {
                 edit(users)
+            } else {
+                Err("the user of this connection has lost the permission meanwhile".to_owned())
             }
         };
         let mut users = Users::clone(&self.acl.users());
@@ -140,7 +145,7 @@ impl Server {
             let mut users = Users::clone(&self.acl.users());
             return edit(&mut users).map(|()| self.set_users(users, false));
         }
-        self.change_users(client, edit).await
+        self.change_users(client, ["CONFIG", "SET"], edit).await
     }
 
     /// Makes the setting `users` say who is in force, for CONFIG REWRITE. Users of an ACL file stay there.
@@ -166,21 +171,33 @@ impl Server {
         let Some(user) = users.get(name).filter(|user| user.is_enabled() && test(user)) else { return false };
         session.set_user(Arc::clone(user));
         session.set_authenticated(true);
+        // Otherwise it would go on listening by the permission of a user whose deletion does not reach it.
+        if !may_go_on(&session.client, user) {
+            session.closing = true;
+        }
         true
     }
 }
 
+fn may_run(client: &Client, user: &User, args: &[&[u8]]) -> bool {
+    find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(client.db.load(Relaxed)), args).is_ok())
+}
+
+/// Whether a client gets data without asking again.
+fn is_receiving(client: &Client) -> bool {
+    client.inbox.is_subscribed() || client.waits.load(Relaxed) || client.tracker.lock().is_some()
+}
+
 /// Whether a user is allowed the commands whose effect lasts on a connection.
 fn may_go_on(client: &Client, user: &User) -> bool {
-    let may_run = |args: &[&[u8]]| {
-        find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(client.db.load(Relaxed)), args).is_ok())
-    };
+    let may_run = |args: &[&[u8]]| may_run(client, user, args);
     let may_listen = |kind| {
         let names = client.inbox.subscriptions(kind);
         names.iter().all(|name| user.permissions().allows_subscription(name, matches!(kind, Pattern)))
     };
     let waiter = client.waiter.lock().clone();
     (!client.monitor.load(Relaxed) || may_run(&[b"monitor"]))
+        && (client.tracker.lock().is_none() || may_run(&[b"client", b"tracking"]))
         && waiter.is_none_or(|waiter| may_run(&waiter.request.iter().map(Vec::as_slice).collect::<Vec<_>>()))
         && [Channel, Pattern, ShardChannel].into_iter().all(may_listen)
 }

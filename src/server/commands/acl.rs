@@ -102,7 +102,7 @@ fn setuser(call: &Call<'_>) -> Executed {
     let (name, rules) = (call.args[2].to_vec(), owned(&call.args[3..]));
     later(call, |server, client| async move {
         let channels = default_channels(&server.settings);
-        let changing = server.change_users(&client, |users| {
+        let changing = server.change_users(&client, ["ACL", "SETUSER"], |users| {
             users.set(&name, rules.iter().map(Vec::as_slice), channels).map_err(|error| error.to_string())
         });
         changing.await.map(|()| late_ok())
@@ -113,8 +113,9 @@ fn setuser(call: &Call<'_>) -> Executed {
 fn deluser(call: &Call<'_>) -> Executed {
     let (names, protocol) = (owned(&call.args[2..]), call.session.protocol);
     later(call, |server, client| async move {
-        let count =
-            server.change_users(&client, |users| users.delete(&names).map_err(|error| error.to_string())).await?;
+        let count = server
+            .change_users(&client, ["ACL", "DELUSER"], |users| users.delete(&names).map_err(|error| error.to_string()))
+            .await?;
         let mut bytes = Vec::new();
         Reply::new(&mut bytes, protocol).integer(count as i64);
         Ok(bytes.into())
@@ -128,7 +129,7 @@ fn load(call: &Call<'_>) -> Executed {
         let settings = Arc::clone(&server.settings);
         let read = tokio::task::spawn_blocking(move || read_configured(&settings)).await;
         let read = read.map_err(|error| error.to_string())?.map_err(|why| format!("{why}. No user has changed."))?;
-        let changing = server.change_users(&client, |users| {
+        let changing = server.change_users(&client, ["ACL", "LOAD"], |users| {
             users.clone_from(&read);
             Ok(())
         });

@@ -9,10 +9,24 @@ use super::dispatcher::{Dispatcher, NO_AUTH, Outcome};
 use super::pending::PendingBatches;
 use super::transaction::selected;
 use crate::acl::{Context, Denial};
-use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand};
+use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, ServerCommand, keys_of};
 use crate::resp::ReplyBuffer;
+use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::replies::CANNOT_SERVE_TEXT;
+
+/// Is true for a request that reads or changes keys, messages or functions.
+fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    match spec.handler {
+        Handler::Read(_) | Handler::Write(_) | Handler::Server(ServerCommand::Exec | ServerCommand::Replicaof) => true,
+        Handler::Server(ServerCommand::Cluster) => args[1].eq_ignore_ascii_case(b"getkeysinslot"),
+        Handler::Server(_) => {
+            spec.flags.has(Flags::PUBSUB)
+                || spec.group == Group::Scripting
+                || keys_of(spec, args).is_ok_and(|keys| !keys.is_empty())
+        }
+    }
+}
 
 impl Dispatcher<'_> {
     /// Answers `None` if the request may be executed or queued. For a user without restrictions that is one relaxed load.
@@ -41,10 +55,9 @@ impl Dispatcher<'_> {
         args: &[&[u8]],
         out: &mut ReplyBuffer,
     ) -> Option<Outcome> {
+        let is_unknown = |server: &Server| server.acl.shared.get().is_some_and(|shared| shared.is_unknown());
         // Before the user is looked up, because the list may arrive at any moment.
-        let lacks_users = self.server.acl.shared.get().is_some_and(|shared| shared.is_unknown())
-            && !self.router.is_empty()
-            && (!matches!(spec.handler, Handler::Server(_)) || spec.flags.has(Flags::PUBSUB));
+        let lacks_users = is_unknown(self.server) && !self.router.is_empty() && reaches_data(spec, args);
         if session.user_generation != self.server.acl.generation.load(Relaxed)
             && let Some(outcome) = self.refresh_user(session, batches)
         {
@@ -54,6 +67,7 @@ impl Dispatcher<'_> {
         let error = match self.check(session, spec, args) {
             Ok(()) if is_admitted && !lacks_users => return None,
             _ if !batches.is_empty() => return Some(Outcome::FlushFirst),
+            _ if lacks_users && !is_unknown(self.server) => return Some(Outcome::Paused),
             _ if lacks_users => CommandError::Static(CANNOT_SERVE_TEXT),
             Err(denial) if is_admitted => {
                 let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
@@ -106,5 +120,23 @@ impl Dispatcher<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_users_serves_operators_but_no_data() {
+        let reaches = |line: &str| {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            reaches_data(crate::command::find(args[0]).unwrap(), &args)
+        };
+        for line in ["get k", "migrate host 1 k 0 0", "function dump", "cluster getkeysinslot 0 1", "replicaof host 1"]
+        {
+            assert!(reaches(line), "{line}");
+        }
+        assert!(!["ping", "auth word", "info", "cluster status"].into_iter().any(reaches));
     }
 }
