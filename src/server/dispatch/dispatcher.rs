@@ -616,6 +616,11 @@ impl<'s> Dispatcher<'s> {
         let timed = Timed { spec, started, server: self.server, client: &session.client };
         let shown = secretless.as_deref().unwrap_or(args);
         match result {
+            // It holds nobody up while it waits for the other nodes, so that time is not for the slow log.
+            Ok(Some(pending)) if command == ServerCommand::Config => {
+                timed.answered(shown, false, 0);
+                Outcome::Wait(pending)
+            }
             Ok(Some(pending)) => timed.until_the_end(shown, pending),
             Ok(None) => {
                 self.busy_ns += timed.answered(shown, false, out.len().saturating_sub(length));
