@@ -5,8 +5,8 @@ use crate::command::categories::Category;
 use crate::command::{CommandSpec, Subcommand, find, find_subcommand};
 
 const UNKNOWN: &str = "Unknown command or category name in ACL";
-/// The commands of Redis that kvorum does not have. The ACL file of a Redis with replicas names them.
-const ABSENT: [&str; 5] = ["failover", "psync", "replconf", "restore-asking", "sync"];
+/// The commands of Redis that kvorum does not have. ACL files from Redis may name them.
+const ABSENT: [&str; 2] = ["failover", "restore-asking"];
 
 /// The commands that a rule names.
 #[derive(Clone)]

@@ -198,6 +198,7 @@ fn may_go_on(client: &Client, user: &User) -> bool {
     let waiter = client.waiter.lock().clone();
     (!client.monitor.load(Relaxed) || may_run(&[b"monitor"]))
         && (client.tracker.lock().is_none() || may_run(&[b"client", b"tracking"]))
+        && (client.replica.get().is_none() || may_run(&[b"sync"]) || may_run(&[b"psync", b"?", b"-1"]))
         && waiter.is_none_or(|waiter| may_run(&waiter.request.iter().map(Vec::as_slice).collect::<Vec<_>>()))
         && [Channel, Pattern, ShardChannel].into_iter().all(may_listen)
 }

@@ -17,9 +17,10 @@ use crate::server::replies::CANNOT_SERVE_TEXT;
 
 /// Is true for a request that reads or changes keys, messages or functions.
 fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    use ServerCommand::{Cluster, Exec, Psync, Replicaof, Sync};
     match spec.handler {
-        Handler::Read(_) | Handler::Write(_) | Handler::Server(ServerCommand::Exec | ServerCommand::Replicaof) => true,
-        Handler::Server(ServerCommand::Cluster) => args[1].eq_ignore_ascii_case(b"getkeysinslot"),
+        Handler::Read(_) | Handler::Write(_) | Handler::Server(Exec | Psync | Replicaof | Sync) => true,
+        Handler::Server(Cluster) => args[1].eq_ignore_ascii_case(b"getkeysinslot"),
         Handler::Server(_) => {
             spec.flags.has(Flags::PUBSUB)
                 || spec.group == Group::Scripting
@@ -133,8 +134,7 @@ mod tests {
             let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             reaches_data(crate::command::find(args[0]).unwrap(), &args)
         };
-        for line in ["get k", "migrate host 1 k 0 0", "function dump", "cluster getkeysinslot 0 1", "replicaof host 1"]
-        {
+        for line in ["get k", "migrate host 1 k 0 0", "function dump", "cluster getkeysinslot 0 1", "sync"] {
             assert!(reaches(line), "{line}");
         }
         assert!(!["ping", "auth word", "info", "cluster status"].into_iter().any(reaches));
