@@ -1,5 +1,6 @@
 """Random requests, made from what COMMAND DOCS says of each command."""
 
+import hashlib
 import random
 
 from harness import HOST
@@ -13,16 +14,34 @@ FLOATS = (0.5, -0.5, 13.36, 85.05112878, 180, -180, "1e308", "1e-320", "1e4932",
 IDS = ("0", "1-1", "2", "3-0", "5-*", "-", "+", "$", ">", "(1-0", f"{2**64 - 1}-{2**64 - 1}")
 # None of them names a setting, a user, a file or a host.
 TEXTS = ("", "*", "#", "[a", "(b", "*->a", "string*", "[^a-", "{}", "\r\n", b"\x00\xff", "x" * 70, "y" * 3000, "HYLL")
-LIBRARY = "#!lua name=a\nredis.register_function('a', function(keys, args) return {keys, args} end)"
+LIBRARY = """#!lua name=a
+local function call(keys, args) return redis.pcall(unpack(args)) end
+redis.register_function('call', call)
+redis.register_function{function_name = 'call_ro', callback = call, flags = {'no-writes'}}
+redis.register_function{function_name = 'a', callback = function(...) return {...} end, flags = {'no-writes'}}"""
+CALL = "redis.setresp(2 + #KEYS % 2) return redis.pcall(unpack(ARGV))"
+SCRIPTS = (
+    CALL,
+    "return {KEYS, ARGV}",
+    "return redis.call('GET', KEYS[1])",
+    *(
+        f"return {{{function}(unpack(ARGV))}}"
+        for function in """cjson.decode cjson.encode cmsgpack.pack cmsgpack.unpack struct.pack struct.unpack bit.tohex
+        string.rep string.format string.gsub string.find redis.sha1hex redis.error_reply redis.acl_check_cmd""".split()
+    ),
+)
+SHAS = tuple(hashlib.sha1(script.encode()).hexdigest() for script in SCRIPTS)
+# The beginnings of requests that execute their arguments as a command.
+CALLERS = (("EVAL", CALL), ("EVALSHA", SHAS[0]), ("FCALL", "call")) * 2 + (("EVAL_RO", CALL), ("FCALL_RO", "call_ro"))
 BY_NAME = {
-    ("group", "field", "member", "consumer", "function", "username"): ("a", "a", "b"),
+    ("group", "field", "member", "consumer", "function", "library-name", "username"): ("a", "a", "b"),
     ("id", "lastid", "last-id", "start", "end"): (0, 1, 2, 3, 20, ">") * 3 + IDS,
     ("min", "max"): ("-", "+", "[a", "(b", 0, 1),
     ("subcommand",): ("GETREG", "DECODE", "ENCODING", "TODENSE"),
     ("encoding",): ("u1", "u8", "u63", "i5", "i64"),
     ("rule",): ("on", "+@all", "-get", "~*", "%R~a", "&*", ">a", "(+get ~a)", "(", "+client|id", "reset"),
-    ("script",): ("return {KEYS, ARGV}", "return cjson.decode(ARGV[1])", "return {cmsgpack.unpack(ARGV[1])}",
-                  "return {struct.unpack(ARGV[1], ARGV[2])}", "return redis.call('GET', KEYS[1])"),
+    ("script",): SCRIPTS,
+    ("sha1",): SHAS,
     ("function-code",): (LIBRARY,),
 }  # fmt: skip
 # The first two arguments of these are a host and a port.
@@ -46,6 +65,8 @@ class Requests:
         self.chance, self.closed_port = random.Random(seed), closed_port
         # Replies of DUMP.
         self.payloads = [b""]
+        # A reply of FUNCTION DUMP.
+        self.libraries = b""
 
     def key(self, group: str = "") -> str:
         """A key, most often one that was given the type of a group of commands."""
@@ -125,6 +146,8 @@ class Requests:
             words[:2] = HOST, self.closed_port
         if name in ("keyrange", "keycount") and chance.random() < 0.7:
             words[:2] = "[btree.", f"(btree.{chance.choice(TYPES)}"
+        if name == "function|restore" and chance.random() < 0.7:
+            words[:1] = [self.libraries]
         if name == "client|pause":
             words[:1] = [1]
         return [*name.split("|"), *words]
