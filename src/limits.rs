@@ -85,7 +85,7 @@ pub const GARBAGE_STEPS_PER_TICK: usize = 8;
 /// Bytes of log in memory (`appendonly no`) at which it is let go at the latest.
 pub const MEMORY_LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// The least that `maxmemory` lowers this to.
-pub const MEMORY_LOG_MIN_BYTES: u64 = 1024 * 1024;
+pub const MEMORY_LOG_MIN_BYTES: u64 = 128 * 1024;
 /// Bytes of log in memory while a replica is sent a copy of the state, and needs what follows.
 pub const MEMORY_LOG_HELD_MAX_BYTES: u64 = 4 * MEMORY_LOG_MAX_BYTES;
 /// Bytes of memory that a value may take however short the command is that makes it. RESTORE is given compressed strings, items

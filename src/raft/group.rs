@@ -558,7 +558,12 @@ impl Group {
             return Ok(LogIndex(index));
         };
         let (dir, log) = (self.dir.clone(), self.log.clone());
+        // A log in memory would grow while the disk is waited for, and no start reads its snapshots.
+        let is_in_memory = log.is_in_memory();
         let written = blocking(move || {
+            if is_in_memory {
+                return snapshot::write_unsynced(&dir, &meta, job).map(|file| (meta, file));
+            }
             log.sync_before_snapshot()?;
             snapshot::write(&dir, &meta, job).map(|file| (meta, file))
         });
@@ -568,8 +573,10 @@ impl Group {
         let newest = offered.await.map_err(|_| SnapshotError::Stopped)?.map_err(write_error)?;
         let index = newest.map_or(0, |id| id.index);
         // Nothing is purged before the name is durable.
-        let dir = self.dir.clone();
-        blocking(move || snapshot::sync_dir(&dir)).await.map_err(write_error)?.map_err(write_error)?;
+        if !is_in_memory {
+            let dir = self.dir.clone();
+            blocking(move || snapshot::sync_dir(&dir)).await.map_err(write_error)?.map_err(write_error)?;
+        }
         self.raft.trigger().snapshot().await.map_err(|_| SnapshotError::Stopped)?;
         let wait = self.raft.wait(None);
         let taken = wait.metrics(

@@ -191,6 +191,13 @@ impl Unnamed {
 
 /// Writes a snapshot. Blocking. A failure leaves nothing behind.
 pub(super) fn write(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<Unnamed> {
+    let written = write_unsynced(dir, meta, job)?;
+    written.file.sync_all()?;
+    Ok(written)
+}
+
+/// The same for a snapshot that need not outlive the process.
+pub(super) fn write_unsynced(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<Unnamed> {
     let index = meta.last_log_id.map_or(0, |id| id.index);
     let temporary = temporary_path(dir, index);
     match write_file(&temporary, meta, job) {
@@ -227,9 +234,7 @@ fn write_file(path: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io
     check.update(&length.to_le_bytes());
     out.write_all(&length.to_le_bytes())?;
     out.write_all(&check.finalize().to_le_bytes())?;
-    let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
-    file.sync_all()?;
-    Ok(file)
+    out.into_inner().map_err(io::IntoInnerError::into_error)
 }
 
 struct BodyWriter {

@@ -11,7 +11,7 @@ use crate::storage::hash::{Tracking, track_accesses};
 use crate::types::eviction::{Order, Policy};
 
 /// Logs that are kept in memory only take this part of `maxmemory` together.
-const MEMORY_LOG_DIVISOR: u64 = 32;
+const MEMORY_LOG_DIVISOR: u64 = 256;
 
 /// The memory of a client that counts towards the limit.
 fn evictable_bytes(client: &Client) -> usize {

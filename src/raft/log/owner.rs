@@ -133,11 +133,16 @@ impl GroupView {
         self.group.inner.lock().first_since(segment)
     }
 
+    /// Is true if entries are kept in memory only.
+    pub fn is_in_memory(&self) -> bool {
+        self.log.policy() == FsyncPolicy::Memory
+    }
+
     /// Whether the group may keep its entries for longer than usual: the log takes less room than is left on its disk, or little memory
     /// where that is all it has. Blocking.
     pub fn may_be_held(&self) -> bool {
         let shared = &self.log.shared;
-        if shared.policy() == FsyncPolicy::Memory {
+        if self.is_in_memory() {
             return self.group.inner.lock().live_bytes() < MEMORY_LOG_HELD_MAX_BYTES;
         }
         let has_room = match rustix::fs::statvfs(&shared.dir) {
