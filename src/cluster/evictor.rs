@@ -27,6 +27,7 @@ use crate::shard::{Candidate, Inquiry, Offer, Shard};
 use crate::stats::Counters;
 use crate::stats::budget::{Budget, Demand, bytes_in, evictable};
 use crate::stats::process::Seldom;
+use crate::storage::KeyspaceRules;
 use crate::types::ShardId;
 use crate::types::eviction::{Amount, Order};
 use crate::types::rng::Rng;
@@ -60,9 +61,9 @@ enum Response {
     Unable,
 }
 
-async fn respond(shard: &Shard, request: Request) -> Response {
+async fn respond(shard: &Shard, rules: &KeyspaceRules, request: Request) -> Response {
     match request {
-        Request::Offer(inquiry) => shard.offer(inquiry).await.map_or(Response::Unable, Response::Offer),
+        Request::Offer(inquiry) => shard.offer(inquiry, rules).await.map_or(Response::Unable, Response::Offer),
         Request::Evict { victims, .. } if shard.evict(&victims).await => Response::Evicted,
         Request::Evict { .. } => Response::Unable,
     }
@@ -90,10 +91,12 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     return Err("its maxmemory-policy or its keyspaces are different".to_owned());
                 }
                 if let Request::Evict { is_behind, .. } = request {
-                    shard.counters.budget.hold_for_follower(is_behind);
+                    shard.counters.budget.hold_for_follower(incoming.node, is_behind);
                 }
+                let rules = Arc::clone(&node.factory.rules);
                 node.on_workers(async move {
-                    codec::encode(&respond(&shard, request).await).map(Body::from).map_err(|error| error.to_string())
+                    let response = respond(&shard, &rules, request).await;
+                    codec::encode(&response).map(Body::from).map_err(|error| error.to_string())
                 })
                 .await
             })
@@ -104,6 +107,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 /// The evictor of a node.
 pub struct Evictor {
     settings: Arc<Settings>,
+    rules: KeyspaceRules,
     counters: Arc<Counters>,
     cluster: Option<Arc<ClusterNode>>,
     refusals: Seldom,
@@ -112,7 +116,7 @@ pub struct Evictor {
 impl Evictor {
     /// An evictor for the budget in `counters`.
     pub fn new(settings: Arc<Settings>, counters: Arc<Counters>, cluster: Option<Arc<ClusterNode>>) -> Self {
-        Self { settings, counters, cluster, refusals: Seldom::default() }
+        Self { rules: settings.keyspace_rules(), settings, counters, cluster, refusals: Seldom::default() }
     }
 
     /// Evicts whenever the budget demands it, until the server is gone.
@@ -168,7 +172,7 @@ impl Evictor {
             bytes = bytes.saturating_sub(candidate.bytes);
             victims[position].push(candidate);
         }
-        let is_behind = bytes > ceiling_bytes + ceiling_bytes / BEHIND_DIVISOR;
+        let is_behind = ceiling_bytes.is_some_and(|ceiling| bytes > ceiling + ceiling / BEHIND_DIVISOR);
         let mut evicting = Vec::new();
         for (replica, victims) in replicas.into_iter().zip(victims).filter(|(_, victims)| !victims.is_empty()) {
             evicting.push(async move {
@@ -209,7 +213,7 @@ impl Evictor {
     /// Asks the leader of a shard, here or on another node.
     async fn ask(&self, (target, shard): (&Target, &Shard), request: Request) -> Option<Response> {
         if shard.is_leader() {
-            return tokio::time::timeout(STEP_TIMEOUT, respond(shard, request)).await.ok();
+            return tokio::time::timeout(STEP_TIMEOUT, respond(shard, &self.rules, request)).await.ok();
         }
         let node = self.cluster.as_ref()?;
         let leader = target.leader(node.number, None)?.into();

@@ -42,6 +42,7 @@ use crate::runtime::block_in_place;
 use crate::script::{Abort, Environment, as_sent};
 use crate::stats::counters::Tally;
 use crate::stats::waits::{Wait, Waited};
+use crate::storage::hash::IgnoredAccesses;
 use crate::storage::store::Store;
 use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
 use crate::types::rng::Rng;
@@ -391,6 +392,7 @@ impl<'p> Execution<'_, 'p> {
         let (spec, result, args): (_, _, &[&[u8]]) = match op {
             Op::Write { spec } => {
                 let db = self.next_command(args)?;
+                let _ignored = (!batch.touch).then(IgnoredAccesses::begin);
                 (spec, self.write(spec, db, args, &mut replies.reply(batch.protocol)), args)
             }
             Op::Read { spec, db } => {

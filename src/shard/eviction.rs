@@ -24,7 +24,7 @@ use crate::stats::Counters;
 use crate::stats::budget::{Usage, bytes_in};
 use crate::storage::hash::KeyClass;
 use crate::storage::store::Store;
-use crate::storage::{Address, Engine, StorageResult};
+use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, StorageResult};
 use crate::types::eviction::{Order, Policy};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
@@ -143,7 +143,9 @@ impl Shard {
     }
 
     /// Offers keys for eviction. Answers `None` if this replica cannot evict now.
-    pub async fn offer(&self, inquiry: Inquiry) -> Option<Offer> {
+    ///
+    /// `configured` are the node's keyspaces. A key that they give to a disk is spared while it waits for its move.
+    pub async fn offer(&self, inquiry: Inquiry, configured: &KeyspaceRules) -> Option<Offer> {
         let Inquiry { scope, order, stride, keys_max } = inquiry;
         if !self.may_evict() {
             return None;
@@ -159,6 +161,7 @@ impl Shard {
         self.reported.update(&store);
         let (now, rng) = (self.read_time(clock::now()), Rng::new(self.counters.next_read_seed()));
         let mut samples = store.hash_engine().sample(is_wanted, (order, stride), now, rng);
+        samples.retain(|sample| configured.engine_for(sample.db, sample.key) == EngineKind::Hash);
         let keys_max = keys_max.min(EVICTION_ROUND_MAX_KEYS);
         if samples.len() > keys_max {
             samples.select_nth_unstable_by_key(keys_max, |sample| Reverse(sample.rank));

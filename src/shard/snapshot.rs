@@ -269,6 +269,8 @@ pub(super) fn restore(shard: &Shard, (index, term): (LogIndex, u64), body: &Path
     }
     shard.note_time(crate::types::UnixMs(now_ms));
     shard.stats.set_snapshot_bytes(bytes);
+    shard.reported.update(&store);
+    shard.counters.budget.note_loaded();
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use crate::command::find;
 use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{LogOptions, StateMachine};
 use crate::storage::{EngineKind, KeyspaceRules};
+use crate::types::eviction::{Order, Policy};
 
 async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
     let log = SharedLog::open(&dir.join("log"), LogOptions::new(FsyncPolicy::EverySec)).expect("the log opens");
@@ -252,5 +253,18 @@ async fn an_eviction_spares_a_key_that_has_become_persistent_or_is_on_disk() {
         };
         assert!(shard.submit_and_wait(entry).await);
         assert_eq!(shard.replica_keys(Db(0)), (expected, expected - 1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_waits_for_its_move_to_a_disk_is_not_offered() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open(dir.path(), EngineKind::Hash).await;
+    assert!(shard.submit_and_wait(|encoder| encoder.command(Db(0), &[b"SET", b"k", b"v"])).await);
+    shard.counters.budget.note_memory(0, || (1, Some(Policy::AllKeys(Order::Lru))));
+    let inquiry = Inquiry { scope: 0, order: Order::Lru, stride: 1, keys_max: 1 };
+    for (configured, expected) in [(EngineKind::Hash, 1), (EngineKind::BTree, 0)] {
+        let offer = shard.offer(inquiry, &KeyspaceRules::new(configured, Vec::new())).await.unwrap();
+        assert_eq!(offer.candidates.len(), expected);
     }
 }

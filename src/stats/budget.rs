@@ -6,6 +6,7 @@
 //! Keyspaces are numbered by their positions. The number after the last stands for all other keys where it names a keyspace,
 //! and for the whole node where it names a *scope*, which is the set of keys that a limit bounds.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
@@ -17,8 +18,8 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::command::{Access, CommandSpec, Databases, Flags, keys_of};
 use crate::limits::{EVICTION_HOLD, EVICTION_SLACK_MAX_BYTES, EVICTION_TIMEOUT};
-use crate::types::Db;
 use crate::types::eviction::{Amount, MeteredKeyspace, Policy};
+use crate::types::{Db, NodeId};
 
 /// Memory beside the data counts when it has been in use for so long, and at the latest after twice that time.
 const OVERHEAD_WINDOW: Duration = Duration::from_secs(5);
@@ -46,10 +47,12 @@ struct State {
     /// By keyspace.
     policies: Vec<Policy>,
     scopes: Vec<Scope>,
+    /// `maxmemory`
+    max_bytes: u64,
     /// The least memory beside the data in the last window and in this one, and when this one began.
     overhead: ([u64; 2], Instant),
-    /// Writers wait until then for a follower that is far above its limit.
-    held_until: Option<Instant>,
+    /// Followers that are far above their limits. Writers wait for each until its time.
+    held_until: BTreeMap<NodeId, Instant>,
     over_since: Option<Instant>,
     over_total: Duration,
 }
@@ -60,8 +63,8 @@ pub struct Demand {
     pub scope: usize,
     /// Eviction ends at so many bytes.
     pub target_bytes: u64,
-    /// Writers wait above so many bytes.
-    pub ceiling_bytes: u64,
+    /// Writers wait above so many bytes; `None` if eviction cannot make room for them.
+    pub ceiling_bytes: Option<u64>,
     /// The node's data.
     pub usage: Usage,
     /// By keyspace; those outside the scope do not evict.
@@ -121,8 +124,9 @@ impl Budget {
             usage: smallvec![Default::default(); keyspaces.len() + 1],
             policies: vec![Policy::NoEviction; keyspaces.len() + 1],
             scopes: limits.map(|limit| Scope { limit, ..Scope::default() }).collect(),
+            max_bytes: 0,
             overhead: ([u64::MAX; 2], clock::instant()),
-            held_until: None,
+            held_until: BTreeMap::new(),
             over_since: None,
             over_total: Duration::ZERO,
         };
@@ -204,6 +208,7 @@ impl Budget {
     pub fn note_memory(&self, used_bytes: u64, settings: impl FnOnce() -> (u64, Option<Policy>)) {
         let state = &mut *self.state.lock();
         let (max_bytes, policy) = settings();
+        state.max_bytes = max_bytes;
         let own = self.keyspaces.iter().map(|keyspace| keyspace.limit.policy).chain([None]);
         state.policies = own.map(|own| policy.map_or(Policy::NoEviction, |policy| own.unwrap_or(policy))).collect();
         let node = self.keyspaces.len();
@@ -221,7 +226,7 @@ impl Budget {
         if limit == 0 {
             self.is_full.store(max_bytes > 0 && used_bytes > max_bytes, Relaxed);
         }
-        state.held_until.take_if(|until| *until <= clock::instant());
+        state.held_until.retain(|_, until| *until > clock::instant());
         self.is_active.store(state.scopes.iter().any(|scope| scope.limit > 0), Relaxed);
         self.judge(state);
     }
@@ -234,6 +239,17 @@ impl Budget {
             *total = *total + of(after) - of(before);
         }
         self.judge(state);
+    }
+
+    /// Takes in that a replica has loaded a snapshot and reported its data. Meanwhile they were taken for memory beside the data.
+    /// So that they do not count twice, no such memory counts until the next sample.
+    pub fn note_loaded(&self) {
+        let state = &mut *self.state.lock();
+        let node = &mut state.scopes[self.keyspaces.len()];
+        if node.limit > 0 {
+            node.limit = state.max_bytes;
+            self.judge(state);
+        }
     }
 
     /// Takes in that eviction has freed bytes in a scope. While the data shrink to a lower limit, writers get half of them.
@@ -251,15 +267,19 @@ impl Budget {
         }
     }
 
-    /// Holds writers up for a short time on behalf of another node, or lets them go on.
-    pub fn hold_for_follower(&self, holds: bool) {
+    /// Holds writers up for a short time on behalf of another node, or ends that node's hold.
+    pub fn hold_for_follower(&self, follower: NodeId, holds: bool) {
         let state = &mut *self.state.lock();
-        state.held_until = holds.then(|| clock::instant() + EVICTION_HOLD);
+        if holds {
+            state.held_until.insert(follower, clock::instant() + EVICTION_HOLD);
+        } else {
+            state.held_until.remove(&follower);
+        }
         self.judge(state);
     }
 
     fn judge(&self, state: &mut State) {
-        let (mut holds, mut is_over) = (state.held_until.is_some(), false);
+        let (mut holds, mut is_over) = (!state.held_until.is_empty(), false);
         for number in 0..state.scopes.len() {
             let (bytes, evictable_bytes) = (bytes_in(&state.usage, number), state.evictable_bytes(number));
             let scope = &mut state.scopes[number];
@@ -292,13 +312,13 @@ impl Budget {
     /// The eviction that a scope needs now.
     pub fn demand(&self, scope: usize) -> Option<Demand> {
         let state = self.state.lock();
-        let Scope { limit, grace, .. } = state.scopes[scope];
+        let Scope { limit, grace, is_exhausted, .. } = state.scopes[scope];
         let inside = keyspaces_in(&state.usage, scope);
         let policy = |(keyspace, &policy)| if inside.contains(&keyspace) { policy } else { Policy::NoEviction };
         state.demands_eviction(scope).then(|| Demand {
             scope,
             target_bytes: limit - 2 * slack_bytes(limit),
-            ceiling_bytes: limit.max(grace),
+            ceiling_bytes: (!is_exhausted).then_some(limit.max(grace)),
             usage: state.usage.clone(),
             policies: state.policies.iter().enumerate().map(policy).collect(),
         })
@@ -363,6 +383,27 @@ mod tests {
         assert_eq!(hold(&budget, 800, 100), (false, false));
         assert_eq!(hold(&budget, 800, 101), (true, false));
         assert_eq!(hold(&budget, 901, 100), (false, true));
+        assert_eq!(budget.demand(0).unwrap().ceiling_bytes, None, "nor do the writers of other nodes wait");
+    }
+
+    #[test]
+    fn a_follower_ends_only_its_own_hold() {
+        let budget = Budget::new(Vec::new());
+        for (follower, holds, is_held) in [(2, true, true), (3, false, true), (2, false, false)] {
+            budget.hold_for_follower(NodeId(follower), holds);
+            assert_eq!(budget.holds_writers(), is_held);
+        }
+    }
+
+    #[test]
+    fn a_snapshot_that_took_long_to_load_counts_once() {
+        let budget = Budget::new(Vec::new());
+        budget.note_memory(800, || (1000, POLICY));
+        hold(&budget, 0, 700);
+        budget.note_loaded();
+        assert!(budget.demand(0).is_none() && !budget.holds_writers());
+        budget.note_memory(800, || (1000, POLICY));
+        assert_eq!([900, 901].map(|bytes| hold(&budget, 0, bytes).0), [false, true]);
     }
 
     #[test]

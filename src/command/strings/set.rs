@@ -174,6 +174,9 @@ pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
     };
     if allowed {
         store(ctx, args[1], args[2], expiry)?;
+    } else if found {
+        let at = ctx.at(args[1]);
+        ctx.engine(at).touch(at, ctx.now);
     }
     match (options.get, allowed) {
         (true, _) => {}
@@ -252,6 +255,8 @@ pub(super) fn getex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     } else if options.persist && ctx.meta(args[1])?.is_some_and(|meta| meta.expires_at.is_some()) {
         ctx.engine_mut(at).set_expiry(at, None, now)?;
         ctx.changed(1, EventClass::Generic, "persist", args[1]);
+    } else {
+        ctx.engine(at).touch(at, now);
     }
     Ok(())
 }

@@ -44,6 +44,24 @@ static DECAY_MINUTES: AtomicU32 = AtomicU32::new(0);
 
 thread_local! {
     static DRAWS: Cell<u64> = const { Cell::new(0) };
+    static IS_IGNORING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// As long as this lives, the accesses of its thread change no clock (`CLIENT NO-TOUCH`). It must not live across an await.
+pub struct IgnoredAccesses(());
+
+impl IgnoredAccesses {
+    /// Begins to ignore accesses.
+    pub fn begin() -> Self {
+        IS_IGNORING.set(true);
+        Self(())
+    }
+}
+
+impl Drop for IgnoredAccesses {
+    fn drop(&mut self) {
+        IS_IGNORING.set(false);
+    }
 }
 
 /// Sets how all engines of the process track accesses, with `lfu-log-factor` and `lfu-decay-time`.
@@ -80,7 +98,9 @@ pub(super) fn first(now: u32) -> u32 {
 #[inline]
 pub(super) fn next(clock: u32, now: u32) -> u32 {
     let tracking = TRACKING.load(Relaxed);
-    if tracking == Tracking::Seconds as u8 {
+    if IS_IGNORING.get() {
+        clock
+    } else if tracking == Tracking::Seconds as u8 {
         with_count(now, FIRST_COUNT)
     } else if tracking == Tracking::Recency as u8 {
         now

@@ -82,7 +82,7 @@ mod zsets;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-pub use access::{Tracking, counts_accesses, track_accesses};
+pub use access::{IgnoredAccesses, Tracking, counts_accesses, track_accesses};
 pub use chunk::snapshot_bytes;
 pub use fields::HashFields;
 pub use list_view::ListElements;
