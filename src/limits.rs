@@ -117,6 +117,8 @@ pub const INPUT_ROOM_FACTOR: usize = 8;
 pub const POOLED_BUFFER_MAX_BYTES: usize = 64 * 1024;
 /// Idle buffers kept by each worker thread.
 pub const POOLED_BUFFERS_MAX: usize = 64;
+/// Those of them that are larger than one read.
+pub const POOLED_GROWN_BUFFERS_MAX: usize = 4;
 /// Commands of one connection that are executed before other tasks of the worker get a turn.
 pub const COMMANDS_PER_TURN_MAX: usize = 4096;
 /// Nanoseconds that the commands of one connection take before other tasks of the worker get a turn; one command may take

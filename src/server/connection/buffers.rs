@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use crate::limits::{POOLED_BUFFER_MAX_BYTES, POOLED_BUFFERS_MAX, READ_CHUNK_BYTES};
+use crate::limits::{POOLED_BUFFER_MAX_BYTES, POOLED_BUFFERS_MAX, POOLED_GROWN_BUFFERS_MAX, READ_CHUNK_BYTES};
 
 thread_local! {
     static BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
@@ -20,8 +20,27 @@ pub(super) fn recycle(mut buffer: Vec<u8>) {
     }
     buffer.clear();
     BUFFERS.with_borrow_mut(|buffers| {
-        if buffers.len() < POOLED_BUFFERS_MAX {
+        // The chunks of long replies come here without having been taken, and would fill the pool for good.
+        let is_grown = |buffer: &Vec<u8>| buffer.capacity() > READ_CHUNK_BYTES;
+        let is_wanted =
+            !is_grown(&buffer) || buffers.iter().filter(|it| is_grown(it)).count() < POOLED_GROWN_BUFFERS_MAX;
+        if is_wanted && buffers.len() < POOLED_BUFFERS_MAX {
             buffers.push(buffer);
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_of_long_replies_do_not_fill_the_pool() {
+        for (bytes, kept) in
+            [(POOLED_BUFFER_MAX_BYTES, POOLED_GROWN_BUFFERS_MAX), (READ_CHUNK_BYTES, POOLED_BUFFERS_MAX)]
+        {
+            (0..POOLED_BUFFERS_MAX).for_each(|_| recycle(Vec::with_capacity(bytes)));
+            assert_eq!(BUFFERS.with_borrow(Vec::len), kept);
+        }
+    }
 }
