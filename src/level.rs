@@ -44,6 +44,8 @@ impl Level {
     pub const VALUE_CONDITIONS: Self = Self(2);
     /// Nodes join and leave, and replicas move.
     pub const MEMBERSHIP: Self = Self(3);
+    /// The needs of existing programs: scripts, pub/sub, tracking, users, eviction, the commands of Redis 8.
+    pub const PROGRAMS: Self = Self(3);
 
     /// The newest that this build knows.
     pub fn newest() -> Self {

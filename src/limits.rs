@@ -282,7 +282,7 @@ pub const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks that wait between two steps of a live import.
 pub const IMPORT_CHUNKS_MAX: usize = 4;
 /// Longest reply that MIGRATE and a live import take from another server.
-pub const PEER_REPLY_MAX_BYTES: usize = 4 * 1024 * 1024;
+pub const REMOTE_REPLY_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Jobs that stay in the metadata after their end, for operators to look at.
 pub const ENDED_JOBS_KEPT: usize = 20;
 /// Default of the rate at which a node sends snapshots, all together, in bytes per second.

@@ -106,7 +106,7 @@ pub const SERVICE_FIRST_FREE: u8 = 32;
 pub enum Class {
     /// Raft's own messages, and what is as small and as urgent.
     Raft = 0,
-    /// Commands of clients.
+    /// Commands of clients, published messages and invalidations.
     Forward = 1,
     /// Snapshots, and whatever is long.
     Bulk = 2,

@@ -144,12 +144,7 @@ impl Pipeline {
 
 /// Appends a request.
 pub(super) fn push_request(out: &mut Vec<u8>, args: &[&[u8]]) {
-    out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
-    for arg in args {
-        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
+    crate::resp::Reply::new(out, crate::resp::Protocol::Resp2).strings(args);
 }
 
 #[cfg(test)]

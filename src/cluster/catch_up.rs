@@ -59,7 +59,7 @@ impl ClusterNode {
                 last => break last?,
             }
         };
-        if state.level < Level::MEMBERSHIP {
+        if state.level < Level::PROGRAMS {
             return Ok(true);
         }
         let others = state.nodes.keys().copied().filter(|&other| other != self.number && self.is_connected(other));

@@ -97,7 +97,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
     let mut quiet_until = clock::instant();
     for number in 0..u64::MAX {
         let records = queue.next().await;
-        if !Level::MEMBERSHIP.is_in_force() {
+        if !Level::PROGRAMS.is_in_force() {
             continue;
         }
         let head = [node.process.to_le_bytes(), number.to_le_bytes()].concat();

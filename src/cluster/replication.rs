@@ -94,7 +94,7 @@ impl ClusterNode {
         match request {
             Some(request) if node == self.number => answer(self, request).await.ok(),
             Some(request) => {
-                debug_assert!(Level::MEMBERSHIP.is_in_force(), "REPLICAOF and WAITAOF are of this level");
+                debug_assert!(Level::PROGRAMS.is_in_force(), "REPLICAOF and WAITAOF are of this level");
                 self.call(node, services::REPLICATION, &request).await.ok()
             }
             None => match self.ask(node, &ask::Question::Replicas).await {

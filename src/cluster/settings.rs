@@ -17,8 +17,8 @@ use crate::settings::Setting;
 
 /// How long a change may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The settings that nodes share before [`Level::MEMBERSHIP`].
-const BEFORE_MEMBERSHIP: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
+/// The settings that nodes share before [`Level::PROGRAMS`].
+const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
 
 impl ClusterNode {
     /// Changes settings on all nodes of the cluster, and returns when those that answer obey.
@@ -26,9 +26,9 @@ impl ClusterNode {
     /// # Errors
     /// In words; whether the change was made is unknown then.
     pub async fn set_cluster_wide(&self, server: &dyn Subscriber, values: &[(Setting, String)]) -> Result<(), String> {
-        let is_old_cluster = self.state().is_none_or(|state| state.level < Level::MEMBERSHIP);
-        if is_old_cluster && values.iter().any(|(setting, _)| !BEFORE_MEMBERSHIP.contains(setting)) {
-            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::MEMBERSHIP));
+        let is_old_cluster = self.state().is_none_or(|state| state.level < Level::PROGRAMS);
+        if is_old_cluster && values.iter().any(|(setting, _)| !BEFORE_PROGRAMS.contains(setting)) {
+            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::PROGRAMS));
         }
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
         self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await?;

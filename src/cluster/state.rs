@@ -17,6 +17,7 @@
 //! | `details/NNNN` | a node's [`NodeDetails`]; NNNN as for `node` |
 //! | `founded/NNNN` | nothing: the shard has had a leader; NNNN as for `shard` |
 //! | `job/NNNN` | a [`Job`]; NNNN is its number in 16 hexadecimal digits |
+//! | `lua/…` | libraries and scripts, see `server/scripts.rs` |
 //! | `move/NNNN` | a shard's [`MoveRecord`]; NNNN as for `shard` |
 //! | `node/NNNN` | a [`NodeRecord`]; NNNN is the node's number in 16 hexadecimal digits |
 //! | `removed/NNNN` | nothing: the node has left for good; NNNN as for `node` |

@@ -33,7 +33,7 @@ impl ClusterNode {
     /// Counts the subscribers of all nodes that answer. Messages would not reach those of the others either.
     pub async fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
         let mut counts = self.factory.pubsub.subscribers(kind, selection);
-        let Some(state) = self.state().filter(|_| Level::MEMBERSHIP.is_in_force()) else { return counts };
+        let Some(state) = self.state().filter(|_| Level::PROGRAMS.is_in_force()) else { return counts };
         let question = (kind, selection);
         let peers = state.nodes.keys().filter(|&&peer| peer != self.number);
         let asking: Vec<_> =

@@ -227,10 +227,10 @@ impl SharedUsers {
                 Some(_) if Instant::now() >= deadline => return Err("other changes came first; try again".to_owned()),
                 _ => {}
             }
-            if self.node.state().is_none_or(|state| state.level < Level::MEMBERSHIP) {
+            if self.node.state().is_none_or(|state| state.level < Level::PROGRAMS) {
                 return Err(format!(
                     "users of a cluster need feature level {}: upgrade all nodes first",
-                    Level::MEMBERSHIP
+                    Level::PROGRAMS
                 ));
             }
             let mut users = if list.version == 0 { own.clone() } else { list.users()? };

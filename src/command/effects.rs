@@ -22,9 +22,7 @@ pub struct Effects {
 /// Encodes a request.
 pub fn request(args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut out = Reply::new(&mut bytes, Protocol::Resp2);
-    out.array(args.len());
-    args.iter().for_each(|arg| out.bulk(arg));
+    Reply::new(&mut bytes, Protocol::Resp2).strings(args);
     bytes
 }
 

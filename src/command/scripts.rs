@@ -13,7 +13,7 @@ const CALLS: Flags =
 
 const CALL: CommandSpec = CommandSpec {
     since: "7.0.0",
-    level: Level::MEMBERSHIP,
+    level: Level::PROGRAMS,
     group: Group::Scripting,
     arity: Arity::at_least(3),
     flags: CALLS.or(Flags::MAY_REPLICATE),
@@ -82,7 +82,7 @@ const ANY_NODE: &[&str] = &["request_policy:all_shards", "response_policy:one_su
 const CONTAINER: CommandSpec = CommandSpec {
     // Clients pile up behind a script that has to be killed.
     flags: Flags::BEYOND_MAXCLIENTS,
-    level: Level::MEMBERSHIP,
+    level: Level::PROGRAMS,
     group: Group::Scripting,
     arity: Arity::at_least(2),
     complexity: "O(1)",

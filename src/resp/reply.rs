@@ -183,6 +183,12 @@ impl<'a> Reply<'a> {
         self.length_line(b'*', elements);
     }
 
+    /// An array of strings, which is also the form of a request.
+    pub fn strings(&mut self, strings: &[&[u8]]) {
+        self.array(strings.len());
+        strings.iter().for_each(|string| self.bulk(string));
+    }
+
     /// The header of a map; a key and a value must follow for each pair. In RESP2 a flat array.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {

@@ -13,7 +13,7 @@ use super::ending::Ends;
 use super::import::status::Import;
 use super::keyspaces::KnownKeyspaces;
 use super::memory;
-use super::registry::Registry;
+use super::registry::UserRegistry;
 use super::save::Saves;
 use super::tls::Tls;
 use crate::clock;
@@ -142,7 +142,7 @@ pub struct Server {
     /// The data directory, locked.
     pub data_dir: DataDir,
     /// The users.
-    pub acl: Registry,
+    pub acl: UserRegistry,
     /// Scripts and functions.
     pub scripts: super::scripts::Scripts,
     /// Connections.
@@ -204,7 +204,7 @@ impl Server {
             cluster,
             log,
             data_dir,
-            acl: Registry::default(),
+            acl: UserRegistry::default(),
             scripts: Default::default(),
             clients: Clients::default(),
             monitors: Monitors::default(),
@@ -257,7 +257,7 @@ impl Server {
         self.used_memory.store(used, Ordering::Relaxed);
         self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);
         self.counters.budget.note_memory(used, || {
-            let policy = Level::MEMBERSHIP.is_in_force().then(|| self.settings.eviction_policy());
+            let policy = Level::PROGRAMS.is_in_force().then(|| self.settings.eviction_policy());
             (self.limits.memory_max_bytes.load(Ordering::Relaxed), policy)
         });
     }

@@ -10,7 +10,7 @@ use crate::cluster::users::SharedUsers;
 
 /// The users in force, and the log of denials.
 #[derive(Default)]
-pub struct Registry {
+pub struct UserRegistry {
     /// Locked before any client's login.
     pub(super) users: RwLock<Arc<Users>>,
     /// Counts the changes of `users`, under its lock. A session compares it to know whether its user is current.
@@ -22,7 +22,7 @@ pub struct Registry {
     pub(super) log: Mutex<DenialLog>,
 }
 
-impl Registry {
+impl UserRegistry {
     /// The users in force.
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(&self.users.read())

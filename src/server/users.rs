@@ -138,7 +138,7 @@ impl Server {
             Ok(())
         };
         if self.acl.shared.get().is_some_and(|shared| shared.is_confirmed())
-            && self.cluster.as_ref().and_then(|node| node.state()).is_some_and(|state| state.level < Level::MEMBERSHIP)
+            && self.cluster.as_ref().and_then(|node| node.state()).is_some_and(|state| state.level < Level::PROGRAMS)
         {
             // Among older builds each node has its own password.
             let _turn = self.acl.changing.lock().await;

@@ -403,7 +403,7 @@ settings! {
         ActiveDefragMaxScanFields: "active-defrag-max-scan-fields", Kind::Int { min: 1, max: i64::MAX }, "1000", COMPAT;
         /// Whether the allocator purges memory in a thread of its own. It always does here.
         JemallocBgThread: "jemalloc-bg-thread", Kind::Bool, "yes", COMPAT;
-        /// Server to replicate. Replication is by raft here, so only the empty text is accepted.
+        /// Server to replicate. Only the empty text is accepted; the command REPLICAOF begins a live import.
         Replicaof: "replicaof" | "slaveof", words(special::replica_of, "only the empty text"), "", COMPAT_START;
         /// Password at the source of a live import (REPLICAOF).
         Masterauth: "masterauth", Kind::String, "", RUNTIME.sensitive();

@@ -1,6 +1,7 @@
 //! What the process counts and times: requests by command, errors, slow commands, latency events.
 //!
 //! INFO, SLOWLOG and LATENCY read what is here; shards and the server write it. The bus and the log count for themselves.
+//! Shards and the server also meet here about the memory budget, long scripts and a live import.
 
 pub mod budget;
 pub mod command_log;

@@ -87,7 +87,7 @@ pub(super) fn bitop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
         b"XOR" => fold(ctx, Combination::Xor, sources)?,
         b"NOT" if sources.len() != 1 => return Err(NOT_OF_ONE),
         b"NOT" => fold(ctx, Combination::Not, sources)?,
-        _ if ctx.level < Level::MEMBERSHIP => return Err(SYNTAX),
+        _ if ctx.level < Level::PROGRAMS => return Err(SYNTAX),
         b"DIFF" => first_against_others(ctx, "DIFF", sources, |first, others| first & !others)?,
         b"DIFF1" => first_against_others(ctx, "DIFF1", sources, |first, others| !first & others)?,
         b"ANDOR" => first_against_others(ctx, "ANDOR", sources, |first, others| first & others)?,

@@ -343,7 +343,7 @@ fn search_and_store(
 ) -> CommandResult {
     let zset = ctx.zset(args[key_at])?;
     let query = Query::parse(args, form, true, zset.as_ref())?;
-    if query.polygon.is_some() && ctx.level < Level::MEMBERSHIP {
+    if query.polygon.is_some() && ctx.level < Level::PROGRAMS {
         return Err(SYNTAX);
     }
     let functions = if ctx.level >= Level::VALUE_CONDITIONS { Functions::Portable } else { Functions::Native };

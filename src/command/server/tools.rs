@@ -10,7 +10,7 @@ const ADMINISTRATIVE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYN
 const REPLICAOF: CommandSpec = CommandSpec {
     name: "REPLICAOF",
     since: "5.0.0",
-    level: Level::MEMBERSHIP,
+    level: Level::PROGRAMS,
     group: Group::Server,
     arity: Arity::at_least(3),
     flags: ADMINISTRATIVE.or(Flags::STALE).or(Flags::NO_MULTI),
@@ -187,7 +187,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "WAITAOF",
         since: "7.2.0",
-        level: Level::MEMBERSHIP,
+        level: Level::PROGRAMS,
         group: Group::Generic,
         arity: Arity::exactly(4),
         flags: Flags::NOSCRIPT.or(Flags::CONNECTION),

@@ -147,7 +147,7 @@ impl AddOptions {
                 );
             } else if adds && is("NOMKSTREAM") {
                 options.no_stream = true;
-            } else if level >= Level::MEMBERSHIP
+            } else if level >= Level::PROGRAMS
                 && options.references.is_none()
                 && let Some(references) = References::parse(args[at])
             {

@@ -51,7 +51,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XACKDEL",
         since: "8.2.0",
-        level: Level::MEMBERSHIP,
+        level: Level::PROGRAMS,
         group: Group::Stream,
         arity: Arity::at_least(6),
         flags: Flags::WRITE.or(Flags::FAST),
@@ -147,7 +147,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XDELEX",
         since: "8.2.0",
-        level: Level::MEMBERSHIP,
+        level: Level::PROGRAMS,
         group: Group::Stream,
         arity: Arity::at_least(5),
         flags: Flags::WRITE.or(Flags::FAST),

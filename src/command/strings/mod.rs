@@ -80,7 +80,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DELEX",
         since: "8.4.0",
-        level: Level::MEMBERSHIP,
+        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::at_least(2),
         flags: Flags::WRITE.or(Flags::FAST),
@@ -108,7 +108,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DIGEST",
         since: "8.4.0",
-        level: Level::MEMBERSHIP,
+        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::exactly(2),
         flags: Flags::READONLY.or(Flags::FAST),
@@ -230,7 +230,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "INCREX",
         since: "8.8.0",
-        level: Level::MEMBERSHIP,
+        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::at_least(2),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
@@ -302,7 +302,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "MSETEX",
         since: "8.4.0",
-        level: Level::MEMBERSHIP,
+        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::at_least(4),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS),

@@ -135,7 +135,7 @@ impl<'a> Options<'a> {
 
 /// Consumes the word of a comparison that the level knows.
 fn accept_comparison(cursor: &mut Cursor<'_>, level: Level) -> Option<Comparison> {
-    let since = |comparison| if comparison == Comparison::Equal { Level::VALUE_CONDITIONS } else { Level::MEMBERSHIP };
+    let since = |comparison| if comparison == Comparison::Equal { Level::VALUE_CONDITIONS } else { Level::PROGRAMS };
     let accepted = Comparison::WORDS.into_iter().find(|&(word, it)| level >= since(it) && cursor.accept(word));
     accepted.map(|(_, comparison)| comparison)
 }

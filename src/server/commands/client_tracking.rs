@@ -26,7 +26,7 @@ pub(super) fn tracking(call: &mut Call<'_>) -> Executed {
     if call.server.router().is_empty() {
         return Err(CANNOT_READ);
     }
-    if !Level::MEMBERSHIP.is_in_force() {
+    if !Level::PROGRAMS.is_in_force() {
         return Err(Static("ERR CLIENT TRACKING is not available until all nodes of the cluster are upgraded"));
     }
     if !options.prefixes.is_empty() && !modes.contains(&Broadcast) {

@@ -15,7 +15,7 @@ use crate::command::{CommandError, CommandSpec, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::dispatch::gather::execute_batch;
-use crate::server::peer::{Peer, push_request};
+use crate::server::remote::{Remote, push_request};
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
 use crate::types::Db;
@@ -186,11 +186,11 @@ impl Migration {
         if asked.is_empty() {
             return Ok(None);
         }
-        let mut peer = self.connect().await?;
-        peer.send(&requests).await.map_err(|_| CANNOT_WRITE)?;
+        let mut remote = self.connect().await?;
+        remote.send(&requests).await.map_err(|_| CANNOT_WRITE)?;
         let mut refusal = None;
         for restored in asked {
-            match peer.reply().await.map_err(|_| CANNOT_READ)? {
+            match remote.reply().await.map_err(|_| CANNOT_READ)? {
                 Ok(_) => self.sent.extend(restored),
                 Err(error) => refusal = refusal.or(Some(target_error(error))),
             }
@@ -198,13 +198,13 @@ impl Migration {
         Ok(refusal)
     }
 
-    async fn connect(&self) -> Result<Peer, String> {
+    async fn connect(&self) -> Result<Remote, String> {
         let port = self.port.ok_or(CANNOT_CONNECT)?;
-        let mut peer = Peer::connect(&self.host, port, self.timeout).await.map_err(|_| CANNOT_CONNECT)?;
+        let mut remote = Remote::connect(&self.host, port, self.timeout).await.map_err(|_| CANNOT_CONNECT)?;
         for request in &self.greeting {
-            peer.call(request).await.map_err(|_| CANNOT_READ)?.map_err(target_error)?;
+            remote.call(request).await.map_err(|_| CANNOT_READ)?.map_err(target_error)?;
         }
-        Ok(peer)
+        Ok(remote)
     }
 
     async fn execute(&self, target: &Target, mut batch: CommandBatch) -> Result<Vec<u8>, String> {

@@ -13,36 +13,36 @@ use tokio::sync::mpsc;
 
 use super::source::{Chunk, Fault};
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
-use crate::server::peer::{Peer, within};
+use crate::server::remote::{Remote, within};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::storage::rdb::payload;
 use crate::types::Db;
 
 /// Receives a copy and sends it on. Answers how many pieces of modules' data it has left out.
 pub(super) async fn receive(
-    peer: &mut Peer,
+    remote: &mut Remote,
     master: usize,
     chunks: mpsc::Sender<Chunk>,
     value_max_bytes: u64,
 ) -> Result<u64, Fault> {
     let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
     let parsing = tokio::task::spawn_blocking(move || parse(received, master, &chunks, value_max_bytes));
-    download(peer, pieces).await?;
+    download(remote, pieces).await?;
     parsing.await.map_err(|error| Fault::Stop(error.to_string()))?
 }
 
 /// Reads the file and nothing behind it. Ends early when the parser has.
-async fn download(peer: &mut Peer, pieces: mpsc::Sender<Bytes>) -> io::Result<()> {
-    peer.skip_keepalives().await?;
-    let header = peer.line().await?;
+async fn download(remote: &mut Remote, pieces: mpsc::Sender<Bytes>) -> io::Result<()> {
+    remote.skip_keepalives().await?;
+    let header = remote.line().await?;
     let mark = header.strip_prefix("$EOF:").unwrap_or_default().as_bytes();
     let length = if mark.is_empty() { header.strip_prefix('$').and_then(|it| it.parse().ok()) } else { Some(u64::MAX) };
-    let mut file = (&mut peer.stream).take(length.ok_or_else(|| io::Error::other(header.clone()))?);
+    let mut file = (&mut remote.stream).take(length.ok_or_else(|| io::Error::other(header.clone()))?);
     let mut piece = Vec::new();
     // Behind a mark the master sends nothing until it is acknowledged.
     while file.limit() > 0 && (mark.is_empty() || piece != mark) {
         piece.reserve(IMPORT_CHUNK_BYTES);
-        if within(peer.timeout, file.read_buf(&mut piece)).await? == 0 {
+        if within(remote.timeout, file.read_buf(&mut piece)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let may_be_mark = piece.split_off(piece.len().saturating_sub(mark.len()));

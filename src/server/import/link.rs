@@ -13,7 +13,7 @@ use super::stream::Decoder;
 use crate::clock;
 use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::server::Server;
-use crate::server::peer::{Peer, push_request, within};
+use crate::server::remote::{Remote, push_request, within};
 use crate::settings::Setting;
 
 /// The pause before a new connection. The master's backlog must hold what is written meanwhile.
@@ -48,18 +48,18 @@ impl Link<'_> {
     }
 
     async fn connection(&self, decoder: &mut Option<Decoder>) -> Result<Infallible, Fault> {
-        let mut peer = self.source.connect(&self.master.address).await?;
+        let mut remote = self.source.connect(&self.master.address).await?;
         let port = self.server.port.to_string();
-        ask(&mut peer, &["REPLCONF", "listening-port", &port, "capa", "eof", "capa", "psync2"]).await?;
+        ask(&mut remote, &["REPLCONF", "listening-port", &port, "capa", "eof", "capa", "psync2"]).await?;
         // Valkey sends hashes whose fields expire only to a replica of this version. Redis refuses the option.
-        drop(peer.call(&["REPLCONF", "version", "9.0.0"]).await?);
+        drop(remote.call(&["REPLCONF", "version", "9.0.0"]).await?);
         let (history, next) = match decoder {
             Some(decoder) => (decoder.position.history.clone(), (decoder.position.offset + 1).to_string()),
             None => ("?".to_owned(), "-1".to_owned()),
         };
-        peer.request(&["PSYNC", &history, &next]).await?;
-        peer.skip_keepalives().await?;
-        let answer = peer.reply().await?.map_err(|error| refusal("PSYNC", &error))?;
+        remote.request(&["PSYNC", &history, &next]).await?;
+        remote.skip_keepalives().await?;
+        let answer = remote.reply().await?.map_err(|error| refusal("PSYNC", &error))?;
         let strange = || Fault::Stop(format!("the source answers PSYNC with {answer}"));
         let words: Vec<&str> = answer.split(' ').collect();
         let decoder = match (&words[..], decoder) {
@@ -76,7 +76,7 @@ impl Link<'_> {
                 let position =
                     Position { history: (*history).to_owned(), offset: offset.parse().map_err(|_| strange())? };
                 let value_max_bytes = self.server.settings.unsigned(Setting::ProtoMaxBulkLen);
-                let skipped = copy::receive(&mut peer, self.number, self.chunks.clone(), value_max_bytes).await?;
+                let skipped = copy::receive(&mut remote, self.number, self.chunks.clone(), value_max_bytes).await?;
                 if skipped > 0 {
                     tracing::warn!(skipped, "the import leaves out data of modules that belong to no key");
                     self.server.import.status.lock().skipped_module_data += skipped;
@@ -85,11 +85,11 @@ impl Link<'_> {
             }
             _ => return Err(strange()),
         };
-        self.stream(peer, decoder).await
+        self.stream(remote, decoder).await
     }
 
-    async fn stream(&self, peer: Peer, decoder: &mut Decoder) -> Result<Infallible, Fault> {
-        let (mut input, mut output) = tokio::io::split(peer.stream);
+    async fn stream(&self, remote: Remote, decoder: &mut Decoder) -> Result<Infallible, Fault> {
+        let (mut input, mut output) = tokio::io::split(remote.stream);
         let reading = async {
             loop {
                 // Nothing is awaited between decoding and sending: a failed acknowledgement would drop the chunk.
@@ -98,7 +98,7 @@ impl Link<'_> {
                 room.send(Chunk { master: self.number, writes, reaches: Some(decoder.position.clone()) });
                 decoder.input.reserve(IMPORT_CHUNK_BYTES);
                 let mut bounded = (&mut input).take(IMPORT_CHUNK_BYTES as u64);
-                if within(peer.timeout, bounded.read_buf(&mut decoder.input)).await? == 0 {
+                if within(remote.timeout, bounded.read_buf(&mut decoder.input)).await? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
                 }
             }

@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use crate::clock;
 use crate::cluster::records;
-use crate::server::peer::Peer;
+use crate::server::remote::Remote;
 use crate::settings::{Setting, Settings};
 use crate::types::Db;
 
@@ -79,8 +79,8 @@ pub(super) struct Source {
 }
 
 /// Sends a command that the import cannot do without.
-pub(super) async fn ask(peer: &mut Peer, args: &[&str]) -> Result<String, Fault> {
-    peer.call(args).await?.map_err(|error| refusal(args[0], &error))
+pub(super) async fn ask(remote: &mut Remote, args: &[&str]) -> Result<String, Fault> {
+    remote.call(args).await?.map_err(|error| refusal(args[0], &error))
 }
 
 /// The fault that follows from an error of the source.
@@ -118,15 +118,15 @@ pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fa
 
 impl Source {
     /// Connects with `masteruser` and `masterauth`.
-    pub(super) async fn connect(&self, address: &Address) -> Result<Peer, Fault> {
+    pub(super) async fn connect(&self, address: &Address) -> Result<Remote, Fault> {
         let timeout = Duration::from_secs(self.settings.unsigned(Setting::ReplTimeout));
-        let connected = Peer::connect(&address.host, address.port, timeout).await;
-        let mut peer = connected.map_err(|error| Fault::Link(format!("{address} cannot be reached: {error}")))?;
+        let connected = Remote::connect(&address.host, address.port, timeout).await;
+        let mut remote = connected.map_err(|error| Fault::Link(format!("{address} cannot be reached: {error}")))?;
         let (user, password) = (self.settings.string(Setting::Masteruser), self.settings.string(Setting::Masterauth));
         if !password.is_empty() {
-            ask(&mut peer, &["AUTH", if user.is_empty() { "default" } else { &user }, &password]).await?;
+            ask(&mut remote, &["AUTH", if user.is_empty() { "default" } else { &user }, &password]).await?;
         }
-        Ok(peer)
+        Ok(remote)
     }
 
     /// The masters, according to the first seed that answers.
@@ -148,9 +148,9 @@ impl Source {
     }
 
     async fn masters_known_to(&self, address: &Address) -> Result<Vec<Master>, Fault> {
-        let mut peer = self.connect(address).await?;
+        let mut remote = self.connect(address).await?;
         let asked_ms = clock::now().0;
-        let info = ask(&mut peer, &["INFO"]).await?;
+        let info = ask(&mut remote, &["INFO"]).await?;
         if field(&info, "kvorum_version").is_some() {
             return Err(Fault::Stop(format!("{address} is a kvorum server, which replicates by raft only")));
         }
@@ -161,7 +161,7 @@ impl Source {
             )));
         }
         if field(&info, "cluster_enabled") == Some("1") {
-            return masters_in(&ask(&mut peer, &["CLUSTER", "NODES"]).await?, address);
+            return masters_in(&ask(&mut remote, &["CLUSTER", "NODES"]).await?, address);
         }
         if field(&info, "role") != Some("master") {
             return Err(Fault::Stop(format!("{address} is not a master, so it cannot tell when the import is level")));

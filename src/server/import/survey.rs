@@ -12,7 +12,7 @@ use super::source::{Fault, Master, Position, Source, ask, field, masters_in};
 use super::status::Phase;
 use crate::clock;
 use crate::server::Server;
-use crate::server::peer::Peer;
+use crate::server::remote::Remote;
 
 /// The pause between two questions.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -41,13 +41,13 @@ pub(super) async fn until_switch(
     masters: &[Master],
     applied: &[watch::Sender<Position>],
 ) -> Result<(), Fault> {
-    let mut peers: Vec<Option<Peer>> = masters.iter().map(|_| None).collect();
+    let mut remotes: Vec<Option<Remote>> = masters.iter().map(|_| None).collect();
     let mut pending: Option<Goal> = None;
     loop {
         let _ = tokio::time::timeout(INTERVAL, server.import.survey_now.notified()).await;
         let mut newest = Goal { asked: clock::instant(), asked_ms: clock::now().0, ends: Vec::new() };
         let asking: Vec<_> =
-            masters.iter().zip(&mut peers).map(|(one, peer)| end_of(source, one, masters, peer)).collect();
+            masters.iter().zip(&mut remotes).map(|(one, remote)| end_of(source, one, masters, remote)).collect();
         let mut unreachable = None;
         for answer in join_all(asking).await {
             match answer {
@@ -84,16 +84,21 @@ pub(super) async fn until_switch(
 }
 
 /// The end of a master's stream. The connection is kept unless it fails.
-async fn end_of(source: &Source, master: &Master, all: &[Master], kept: &mut Option<Peer>) -> Result<Position, Fault> {
-    let mut peer = match kept.take() {
-        Some(peer) => peer,
+async fn end_of(
+    source: &Source,
+    master: &Master,
+    all: &[Master],
+    kept: &mut Option<Remote>,
+) -> Result<Position, Fault> {
+    let mut remote = match kept.take() {
+        Some(remote) => remote,
         None => source.connect(&master.address).await?,
     };
-    let info = ask(&mut peer, &["INFO", "replication"]).await?;
-    if master.slots.is_some() && masters_in(&ask(&mut peer, &["CLUSTER", "NODES"]).await?, &master.address)? != all {
+    let info = ask(&mut remote, &["INFO", "replication"]).await?;
+    if master.slots.is_some() && masters_in(&ask(&mut remote, &["CLUSTER", "NODES"]).await?, &master.address)? != all {
         return Err(Fault::CopyAgain("slots of the source have another master".to_owned()));
     }
-    *kept = Some(peer);
+    *kept = Some(remote);
     match (field(&info, "role"), field(&info, "master_replid"), field(&info, "master_repl_offset").map(str::parse)) {
         (Some("master"), Some(history), Some(Ok(offset))) => Ok(Position { history: history.to_owned(), offset }),
         _ => Err(Fault::CopyAgain(format!("{} is no longer a master", master.address))),

@@ -9,14 +9,14 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::replies::lossy;
-use crate::limits::PEER_REPLY_MAX_BYTES;
+use crate::limits::REMOTE_REPLY_MAX_BYTES;
 use crate::resp::{Protocol, Reply};
 
 /// The text of a reply, or that of an error reply.
 pub(super) type Answer = Result<String, String>;
 
 /// The connection.
-pub(super) struct Peer {
+pub(super) struct Remote {
     pub(super) stream: BufReader<TcpStream>,
     /// The longest silence.
     pub(super) timeout: Duration,
@@ -29,12 +29,10 @@ pub(super) async fn within<T>(timeout: Duration, work: impl Future<Output = io::
 
 /// Appends a request.
 pub(super) fn push_request(out: &mut Vec<u8>, args: &[&[u8]]) {
-    let mut request = Reply::new(out, Protocol::Resp2);
-    request.array(args.len());
-    args.iter().for_each(|arg| request.bulk(arg));
+    Reply::new(out, Protocol::Resp2).strings(args);
 }
 
-impl Peer {
+impl Remote {
     pub(super) async fn connect(host: &str, port: u16, timeout: Duration) -> io::Result<Self> {
         let stream = within(timeout, TcpStream::connect((host, port))).await?;
         stream.set_nodelay(true)?;
@@ -58,7 +56,7 @@ impl Peer {
 
     pub(super) async fn line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
-        let mut bounded = (&mut self.stream).take(PEER_REPLY_MAX_BYTES as u64);
+        let mut bounded = (&mut self.stream).take(REMOTE_REPLY_MAX_BYTES as u64);
         within(self.timeout, bounded.read_until(b'\n', &mut line)).await?;
         if !line.ends_with(b"\n") {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -73,7 +71,8 @@ impl Peer {
             Some(("+" | ":", text)) => Ok(Ok(text.to_owned())),
             Some(("-", text)) => Ok(Err(text.to_owned())),
             Some(("$", length)) => {
-                let length = length.parse().ok().filter(|&bytes| bytes <= PEER_REPLY_MAX_BYTES).ok_or_else(strange)?;
+                let length =
+                    length.parse().ok().filter(|&bytes| bytes <= REMOTE_REPLY_MAX_BYTES).ok_or_else(strange)?;
                 let mut bytes = vec![0; length + 2];
                 within(self.timeout, self.stream.read_exact(&mut bytes)).await?;
                 Ok(Ok(lossy(&bytes[..length]).into_owned()))
