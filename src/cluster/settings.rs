@@ -31,10 +31,11 @@ impl ClusterNode {
             return Err(format!("it needs feature level {}: upgrade all nodes first", Level::PROGRAMS));
         }
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
-        self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await?;
-        // The server has these values already. Another node may since have brought back those that it obeyed before.
+        let committed =
+            self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
+        // The server has these values already, but the cluster may still or again have those that it obeyed before.
         self.obeyed.lock().retain(|name, _| values.iter().all(|(setting, _)| setting.spec().name != name));
-        self.obey_settings(server)
+        committed.and(self.obey_settings(server))
     }
 
     /// Makes this node obey what the cluster's settings have become since it last looked.

@@ -148,7 +148,9 @@ impl Shard {
             && let Err(error) = self.slow_scripts.note(|notes| notes.finished = place)
         {
             tracing::error!(shard = self.id.0, %error, "the end of a slow script could not be noted");
-            return Err(CommandError::Static(NOT_NOTED));
+            // Later writes must not build on a script that a somewhat slower replay would cut off.
+            let is_near_limit = ran.took >= ESCAPE_MIN / 10;
+            return Err(if is_near_limit { StorageError::Io(error).into() } else { CommandError::Static(NOT_NOTED) });
         }
         ran.result
     }

@@ -49,6 +49,10 @@ impl Object {
         const BYTES_PER_STRING: usize = 16;
         let mut bytes = 0;
         self.each_string(|string| bytes += BYTES_PER_STRING + string.len());
+        if let Self::Stream(stream) = self {
+            const BYTES_PER_PENDING_ENTRY: usize = 40;
+            bytes += stream.groups.iter().map(|group| group.pending.len() * BYTES_PER_PENDING_ENTRY).sum::<usize>();
+        }
         bytes
     }
 

@@ -115,7 +115,7 @@ fn set(call: &mut Call<'_>) -> Executed {
         if let Some(node) = server.cluster.as_ref().filter(|_| !cluster_wide.is_empty())
             && let Err(problem) = node.set_cluster_wide(&*server, &cluster_wide).await
         {
-            let text = format!("ERR outcome unknown: this node obeys, but perhaps no other will: {problem}");
+            let text = format!("ERR outcome unknown: the cluster may or may not take the settings: {problem}");
             return late_error(&server, protocol, &text);
         }
         for setting in replicated {
