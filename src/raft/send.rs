@@ -57,6 +57,7 @@ impl Sender<'_> {
             SnapshotAnswer::Vote(vote) => return Ok(vote),
         };
         tracing::info!(group = self.group, target = %self.target, bytes = length, from = offset, "sending a snapshot");
+        self.sending.inspect(|it| it.note(CopyProgress { sent_bytes: offset, total_bytes: length }));
         let mut under_way: VecDeque<(u64, PendingCall)> = VecDeque::new();
         while offset < length || !under_way.is_empty() {
             if offset < length && under_way.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX {

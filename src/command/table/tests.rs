@@ -84,7 +84,8 @@ fn writes_are_those_that_the_store_runs_as_writes() {
     for spec in all() {
         // The server writes for MIGRATE.
         let writes = matches!(spec.handler, Handler::Write(_)) || spec.name == "MIGRATE";
-        assert_eq!(spec.flags.has(Flags::WRITE), writes, "{}", spec.name);
+        // A script may write, and is no write for Redis.
+        assert_eq!(spec.flags.has(Flags::WRITE), writes && !spec.flags.has(Flags::SCRIPT), "{}", spec.name);
         assert!(!(writes && spec.flags.has(Flags::READONLY)), "{}", spec.name);
         let reads_keys = matches!(spec.handler, Handler::Read(_)) && spec.subcommands.is_empty();
         assert!(!reads_keys || spec.flags.has(Flags::READONLY), "{}", spec.name);
@@ -177,7 +178,8 @@ fn check_documented(name: &str, args: &[Arg], specs: &[KeySpec]) {
 #[test]
 fn keys_lie_inside_the_arity_and_are_documented() {
     for spec in all() {
-        check_keys(spec.name, spec.keys, usize::from(spec.arity.0.unsigned_abs()));
+        let may_lack = spec.flags.has(Flags::NO_MANDATORY_KEYS);
+        check_keys(spec.name, spec.keys, usize::from(spec.arity.0.unsigned_abs()) + usize::from(may_lack));
         check_documented(spec.name, spec.args, spec.keys);
         for subcommand in spec.subcommands {
             let name = format!("{} {}", spec.name, subcommand.name);

@@ -78,7 +78,8 @@ async fn one_copy_is_enough_however_much_is_written_meanwhile() {
     // The second of its two parts waits for a second.
     cluster.nodes[&leader].bus.set_snapshot_rate(1_000_000);
     cluster.around(follower, Wire::Open);
-    eventually("a copy is on its way", || cluster.group(leader).sends_copies()).await;
+    // An attempt from the time of the cut may still fail, and let the log go.
+    eventually("a copy is accepted", || cluster.group(leader).copies().values().any(|copy| copy.total_bytes > 0)).await;
     for part in 1..5 {
         let newer = write(part * 10..part * 10 + 10).await;
         assert!(newer > copied);
