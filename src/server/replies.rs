@@ -37,6 +37,11 @@ pub type Pending = Pin<Box<dyn Future<Output = LateReply> + Send>>;
 /// This node cannot read a shard now.
 pub const CANNOT_SERVE_TEXT: &str = "CLUSTERDOWN this node cannot serve the shard now";
 
+/// This node has no metadata. `redis-cli --cluster add-node` shows this error.
+pub const NO_CLUSTER: CommandError = CommandError::Static(
+    "CLUSTERDOWN this node knows no cluster yet; a new node needs 'kvorum cluster create' or 'kvorum cluster add-node'",
+);
+
 /// Text of an argument for error messages.
 pub fn lossy(arg: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(arg)

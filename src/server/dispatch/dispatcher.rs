@@ -32,7 +32,7 @@ use crate::server::connection::clients::Client;
 use crate::server::connection::pushes::check_listener;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::redact::redacted;
-use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, Pending};
+use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, NO_CLUSTER, Pending};
 use crate::shard::{CommandBatch, ExecuteOptions, Read, is_heavy};
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
@@ -230,8 +230,7 @@ impl<'s> Dispatcher<'s> {
         };
         if !spec.level.is_in_force() {
             // Until a node has its cluster's metadata, it does not know the level.
-            let is_known = !self.router.is_empty();
-            return Err(if is_known { unavailable_command(spec) } else { CommandError::Static(CANNOT_SERVE_TEXT) });
+            return Err(if self.router.is_empty() { NO_CLUSTER } else { unavailable_command(spec) });
         }
         if !spec.subcommands.is_empty() && args.len() > 1 {
             let Some(subcommand) = find_subcommand(spec, args[1]) else {
