@@ -27,8 +27,10 @@ pub(super) async fn receive(
 ) -> Result<u64, Fault> {
     let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
     let parsing = tokio::task::spawn_blocking(move || parse(received, master, &chunks, value_max_bytes));
-    download(remote, pieces).await?;
-    parsing.await.map_err(|error| Fault::Stop(error.to_string()))?
+    let downloading = async { download(remote, pieces).await.map_err(Fault::from) };
+    let parsing = async { parsing.await.map_err(|error| Fault::Stop(error.to_string()))? };
+    // The parser may fail while the source is silent.
+    tokio::try_join!(downloading, parsing).map(|((), skipped)| skipped)
 }
 
 /// Reads the file and nothing behind it. Ends early when the parser has.
