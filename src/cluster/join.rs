@@ -12,8 +12,8 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use tokio::time::Instant;
 
-use super::ask;
 use super::node::ClusterNode;
+use super::reports::Reports;
 use super::services;
 use super::users::has_users;
 use crate::bus::Answer;
@@ -231,23 +231,22 @@ impl ClusterNode {
     }
 
     /// Waits until every shard has a leader that serves, and the metadata know it, and what all nodes know may be used.
+    /// Slower replicas are waited for too, but the cluster exists without them.
     async fn wait_for_leaders(&self) -> Result<Arc<ClusterState>, String> {
         let deadline = Instant::now() + CREATE_TIMEOUT;
         loop {
             let state = self.state().ok_or("this node is in no cluster")?;
-            let mut led = std::collections::BTreeSet::new();
-            for node in state.nodes.keys() {
-                if let Ok(ask::Reply::Replicas(replicas)) = self.ask(*node, &ask::Question::Replicas).await {
-                    led.extend(replicas.into_iter().filter(|(_, replica)| replica.leads).map(|(shard, _)| shard));
-                }
-            }
-            let is_led = |shard: &ShardId| led.contains(&shard.0) && state.founded.contains(shard);
+            let reports = Reports::gather(self, &state).await;
+            let is_led = |shard: &ShardId| reports.leader(*shard).is_some() && state.founded.contains(shard);
             let missing = state.shards.keys().filter(|shard| !is_led(shard)).count();
             let have_reported = state.level < Level::MEMBERSHIP || !state.details.is_empty();
-            if missing == 0 && self.next_level(&state).is_none() && have_reported {
+            let is_late = Instant::now() >= deadline;
+            let is_ready = |node: &NodeId| state.held_by(*node).all(|shard| reports.is_healthy(shard, *node));
+            let are_ready = reports.nodes.keys().all(is_ready);
+            if missing == 0 && self.next_level(&state).is_none() && have_reported && (are_ready || is_late) {
                 return Ok(state);
             }
-            if Instant::now() >= deadline {
+            if is_late {
                 return Err(match missing {
                     0 => "the feature level that all nodes know is not in force yet".to_owned(),
                     _ => format!("{missing} of {} shards have no leader yet", state.shards.len()),
