@@ -359,7 +359,11 @@ impl CommandBatch {
 
     /// Whether the batch is one transaction.
     pub(crate) fn is_transaction(&self) -> bool {
-        self.len() == 1 && matches!(self.ops[0], Op::Transaction { .. })
+        self.len() == 1 && self.begins_with_transaction()
+    }
+
+    pub(crate) fn begins_with_transaction(&self) -> bool {
+        matches!(self.ops.first(), Some(Op::Transaction { .. }))
     }
 
     /// Empties the batch and keeps its buffers, unless they have grown large.

@@ -20,8 +20,8 @@ use super::stream::Stream;
 use crate::clock;
 use crate::cluster::router::Router;
 use crate::limits::{
-    COMMANDS_PER_TURN_MAX, INPUT_ROOM_FACTOR, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, READ_CHUNK_BYTES,
-    TURN_MAX_NS, UNAUTHENTICATED_QUERY_MAX_BYTES,
+    COMMANDS_PER_TURN_MAX, HELD_REPLIES_MAX_BYTES, INPUT_ROOM_FACTOR, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES,
+    READ_CHUNK_BYTES, TURN_MAX_NS, UNAUTHENTICATED_QUERY_MAX_BYTES,
 };
 use crate::resp::{ParseLimits, Parsed, Protocol, ProtocolError, Reply, ReplyBuffer, RequestParser};
 use crate::server::Server;
@@ -29,6 +29,9 @@ use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, drops_replies};
 use crate::server::dispatch::pending::{How, PendingBatches};
 use crate::server::dispatch::transaction::Exec;
 use crate::server::replies::Pending;
+
+/// Room for the replies of a turn, so that short ones do not move their buffer several times.
+const TYPICAL_REPLIES_BYTES: usize = 256;
 
 /// What the connection goes on with.
 enum Step {
@@ -191,6 +194,9 @@ impl Connection {
         self.session.client.active_ms.store(now.0, Ordering::Relaxed);
         let replies_max_bytes = server.limits.replies_max_bytes.load(Ordering::Relaxed);
         self.socket.output.limit(replies_max_bytes);
+        if self.socket.output.is_empty() {
+            self.socket.output.open().reserve(TYPICAL_REPLIES_BYTES);
+        }
         self.batches.limit_replies(replies_max_bytes);
         self.session.reply_start = self.socket.output.len();
         let step = self.process_requests(&mut dispatcher);
@@ -328,8 +334,10 @@ impl Connection {
 
     /// Submits the batches and waits for their replies.
     async fn finish_batches(&mut self) -> Result<(), End> {
-        // What is ready can go out while the batches are under way.
-        if self.socket.output.unsent() > 0 {
+        // What is ready can go out while the batches are under way. OK and QUEUED are not worth a system call.
+        let sends_early =
+            !self.batches.begin_with_transaction() || self.socket.output.unsent() > HELD_REPLIES_MAX_BYTES;
+        if sends_early && self.socket.output.unsent() > 0 {
             self.flush()?;
         }
         let heavy = self.batches.heavy();
@@ -342,7 +350,7 @@ impl Connection {
             options: self.session.options(),
             counters: &self.server.counters,
         };
-        let (bytes, sent) = if dropped || self.socket.output.unsent() > 0 {
+        let (bytes, sent) = if dropped || (sends_early && self.socket.output.unsent() > 0) {
             let mut replies = ReplyBuffer::default();
             let ((), sent) = self.socket.send_during(self.batches.execute(&how, &mut replies)).await;
             let bytes = replies.len();

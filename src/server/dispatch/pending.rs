@@ -193,6 +193,12 @@ impl PendingBatches {
         self.parts[..self.active].iter().all(|part| part.batch.is_read_only())
     }
 
+    /// Is true if the first reply is that to an EXEC.
+    #[inline]
+    pub fn begin_with_transaction(&self) -> bool {
+        self.parts.first().is_some_and(|part| part.batch.begins_with_transaction())
+    }
+
     /// Number of commands on their way to shards.
     #[inline]
     pub fn len(&self) -> usize {
