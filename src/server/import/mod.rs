@@ -15,6 +15,7 @@
 //! - **The hold outlives the process.** After a restart nobody takes half an import for a whole one.
 
 mod copy;
+mod fence;
 mod link;
 mod sink;
 mod source;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::fence::FencingToken;
 use super::source::{Chunk, Fault};
 use super::status::Phase;
 use crate::cluster::errors::{NO_LEADER, OUT_OF_MEMORY};
@@ -27,6 +28,7 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
 const HAS_KEYS: &str = "this server has keys, which an import would replace; FLUSHALL deletes them";
 const UNKNOWN: &str = "ERR outcome unknown";
+const NOT_REVOKED: &str = "a write is still on its way to a shard whose leader does not answer";
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
 
@@ -140,9 +142,10 @@ impl<'s> Sink<'s> {
             if self.server.import_status().is_none_or(|status| status.phase == Phase::Elsewhere) {
                 return Err(Fault::Stop("an operator has ended it on another node".to_owned()));
             }
-            let mut batch = CommandBatch::default();
-            part.iter().for_each(|(spec, db, args)| batch.push_write(spec, *db, args));
-            let replies = self.execute(position, batch).await;
+            let Some(replies) = self.attempt(position, &part).await? else {
+                tokio::time::sleep(ATTEMPT_PAUSE).await;
+                continue;
+            };
             let failed = ReplyReader::new(&replies)
                 .zip(&part)
                 .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
@@ -155,6 +158,40 @@ impl<'s> Sink<'s> {
             tokio::time::sleep(ATTEMPT_PAUSE).await;
         }
         Err(Fault::CopyAgain(NO_LEADER.to_owned()))
+    }
+
+    /// The replies to a part, or one error for all; `None` if it was not executed. It will not be executed later.
+    async fn attempt(&self, position: usize, part: &Part<'_>) -> Result<Option<Vec<u8>>, Fault> {
+        let (router, mut batch) = (self.server.router(), CommandBatch::default());
+        let fill =
+            |batch: &mut CommandBatch| part.iter().for_each(|(spec, db, args)| batch.push_write(spec, *db, args));
+        if self.server.cluster.is_none() {
+            fill(&mut batch);
+            return Ok(Some(self.execute(position, batch).await));
+        }
+        let Some(token) = FencingToken::acquire(self.server, router.target(position)).await else { return Ok(None) };
+        batch.push_transaction(part.len());
+        batch.require(token.watch);
+        fill(&mut batch);
+        let replies = self.execute(position, batch).await;
+        let mut reader = ReplyReader::new(&replies);
+        if reader.error().is_some_and(|error| error.starts_with(UNKNOWN.as_bytes())) {
+            for _ in 0..ATTEMPTS_MAX {
+                if token.revoke().await {
+                    return Ok(Some(replies));
+                }
+                tokio::time::sleep(ATTEMPT_PAUSE).await;
+            }
+            return Err(Fault::Stop(NOT_REVOKED.to_owned()));
+        }
+        token.release().await;
+        if reader.is_nil() {
+            return Ok(None);
+        }
+        if reader.error().is_none() {
+            reader.array();
+        }
+        Ok(Some(reader.rest().to_vec()))
     }
 
     async fn execute(&self, position: usize, mut batch: CommandBatch) -> Vec<u8> {

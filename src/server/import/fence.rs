@@ -1,0 +1,43 @@
+//! Keeps a write of unknown outcome from being executed behind later ones.
+//!
+//! A request that the bus has given up may still reach its shard. So each batch is a transaction that depends on a watch
+//! of no keys. Once the shard's leader says that the watch is gone, the batch is in the log or never will be.
+
+use crate::cluster::ask::{Question, Reply};
+use crate::cluster::router::Target;
+use crate::server::Server;
+use crate::shard::WatchId;
+
+/// The permission for one batch.
+pub(super) struct FencingToken<'t> {
+    server: &'t Server,
+    target: &'t Target,
+    pub(super) watch: WatchId,
+}
+
+fn watch_nothing(target: &Target, to: Option<(u64, u64)>) -> Question {
+    Question::Watch { shard: target.id().0, db: 0, keys: Vec::new(), to }
+}
+
+impl<'t> FencingToken<'t> {
+    /// `None` if no leader answers.
+    pub(super) async fn acquire(server: &'t Server, target: &'t Target) -> Option<Self> {
+        match server.ask_leader(target, &watch_nothing(target, None)).await {
+            Ok(Reply::Watch(origin, number)) => Some(Self { server, target, watch: WatchId { origin, number } }),
+            _ => None,
+        }
+    }
+
+    /// Gives it back. If the message is lost, the leader forgets the watch in time.
+    pub(super) async fn release(&self) {
+        let question = Question::Unwatch { shard: self.target.id().0, watch: (self.watch.origin, self.watch.number) };
+        let _ = self.server.ask_leader(self.target, &question).await;
+    }
+
+    /// Gives it back, and answers whether the leader confirms that.
+    pub(super) async fn revoke(&self) -> bool {
+        self.release().await;
+        let question = watch_nothing(self.target, Some((self.watch.origin, self.watch.number)));
+        matches!(self.server.ask_leader(self.target, &question).await, Ok(Reply::WatchIsGone))
+    }
+}
