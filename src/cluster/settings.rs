@@ -21,19 +21,38 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
 
 impl ClusterNode {
-    /// Changes settings on all nodes of the cluster, and returns when those that answer obey.
+    /// Checks that all nodes can share a setting.
+    ///
+    /// # Errors
+    /// The reason in words.
+    pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), String> {
+        if self.state().is_none_or(|state| state.level < Level::PROGRAMS) && !BEFORE_PROGRAMS.contains(&setting) {
+            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::PROGRAMS));
+        }
+        Ok(())
+    }
+
+    /// Changes settings on all nodes of the cluster, and returns when those that answer obey. The server has the new
+    /// values already. It gets those of `before` back unless the cluster takes others.
     ///
     /// # Errors
     /// In words; whether the change was made is unknown then.
-    pub async fn set_cluster_wide(&self, server: &dyn Subscriber, values: &[(Setting, String)]) -> Result<(), String> {
-        let is_old_cluster = self.state().is_none_or(|state| state.level < Level::PROGRAMS);
-        if is_old_cluster && values.iter().any(|(setting, _)| !BEFORE_PROGRAMS.contains(setting)) {
-            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::PROGRAMS));
-        }
+    pub async fn set_cluster_wide(
+        &self,
+        server: &dyn Subscriber,
+        values: &[(Setting, String)],
+        before: &[(Setting, String)],
+    ) -> Result<(), String> {
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
         let committed =
             self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
-        // The server has these values already, but the cluster may still or again have those that it obeyed before.
+        if committed.is_err() {
+            before
+                .iter()
+                .try_for_each(|(it, value)| server.obey(it.spec().name, value))
+                .map_err(|why| why.to_string())?;
+        }
+        // The cluster may still or again have those that it obeyed before.
         self.obeyed.lock().retain(|name, _| values.iter().all(|(setting, _)| setting.spec().name != name));
         committed.and(self.obey_settings(server))
     }

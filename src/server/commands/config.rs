@@ -77,18 +77,22 @@ fn set(call: &mut Call<'_>) -> Executed {
     let in_cluster = server.cluster.as_ref().is_some_and(|node| node.state().is_some());
     // Also those that have the value here: other nodes may have another.
     let named = || texts.iter().filter_map(|(name, _)| Setting::named(name));
-    let mut cluster_wide = Vec::new();
+    let shared = || named().filter(|setting| in_cluster && setting.spec().cluster_wide);
+    let values = || -> Vec<_> { shared().map(|setting| (setting, server.settings.get(setting))).collect() };
+    let (before, mut cluster_wide) = (values(), Vec::new());
     let changed = server
         .settings
         .set_many(&texts, call.origin(), |changed| {
             if changed.contains(&Setting::Maxclients) {
                 server.check_maxclients()?;
             }
+            if let Some(node) = &server.cluster {
+                shared().try_for_each(|setting| node.check_cluster_wide(setting).map_err(|why| (setting, why)))?;
+            }
             server.reload_tls(&texts)?;
             server.apply_settings();
             // Now, while no change from another node can replace the values.
-            let shared = named().filter(|setting| in_cluster && setting.spec().cluster_wide);
-            cluster_wide.extend(shared.map(|setting| (setting, server.settings.get(setting))));
+            cluster_wide = values();
             Ok(())
         })
         .map_err(|error| CommandError::Text(error.to_string()))?;
@@ -108,13 +112,16 @@ fn set(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(server), call.session.protocol);
     let client = Arc::clone(&call.session.client);
     Ok(Some(Box::pin(async move {
-        if sets_password && let Err(problem) = server.obey_requirepass(&client).await {
+        let password = if sets_password { server.obey_requirepass(&client).await } else { Ok(()) };
+        let shared = match server.cluster.as_ref().filter(|_| !cluster_wide.is_empty()) {
+            Some(node) => node.set_cluster_wide(&*server, &cluster_wide, &before).await,
+            None => Ok(()),
+        };
+        if let Err(problem) = password {
             let text = format!("ERR this node has stored the settings, but changing the password failed: {problem}");
             return late_error(&server, protocol, &text);
         }
-        if let Some(node) = server.cluster.as_ref().filter(|_| !cluster_wide.is_empty())
-            && let Err(problem) = node.set_cluster_wide(&*server, &cluster_wide).await
-        {
+        if let Err(problem) = shared {
             let text = format!("ERR outcome unknown: the cluster may or may not take the settings: {problem}");
             return late_error(&server, protocol, &text);
         }
