@@ -91,6 +91,8 @@ pub const MEMORY_LOG_HELD_MAX_BYTES: u64 = 4 * MEMORY_LOG_MAX_BYTES;
 /// Bytes of memory that a value may take however short the command is that makes it. RESTORE is given compressed strings, items
 /// of two bytes, and names that stand once for many entries; SORT stores a string for each element that names it.
 pub const EXPANDED_VALUE_MAX_BYTES: usize = 4 << 30;
+/// Requests for `CLUSTER SLOT-STATS` that wait for their walk of the keys.
+pub const SLOT_STATS_WAITING_MAX: usize = 16;
 /// Most bytes of replies that wait for a transaction behind them, to be sent with its reply.
 pub const HELD_REPLIES_MAX_BYTES: usize = 4 * 1024;
 /// Bytes of unsent replies at which a connection stops to execute commands, sends, and enforces its limit.

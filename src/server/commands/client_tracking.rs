@@ -111,6 +111,7 @@ fn turn_on(call: &mut Call<'_>, options: TrackingOptions) -> Executed {
     let tracker = call.session.tracker.clone().unwrap_or_else(start);
     tracking.configure(&tracker, options);
     call.session.set_tracker(Some(Arc::clone(&tracker)));
+    call.server.check_again(&call.session.client, call.session.user_generation);
     if call.server.cluster.is_none() {
         tracker.has_begun.store(true, Relaxed);
         return call.ok();

@@ -10,6 +10,7 @@ use crate::clock;
 use crate::cluster::router::Router;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
+use crate::limits::SLOT_STATS_WAITING_MAX;
 use crate::resp::Reply;
 use crate::server::Server;
 use crate::settings::Setting;
@@ -55,7 +56,11 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
     let metrics = if call.server.settings.bool(Setting::ClusterSlotStatsEnabled) { METRICS } else { &METRICS[..1] };
     let choice = parse(call, metrics)?;
     let (server, db, protocol) = (Arc::clone(call.server), call.session.db, call.session.protocol);
+    // A request outlives its connection, so `maxclients` does not bound them.
+    static WAITING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(SLOT_STATS_WAITING_MAX);
+    let place = WAITING.try_acquire().or(Err(CommandError::Static("TRYAGAIN too many SLOT-STATS are under way")))?;
     Ok(Some(Box::pin(async move {
+        let _place = place;
         // Any user may ask. Many walks at once would take the threads that snapshots and files need.
         static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _turn = ONE_AT_A_TIME.lock().await;

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::clients::Client;
 use super::redis_replica::{RedisReplica, Wishes};
+use super::session::Session;
 use super::socket::Socket;
 use crate::clock;
 use crate::limits::{FEED_MAX_BYTES, OUTPUT_TURN_BYTES, READ_CHUNK_BYTES};
@@ -41,10 +42,15 @@ struct Export<'c> {
 }
 
 /// Serves a Redis replica until its connection has to end.
-pub(super) async fn export(server: &Arc<Server>, client: &Client, socket: &mut Socket, wishes: Wishes) {
+pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut Socket) {
+    let (client, wishes) = (&*session.client, session.wishes);
     let limit = usize::try_from(server.settings.output_buffer_limits().replica.hard_bytes).ok();
     let feed = Feed::new(limit.filter(|&bytes| bytes > 0).unwrap_or(FEED_MAX_BYTES));
     let replica = client.replica.get_or_init(|| RedisReplica::new(wishes.port, &feed, clock::now().0));
+    server.check_again(client, session.user_generation);
+    if client.is_killed() {
+        return;
+    }
     tracing::info!(client = %client.peer, "a Redis replica asks for a copy");
     socket.output.limit(0);
     let mut export = Export { server, client, socket, replica, parser: RequestParser::new(), input: Vec::new() };

@@ -96,7 +96,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
     if let End::Closed = end {
         let Connection { server, session, socket, .. } = &mut connection;
         if session.wishes.has_asked {
-            Box::pin(export(server, &session.client, socket, session.wishes)).await;
+            Box::pin(export(server, session, socket)).await;
         }
         let expects_input = connection.input.len() > connection.parser.consumed() || !connection.read_ahead.is_empty();
         connection.socket.finish(expects_input).await;
