@@ -308,7 +308,9 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, String>
         Question::Keyspaces => return Ok(Reply::Keyspaces(KeyspaceStatus::of(node))),
         Question::Transact(transaction) => {
             let Some(metadata) = node.metadata() else { return Err("this node is in no cluster".to_owned()) };
-            return match metadata.transact(transaction.clone()).await {
+            // A leader without a majority would wait until it has one again.
+            let outcome = tokio::time::timeout(ASK_TIMEOUT, metadata.transact(transaction.clone())).await;
+            return match outcome.or(Err("no majority of the metadata's voters answers"))? {
                 Ok(()) => Ok(Reply::Done),
                 Err(MetadataError::NotLeader { leader }) => not_leader(leader),
                 Err(MetadataError::Conflict) => Ok(Reply::Conflict),
