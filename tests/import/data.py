@@ -20,10 +20,11 @@ READS = {
 
 
 def execute(client: Client, commands: list) -> list:
-    """A master of a Redis Cluster takes only its own keys. Any other error fails the test."""
+    """A master of a Redis Cluster takes only its own keys. Any other error is raised."""
     replies = client.pipeline(commands)
     for reply in replies:
-        assert not isinstance(reply, ReplyError) or str(reply).startswith(("MOVED", "EXECABORT")), reply
+        if isinstance(reply, ReplyError) and not str(reply).startswith(("MOVED", "EXECABORT")):
+            raise reply
     return replies
 
 
