@@ -203,8 +203,8 @@ faults-members: setup build ## faults and fail points while nodes come and go (M
 
 .PHONY: faults-planted
 faults-planted: setup build ## show that the fault tests find two planted defects
-	tests/faults/run --planted acknowledge --rounds 20 $(ARGS)
-	tests/faults/run --planted read --rounds 20 $(ARGS)
+	tests/faults/run --planted acknowledge --rounds 60 $(ARGS)
+	tests/faults/run --planted read --rounds 60 $(ARGS)
 
 .PHONY: failover
 failover: setup build ## kill and pause leaders: 50 rounds of kill -9, 100 of SIGSTOP
