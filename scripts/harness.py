@@ -433,7 +433,7 @@ class Cluster:
         return json.loads(self.cli("status", "--node", node.address, "--json"))
 
     def wait_healthy(self, within_s: float = 60.0, lag: int = 0) -> dict:
-        """Waits until all nodes are up, every shard has a leader, and no replica lacks more than `lag` entries."""
+        """Waits until all nodes are up, every shard has a leader, and no replica is untrusted or lacks more than `lag` entries."""
         deadline, status = time.monotonic() + within_s, None
         while time.monotonic() < deadline:
             try:
@@ -441,13 +441,39 @@ class Cluster:
                 up = all(node["up"] for node in status["nodes"])
                 replicas = [replica["lag"] for shard in status["shards"] for replica in shard["replicas"]]
                 led = all(shard["leader"] for shard in status["shards"])
-                if up and led and all(behind is not None and behind <= lag for behind in replicas):
+                trusted = not any(replica["untrusted"] for shard in status["shards"] for replica in shard["replicas"])
+                if up and led and trusted and all(behind is not None and behind <= lag for behind in replicas):
                     return status
             except (RuntimeError, StopIteration, subprocess.TimeoutExpired, KeyError):
                 # A node that has just started does not know its cluster yet.
                 pass
             time.sleep(0.1)
         raise RuntimeError(f"the cluster is not healthy after {within_s:.0f} s: {status}")
+
+    def wait_leaders_at_home(self) -> dict:
+        """Waits until each shard is led by its first replica, and all nodes know it. Any other leader hands over soon."""
+
+        def look():
+            status = self.wait_healthy()
+            at_home = all(shard["leader"] == shard["replicas"][0]["node"] for shard in status["shards"])
+            views = [{first: leader[1] for first, _, leader, *_ in node.call("CLUSTER", "SLOTS")} for node in self.nodes]
+            return status["healthy"] and at_home and all(view == views[0] for view in views) and status
+
+        return wait_until("leaders are where the layout has them", look)
+
+    def total(self, section: str, field: str) -> int:
+        """A number of INFO, summed over the nodes."""
+        total = 0
+        for node in self.nodes:
+            with node.client() as client:
+                total += int(info(client, section)[field])
+        return total
+
+    def wait_nobody_blocked(self):
+        """Waits until the waits of clients that have left are called off. The limit has to stay below the five seconds after
+        which a wait at another node ends by itself."""
+        fields = ("blocked_clients", "total_blocking_keys")
+        wait_until("nobody waits for a key", lambda: not any(self.total("clients", field) for field in fields), 3)
 
     def check_replicas(self, within_s: float = 30.0):
         """Replicas of a shard that have applied the same entry have the same data."""
