@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::metadata::Transaction;
 use super::node::ClusterNode;
-use super::services;
+use super::state::ClusterState;
 use super::subscriber::Subscriber;
+use super::{levels, services};
 use crate::bus::Handler;
 use crate::level::Level;
 
@@ -18,7 +19,7 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Answers when this node has all that was committed, and obeys the settings in it.
+/// Answers when this node has all that was committed, and obeys the feature level and the settings in it.
 pub(super) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let weak = Arc::downgrade(node);
     let handler: Handler = Arc::new(move |_| {
@@ -27,7 +28,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
             let (node, server) = both.ok_or("the node is going down")?;
             let asked = Arc::clone(&node);
             let catching_up = async move {
-                asked.current_state().await?;
+                levels::follow(&asked, &*asked.current_state().await?).await?;
                 asked.obey_settings(&*server).map(|()| Vec::new().into())
             };
             node.on_workers(catching_up).await
@@ -59,14 +60,19 @@ impl ClusterNode {
                 last => break last?,
             }
         };
+        self.let_others_catch_up(&state).await;
+        Ok(true)
+    }
+
+    /// Waits until the other nodes that answer have all that was committed.
+    pub(super) async fn let_others_catch_up(&self, state: &ClusterState) {
         if state.level < Level::PROGRAMS {
-            return Ok(true);
+            return;
         }
         let others = state.nodes.keys().copied().filter(|&other| other != self.number && self.is_connected(other));
         let asking: Vec<_> =
             others.map(|other| timeout(SPREAD_TIMEOUT, self.call::<(), ()>(other, services::CATCH_UP, &()))).collect();
         // The others get it when they are back.
         join_all(asking).await;
-        Ok(true)
     }
 }

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::node::ClusterNode;
 use super::reports::Reports;
-use super::services;
 use super::users::has_users;
+use super::{levels, services};
 use crate::bus::Answer;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::keyspace_records::{first_values, wanted_value};
@@ -244,6 +244,8 @@ impl ClusterNode {
             let is_ready = |node: &NodeId| state.held_by(*node).all(|shard| reports.is_healthy(shard, *node));
             let are_ready = reports.nodes.keys().all(is_ready);
             if missing == 0 && self.next_level(&state).is_none() && have_reported && (are_ready || is_late) {
+                levels::follow(self, &state).await?;
+                self.let_others_catch_up(&state).await;
                 return Ok(state);
             }
             if is_late {
