@@ -17,7 +17,9 @@ use crate::types::{LogIndex, UnixMs};
 const TICK: Duration = Duration::from_millis(50);
 /// A sync that takes this long, in microseconds, is worth waiting a little to share.
 const SLOW_SYNC_US: u64 = 1000;
-/// How long it is waited at most.
+/// How often the other tasks get a turn before an entry is closed.
+const JOIN_ROUNDS_MAX: usize = 8;
+/// How long an entry waits for more commands at most.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// How often an engine whose files cannot grow is tried again.
 const ENGINE_RETRY: Duration = Duration::from_millis(500);
@@ -45,8 +47,7 @@ pub(super) async fn propose_forever(shard: Arc<Shard>) {
     let begun = clock::instant();
     loop {
         shard.queue.changed.notified().await;
-        // Let the connections that are ready now add their commands to the same entry.
-        tokio::task::yield_now().await;
+        let_others_join(&shard).await;
         gather(&shard, expected).await;
         while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
             if shard.stopped.load(Ordering::Relaxed) {
@@ -111,6 +112,19 @@ pub(super) async fn propose_forever(shard: Arc<Shard>) {
             };
             let Some(payload) = shard.queue.take(header, term) else { break };
             propose(&shard, sequence, payload).await;
+        }
+    }
+}
+
+/// Lets the connections that are ready add their commands to the next entry, again as long as that brings more. An entry
+/// costs as much as several commands with their system calls. Nobody who is not ready is waited for.
+async fn let_others_join(shard: &Shard) {
+    let begun = clock::instant();
+    for _ in 0..JOIN_ROUNDS_MAX {
+        let before = shard.queue.next_batches();
+        tokio::task::yield_now().await;
+        if shard.queue.next_batches() == before || begun.elapsed() >= GATHER_MAX {
+            return;
         }
     }
 }
