@@ -5,6 +5,7 @@
 """
 
 import argparse
+import contextlib
 import hashlib
 import resource
 import statistics
@@ -47,8 +48,9 @@ CASES = {
 FILL = Client.encode(["MSET", *(part for key in range(KEYS) for part in (f"key:{key:05}", VALUE))])
 
 
-def measure(kind: str, program, settings: dict, arguments: list) -> tuple:
-    """Requests a second, the server's microseconds of CPU for each, and p99 in milliseconds."""
+@contextlib.contextmanager
+def filled(kind: str, program, settings: dict):
+    """A server that has all keys."""
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory:
         server = Server(kind, directory, settings)
         server.program = program
@@ -56,24 +58,30 @@ def measure(kind: str, program, settings: dict, arguments: list) -> tuple:
             client.call("CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0")
             client.send(FILL)
             assert client.read() == "OK"
-            cpu = server.cpu_seconds()
-            load = [target_dir() / "release/examples/load", str(server.port), str(CONNECTIONS), *arguments]
-            requests, rate, p99_ms = map(float, subprocess.check_output(load, timeout=300).split())
-            return rate, (server.cpu_seconds() - cpu) * 1e6 / requests, p99_ms
+            yield server
+
+
+def measure(server: Server, arguments: list) -> tuple:
+    """Requests a second, the server's microseconds of CPU for each, and p99 in milliseconds."""
+    cpu = server.cpu_seconds()
+    load = [target_dir() / "release/examples/load", str(server.port), str(CONNECTIONS), *arguments]
+    requests, rate, p99_ms = map(float, subprocess.check_output(load, timeout=300).split())
+    return rate, (server.cpu_seconds() - cpu) * 1e6 / requests, p99_ms
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--only", default=",".join(CASES))
     parser.add_argument("--pipelines", default="1,16")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", default="1.5", help="of each measurement")
+    parser.add_argument("--rounds", type=int, default=9)
+    parser.add_argument("--seconds", default="0.4", help="of each measurement")
     parser.add_argument("--valkey", help="a valkey-server to measure too")
     parser.add_argument("--earlier", help="another build of kvorum to measure too")
     options = parser.parse_args()
     require("redis-server")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     servers = {"kvorum": ("kvorum", None, {}), "redis": ("redis", None, {})}
+    servers["redis with AOF"] = ("redis", None, {"appendonly": "yes", "appendfsync": "everysec", "auto-aof-rewrite-percentage": 0})
     if options.valkey:
         servers["valkey"] = ("redis", options.valkey, {})
     if options.earlier:
@@ -82,14 +90,17 @@ def main():
     print("# Scripts, transactions, pub/sub and tracking\n")
     print("Made by `make bench-features`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine()))
     print(f"{CONNECTIONS} connections, {KEYS:,} keys of {len(VALUE)} bytes, medians of {options.rounds} rounds. kvorum writes its log with")
-    print("`appendfsync everysec`; Redis and Valkey keep nothing. A message counts when all subscribers have it.")
+    print("`appendfsync everysec`, as does Redis with AOF; the others keep nothing. A message counts when all subscribers have it.")
     print(f"CPU time and p99 are those of {' / '.join(servers)}.\n")
     heads = ["request", "pipeline", "kvorum, 1/s", *(f"× {name}" for name in list(servers)[1:]), "server CPU µs", "p99 ms"]
     print(f"| {' | '.join(heads)} |\n|---|" + "--:|" * (len(heads) - 1))
     for name in options.only.split(","):
         for pipeline in options.pipelines.split(","):
             arguments = [pipeline, options.seconds, *CASES[name]]
-            rounds = [[measure(*server, arguments) for server in servers.values()] for _ in range(options.rounds)]
+            # Many short rounds in turn: the speed of a shared machine changes from second to second.
+            with contextlib.ExitStack() as stack:
+                running = [stack.enter_context(filled(*server)) for server in servers.values()]
+                rounds = [[measure(server, arguments) for server in running] for _ in range(options.rounds)]
             (ours, *theirs), *others = zip(*(map(statistics.median, zip(*of_server)) for of_server in zip(*rounds)))
             cells = [name, pipeline, f"{ours:,.0f}", *(f"{ours / rate:.2f}" for rate in theirs)]
             cells += [" / ".join(f"{figure:.2f}" for figure in figures) for figures in others]
