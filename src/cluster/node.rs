@@ -77,6 +77,8 @@ pub struct ClusterNode {
     pub(super) telling_founded: AtomicBool,
     /// The cluster's settings that this node has taken over.
     pub(super) obeyed: Mutex<BTreeMap<String, String>>,
+    /// The values that shared settings had here before a client first changed them.
+    pub(super) configured: Mutex<BTreeMap<&'static str, String>>,
     /// Most bytes of the replies to a batch that another node sends.
     pub replies_max_bytes: AtomicUsize,
     /// Batches that were sent to other nodes.
@@ -114,6 +116,7 @@ impl ClusterNode {
             finished: Mutex::default(),
             telling_founded: AtomicBool::new(false),
             obeyed: Mutex::default(),
+            configured: Mutex::default(),
             replies_max_bytes: AtomicUsize::new(0),
             forwarded: AtomicU64::new(0),
             troubles: Mutex::default(),

@@ -32,28 +32,31 @@ impl ClusterNode {
         Ok(())
     }
 
+    /// Remembers the value of a setting before its first change. A later value may be one that the cluster refuses.
+    pub fn note_configured(&self, setting: Setting) {
+        self.configured.lock().entry(setting.spec().name).or_insert_with(|| self.factory.settings.get(setting));
+    }
+
     /// Changes settings on all nodes of the cluster, and returns when those that answer obey. The server has the new
-    /// values already. It gets those of `before` back unless the cluster takes others.
+    /// values already. It gets the configured ones back if the cluster has none.
     ///
     /// # Errors
     /// In words; whether the change was made is unknown then.
-    pub async fn set_cluster_wide(
-        &self,
-        server: &dyn Subscriber,
-        values: &[(Setting, String)],
-        before: &[(Setting, String)],
-    ) -> Result<(), String> {
+    pub async fn set_cluster_wide(&self, server: &dyn Subscriber, values: &[(Setting, String)]) -> Result<(), String> {
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
         let committed =
             self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
-        if committed.is_err() {
-            before
-                .iter()
-                .try_for_each(|(it, value)| server.obey(it.spec().name, value))
-                .map_err(|why| why.to_string())?;
+        {
+            let (mut obeyed, configured) = (self.obeyed.lock(), self.configured.lock());
+            for name in values.iter().map(|(setting, _)| setting.spec().name) {
+                // The cluster may still or again have the value that was obeyed before.
+                obeyed.remove(name);
+                let is_unset = self.state().is_none_or(|state| !state.settings.contains_key(name));
+                if let Some(value) = configured.get(name).filter(|_| is_unset) {
+                    server.obey(name, value).map_err(|why| why.to_string())?;
+                }
+            }
         }
-        // The cluster may still or again have those that it obeyed before.
-        self.obeyed.lock().retain(|name, _| values.iter().all(|(setting, _)| setting.spec().name != name));
         committed.and(self.obey_settings(server))
     }
 

@@ -78,8 +78,10 @@ fn set(call: &mut Call<'_>) -> Executed {
     // Also those that have the value here: other nodes may have another.
     let named = || texts.iter().filter_map(|(name, _)| Setting::named(name));
     let shared = || named().filter(|setting| in_cluster && setting.spec().cluster_wide);
-    let values = || -> Vec<_> { shared().map(|setting| (setting, server.settings.get(setting))).collect() };
-    let (before, mut cluster_wide) = (values(), Vec::new());
+    if let Some(node) = &server.cluster {
+        shared().for_each(|setting| node.note_configured(setting));
+    }
+    let mut cluster_wide = Vec::new();
     let changed = server
         .settings
         .set_many(&texts, call.origin(), |changed| {
@@ -92,7 +94,7 @@ fn set(call: &mut Call<'_>) -> Executed {
             server.reload_tls(&texts)?;
             server.apply_settings();
             // Now, while no change from another node can replace the values.
-            cluster_wide = values();
+            cluster_wide.extend(shared().map(|setting| (setting, server.settings.get(setting))));
             Ok(())
         })
         .map_err(|error| CommandError::Text(error.to_string()))?;
@@ -114,7 +116,7 @@ fn set(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move {
         let password = if sets_password { server.obey_requirepass(&client).await } else { Ok(()) };
         let shared = match server.cluster.as_ref().filter(|_| !cluster_wide.is_empty()) {
-            Some(node) => node.set_cluster_wide(&*server, &cluster_wide, &before).await,
+            Some(node) => node.set_cluster_wide(&*server, &cluster_wide).await,
             None => Ok(()),
         };
         if let Err(problem) = password {
