@@ -234,7 +234,8 @@ impl Shard {
             // In the log, it would be executed in part. Whoever sent it does not know yet where the keys are now.
             return Executed::Refused(KEYS_ARE_MOVING);
         }
-        let mut steps = batch.alone().filter(|steps| self.keyspaces.are_several_engines() && self.spans(steps));
+        let mut steps =
+            self.keyspaces.are_several_engines().then(|| batch.alone()).flatten().filter(|steps| self.spans(steps));
         if let Some(steps) = &steps {
             // What it reads must be what all replicas will have.
             if self.barrier(ReadPolicy::Lease).await.is_err() {
