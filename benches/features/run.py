@@ -49,20 +49,22 @@ FILL = Client.encode(["MSET", *(part for key in range(KEYS) for part in (f"key:{
 
 
 @contextlib.contextmanager
-def filled(kind: str, program, settings: dict):
-    """A server that has all keys."""
+def started(kind: str, program, settings: dict):
+    """A server that closes no subscriber."""
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory:
         server = Server(kind, directory, settings)
         server.program = program
         with server, server.client() as client:
             client.call("CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0")
-            client.send(FILL)
-            assert client.read() == "OK"
             yield server
 
 
 def measure(server: Server, arguments: list) -> tuple:
     """Requests a second, the server's microseconds of CPU for each, and p99 in milliseconds."""
+    # Writing all keys also makes a server forget the clients that tracked them in the round before.
+    with server.client() as client:
+        client.send(FILL)
+        assert client.read() == "OK"
     cpu = server.cpu_seconds()
     load = [target_dir() / "release/examples/load", str(server.port), str(CONNECTIONS), *arguments]
     requests, rate, p99_ms = map(float, subprocess.check_output(load, timeout=300).split())
@@ -99,7 +101,7 @@ def main():
             arguments = [pipeline, options.seconds, *CASES[name]]
             # Many short rounds in turn: the speed of a shared machine changes from second to second.
             with contextlib.ExitStack() as stack:
-                running = [stack.enter_context(filled(*server)) for server in servers.values()]
+                running = [stack.enter_context(started(*server)) for server in servers.values()]
                 rounds = [[measure(server, arguments) for server in running] for _ in range(options.rounds)]
             (ours, *theirs), *others = zip(*(map(statistics.median, zip(*of_server)) for of_server in zip(*rounds)))
             cells = [name, pipeline, f"{ours:,.0f}", *(f"{ours / rate:.2f}" for rate in theirs)]
