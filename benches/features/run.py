@@ -93,6 +93,7 @@ def main():
     print("Made by `make bench-features`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine()))
     print(f"{CONNECTIONS} connections, {KEYS:,} keys of {len(VALUE)} bytes, medians of {options.rounds} rounds. kvorum writes its log with")
     print("`appendfsync everysec`, as does Redis with AOF; the others keep nothing. A message counts when all subscribers have it.")
+    print("For requests that only read, the two Redis servers do the same work: their difference shows the noise.")
     print(f"CPU time and p99 are those of {' / '.join(servers)}.\n")
     heads = ["request", "pipeline", "kvorum, 1/s", *(f"× {name}" for name in list(servers)[1:]), "server CPU µs", "p99 ms"]
     print(f"| {' | '.join(heads)} |\n|---|" + "--:|" * (len(heads) - 1))
