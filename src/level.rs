@@ -16,6 +16,7 @@
 //! | 1 | all that there was before |
 //! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
+//! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -34,7 +35,7 @@ static IN_FORCE: AtomicU8 = AtomicU8::new(Level::FIRST.0);
 /// With this variable, tests make an older build of this one.
 static NEWEST: LazyLock<Level> = LazyLock::new(|| {
     let older = std::env::var("KVORUM_NEWEST_LEVEL").ok().and_then(|text| text.parse().ok()).map(Level);
-    older.map_or(Level::MEMBERSHIP, |older| older.clamp(Level::FIRST, Level::MEMBERSHIP))
+    older.map_or(Level::SLOTS, |older| older.clamp(Level::FIRST, Level::SLOTS))
 });
 
 impl Level {
@@ -46,6 +47,8 @@ impl Level {
     pub const MEMBERSHIP: Self = Self(3);
     /// The needs of existing programs: scripts, pub/sub, tracking, users, eviction, the commands of Redis 8.
     pub const PROGRAMS: Self = Self(3);
+    /// Slots migrate between shards, and shards come and go.
+    pub const SLOTS: Self = Self(4);
 
     /// The newest that this build knows.
     pub fn newest() -> Self {

@@ -23,6 +23,7 @@ async fn open(dir: &Path, rules: KeyspaceRules) -> Node {
     let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(FsyncPolicy::EverySec) };
     let log = SharedLog::open(&dir.join("log"), options).expect("the log opens");
     let shard = Shard::open(ShardOptions {
+        first_slots: kvorum::types::SlotSet::all(),
         id: ShardId(1),
         node: NodeId(1),
         dir: dir.join("shard-1"),

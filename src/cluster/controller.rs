@@ -144,7 +144,7 @@ fn set_routes(server: &dyn Subscriber, node: &ClusterNode, state: &ClusterState,
 
 /// The table of routes; `None` while the metadata do not give every slot a shard.
 fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router> {
-    let owners: Option<Vec<ShardId>> = (0..SLOT_COUNT).map(|slot| state.ring.owner(Slot(slot))).collect();
+    let owners: Option<Vec<ShardId>> = (0..SLOT_COUNT).map(|slot| state.owners.of(Slot(slot))).collect();
     let owners = owners?;
     let mut order: Vec<ShardId> = Vec::new();
     let mut positions = BTreeMap::new();

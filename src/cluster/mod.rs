@@ -66,6 +66,8 @@ pub mod metadata;
 pub mod node;
 mod observer;
 pub mod orders;
+
+pub mod owners;
 pub mod plan;
 mod progress;
 mod publishing;

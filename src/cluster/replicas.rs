@@ -17,7 +17,7 @@ use crate::raft::note_damage;
 use crate::raft::rebuild::{self, Promise};
 use crate::shard::{Remedy, Shard, ShardError};
 use crate::storage::KeyspaceRules;
-use crate::types::{NodeId, ShardId};
+use crate::types::{NodeId, ShardId, SlotSet};
 
 /// So much later than the replica before it one closes that is to be copied anew.
 const GIVE_UP_STEP: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
         if node.shard(*id).is_none() && node.closed.begin(*id) {
             let wanted = Wanted {
                 id: *id,
-                first: Arc::clone(first),
+                first: (Arc::clone(first), state.first_ring.slots_of(*id)),
                 count,
                 replicas: state.holders(*id),
                 is_arriving: is_arriving(node, state, *id),
@@ -108,8 +108,8 @@ async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
 /// A replica that this node is to have.
 struct Wanted {
     id: ShardId,
-    /// The list of keyspaces with which the shard began.
-    first: Arc<KeyspaceRules>,
+    /// The list of keyspaces and the slots with which the shard began.
+    first: (Arc<KeyspaceRules>, SlotSet),
     /// How many replicas this node has in all.
     count: usize,
     /// All nodes that have one, this one too.
@@ -123,7 +123,7 @@ struct Wanted {
 impl Wanted {
     async fn open(&self, node: &ClusterNode) -> Result<Arc<Shard>, ShardError> {
         let _turn = node.closed.turns.acquire().await;
-        node.factory.open_replica(node.number, self.id, Arc::clone(&self.first), self.count, node.raft_options()).await
+        node.factory.open_replica(node.number, self.id, self.first.clone(), self.count, node.raft_options()).await
     }
 
     /// Whether the shard has had a leader, by the metadata as they are *now*. A node that has lost its own is given them

@@ -14,7 +14,7 @@ use crate::shard::{Shard, ShardError, ShardOptions};
 use crate::stats::Counters;
 use crate::storage::KeyspaceRules;
 use crate::storage::rows::RowOptions;
-use crate::types::{Db, NodeId, ShardId};
+use crate::types::{Db, NodeId, ShardId, SlotSet};
 
 /// Shards that are opened at the same time.
 pub const OPENING_MAX: usize = 8;
@@ -77,7 +77,7 @@ impl ShardFactory {
         Ok(opened)
     }
 
-    /// Opens this node's replica of a shard, which began with the list of keyspaces `first`. File descriptors and address
+    /// Opens this node's replica of a shard, which began with a list of keyspaces and some slots. File descriptors and address
     /// space are divided by `count`, which is how many there will be.
     ///
     /// # Errors
@@ -86,11 +86,11 @@ impl ShardFactory {
         &self,
         node: NodeId,
         id: ShardId,
-        first: Arc<KeyspaceRules>,
+        (first, first_slots): (Arc<KeyspaceRules>, SlotSet),
         count: usize,
         cluster: ClusterOptions,
     ) -> Result<Arc<Shard>, ShardError> {
-        Shard::open(self.options(node, id, first, count, Some(cluster))).await
+        Shard::open(ShardOptions { first_slots, ..self.options(node, id, first, count, Some(cluster)) }).await
     }
 
     /// The directory of a shard.
@@ -121,6 +121,7 @@ impl ShardFactory {
             dir: self.dir_of(id),
             log: Arc::clone(&self.log),
             rules,
+            first_slots: SlotSet::all(),
             encoding: self.settings.encoding(),
             rows: RowOptions { rebuild: cluster.is_some(), ..row_options(&self.settings, count.max(1)) },
             shared: shared(&self.settings),

@@ -8,6 +8,8 @@
 //! |---|---|
 //! | `keyspace/…`, `keyspaces` | lists of keyspaces, see `keyspaces` |
 //! | `acl/users` | the users of all nodes, see `users` |
+//! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |
+//! | `cluster/first-ring` | the ring with which the cluster began, once `cluster/ring` is another |
 //! | `cluster/id` | the cluster's number, 16 bytes |
 //! | `cluster/import` | an [`ImportRecord`], during a live import |
 //! | `cluster/level` | the feature level in force, one byte; [`Level::FIRST`] when it is not there |
@@ -31,6 +33,7 @@ use std::sync::{Arc, LazyLock};
 use bincode::{Decode, Encode};
 
 use super::keyspace_records;
+use super::owners::{Claims, Owners};
 use super::plan::{NodeView, ShardView, View, plan_leaders, plan_moves};
 use super::records::{
     Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, ShardRecord,
@@ -45,6 +48,8 @@ pub type Map = BTreeMap<String, Vec<u8>>;
 /// Values to set (`Some`) and names to remove (`None`).
 pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 
+const CLAIMS: &str = "claims/";
+const FIRST_RING: &str = "cluster/first-ring";
 const ID: &str = "cluster/id";
 pub(super) const IMPORT: &str = "cluster/import";
 const LEVEL: &str = "cluster/level";
@@ -90,8 +95,14 @@ pub struct ClusterState {
     /// Shards that have had a leader. Their data are with their replicas: one that is empty has lost what it had, and
     /// founds no group again.
     pub founded: BTreeSet<ShardId>,
-    /// Which shard owns which slot.
+    /// Which shard should own which slot.
     pub ring: Ring,
+    /// The slots with which the shards began.
+    pub first_ring: Ring,
+    /// The claims that the shards' leaders have written.
+    pub claims: BTreeMap<ShardId, Claims>,
+    /// Which shard owns which slot, by the first ring and the claims.
+    pub owners: Owners,
     /// Settings that all nodes share, by name.
     pub settings: BTreeMap<String, String>,
     /// The list of keyspaces with which shards begin, and the one that they carry out.
@@ -118,6 +129,12 @@ impl ClusterState {
         if let Some(ring) = map.get(RING) {
             state.ring = Ring::decode(ring).map_err(|_| damaged(RING))?;
         }
+        state.first_ring = match map.get(FIRST_RING) {
+            Some(ring) => Ring::decode(ring).map_err(|_| damaged(FIRST_RING))?,
+            None => state.ring.clone(),
+        };
+        state.claims = read_records(map, CLAIMS)?;
+        state.owners = Owners::new(&state.first_ring, &state.claims);
         state.nodes = read_records(map, NODE)?;
         state.details = read_records(map, DETAILS)?;
         state.shards = read_records(map, SHARD)?;
@@ -147,11 +164,11 @@ impl ClusterState {
     pub fn creation(&self) -> io::Result<Changes> {
         let id = self.id.ok_or_else(|| io::Error::other("a cluster without a number"))?;
         let mut changes = self.changes_since(&Self::default())?;
-        changes.extend([(ID.to_owned(), Some(id.to_le_bytes().to_vec())), (RING.to_owned(), Some(self.ring.encode()))]);
+        changes.push((ID.to_owned(), Some(id.to_le_bytes().to_vec())));
         Ok(changes)
     }
 
-    /// The changes that give `before` the nodes, shards, moves and jobs of this state.
+    /// The changes that give `before` the nodes, shards, ring, claims, moves and jobs of this state.
     ///
     /// # Errors
     /// When a record cannot be encoded.
@@ -162,6 +179,13 @@ impl ClusterState {
         changes.extend(changed_records(MOVE, &before.moves, &self.moves)?);
         changes.extend(changed_records(JOB, &before.jobs, &self.jobs)?);
         changes.extend(self.removed.difference(&before.removed).map(|node| (node.name(REMOVED), Some(Vec::new()))));
+        changes.extend(changed_records(CLAIMS, &before.claims, &self.claims)?);
+        if self.ring != before.ring {
+            changes.push((RING.to_owned(), Some(self.ring.encode())));
+            if before.id.is_some() && before.ring == before.first_ring {
+                changes.push((FIRST_RING.to_owned(), Some(before.first_ring.encode())));
+            }
+        }
         if self.is_paused != before.is_paused {
             changes.push((PAUSED.to_owned(), self.is_paused.then(Vec::new)));
         }
@@ -360,6 +384,11 @@ pub fn founded_name(shard: ShardId) -> String {
     shard.name(FOUNDED)
 }
 
+/// Under which name a shard's claims are kept.
+pub fn claims_name(shard: ShardId) -> String {
+    shard.name(CLAIMS)
+}
+
 /// Under which name the value of a setting is kept.
 pub fn setting_name(setting: &str) -> String {
     format!("{SETTING}{setting}")
@@ -434,6 +463,8 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
         state.shards.insert(number, ShardRecord { name: shard_hex(id, number), replicas: chosen });
     }
     state.ring = Ring::even(&state.shards.keys().copied().collect());
+    state.first_ring = state.ring.clone();
+    state.owners = Owners::new(&state.ring, &state.claims);
     // Else the new cluster would begin with moves.
     let mut view = state.view();
     view.nodes.values_mut().for_each(|node| node.takes_replicas = true);

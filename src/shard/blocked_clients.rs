@@ -269,7 +269,7 @@ impl KeySubscriber for BlockedClients {
                 self.note_change(db, key)
             }
             // Clients wait at the leader, and a leader restores no snapshot.
-            KeyEvent::Restored => {}
+            KeyEvent::Given(_) | KeyEvent::Restored => {}
         }
     }
 }

@@ -22,7 +22,7 @@ use super::Shard;
 use crate::command::{Access, CommandSpec, Databases, keys_of};
 use crate::storage::Address;
 use crate::storage::store::Store;
-use crate::types::{Db, UnixMs};
+use crate::types::{Db, SlotSet, UnixMs};
 
 /// Something that happened to keys.
 #[derive(Clone, Copy)]
@@ -33,6 +33,8 @@ pub(super) enum KeyEvent<'k> {
     Expired(Db, &'k [u8]),
     /// The key was removed to free memory.
     Evicted(Db, &'k [u8]),
+    /// The shard owns these slots no more.
+    Given(&'k SlotSet),
     /// A snapshot took the place of all keys. The store is unlocked again when this is told.
     Restored,
 }

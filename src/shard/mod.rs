@@ -41,6 +41,7 @@ mod replica;
 mod script_growth;
 mod script_texts;
 mod scripts;
+pub mod slots;
 mod slow_scripts;
 mod snapshot;
 mod store_lock;
@@ -70,6 +71,7 @@ pub use proposer::DISK_FULL;
 pub use reads::Read;
 pub use remedy::{Remedy, ShardError};
 pub use replica::{ExecuteOptions, Executed};
+pub use slots::{Claim, Holdings};
 pub use transactions::Watched;
 pub use watch::{REMOTE_WATCH_LASTS, WatchId};
 
@@ -84,7 +86,7 @@ use crate::storage::rows::{LogSync, RowOptions};
 use crate::storage::settings::EncodingSettings;
 use crate::storage::store::Store;
 use crate::storage::{KeyspaceRules, StorageError, digest, keyed_hash};
-use crate::types::{Db, LogIndex, NodeId, ShardId, UnixMs};
+use crate::types::{Db, LogIndex, NodeId, ShardId, SlotSet, UnixMs};
 use blocked_clients::BlockedClients;
 use entry_times::EntryTimes;
 use history::History;
@@ -107,6 +109,8 @@ pub struct ShardOptions {
     pub log: Arc<SharedLog>,
     /// Which engine kept which key when the shard began; see [`Shard::want_keyspaces`].
     pub rules: Arc<KeyspaceRules>,
+    /// The slots with which the shard began. A snapshot and the log say what has become of them.
+    pub first_slots: SlotSet,
     /// Thresholds of encodings at start.
     pub encoding: EncodingSettings,
     /// Budgets of the row engines.
@@ -147,6 +151,7 @@ pub struct Shard {
     replicated: bool,
     /// Which engine keeps which key, for those without a hold of the store.
     keyspaces: moving::Keyspaces,
+    slots: slots::Slots,
     store: RwLock<Store>,
     shared: RwLock<Arc<Shared>>,
     queue: Queue,
@@ -231,6 +236,7 @@ impl Shard {
         let rows = RowOptions { log: LogSync::new(move || log.sync()), ..options.rows };
         // Other tasks answer clients meanwhile.
         let mut store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
+        store.set_slots(options.first_slots.clone(), SlotSet::new(), false);
         let queue = Queue::new(clock::entropy(), options.cluster.is_some());
         let (Shared { databases, bulk_max_bytes, .. }, encoding) = (options.shared, options.encoding);
         queue.change_settings(|settings| {
@@ -242,6 +248,7 @@ impl Shard {
             node: options.node,
             replicated: options.cluster.is_some(),
             keyspaces,
+            slots: slots::Slots::new(Holdings::new(options.id, options.first_slots)),
             reported: eviction::Reported::new(&options.counters, &mut store),
             store: RwLock::new(store),
             shared: RwLock::new(Arc::new(options.shared)),

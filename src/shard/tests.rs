@@ -14,6 +14,7 @@ use crate::types::eviction::{Order, Policy};
 async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
     let log = SharedLog::open(&dir.join("log"), LogOptions::new(FsyncPolicy::EverySec)).expect("the log opens");
     let options = ShardOptions {
+        first_slots: crate::types::SlotSet::all(),
         id: ShardId(1),
         node: NodeId(1),
         dir: dir.join("shard-1"),

@@ -224,7 +224,7 @@ impl KeySubscriber for Watches {
             KeyEvent::Changed(db, key) | KeyEvent::Evicted(db, key) => self.touch(db, key),
             // `holds` sees that a key is gone. A key that had expired before it was watched does not count.
             KeyEvent::Expired(..) => {}
-            KeyEvent::Restored => self.touch_all(),
+            KeyEvent::Given(_) | KeyEvent::Restored => self.touch_all(),
         }
     }
 }

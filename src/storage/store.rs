@@ -2,6 +2,7 @@
 
 mod placing;
 mod portion;
+mod slots;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -43,6 +44,7 @@ pub struct Store {
     is_changing: bool,
     /// The keys that were asked for, in a scratch store.
     asked: Option<Box<Mutex<Asked>>>,
+    slots: slots::Visibility,
 }
 
 impl Store {
@@ -60,6 +62,7 @@ impl Store {
             term: 0,
             is_changing: false,
             asked: Some(Box::default()),
+            slots: slots::Visibility::default(),
         }
     }
 
@@ -96,6 +99,7 @@ impl Store {
             term: 0,
             is_changing: false,
             asked: None,
+            slots: slots::Visibility::default(),
         };
         store.open_placed()?;
         Ok(store)

@@ -16,9 +16,11 @@ mod read_policy;
 pub mod rng;
 pub mod score;
 pub mod slot;
+mod slot_set;
 pub mod stream_id;
 
 pub use damage::is_damage;
 pub use ids::{Db, LogIndex, NodeId, SLOT_COUNT, ShardId, Slot, UnixMs};
 pub use read_policy::ReadPolicy;
+pub use slot_set::SlotSet;
 pub use stream_id::StreamId;

@@ -31,7 +31,7 @@ mod vacate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::{SLOT_COUNT, ShardId, Slot};
+use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
 /// Virtual nodes of an added shard of average weight, unless the operator says otherwise.
 ///
@@ -59,6 +59,9 @@ pub enum RingError {
     /// Every shard owns a single slot.
     #[error("every shard owns a single slot, there is none to give to another")]
     Full,
+    /// The change would take the last slot from a shard.
+    #[error("shard {} would have no slot left", .0.0)]
+    LastSlot(ShardId),
     /// The bytes are not a ring.
     #[error("damaged ring: {0}")]
     Damaged(&'static str),
@@ -229,6 +232,29 @@ impl Ring {
     #[must_use]
     pub fn rebalanced(&self) -> Self {
         Self::from_parts(self.members.clone(), rebalance::rebalance(&self.members, &self.tokens))
+    }
+
+    /// Gives slots to a shard: each of their ranges becomes a virtual node of it. Neighbouring arcs of one shard become one.
+    ///
+    /// # Errors
+    /// When it is not a member, or another shard would have no slot left.
+    pub fn assign(&mut self, slots: &SlotSet, shard: ShardId) -> Result<(), RingError> {
+        if !self.members.contains_key(&shard) {
+            return Err(RingError::NotMember(shard));
+        }
+        let token = |(&owner, slot)| Token { slot, shard: if slots.contains(Slot(slot)) { shard } else { owner } };
+        let mut tokens: Vec<Token> = self.owners.iter().zip(0..).map(token).collect();
+        tokens.dedup_by_key(|token| token.shard);
+        if let Some((&empty, _)) = slots_of(&self.members, &tokens).iter().find(|(_, slots)| **slots == 0) {
+            return Err(RingError::LastSlot(empty));
+        }
+        *self = Self::from_parts(self.members.clone(), tokens);
+        Ok(())
+    }
+
+    /// The slots of a shard.
+    pub fn slots_of(&self, shard: ShardId) -> SlotSet {
+        arcs(&self.tokens).filter(|arc| arc.shard == shard).flat_map(|arc| arc.start..arc.end).map(Slot).collect()
     }
 
     /// The owner of a slot; none when there are no shards.

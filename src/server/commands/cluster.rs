@@ -234,7 +234,7 @@ impl View {
     /// Ranges of slots in order, each with what `owner` says of its shard. Neighbours of one owner are one range.
     fn ranges<T: PartialEq>(&self, owner: impl Fn(ShardId) -> T) -> Vec<(u16, u16, T)> {
         let mut ranges: Vec<(u16, u16, T)> = Vec::new();
-        for range in self.state.ring.ranges() {
+        for range in self.state.owners.ranges() {
             let owner = owner(range.shard);
             match ranges.last_mut() {
                 Some((_, last, before)) if *before == owner => *last = range.end.0,
