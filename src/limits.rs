@@ -281,6 +281,8 @@ pub const HOT_KEY_MAX_BYTES: usize = 1024;
 pub const FLUSH_TIMES_KEPT: usize = 2 * PROPOSALS_IN_FLIGHT_MAX;
 /// Moves of replicas that one node sends at a time, and that it receives at a time.
 pub const NODE_MOVES_MAX: usize = 2;
+/// Shards that a cluster can have, besides those that are being retired.
+pub const SHARDS_MAX: usize = 1024;
 /// Bytes of a live import that are read at once, and about those that are executed together.
 pub const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks that wait between two steps of a live import.

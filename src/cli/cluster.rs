@@ -30,7 +30,7 @@ pub struct ClusterOptions {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ClusterCommand {
-    Create { nodes: Vec<String>, shards: u16, replicas: u16 },
+    Create { nodes: Vec<String>, shards: Option<u16>, replicas: u16 },
     Status { json: bool, watch: bool },
     Jobs { json: bool, watch: bool },
     Change(Change, Mode),
@@ -43,9 +43,18 @@ pub(super) enum ClusterCommand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Add(Vec<String>),
-    Remove { nodes: Vec<String>, dead: bool, force: bool },
-    Replace { old: String, new: String },
+    Remove {
+        nodes: Vec<String>,
+        dead: bool,
+        force: bool,
+    },
+    Replace {
+        old: String,
+        new: String,
+    },
     Drain(String),
+    /// `None` lets the number follow the nodes.
+    Shards(Option<u16>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +126,12 @@ impl ClusterOptions {
     }
 
     fn change(&self, change: &Change, mode: Mode) -> Result<(String, u8), AdminError> {
+        let count;
         let (subcommand, members, newcomers) = match change {
+            Change::Shards(shards) => {
+                count = [shard_count(*shards)];
+                ("RESHARD", &count[..], &[][..])
+            }
             Change::Add(addresses) => ("ADD-NODE", &[][..], &addresses[..]),
             Change::Remove { nodes, .. } => ("REMOVE-NODE", &nodes[..], &[][..]),
             Change::Replace { old, new } => ("REPLACE-NODE", std::slice::from_ref(old), std::slice::from_ref(new)),
@@ -189,6 +203,10 @@ impl ClusterOptions {
     }
 }
 
+fn shard_count(shards: Option<u16>) -> String {
+    shards.map_or_else(|| "AUTO".to_owned(), |count| count.to_string())
+}
+
 fn tell(text: &str) {
     // A terminal that is gone is no reason to stop.
     let _ = std::io::stderr().write_all(text.as_bytes());
@@ -225,7 +243,12 @@ fn describe_all<'a>(addresses: &'a [String], credentials: &Credentials) -> Resul
     addresses.iter().map(describe).collect()
 }
 
-fn create(nodes: &[String], shards: u16, replicas: u16, credentials: &Credentials) -> Result<String, AdminError> {
+fn create(
+    nodes: &[String],
+    shards: Option<u16>,
+    replicas: u16,
+    credentials: &Credentials,
+) -> Result<String, AdminError> {
     let described = describe_all(nodes, credentials)?;
     // All of those that are in a cluster must be in the same.
     let mut members = described.iter().filter_map(|node| Some((node.address, node.cluster.as_ref()?)));
@@ -240,7 +263,7 @@ fn create(nodes: &[String], shards: u16, replicas: u16, credentials: &Credential
     }
     // One that has begun before goes on, or the two attempts would make two clusters.
     let maker = first.map_or(described[0].address, |(address, _)| address);
-    let (shards, replicas) = (shards.to_string(), replicas.to_string());
+    let (shards, replicas) = (shard_count(shards), replicas.to_string());
     let mut args = vec!["CLUSTER", "CREATE", &shards, &replicas];
     args.extend(described.iter().flat_map(|node| &node.record).map(String::as_str));
     let mut connection = Connection::open(maker, credentials, CHANGE_TIMEOUT)?;

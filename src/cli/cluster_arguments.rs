@@ -4,6 +4,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::cluster::{Change, ClusterCommand, ClusterOptions, Mode};
 use super::credentials::Credentials;
+use crate::limits::SHARDS_MAX;
 
 const AFTER: &str = "\
 Examples:
@@ -17,6 +18,7 @@ The cluster does the work: a job goes on when this program is interrupted. To re
 
 const MEMBER: &str = "Its address for clients, or the beginning of its name";
 const NEWCOMER: &str = "Where clients reach it; it runs with an empty data directory";
+const SHARDS: &str = "The number of shards; with auto it follows the nodes and their cores";
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
@@ -24,6 +26,15 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
 
 fn operand(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).required(true).help(help)
+}
+
+/// A number of shards, or `None` for `auto`.
+fn parse_shards(word: &str) -> Result<Option<u16>, String> {
+    match word.parse() {
+        Ok(count) if (1..=SHARDS_MAX).contains(&usize::from(count)) => Ok(Some(count)),
+        _ if word.eq_ignore_ascii_case("auto") => Ok(None),
+        _ => Err(format!("say a number from 1 to {SHARDS_MAX}, or auto")),
+    }
 }
 
 /// A subcommand that is sent to one node.
@@ -54,6 +65,7 @@ pub(super) fn cluster_command() -> Command {
             .value_parser(clap::value_parser!(u16).range(1..=1024))
             .help(help)
     };
+    let shards = Arg::new("shards").value_name("N|auto").value_parser(parse_shards).help(SHARDS);
     let json = flag("json", "For programs");
     let watch = flag("watch", "Show it anew every second");
     Command::new("cluster")
@@ -66,7 +78,7 @@ pub(super) fn cluster_command() -> Command {
             Command::new("create")
                 .about("Makes a cluster of one node or more; returns when every shard has a leader")
                 .arg(nodes)
-                .arg(number("shards", "8", "Shards that the keys are spread over"))
+                .arg(shards.clone().long("shards").default_value("auto"))
                 .arg(number("replicas", "3", "Replicas of each shard, as soon as there are as many nodes")),
             asking("status", "Says whether a machine may be rebooted and what is not well; exit code 3 unless healthy")
                 .args([&json, &watch]),
@@ -79,6 +91,7 @@ pub(super) fn cluster_command() -> Command {
             changing("replace", "Moves all replicas of a node, dead or alive, to a new one")
                 .args([operand("OLD", MEMBER), operand("NEW", NEWCOMER)]),
             changing("drain", "Moves the leaders away from a node until it has restarted").arg(operand("NODE", MEMBER)),
+            changing("shards", "Changes the number of shards while clients work").arg(shards.required(true)),
             asking("jobs", "Shows the jobs with their progress and the time left").args([json, watch]),
             asking("cancel", "Gives a job up; replicas that have moved stay where they are")
                 .arg(operand("JOB", "Its number").value_parser(clap::value_parser!(u64))),
@@ -93,6 +106,7 @@ pub(super) fn cluster_options(matches: &ArgMatches) -> ClusterOptions {
     let words = |name| matches.get_many::<String>(name).into_iter().flatten().cloned().collect::<Vec<_>>();
     let word = |name| matches.get_one::<String>(name).cloned().expect("it is required or has a default");
     let number = |name| matches.get_one::<u16>(name).copied().expect("it has a default");
+    let shards = || matches.get_one::<Option<u16>>("shards").copied().flatten();
     let is = |name| matches.get_flag(name);
     let change = |change| match (is("dry-run"), is("no-wait")) {
         (true, _) => ClusterCommand::Change(change, Mode::DryRun),
@@ -100,15 +114,14 @@ pub(super) fn cluster_options(matches: &ArgMatches) -> ClusterOptions {
         (false, false) => ClusterCommand::Change(change, Mode::Wait),
     };
     let command = match name {
-        "create" => {
-            ClusterCommand::Create { nodes: words("nodes"), shards: number("shards"), replicas: number("replicas") }
-        }
+        "create" => ClusterCommand::Create { nodes: words("nodes"), shards: shards(), replicas: number("replicas") },
         "status" => ClusterCommand::Status { json: is("json"), watch: is("watch") },
         "jobs" => ClusterCommand::Jobs { json: is("json"), watch: is("watch") },
         "add-node" => change(Change::Add(words("ADDRESS"))),
         "remove-node" => change(Change::Remove { nodes: words("NODE"), dead: is("dead"), force: is("force") }),
         "replace" => change(Change::Replace { old: word("OLD"), new: word("NEW") }),
         "drain" => change(Change::Drain(word("NODE"))),
+        "shards" => change(Change::Shards(shards())),
         "cancel" => ClusterCommand::Cancel(matches.get_one("JOB").copied().expect("it is required")),
         "pause" => ClusterCommand::Pause,
         "resume" => ClusterCommand::Resume,

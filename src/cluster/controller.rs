@@ -125,6 +125,7 @@ async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), Stri
 
 /// Tells all tables of routes, also those that connections still have, which replicas here are coming or going.
 fn note_transit(node: &ClusterNode, state: &ClusterState) {
+    node.heard.lock().retain(|id, _| !state.is_retired(*id));
     for id in state.shards.keys() {
         let moves = state.moves.get(id).is_some_and(|it| [it.planned.from, it.planned.to].contains(&Some(node.number)));
         node.heard_of(*id).note_transit(moves || !node.keeps(state, *id));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::census::Census;
 use super::detector::Detector;
 use super::metadata::{Metadata, Transaction};
 use super::node::ClusterNode;
@@ -16,6 +17,7 @@ use super::orders::Order;
 use super::progress::describe_move;
 use super::records::{JobState, NodeRecord};
 use super::reports::Reports;
+use super::resharding::reshard;
 use super::scheduler::schedule;
 use super::state::ClusterState;
 use super::survey::Survey;
@@ -48,9 +50,11 @@ pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
         }
         let elapsed = std::mem::replace(&mut last_round, Instant::now()).elapsed();
         last_epoch = state.epoch;
-        let survey = Survey::new(Reports::gather(&node, &state).await, &node.factory.settings);
+        let (reports, census) = tokio::join!(Reports::gather(&node, &state), Census::take(&node, &state));
+        let survey = Survey::new(reports, &node.factory.settings);
         let mut next = (*state).clone();
         detector.observe(&mut next, &survey, elapsed.as_millis() as i64);
+        reshard(&mut next, &survey, &census);
         schedule(&mut next, &survey, &detector);
         if let Err(error) = commit(metadata, &state, &next).await {
             tracing::debug!(%error, "the decisions of a round were not committed; the next round decides anew");
@@ -75,6 +79,10 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
         if is.is_lost && !was.is_lost {
             tracing::warn!("node {name} is lost: its replicas are built elsewhere as far as there is room");
         }
+    }
+    let (was, is) = (before.staying_shards(), next.staying_shards());
+    if was != is {
+        tracing::info!("the number of shards changes from {was} to {is}");
     }
     for (number, job) in &next.jobs {
         if job.state == JobState::Done && before.jobs.get(number) != Some(job) {

@@ -84,6 +84,7 @@ impl Detector {
             }
             details.probation_until_ms.take_if(|until_ms| *until_ms <= survey.now_ms);
             details.avoided_until_ms.take_if(|until_ms| *until_ms <= survey.now_ms);
+            details.broken_since_ms.retain(|shard, _| !state.is_retired(*shard));
             let broken = details.broken_since_ms.len();
             details.broken_since_ms.retain(|shard, _| state.holders(*shard).contains(&node));
             if details.broken_since_ms.len() < broken {
@@ -131,6 +132,7 @@ impl Detector {
     fn observe_loads(&mut self, state: &ClusterState, survey: &Survey, elapsed_ms: i64) {
         let elapsed_ms = elapsed_ms.max(1) as f64;
         let weight = 1.0 - 0.5f64.powf(elapsed_ms / LOAD_HALF_LIFE_MS);
+        self.loads.retain(|shard, _| state.shards.contains_key(shard));
         for shard in state.shards.keys() {
             let now = survey.reports.leader(*shard).zip(survey.reports.led(*shard).map(|led| led.operations));
             let load = self.loads.entry(*shard).or_default();

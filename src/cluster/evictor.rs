@@ -148,7 +148,7 @@ impl Evictor {
         for &replica in &replicas {
             asking.push(self.ask(replica, Request::Offer(inquiry)));
         }
-        let (mut bytes, mut candidates) = (0, Vec::new());
+        let (mut bytes, mut candidates) = (self.bytes_without_slots(router, demand), Vec::new());
         for (position, response) in join_all(asking).await.into_iter().enumerate() {
             let own_bytes = replicas[position].1.reported_bytes(demand.scope);
             if let Some(Response::Offer(offer)) = response {
@@ -182,6 +182,14 @@ impl Evictor {
             });
         }
         join_all(evicting).await.into_iter().sum()
+    }
+
+    /// The bytes of the replicas that are not in the table of routes. Their keys are arriving or left over, and cannot be evicted.
+    fn bytes_without_slots(&self, router: &Router, demand: &Demand) -> u64 {
+        let Some(node) = &self.cluster else { return 0 };
+        let mut replicas = node.shards.read().clone();
+        router.targets().iter().for_each(|target| _ = replicas.remove(&target.id()));
+        replicas.values().map(|shard| shard.reported_bytes(demand.scope)).sum()
     }
 
     /// The inquiry of the next round, and the most bytes that the round evicts.

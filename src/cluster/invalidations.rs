@@ -169,7 +169,7 @@ impl Listener {
         let is_heard = |shard: &ShardId| {
             sources.get(shard).is_some_and(|source| now.duration_since(source.heard_at) < TRACKING_SILENCE_MAX)
         };
-        self.node.state().is_some_and(|state| state.shards.keys().all(is_heard))
+        self.node.state().is_some_and(|state| state.shards_in_use().all(|shard| is_heard(&shard)))
     }
 
     /// Takes in an answer, and returns the number of its feed.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use tokio::time::Instant;
 
+use super::census::Census;
 use super::node::ClusterNode;
 use super::reports::Reports;
 use super::users::has_users;
@@ -20,8 +21,8 @@ use crate::bus::Answer;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::keyspace_records::{first_values, wanted_value};
 use crate::cluster::metadata::Transaction;
-use crate::cluster::plan::METADATA_VOTERS_MAX;
-use crate::cluster::records::NodeRecord;
+use crate::cluster::plan::{METADATA_VOTERS_MAX, ideal_shards};
+use crate::cluster::records::{NodeRecord, ShardCount};
 use crate::cluster::state::{ClusterState, lay_out, node_number};
 use crate::datadir;
 use crate::level::Level;
@@ -36,6 +37,9 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
+/// The shards of a cluster whose number of shards is not named, if one of its nodes cannot migrate slots.
+const SHARDS_BEFORE_SLOTS: usize = 8;
+
 /// Come into this cluster.
 #[derive(Clone, Debug, Encode, Decode)]
 struct Invitation {
@@ -49,8 +53,8 @@ struct Invitation {
 pub struct Plan {
     /// Its nodes.
     pub nodes: Vec<NodeRecord>,
-    /// How many shards.
-    pub shards: usize,
+    /// How many shards; `None` if their number is to follow the nodes.
+    pub shards: Option<usize>,
     /// How many replicas of each.
     pub replicas: usize,
 }
@@ -160,9 +164,10 @@ impl ClusterNode {
             0 => fresh_id(),
             id => id,
         };
-        let layout = lay_out(id, plan.nodes.clone(), plan.shards, plan.replicas).map_err(|error| error.to_string())?;
+        let with_shards = |shards| lay_out(id, plan.nodes.clone(), shards, plan.replicas).map_err(|it| it.to_string());
+        let mut layout = with_shards(plan.shards.unwrap_or(SHARDS_BEFORE_SLOTS))?;
         if let Some(state) = self.state() {
-            same_cluster(&state, &layout)?;
+            same_cluster(&state, &layout, plan.shards)?;
             return self.wait_for_leaders().await;
         }
         self.enter(id).await?;
@@ -171,6 +176,12 @@ impl ClusterNode {
             self.invite(id, record, deadline).await?;
         }
         self.place(numbers.iter().map(|(node, address)| (*node, address.clone())));
+        if plan.shards.is_none()
+            && let Some(shards) = self.ideal_for(layout.clone(), deadline).await?
+        {
+            layout = with_shards(shards)?;
+            layout.set_shard_count(ShardCount::Automatic);
+        }
         let metadata = self.metadata().ok_or("the metadata are not open")?;
         // This node is one of the first voters, and the others come in the order in which they were named.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);
@@ -189,8 +200,26 @@ impl ClusterNode {
         changes.extend(keyspaces.map(|(name, value)| (name, Some(value))));
         self.commit(Transaction::new(Some(0), changes), deadline).await?;
         let state = self.wait_for_state(deadline).await?;
-        same_cluster(&state, &layout)?;
+        same_cluster(&state, &layout, plan.shards)?;
         self.wait_for_leaders().await
+    }
+
+    /// The number of shards that suits the nodes of a layout; `None` if one of them runs a build that cannot change it.
+    async fn ideal_for(&self, mut layout: ClusterState, deadline: Instant) -> Result<Option<usize>, String> {
+        layout.set_shard_count(ShardCount::Automatic);
+        loop {
+            let census = Census::of_cores(self, &layout).await;
+            if layout.nodes.keys().filter_map(|node| self.newest_level_of(*node)).any(|level| level < Level::SLOTS) {
+                return Ok(None);
+            }
+            match layout.nodes.keys().find(|node| !census.cores.contains_key(node)) {
+                None => return Ok(Some(ideal_shards(&census.capacities(&layout)))),
+                Some(node) if Instant::now() >= deadline => {
+                    return Err(format!("node {} does not tell its cores", layout.label(*node)));
+                }
+                Some(_) => tokio::time::sleep(RETRY).await,
+            }
+        }
     }
 
     /// Asks a node to come in until it has.
@@ -266,7 +295,7 @@ fn fresh_id() -> u128 {
 }
 
 /// Whether what exists is what is asked for.
-fn same_cluster(existing: &ClusterState, wanted: &ClusterState) -> Result<(), String> {
+fn same_cluster(existing: &ClusterState, wanted: &ClusterState, shards: Option<usize>) -> Result<(), String> {
     if existing.id != wanted.id {
         return Err("these nodes belong to another cluster".to_owned());
     }
@@ -277,8 +306,9 @@ fn same_cluster(existing: &ClusterState, wanted: &ClusterState) -> Result<(), St
             existing.nodes.values().map(NodeRecord::client_address).collect::<Vec<_>>().join(", ")
         ));
     }
-    if existing.shards.len() != wanted.shards.len() {
-        return Err(format!("the cluster exists and has {} shards", existing.shards.len()));
+    let has = existing.staying_shards();
+    if shards.is_some_and(|shards| shards != has) {
+        return Err(format!("the cluster exists and has {has} shards; 'kvorum cluster shards' changes their number"));
     }
     Ok(())
 }

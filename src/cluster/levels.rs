@@ -20,7 +20,7 @@ use crate::types::NodeId;
 
 impl ClusterNode {
     /// The newest feature level that a node's build knows; `None` while there is no connection to it.
-    fn newest_level_of(&self, node: NodeId) -> Option<Level> {
+    pub(super) fn newest_level_of(&self, node: NodeId) -> Option<Level> {
         if node == self.number { Some(Level::newest()) } else { self.bus.newest_level_of(node) }
     }
 

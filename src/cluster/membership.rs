@@ -178,6 +178,10 @@ pub(super) struct Membership {
 /// Answers nodes that ask for their place in a shard that this node leads.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let answer = |node: Arc<ClusterNode>, other: NodeId, id: ShardId| async move {
+        if node.state().is_some_and(|state| state.is_retired(id)) {
+            // A node that was removed while it was away gets no newer metadata.
+            return Ok(Membership { is_needed: false, may_vote: true, promise: Promise::default() });
+        }
         let shard = node.shard(id).ok_or("this node has no replica of the shard")?;
         let members = shard.group().members().await.map_err(|error| error.to_string())?;
         Ok(Membership {

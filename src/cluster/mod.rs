@@ -28,6 +28,7 @@
 //! | [`settings`] | settings that all nodes share |
 //! | `addresses` | nodes find each other at new addresses |
 //! | `reports` | each node's word on how it is; `survey`, the reports beside the metadata |
+//! | `census` | the cores of the nodes, and the shards that are done with; `resharding` adds and retires shards by it |
 //! | `founding` | the first members of a new shard; `membership`, all changes of them |
 //! | `surplus` | deletes replicas that have moved away |
 //! | [`leaders`] | hands leadership over: to where the layout has it, and before the node ends |
@@ -45,6 +46,7 @@ pub mod access;
 mod addresses;
 pub mod ask;
 mod catch_up;
+mod census;
 mod clocks;
 mod closed;
 mod controller;
@@ -77,6 +79,7 @@ pub mod remote_wait;
 mod replicas;
 pub mod replication;
 mod reports;
+mod resharding;
 pub mod ring;
 pub mod router;
 mod scheduler;

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::closed::Closed;
 use super::records::MoveRecord;
-use super::router::Heard;
+use super::router::{Heard, Target};
 use super::shard_factory::ShardFactory;
 use crate::bus::{Answer, Bus};
 use crate::cluster::metadata::{METADATA_GROUP, Metadata, MetadataError};
@@ -187,6 +187,11 @@ impl ClusterNode {
     /// A replica that this node has open.
     pub fn shard(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.shards.read().get(&shard).cloned()
+    }
+
+    /// Where the commands of a shard are executed.
+    pub fn target(&self, state: &ClusterState, shard: ShardId) -> Target {
+        Target::replicated(shard, self.shard(shard), state.holders(shard), self.heard_of(shard))
     }
 
     /// What is heard of the leader of a shard.

@@ -114,7 +114,8 @@ pub(super) async fn watch(node: Weak<ClusterNode>) {
         node.note_leaders(&led);
         let seen: Vec<_> = node.shards.read().iter().map(|(id, shard)| (*id, *shard.leadership().borrow())).collect();
         let seen = seen.into_iter().filter(|(_, now)| now.role != Role::Stopped).map(|(id, now)| (id, now.leader));
-        for line in leaders.note(seen, clock::instant(), name) {
+        leaders.0.retain(|id, _| !state.is_retired(*id));
+        for line in leaders.note(seen.filter(|(id, _)| !state.is_retired(*id)), clock::instant(), name) {
             tracing::warn!("{line}");
         }
     }

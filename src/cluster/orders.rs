@@ -1,4 +1,4 @@
-//! An operator's orders: add, remove, replace or drain a node; cancel a job; pause.
+//! An operator's orders: add, remove, replace or drain a node; change the number of shards; cancel a job; pause.
 //!
 //! An order writes a wish into the metadata and moves nothing. Any node takes one, and repeating one does no harm.
 
@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::census::Census;
 use super::metadata::Transaction;
 use super::node::ClusterNode;
 use super::progress;
-use super::records::{JobKind, JobState, NodeRecord};
+use super::records::{JobKind, JobState, NodeRecord, ShardCount};
 use super::reports::Reports;
 use super::state::{ClusterState, node_number};
 use super::survey::Survey;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
+use crate::limits::SHARDS_MAX;
 use crate::types::NodeId;
 
 /// How long an order may take until the metadata have it.
@@ -42,6 +44,8 @@ pub enum Order {
     Replace(String, NodeRecord),
     /// A member leads nothing until it has restarted.
     Drain(String),
+    /// The number of shards follows another rule.
+    Reshard(ShardCount),
     /// A job is given up.
     Cancel(u64),
     /// No further moves begin.
@@ -98,6 +102,7 @@ impl Order {
                 let process = process.ok_or_else(|| format!("{name} does not answer"))?;
                 Ok(vec![running.unwrap_or_else(|| state.begin_job(JobKind::Drain(process), Some(node)))])
             }
+            Self::Reshard(count) => reshard(state, *count).map(|job| vec![job]),
             Self::Cancel(number) => cancel(state, *number).map(|()| Vec::new()),
             Self::Pause | Self::Resume => {
                 state.is_paused = *self == Self::Pause;
@@ -189,6 +194,17 @@ fn begin_departure(state: &mut ClusterState, kind: JobKind, node: NodeId) -> u64
     state.begin_job(kind, Some(node))
 }
 
+fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, String> {
+    if state.level < Level::SLOTS {
+        return Err(format!("this needs feature level {}: upgrade all nodes first", Level::SLOTS));
+    }
+    if matches!(count, ShardCount::Pinned(count) if !(1..=SHARDS_MAX).contains(&usize::from(count))) {
+        return Err(format!("the number of shards must be between 1 and {SHARDS_MAX}"));
+    }
+    state.set_shard_count(count);
+    Ok(state.resharding_job().unwrap_or_else(|| state.begin_job(JobKind::Reshard, None)))
+}
+
 fn cancel(state: &mut ClusterState, number: u64) -> Result<(), String> {
     let job = state.jobs.get_mut(&number);
     let job = job.ok_or_else(|| format!("there is no job {number}; 'kvorum cluster jobs' lists them"))?;
@@ -197,6 +213,11 @@ fn cancel(state: &mut ClusterState, number: u64) -> Result<(), String> {
         (JobState::Done, _) => return Err(format!("job {number} is done already")),
         (_, JobKind::Repair | JobKind::Balance) => {
             return Err(format!("the cluster would begin job {number} again: 'kvorum cluster pause' holds it back"));
+        }
+        (_, JobKind::Reshard) => {
+            return Err(
+                "'kvorum cluster shards N' asks for another number, and 'kvorum cluster pause' waits".to_owned()
+            );
         }
         (_, JobKind::AddNode) => job.node,
         (_, JobKind::Replace(new)) => Some(new),
@@ -262,14 +283,21 @@ impl ClusterNode {
     /// When the order would be refused.
     pub async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, String> {
         let mut state = self.state_for_orders(Instant::now() + TIMEOUT).await?;
-        let survey = Survey::new(Reports::gather(self, &state).await, &self.factory.settings);
+        let mut survey = Survey::new(Reports::gather(self, &state).await, &self.factory.settings);
         order.apply(&mut state, &survey.reports)?;
+        let mut census = Census::of_cores(self, &state).await;
+        let mean_cores = census.cores.values().sum::<usize>() / census.cores.len().max(1);
         for (index, record) in order.newcomers().iter().enumerate() {
-            let details = state.details.entry(number_of(record)?).or_default();
+            let newcomer = number_of(record)?;
+            // It has not joined, so it cannot be asked.
+            census.cores.entry(newcomer).or_insert(mean_cores);
+            survey.reports.nodes.entry(newcomer).or_default();
+            let details = state.details.entry(newcomer).or_default();
             details.endpoint.get_or_insert_default();
             details.zone = zones.get(index).cloned().unwrap_or_default();
         }
-        Ok(progress::describe_plan(&state, &survey))
+        let resharding = progress::describe_resharding(&mut state, &survey, &census);
+        Ok(resharding + &progress::describe_plan(&state, &survey))
     }
 
     /// Tells the bus where members are that it does not reach. Answers whether all of `records` are such members: the

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::census::Census;
 use super::plan::{plan_leaders, plan_moves};
-use super::records::{Job, JobKind, JobState, Move};
+use super::records::{Job, JobKind, JobState, Move, ShardCount};
+use super::resharding;
 use super::state::ClusterState;
 use super::survey::{Survey, job_of};
 use crate::limits::NODE_MOVES_MAX;
-use crate::types::{NodeId, human};
+use crate::types::{NodeId, SLOT_COUNT, ShardId, human};
 
 /// Seconds that a move takes besides its copy: a few rounds of the coordinator and of the shard's leader.
 const MOVE_SECONDS: f64 = 1.5;
@@ -42,6 +44,23 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
         "{} moves, {bytes}, about {time}. Nothing was changed. Among equal shards the job may choose others.\n",
         work.moves
     )
+}
+
+/// Changes the number of shards as the coordinator would, and says so; nothing if the number stays.
+pub(super) fn describe_resharding(state: &mut ClusterState, survey: &Survey, census: &Census) -> String {
+    let (now, wanted) = (state.staying_shards(), resharding::wanted(state, census));
+    if now == wanted {
+        return String::new();
+    }
+    resharding::change_number(state, survey, wanted);
+    if state.staying_shards() != wanted {
+        return format!("{now} shards become {wanted} when enough nodes can take replicas\n");
+    }
+    resharding::add_to_ring(state);
+    let slots = state.owners.misplaced(&state.ring).len();
+    let bytes =
+        state.shards.keys().map(|id| survey.reports.bytes(*id)).sum::<u64>() / u64::from(SLOT_COUNT) * slots as u64;
+    format!("{now} shards become {wanted}: {slots} slots migrate, about {}\n", human::bytes(bytes))
 }
 
 fn bytes_left(survey: &Survey, planned: &Move) -> u64 {
@@ -83,6 +102,8 @@ pub(super) struct JobProgress {
     node_name: Option<String>,
     state: &'static str,
     left: Work,
+    /// The slots that have to migrate before it is done.
+    slots_left: usize,
     /// Its node and, for a replacement, the new one.
     subject: String,
     /// The reason for which it stands still.
@@ -96,8 +117,10 @@ impl JobProgress {
         for planned in state.moves.values().filter(|record| !record.is_aborted).map(|it| &it.planned).chain(plan) {
             job_of(state, planned).into_iter().for_each(|job| moves.entry(job).or_default().push(*planned));
         }
+        let misplaced = state.owners.misplaced(&state.ring).len();
         let progress = |(&number, job): (&u64, &Job)| {
             let moves = moves.remove(&number).unwrap_or_default();
+            let waits = job.state == JobState::Running && state.waits_for_resharding(job.kind);
             let leads = job.node.is_some_and(|node| survey.reports.leads_any(node));
             Self {
                 number,
@@ -110,11 +133,17 @@ impl JobProgress {
                     JobState::Cancelled => "cancelled",
                 },
                 left: Work::of(survey, &moves),
+                slots_left: if waits { misplaced } else { 0 },
                 subject: match job.kind {
+                    JobKind::Reshard if waits => match state.sharding.count {
+                        ShardCount::Pinned(count) => count.to_string(),
+                        _ => format!("auto ({})", state.staying_shards()),
+                    },
                     JobKind::Replace(new) => format!("{} by {}", job.address, state.address(new)),
                     _ => job.address.clone(),
                 },
-                obstacle: obstacle(state, survey, job, &moves),
+                obstacle: obstacle(state, survey, job, &moves)
+                    .or_else(|| waits.then(|| resharding_obstacle(state, survey, misplaced))?),
             }
         };
         state.jobs.iter().map(progress).collect()
@@ -132,6 +161,9 @@ impl JobProgress {
         } else if job.moves_done > 0 {
             text += &format!(", {} moves, {}", job.moves_done, human::bytes(job.bytes_done));
         }
+        if self.slots_left > 0 {
+            text += &format!(", {} slots to migrate", self.slots_left);
+        }
         text + &self.obstacle.as_ref().map(|obstacle| format!("; {obstacle}")).unwrap_or_default()
     }
 
@@ -146,10 +178,32 @@ impl JobProgress {
             "bytes_done": self.job.bytes_done,
             "bytes_left": self.left.bytes,
             "seconds_left": self.left.seconds as u64,
+            "slots_left": self.slots_left,
             "obstacle": self.obstacle,
             "text": self.text(),
         })
     }
+}
+
+/// The step that a change of the number of shards waits for, unless slots are migrating.
+fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) -> Option<String> {
+    let lacks_majority = |id: &ShardId| {
+        let voters = &state.shards[id].replicas;
+        voters.iter().filter(|node| survey.reports.has(**node)).count() * 2 <= voters.len()
+    };
+    let lacks_shards =
+        matches!(state.sharding.count, ShardCount::Pinned(it) if usize::from(it) > state.staying_shards());
+    let takers =
+        survey.view(state).nodes.iter().filter(|(id, it)| it.takes_replicas && survey.reports.has(**id)).count();
+    let copies = state.replication_factor.min(state.view().staying());
+    Some(match state.shards_in_use().find(lacks_majority) {
+        _ if state.is_paused => "it waits for 'kvorum cluster resume'".to_owned(),
+        Some(id) => format!("it waits for a majority of the replicas of shard {}", id.0),
+        None if lacks_shards && takers < copies => format!("it waits for {copies} nodes that can take replicas"),
+        None if !state.sharding.coming.is_empty() => "the new shards are being founded".to_owned(),
+        None if misplaced == 0 && !state.sharding.going.is_empty() => "the emptied shards are being retired".to_owned(),
+        None => return None,
+    })
 }
 
 fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move]) -> Option<String> {
@@ -177,6 +231,8 @@ fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move]) ->
     if job.kind == JobKind::AddNode && state.details(node).suspect_since_ms.is_some() {
         return Some("it waits for the node to answer".to_owned());
     }
-    let is_stuck = job.kind.is_departure() && moves.is_empty() && state.held_by(node).next().is_some();
+    let is_stuck = job.kind.is_departure()
+        && moves.is_empty()
+        && state.held_by(node).any(|id| !state.sharding.going.contains(&id));
     is_stuck.then(|| "it waits for a node that can take the replicas".to_owned())
 }

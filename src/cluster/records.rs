@@ -1,6 +1,6 @@
 //! The metadata's records of nodes, shards, moves and jobs. `state` says under which names they are kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use bincode::{Decode, Encode};
@@ -71,6 +71,31 @@ pub struct ShardRecord {
     pub name: String,
     /// Its voters as of the last move that has ended. The first should lead.
     pub replicas: Vec<NodeId>,
+}
+
+/// The rule for the number of shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum ShardCount {
+    /// The shards stay those with which the cluster was created.
+    #[default]
+    AsCreated,
+    /// An operator has chosen it.
+    Pinned(u16),
+    /// It follows the nodes and their cores.
+    Automatic,
+}
+
+/// The shards that come and go.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Sharding {
+    /// The rule for their number.
+    pub count: ShardCount,
+    /// The highest number that a shard has ever had; 0 while the rule is [`ShardCount::AsCreated`].
+    pub last: u32,
+    /// New shards that are not in the ring yet.
+    pub coming: BTreeSet<ShardId>,
+    /// Shards that have left the ring for good.
+    pub going: BTreeSet<ShardId>,
 }
 
 /// The address of a node as the node itself knows it. Others may reach it by a name or through a mapping.
@@ -239,6 +264,8 @@ pub enum JobKind {
     Repair,
     /// Replicas are spread evenly.
     Balance,
+    /// The shards become as many as wanted, and each gets its slots.
+    Reshard,
 }
 
 impl JobKind {
@@ -251,6 +278,7 @@ impl JobKind {
             Self::Drain(_) => "drain",
             Self::Repair => "repair",
             Self::Balance => "balance",
+            Self::Reshard => "shards",
         }
     }
 

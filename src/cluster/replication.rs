@@ -72,11 +72,11 @@ impl ClusterNode {
     pub async fn count_copies(&self, marks: &mut Marks, on_disk: bool, timeout: Duration) -> (usize, usize) {
         let answers = self.replicas_of_all(on_disk.then_some(Request::Sync), timeout).await;
         let Some(state) = self.state() else { return (0, 0) };
-        let counts = state.shards.keys().map(|shard| {
+        let counts = state.shards_in_use().map(|shard| {
             let replicas = || answers.iter().filter_map(|replicas| replicas.get(&shard.0)).filter(|it| it.is_sound());
             let Some(leader) = replicas().find(|replica| replica.leads) else { return (0, 0) };
             // Raft may report an entry as applied only after its clients were answered; it is in the log before.
-            let mark = leader.last_log.min(*marks.entry(*shard).or_insert(leader.last_log));
+            let mark = leader.last_log.min(*marks.entry(shard).or_insert(leader.last_log));
             let followers = replicas().filter(|replica| !replica.leads && replica.applied >= mark).count();
             (usize::from(leader.applied >= mark), followers)
         });

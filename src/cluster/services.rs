@@ -40,5 +40,9 @@ pub(super) const USERS: u8 = SERVICE_FIRST_FREE + 13;
 pub(super) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;
 /// Hold for an import, or sync your log; see `replication`.
 pub(super) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;
+/// How many cores have you? See `census`.
+pub(super) const CORES: u8 = SERVICE_FIRST_FREE + 29;
+/// Retire these shards, and say which shards yours wait for; see `census`.
+pub(super) const RETIRE: u8 = SERVICE_FIRST_FREE + 30;
 /// Answer when you have the newest metadata; see `catch_up`.
 pub(super) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;

@@ -89,6 +89,7 @@ impl ClusterNode {
         addresses::serve(self);
         membership::serve(self);
         reports::serve(self);
+        super::census::serve(self);
         clocks::follow(self);
         observer::serve(self);
         self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));

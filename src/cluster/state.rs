@@ -16,6 +16,7 @@
 //! | `cluster/paused` | nothing: no moves begin |
 //! | `cluster/replicas` | the replication factor; without it, the most replicas that a shard has |
 //! | `cluster/ring` | the ring, see `ring` |
+//! | `cluster/sharding` | the [`Sharding`], once the number of shards may change |
 //! | `details/NNNN` | a node's [`NodeDetails`]; NNNN as for `node` |
 //! | `founded/NNNN` | nothing: the shard has had a leader; NNNN as for `shard` |
 //! | `job/NNNN` | a [`Job`]; NNNN is its number in 16 hexadecimal digits |
@@ -36,10 +37,12 @@ use super::keyspace_records;
 use super::owners::{Claims, Owners};
 use super::plan::{NodeView, ShardView, View, plan_leaders, plan_moves};
 use super::records::{
-    Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, ShardRecord,
+    Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, ShardCount,
+    ShardRecord, Sharding,
 };
 use super::ring::Ring;
 use crate::level::Level;
+use crate::limits::SHARDS_MAX;
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
 
@@ -56,6 +59,7 @@ const LEVEL: &str = "cluster/level";
 const PAUSED: &str = "cluster/paused";
 const REPLICAS: &str = "cluster/replicas";
 const RING: &str = "cluster/ring";
+const SHARDING: &str = "cluster/sharding";
 const DETAILS: &str = "details/";
 const FOUNDED: &str = "founded/";
 const JOB: &str = "job/";
@@ -92,6 +96,8 @@ pub struct ClusterState {
     pub import: Option<ImportRecord>,
     /// All shards.
     pub shards: BTreeMap<ShardId, ShardRecord>,
+    /// The rule for their number, and those that come and go.
+    pub sharding: Sharding,
     /// Shards that have had a leader. Their data are with their replicas: one that is empty has lost what it had, and
     /// founds no group again.
     pub founded: BTreeSet<ShardId>,
@@ -143,6 +149,7 @@ impl ClusterState {
         state.founded = prefixed(map, FOUNDED).map(|(name, _)| read_key(name, FOUNDED)).collect::<io::Result<_>>()?;
         state.removed = prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<_>>()?;
         state.import = map.get(IMPORT).map(|value| crate::codec::decode(value)).transpose()?;
+        state.sharding = map.get(SHARDING).map(|value| crate::codec::decode(value)).transpose()?.unwrap_or_default();
         state.is_paused = map.contains_key(PAUSED);
         state.replication_factor = match map.get(REPLICAS) {
             Some(value) => crate::codec::decode(value)?,
@@ -186,6 +193,10 @@ impl ClusterState {
                 changes.push((FIRST_RING.to_owned(), Some(before.first_ring.encode())));
             }
         }
+        changes.extend(before.founded.difference(&self.founded).map(|shard| (founded_name(*shard), None)));
+        if self.sharding != before.sharding {
+            changes.push((SHARDING.to_owned(), Some(crate::codec::encode(&self.sharding)?)));
+        }
         if self.is_paused != before.is_paused {
             changes.push((PAUSED.to_owned(), self.is_paused.then(Vec::new)));
         }
@@ -212,6 +223,44 @@ impl ClusterState {
     pub fn held_by(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
         let kept = self.shards.iter().filter(move |(_, record)| record.replicas.contains(&node)).map(|(id, _)| *id);
         kept.chain(self.moves.iter().filter(move |(_, record)| record.planned.to == Some(node)).map(|(id, _)| *id))
+    }
+
+    /// The shards that may own slots: all but the new ones that are not in the ring yet.
+    pub fn shards_in_use(&self) -> impl Iterator<Item = ShardId> {
+        self.shards.keys().copied().filter(|id| !self.sharding.coming.contains(id))
+    }
+
+    /// The number of shards that are not being retired.
+    pub fn staying_shards(&self) -> usize {
+        self.shards.len() - self.sharding.going.len()
+    }
+
+    /// Whether a shard is gone for good. Old metadata may fail to say so, but never say so wrongly.
+    pub fn is_retired(&self, shard: ShardId) -> bool {
+        (1..=self.sharding.last).contains(&shard.0) && !self.shards.contains_key(&shard)
+    }
+
+    /// Sets the rule for the number of shards.
+    pub fn set_shard_count(&mut self, count: ShardCount) {
+        self.sharding.count = count;
+        self.sharding.last = self.shards.keys().map(|id| id.0).fold(self.sharding.last, u32::max);
+    }
+
+    /// The running job that changes the number of shards.
+    pub fn resharding_job(&self) -> Option<u64> {
+        self.running_job(None, |kind| kind == JobKind::Reshard)
+    }
+
+    /// Whether the number of shards is changing. Nothing else changes the ring meanwhile.
+    pub fn is_resharding(&self) -> bool {
+        self.resharding_job().is_some()
+    }
+
+    /// Whether a running job of some kind ends only with the resharding that is under way.
+    pub fn waits_for_resharding(&self, kind: JobKind) -> bool {
+        let follows_nodes = self.sharding.count == ShardCount::Automatic;
+        self.is_resharding()
+            && (kind == JobKind::Reshard || (follows_nodes && matches!(kind, JobKind::AddNode | JobKind::RemoveNode)))
     }
 
     /// The jobs that run, with their numbers.
@@ -258,6 +307,7 @@ impl ClusterState {
                     .to_owned(),
                 is_lost: details.is_lost,
                 takes_replicas: is_there && is_sound && job.is_none() && !details.is_cordoned,
+                is_full: false,
                 may_lead: self.may_lead(*id),
                 evacuated: leaving.or(details.is_lost.then_some(Reason::Lost)),
                 successor: if let Some(JobKind::Replace(new)) = job { Some(new) } else { None },
@@ -418,9 +468,6 @@ pub enum LayoutError {
     BadShards,
 }
 
-/// Shards that a cluster can be created with.
-pub const SHARDS_MAX: usize = 1024;
-
 /// Lays out a new cluster: `shards` shards over the nodes in their order, each with `replicas` replicas
 /// on different nodes, as far as there are nodes. Leaders and replicas are spread evenly: shard i begins at node i, and
 /// its other replicas follow at a distance that changes from round to round, so that the load of a
@@ -478,7 +525,7 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
 }
 
 /// A shard's name: 40 hexadecimal digits that depend on the cluster and the number only.
-fn shard_hex(cluster: u128, shard: ShardId) -> String {
+pub(super) fn shard_hex(cluster: u128, shard: ShardId) -> String {
     let digits = |salt: u8| {
         let bytes: Vec<u8> = cluster.to_le_bytes().into_iter().chain(shard.0.to_le_bytes()).chain([salt]).collect();
         twox_hash::XxHash3_64::oneshot(&bytes)

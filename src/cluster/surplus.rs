@@ -1,7 +1,7 @@
 //! Deletes the replicas that this node is not to keep any more.
 //!
-//! The metadata alone never make a node delete: its copy of them may be old. The node asks the shard's leader, and deletes
-//! only after an explicit no.
+//! A node's copy of the metadata may be old, and a replica that has moved away may have come back. So the node asks the shard's
+//! leader, and deletes only after an explicit no. A retired shard has no leader, and needs none: it never comes back.
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +29,9 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
 }
 
 async fn may_go(node: &ClusterNode, id: ShardId) -> bool {
-    membership::ask_leader(node, id).await.is_some_and(|membership| !membership.is_needed) && !node.is_ending()
+    let is_surplus = node.state().is_some_and(|state| state.is_retired(id))
+        || membership::ask_leader(node, id).await.is_some_and(|membership| !membership.is_needed);
+    is_surplus && !node.is_ending()
 }
 
 async fn delete(node: Arc<ClusterNode>, id: ShardId) {
@@ -48,7 +50,7 @@ async fn delete(node: Arc<ClusterNode>, id: ShardId) {
     }
     match rebuild::remove_replica(&node.log, id, &node.factory.dir_of(id)).await {
         Ok(()) => {
-            tracing::info!(shard = id.0, "this node has deleted a replica that has moved to another");
+            tracing::info!(shard = id.0, "this node has deleted a replica that has moved to another or is retired");
             node.closed.forget(id);
         }
         Err(error) => {

@@ -48,7 +48,9 @@ impl Survey {
     pub(super) fn view(&self, state: &ClusterState) -> View {
         let mut view = state.view();
         for (id, node) in &mut view.nodes {
-            node.takes_replicas &= !self.reports.nodes.get(id).is_some_and(|it| it.is_over_memory || it.is_disk_full);
+            let lacks_room = self.reports.nodes.get(id).is_some_and(|it| it.is_over_memory || it.is_disk_full);
+            node.is_full = node.takes_replicas && lacks_room;
+            node.takes_replicas &= !lacks_room;
         }
         for (id, shard) in &mut view.shards {
             let voters = &state.shards[id].replicas;
@@ -58,6 +60,11 @@ impl Survey {
             shard.healthy = voters.iter().filter(|node| self.reports.is_healthy(*id, **node)).count();
             shard.bytes = self.reports.bytes(*id);
         }
+        // The replicas of a shard that is about to go are copied only to repair it.
+        view.shards.retain(|id, shard| {
+            let has_failed = |node: &NodeId| state.details(*node).is_lost || shard.broken.contains(node);
+            !state.sharding.going.contains(id) || shard.replicas.iter().any(has_failed)
+        });
         view
     }
 }

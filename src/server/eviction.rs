@@ -34,7 +34,7 @@ impl Server {
         };
         let small = |setting| u32::try_from(settings.unsigned(setting)).unwrap_or(u32::MAX);
         track_accesses(tracking, small(Setting::LfuLogFactor), small(Setting::LfuDecayTime));
-        self.router().shards().for_each(|shard| shard.report_memory());
+        self.replicas().iter().for_each(|shard| shard.report_memory());
 
         let max_bytes = match settings.int(Setting::MaxmemoryClients) {
             percent @ ..0 => settings.unsigned(Setting::Maxmemory).saturating_mul(percent.unsigned_abs()).div_ceil(100),
@@ -47,12 +47,12 @@ impl Server {
 
     /// Gives each shard its part of the memory for logs. Replicas come and go, so the housekeeper calls this.
     pub(super) fn limit_memory_logs(&self) {
-        let router = self.router();
+        let replicas = self.replicas();
         let share_bytes = match self.limits.memory_max_bytes.load(Relaxed) {
             0 => u64::MAX,
-            max_bytes => max_bytes / MEMORY_LOG_DIVISOR / router.shards().count().max(1) as u64,
+            max_bytes => max_bytes / MEMORY_LOG_DIVISOR / replicas.len().max(1) as u64,
         };
-        for shard in router.shards() {
+        for shard in replicas {
             shard.limit_memory_log(share_bytes.clamp(MEMORY_LOG_MIN_BYTES, MEMORY_LOG_MAX_BYTES));
         }
     }

@@ -104,7 +104,7 @@ fn write_process(page: &mut Exposition, server: &Server) {
 
 fn write_log(page: &mut Exposition, server: &Server) {
     let log = server.log.stats();
-    let is_full = server.log.is_stalled().is_some() || server.router().shards().any(|shard| shard.is_full());
+    let is_full = server.log.is_stalled().is_some() || server.replicas().iter().any(|shard| shard.is_full());
     page.single("disk_full", "1 while the log or an engine waits for room.", u8::from(is_full));
     page.single("log_bytes", "The size of the write-ahead log.", log.bytes);
     page.single("log_fsyncs_total", "Syncs of the log.", log.fsyncs);
@@ -115,8 +115,9 @@ fn write_shards(page: &mut Exposition, server: &Server) {
     let router = server.router();
     let leaderless = router.targets().iter().filter(|target| !reaches_leader(server, target)).count();
     page.single("shards_without_leader", "Shards whose leader this node does not reach.", leaderless);
+    let replicas = server.replicas();
     let mut by_shard = |name, help, value: &dyn Fn(&Shard) -> u64| {
-        page.labelled(name, help, "shard", router.shards().map(|shard| (shard.id().0, value(shard))));
+        page.labelled(name, help, "shard", replicas.iter().map(|shard| (shard.id().0, value(shard))));
     };
     let keys = |shard: &Shard| server.databases().map(|db| shard.replica_keys_about(db).0).sum();
     by_shard("shard_keys", "Keys of this node's replica.", &keys);

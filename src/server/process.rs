@@ -293,7 +293,7 @@ impl Server {
         let _last = self.pause.telling.lock();
         let for_last_file = self.pause.for_last_file.load(Ordering::Relaxed);
         let until_ms = if for_last_file { i64::MAX } else { self.pause.until_ms.load(Ordering::Relaxed) };
-        self.router().shards().for_each(|shard| shard.pause_expiry(UnixMs(until_ms)));
+        self.replicas().iter().for_each(|shard| shard.pause_expiry(UnixMs(until_ms)));
     }
 
     /// The pause that a client has ordered, if it is in force: its mode and its end in ms since the Unix epoch.

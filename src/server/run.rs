@@ -340,7 +340,7 @@ async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
         interval.tick().await;
         server.log.set_tail_bytes(own_log_bytes(&server));
         let now = newest(&server);
-        let sends_copies = server.router().shards().any(|shard| shard.sends_copies());
+        let sends_copies = server.replicas().iter().any(|shard| shard.sends_copies());
         if now == seen && !sends_copies {
             continue;
         }
@@ -352,12 +352,12 @@ async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
             tracing::warn!(%error, "snapshot of the metadata failed");
         }
         seen = now;
-        for shard in server.router().shards() {
+        for shard in server.replicas() {
             // A shard that has stopped says so elsewhere.
             drop(shard.trim_log().await);
         }
         // While the log is held for one shard, it does not get shorter by snapshots of others.
-        if !server.router().shards().any(|shard| shard.holds_log())
+        if !server.replicas().iter().any(|shard| shard.holds_log())
             && let Some(shard) = straggler(&server)
             && let Err(error) = shard.snapshot().await
         {
@@ -375,17 +375,16 @@ fn own_log_bytes(server: &Server) -> u64 {
 /// The shard that has gone longest without a snapshot, when the log has grown to more than what the shards may
 /// keep of it for themselves, and in a cluster for replicas that are a little behind.
 fn straggler(server: &Server) -> Option<Arc<Shard>> {
-    let router = server.router();
+    let replicas = server.replicas();
     let tails = if server.cluster.is_some() { 2 } else { 1 };
     let bound = tails * own_log_bytes(server) + 2 * server.log.stats().current_bytes;
-    if router.len() == 1 || server.log.stats().bytes <= bound {
+    if replicas.len() == 1 || server.log.stats().bytes <= bound {
         return None;
     }
-    router
-        .shards()
+    replicas
+        .into_iter()
         .filter(|shard| !shard.snapshot_running() && shard.status().snapshot_index < shard.status().applied)
         .min_by_key(|shard| shard.stats.snapshot_last())
-        .map(Arc::clone)
 }
 
 /// Waits until the process cannot do its work any more, and says why. Its supervisor should start it again.

@@ -9,6 +9,7 @@
 //! | `paths` | which chain of shifts evens two nodes out |
 //! | `replicas` | which replicas move where |
 //! | `leaders` | which replica of each shard should lead |
+//! | `shards` | how many shards there should be, where new ones go, and which are retired |
 //! | `voters` | which nodes vote in the metadata group |
 //! | `members` | which step brings one raft group closer to its wanted voters |
 
@@ -16,6 +17,7 @@ mod leaders;
 mod members;
 mod paths;
 mod replicas;
+mod shards;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -24,5 +26,6 @@ mod voters;
 pub use leaders::plan_leaders;
 pub use members::{Step, next_step};
 pub use replicas::plan_moves;
+pub use shards::{Capacity, choose_retiring, ideal_shards, place_shards, wanted_shards};
 pub use view::{NodeView, ShardView, View};
 pub use voters::{METADATA_VOTERS_MAX, plan_voters};

@@ -229,8 +229,13 @@ impl<'a> Layout<'a> {
 
     fn even_counts(&mut self) {
         let mut is_stuck = vec![false; self.nodes.len()];
+        let full: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.nodes[node].is_full).collect();
         loop {
-            let Some(from) = self.emptiest_first().rev().find(|&node| !is_stuck[node]) else { return };
+            let fullest_taker = self.emptiest_first().rev().find(|&node| !is_stuck[node]);
+            let givers = full.iter().copied().filter(|&node| !is_stuck[node]).chain(fullest_taker);
+            let Some(from) = givers.max_by_key(|&node| (self.held[node].len(), self.nodes[node].is_full)) else {
+                return;
+            };
             let is_emptier = |to: &usize| self.held[*to].len() + 2 <= self.held[from].len();
             let shift = self.emptiest_first().take_while(is_emptier).find_map(|to| self.best_shift(from, to));
             match shift {

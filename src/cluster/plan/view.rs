@@ -23,6 +23,8 @@ pub struct NodeView {
     pub zone: String,
     /// It may get replicas.
     pub takes_replicas: bool,
+    /// It lacks memory or disk. It takes no replicas, but gives some to nodes that have fewer.
+    pub is_full: bool,
     /// It may lead.
     pub may_lead: bool,
     /// The reason for which all its replicas have to go.

@@ -22,6 +22,7 @@
 //!
 //! A ring says who should own a slot. It moves no data and knows of no slot under way.
 
+mod dissolve;
 mod format;
 mod place;
 mod rebalance;

@@ -126,6 +126,7 @@ fn end_jobs(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
     for (number, mut job) in running.into_iter().filter(|(number, _)| !busy.contains(number)) {
         let report = job.node.and_then(|node| survey.reports.nodes.get(&node));
         let is_done = match (job.kind, job.node) {
+            (kind, _) if state.waits_for_resharding(kind) => false,
             (JobKind::AddNode, Some(node)) => {
                 let mut to_lead = state.shards.iter().filter(|(_, shard)| shard.replicas.first() == Some(&node));
                 survey.reports.replica(METADATA_GROUP, node).is_some_and(|replica| replica.applied > 0)

@@ -2,11 +2,15 @@
 
 use super::*;
 use crate::cluster::ask::ReplicaStatus;
+use crate::cluster::census::Census;
 use crate::cluster::orders::Order;
 use crate::cluster::records::NodeRecord;
 use crate::cluster::reports::{LedGroup, Report, Reports};
+use crate::cluster::resharding::reshard;
 use crate::cluster::state::{Changes, Map, founded_name, lay_out};
 use crate::types::ShardId;
+
+mod shards;
 
 const TIMEOUT_S: usize = 10;
 const DELAY_S: usize = 30;
@@ -21,6 +25,8 @@ struct Cluster {
     /// Only the coordinator gets no answer from the silent nodes.
     others_reach_all: bool,
     closed: BTreeSet<(ShardId, NodeId)>,
+    over_memory: BTreeSet<NodeId>,
+    census: Census,
 }
 
 fn node(index: u64) -> NodeId {
@@ -54,8 +60,9 @@ impl Cluster {
         let state = &self.state;
         let away = if self.others_reach_all { BTreeSet::new() } else { self.silent.clone() };
         let answering = state.nodes.keys().filter(|id| !self.silent.contains(id));
-        let mut nodes: BTreeMap<_, _> =
-            answering.map(|id| (*id, Report { away: away.clone(), ..Report::default() })).collect();
+        let report =
+            |id| Report { away: away.clone(), is_over_memory: self.over_memory.contains(id), ..Report::default() };
+        let mut nodes: BTreeMap<_, _> = answering.map(|id| (*id, report(id))).collect();
         let metadata =
             (METADATA_GROUP, plan_voters(&state.view(), &BTreeSet::new()), state.nodes.keys().copied().collect());
         let shards = state.shards.iter().map(|(id, shard)| (*id, shard.replicas.clone(), state.holders(*id)));
@@ -89,6 +96,7 @@ impl Cluster {
         };
         let mut next = self.state.clone();
         self.detector.observe(&mut next, &survey, elapsed_ms);
+        reshard(&mut next, &survey, &self.census);
         schedule(&mut next, &survey, &self.detector);
         for id in next.nodes.keys() {
             assert!(next.moves.values().filter(|record| record.planned.to == Some(*id)).count() <= NODE_MOVES_MAX);
@@ -183,6 +191,16 @@ fn a_broken_replica_moves_and_its_node_is_avoided() {
     assert!(cluster.state.jobs.is_empty());
     cluster.run(10);
     assert!(!cluster.state.holders(shard).contains(&node(1)) && cluster.held(1) == 8);
+}
+
+#[test]
+fn nodes_that_are_over_their_memory_give_replicas_to_a_new_one() {
+    let mut cluster = Cluster::new(3);
+    cluster.over_memory.extend([0, 1, 2].map(node));
+    cluster.order(&Order::Add(vec![record(3)]));
+    cluster.run(10);
+    assert_eq!([0, 1, 2, 3].map(|index| cluster.held(index)), [9; 4]);
+    cluster.assert_at_rest();
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::{plan_moves, plan_voters};
 use crate::cluster::progress::JobProgress;
-use crate::cluster::records::{JobKind, Move, NodeRecord, ShardRecord};
+use crate::cluster::records::{JobKind, Move, NodeRecord, ShardCount, ShardRecord};
 use crate::cluster::reports::Reports;
 use crate::cluster::state::ClusterState;
 use crate::cluster::survey::Survey;
@@ -52,7 +52,8 @@ impl Facts {
         voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
         let end = clock::instant() + HAND_OVER_MAX;
         while reports.nodes.len() == state.nodes.len() && clock::instant() < end {
-            if voters.keys().all(|group| reports.led(*group).is_some_and(|led| led.unheard.is_disjoint(&led.voters))) {
+            let mut in_use = voters.keys().filter(|group| !state.sharding.coming.contains(group));
+            if in_use.all(|group| reports.led(*group).is_some_and(|led| led.unheard.is_disjoint(&led.voters))) {
                 break;
             }
             tokio::time::sleep(LOOK_AGAIN).await;
@@ -63,13 +64,15 @@ impl Facts {
         }
         let survey = Survey::new(reports, &node.factory.settings);
         let plan = plan_moves(&survey.view(&state));
+        let mut slots = BTreeMap::new();
+        state.owners.iter().for_each(|(_, claim)| *slots.entry(claim.owner).or_default() += 1);
         Some(Self {
             routing: node.factory.settings.word(Setting::ClusterRouting).to_owned(),
             keyspaces,
             // The answers have made sure that there are connections.
             held_back_by: node.held_back_by(&state),
             jobs: JobProgress::all(&state, &survey, &plan),
-            slots: state.ring.shares().iter().map(|share| (share.shard, share.slots)).collect(),
+            slots: slots,
             voters,
             plan,
             survey,
@@ -79,6 +82,30 @@ impl Facts {
 
     pub(super) fn reports(&self) -> &Reports {
         &self.survey.reports
+    }
+
+    /// The voters by group, without the new shards: they have no data yet, and are not expected to have a leader.
+    fn groups_in_use(&self) -> impl Iterator<Item = (&ShardId, &BTreeSet<NodeId>)> {
+        self.voters.iter().filter(|(group, _)| !self.state.sharding.coming.contains(group))
+    }
+
+    /// The slots that the ring wants with another shard than their owner.
+    pub(super) fn slots_to_migrate(&self) -> usize {
+        self.state.owners.misplaced(&self.state.ring).len()
+    }
+
+    /// Whether the number of shards follows the nodes.
+    pub(super) fn has_automatic_shards(&self) -> bool {
+        self.state.sharding.count == ShardCount::Automatic
+    }
+
+    /// One word for a shard's place in the cluster.
+    pub(super) fn shard_state(&self, shard: ShardId) -> &'static str {
+        match &self.state.sharding {
+            sharding if sharding.coming.contains(&shard) => "new",
+            sharding if sharding.going.contains(&shard) => "retiring",
+            _ => "active",
+        }
     }
 
     fn healthy_voters(&self, group: ShardId) -> impl Iterator<Item = NodeId> {
@@ -94,7 +121,7 @@ impl Facts {
     pub(super) fn must_stay(&self) -> BTreeMap<NodeId, ShardId> {
         let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
         let mut needed = BTreeMap::new();
-        for (group, voters) in &self.voters {
+        for (group, voters) in self.groups_in_use() {
             for node in voters.iter().filter(|node| self.reports().has(**node)) {
                 let stays = |other: &NodeId| machine(*other) != machine(*node) && !self.is_drained(*other);
                 if self.healthy_voters(*group).filter(stays).count() * 2 <= voters.len() {
@@ -110,6 +137,7 @@ impl Facts {
         let (state, voters) = (&self.state, &self.voters[&METADATA_GROUP]);
         self.plan.is_empty()
             && state.moves.is_empty()
+            && self.slots_to_migrate() == 0
             && state.running_jobs().all(|(_, job)| job.kind.is_drain())
             && BTreeSet::from_iter(plan_voters(&state.view(), voters)) == *voters
     }
@@ -140,7 +168,7 @@ impl Facts {
     pub(super) fn problems(&self) -> Vec<String> {
         let (state, reports) = (&self.state, self.reports());
         let mut problems = Vec::new();
-        for group in self.voters.keys().filter(|group| reports.leader(**group).is_none()) {
+        for (group, _) in self.groups_in_use().filter(|(group, _)| reports.leader(**group).is_none()) {
             let (healthy, all) = (self.healthy_voters(*group).count(), self.voters[group].len());
             let remedy = if healthy * 2 > all { "they are electing one" } else { "start the nodes of the others" };
             problems.push(format!("{} has no leader: {healthy} of {all} voters are healthy; {remedy}", name(*group)));
@@ -157,7 +185,7 @@ impl Facts {
             }
         }
         let mut behind = BTreeMap::<NodeId, usize>::new();
-        for (group, voters) in &self.voters {
+        for (group, voters) in self.groups_in_use() {
             for node in voters.iter().filter(|node| reports.has(**node) && !reports.is_healthy(*group, **node)) {
                 let Some(since_ms) = state.details(*node).broken_since_ms.get(group) else {
                     *behind.entry(*node).or_default() += 1;
@@ -215,6 +243,9 @@ impl Facts {
         let (nodes, wanted) = (state.nodes.len(), state.replication_factor);
         if nodes < wanted {
             notes.push(format!("each shard has {nodes} of {wanted} replicas: 'kvorum cluster add-node' adds more"));
+        }
+        if let (slots @ 1.., false) = (self.slots_to_migrate(), state.is_resharding()) {
+            notes.push(format!("{slots} slots are still to migrate to other shards"));
         }
         let shares_a_zone = |shard: &&ShardRecord| {
             let mut seen = BTreeSet::new();

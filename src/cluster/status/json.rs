@@ -24,6 +24,8 @@ pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
             "in_force": state.level.0,
             "held_back_by": Value::from_iter(facts.held_back_by.iter().map(|(node, _)| name(facts, *node))),
         },
+        "automatic_shards": facts.has_automatic_shards(),
+        "slots_to_migrate": facts.slots_to_migrate(),
         "routing": facts.routing,
         "node": asked.name,
         "keyspaces": {
@@ -77,6 +79,7 @@ fn shard(facts: &Facts, id: ShardId) -> Value {
     json!({
         "shard": id.0,
         "id": facts.state.shards[&id].name,
+        "state": facts.shard_state(id),
         "slots": facts.slots.get(&id).unwrap_or(&0),
         "leader": reports.leader(id).and_then(|node| name(facts, node)),
         "term": leading.map_or(0, |replica| replica.term),

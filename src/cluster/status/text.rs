@@ -27,14 +27,15 @@ pub(super) fn status(facts: &Facts) -> String {
     let led = state.shards.keys().filter(|shard| reports.leader(**shard).is_some()).count();
     lines.push(format!(
         "\n{health}; {} of {} nodes answer, {led} of {} shards have a leader\n\
-         cluster {:032x}, epoch {}, feature level {}, routing {}\n",
+         cluster {:032x}, epoch {}, feature level {}, routing {}, shards {}\n",
         reports.nodes.len(),
         state.nodes.len(),
         state.shards.len(),
         state.id.unwrap_or(0),
         state.epoch,
         state.level,
-        facts.routing
+        facts.routing,
+        if facts.has_automatic_shards() { "automatic" } else { "pinned" }
     ));
     let mut nodes: Vec<_> = state.nodes.iter().collect();
     nodes.sort_by_key(|(_, record)| (&record.host, record.port));
@@ -108,7 +109,10 @@ fn shard_row(facts: &Facts, shard: ShardId) -> [String; 6] {
         format!("{} {how}", state.address(node))
     };
     [
-        shard.0.to_string(),
+        match facts.shard_state(shard) {
+            "active" => shard.0.to_string(),
+            word => format!("{} ({word})", shard.0),
+        },
         facts.slots.get(&shard).unwrap_or(&0).to_string(),
         leading.map_or(0, |replica| replica.term).to_string(),
         leading.map_or(0, |replica| replica.keys).to_string(),

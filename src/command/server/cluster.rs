@@ -161,6 +161,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             ),
             change("REPLICATE", "3.0.0", "Refuses: the cluster places replicas itself.", &[Arg::string("node-id")]),
             change("RESET", "3.0.0", "Refuses: a node stays in its cluster.", &[]),
+            change(
+                "RESHARD",
+                "7.0.0",
+                "Pins the number of shards, or lets it follow the nodes.",
+                &[DRY_RUN, Arg::one_of("shards", &[Arg::integer("count"), Arg::word("auto", "AUTO")])],
+            ),
             change("RESUME", "7.0.0", "Lets moves of replicas begin again.", &[]),
             change("SAVECONFIG", "3.0.0", "Does nothing: the metadata are on disk before they are in force.", &[]),
             change("SET-CONFIG-EPOCH", "3.0.0", "Refuses: the metadata group counts epochs.", &[Arg::integer("epoch")]),

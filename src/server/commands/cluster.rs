@@ -108,7 +108,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         }
         "GETKEYSINSLOT" => keys_of_slot(call),
         "CREATE" => cluster_orders::create(call, node),
-        "ADD-NODE" | "REMOVE-NODE" | "REPLACE-NODE" | "DRAIN" | "CANCEL" | "PAUSE" | "RESUME" => {
+        "ADD-NODE" | "REMOVE-NODE" | "REPLACE-NODE" | "DRAIN" | "RESHARD" | "CANCEL" | "PAUSE" | "RESUME" => {
             cluster_orders::order(call, node)
         }
         "DESCRIBE" => describe(call, &node),
@@ -291,7 +291,8 @@ fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
         let slots = |(first, last, _): &(u16, u16, ShardId)| u32::from(last - first) + 1;
         let assigned: u32 = ranges.iter().map(slots).sum();
         let led: u32 = ranges.iter().filter(|(_, _, shard)| view.leaders.contains_key(shard)).map(slots).sum();
-        (assigned, led, view.state.nodes.len(), view.state.shards.len(), view.state.epoch)
+        let owning: BTreeSet<ShardId> = ranges.iter().map(|(.., shard)| *shard).collect();
+        (assigned, led, view.state.nodes.len(), owning.len(), view.state.epoch)
     });
     let state = if assigned == u32::from(SLOT_COUNT) && led == assigned { "ok" } else { "fail" };
     let peers = node.bus.peers();
@@ -385,8 +386,10 @@ fn shards(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     };
     let ranges = view.ranges(|shard| shard);
     let mut reply = call.reply();
-    reply.array(view.state.shards.len());
-    for shard in view.state.shards.keys() {
+    // The leader of a shard without slots is not in the table of routes, and no client has anything to ask of it.
+    let owning: BTreeSet<ShardId> = ranges.iter().map(|(.., shard)| *shard).collect();
+    reply.array(owning.len());
+    for shard in &owning {
         let mine: Vec<_> = ranges.iter().filter(|(_, _, owner)| owner == shard).collect();
         reply.map(2);
         reply.bulk(b"slots");

@@ -6,7 +6,7 @@ use super::call::{Call, Executed, late_error, late_ok};
 use crate::cluster::join::Plan;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::orders::Order;
-use crate::cluster::records::NodeRecord;
+use crate::cluster::records::{NodeRecord, ShardCount};
 use crate::cluster::status;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
@@ -40,10 +40,15 @@ fn records(args: &[&[u8]]) -> Result<Vec<NodeRecord>, CommandError> {
     }
 }
 
-/// `CLUSTER CREATE shards replicas name host port bus-port …`
+/// `count` or `AUTO`
+fn shard_count<T: TryFrom<i64>>(arg: &[u8]) -> Result<Option<T>, CommandError> {
+    (!arg.eq_ignore_ascii_case(b"AUTO")).then(|| number(arg)).transpose()
+}
+
+/// `CLUSTER CREATE shards|AUTO replicas name host port bus-port …`
 pub(super) fn create(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     let [_, _, shards, replicas, nodes @ ..] = call.args else { return Err(SYNTAX) };
-    let plan = Plan { nodes: records(nodes)?, shards: number(shards)?, replicas: number(replicas)? };
+    let plan = Plan { nodes: records(nodes)?, shards: shard_count(shards)?, replicas: number(replicas)? };
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
         match node.create(plan).await {
@@ -77,6 +82,7 @@ pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         }
         ("REPLACE-NODE", [old, new @ ..]) => Order::Replace(text(old), record(new.try_into().map_err(|_| SYNTAX)?)?),
         ("DRAIN", [name]) => Order::Drain(text(name)),
+        ("RESHARD", [count]) => Order::Reshard(shard_count(count)?.map_or(ShardCount::Automatic, ShardCount::Pinned)),
         ("CANCEL", [job]) => Order::Cancel(number(job)?),
         ("PAUSE", []) => Order::Pause,
         ("RESUME", []) => Order::Resume,

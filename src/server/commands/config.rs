@@ -130,7 +130,8 @@ fn set(call: &mut Call<'_>) -> Executed {
         for setting in replicated {
             let (name, value) = (setting.spec().name, server.settings.get(setting));
             let router = server.router();
-            for target in router.targets() {
+            let others = server.shards_without_slots(&router);
+            for target in router.targets().iter().chain(&others) {
                 let question =
                     ask::Question::Setting { shard: target.id().0, name: name.to_owned(), value: value.clone() };
                 if server.ask_leader(target, &question).await.is_err() {
@@ -241,7 +242,7 @@ impl Server {
         traffic.configure(self.cluster.is_some() && settings.bool(Setting::ClusterSlotStatsEnabled));
         self.counters.set_latency_tracking(settings.bool(Setting::LatencyTracking));
         let entries = snapshot_log_entries(settings);
-        for shard in self.router().shards() {
+        for shard in self.replicas() {
             shard.set_shared(self.shared());
             shard.set_snapshot_limits(settings.unsigned(Setting::SnapshotLogBytes), entries);
         }

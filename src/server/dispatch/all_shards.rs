@@ -14,7 +14,7 @@ use crate::raft::SnapshotError;
 use crate::server::Server;
 use crate::shard::Shard;
 use crate::storage::EngineKind;
-use crate::types::{Db, NodeId};
+use crate::types::{Db, NodeId, ShardId};
 
 /// How often a snapshot under way is looked after by who waits to take the next.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
@@ -50,6 +50,24 @@ impl Server {
     /// The shards as they are now.
     pub fn router(&self) -> Arc<Router> {
         Arc::clone(&self.router.read())
+    }
+
+    /// The open replicas of this process. The table of routes lacks those of shards without slots.
+    pub fn replicas(&self) -> Vec<Arc<Shard>> {
+        match self.cluster.as_ref() {
+            Some(node) => node.shards.read().values().cloned().collect(),
+            None => self.router().shards().cloned().collect(),
+        }
+    }
+
+    /// The shards that are not in a table of routes, and may get slots.
+    pub(in crate::server) fn shards_without_slots(&self, router: &Router) -> Vec<Target> {
+        let Some((node, state)) = self.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else {
+            return Vec::new();
+        };
+        let is_routed = |id: &ShardId| router.targets().iter().any(|target| target.id() == *id);
+        let others = state.shards.keys().filter(|id| !is_routed(id) && !state.sharding.going.contains(id));
+        others.map(|id| node.target(&state, *id)).collect()
     }
 
     /// Puts another table of shards in force. Requests under way keep the one they began with, except those that block.
@@ -185,7 +203,7 @@ impl Server {
 
     /// Adds up something over all shards.
     pub fn sum(&self, of: impl Fn(&Shard) -> u64) -> u64 {
-        self.router().shards().map(|shard| of(shard)).sum()
+        self.replicas().iter().map(|shard| of(shard)).sum()
     }
 
     /// Log entries that all shards have applied together; grows with every write.
@@ -200,7 +218,7 @@ impl Server {
 
     /// Whether a snapshot of any shard is being taken.
     pub fn snapshot_running(&self) -> bool {
-        self.is_saving() || self.is_rewriting() || self.router().shards().any(|shard| shard.snapshot_running())
+        self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshot_running())
     }
 
     /// Takes a snapshot of every shard, one after the other.
@@ -231,7 +249,7 @@ impl Server {
     }
 
     pub(in crate::server) async fn snapshot_shards(&self) -> Result<(), SnapshotError> {
-        for shard in self.router().shards() {
+        for shard in self.replicas() {
             // The shard may have begun one by itself, which need not hold what was written since.
             loop {
                 match shard.snapshot().await {
@@ -262,12 +280,8 @@ impl Server {
 
     /// Ends all shards at the same time.
     pub async fn shut_down_shards(&self) {
-        let shards: Vec<Arc<Shard>> = match &self.cluster {
-            Some(node) => node.shards.read().values().cloned().collect(),
-            None => self.router().shards().cloned().collect(),
-        };
         let ends: Vec<_> =
-            shards.into_iter().map(|shard| tokio::spawn(async move { shard.shutdown().await })).collect();
+            self.replicas().into_iter().map(|shard| tokio::spawn(async move { shard.shutdown().await })).collect();
         for end in ends {
             if let Err(error) = end.await {
                 tracing::error!(%error, "a shard did not end");

@@ -124,9 +124,9 @@ pub(super) fn shards(out: &mut Writer, server: &Server) {
     out.title("Shards");
     let router = server.router();
     out.field("shards", router.len());
-    for (position, target) in router.targets().iter().enumerate() {
-        let Some(shard) = target.local() else { continue };
-        let (_, slots) = router.extent(position);
+    for shard in server.replicas() {
+        let position = router.targets().iter().position(|target| target.id() == shard.id());
+        let slots = position.map_or(0, |position| router.extent(position).1);
         let keys: u64 = server.databases().map(|db| shard.replica_keys_about(db).0).sum();
         let bytes = shard
             .replica_unless_busy()
