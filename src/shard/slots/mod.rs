@@ -1,6 +1,8 @@
 //! A shard's part in the migration of slots. `docs/internals/migration.md` tells the whole.
 
 mod holdings;
+#[cfg(test)]
+mod model;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
