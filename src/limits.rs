@@ -13,6 +13,8 @@ pub const MULTIBULK_MAX_ARGS: i64 = i32::MAX as i64;
 pub const DATABASES_DEFAULT: u16 = 16;
 /// Databases that there can be.
 pub const DATABASES_MAX: u16 = 16384;
+/// Length from which a chunk of a row engine's slots takes no further row.
+pub const SLOT_CHUNK_BYTES: usize = 256 << 10;
 /// Default of `proto-max-bulk-len`: longest argument in bytes.
 pub const BULK_MAX_BYTES_DEFAULT: i64 = 512 * 1024 * 1024;
 /// Highest `proto-max-bulk-len`. LMDB and RocksDB take rows of less than 4 GiB, and a row is more than its string.

@@ -210,6 +210,10 @@ impl Shard {
         now: UnixMs,
         events: EventFilter,
     ) -> StorageResult<()> {
+        // The slot may have been given away since the offer.
+        if !store.owns(at.slot) {
+            return Ok(());
+        }
         let engine = store.hash_engine_mut();
         let Some(meta) = engine.meta(at, UnixMs(i64::MIN))? else { return Ok(()) };
         if only_volatile && meta.expires_at.is_none() {

@@ -20,7 +20,7 @@ const STEP_KEYS: usize = 256;
 /// Called with the database, the key, its expiry and its value.
 pub type VisitValue<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, &Object) -> io::Result<()> + 'v;
 
-/// All values of a shard as of one moment.
+/// All values of a shard as of one moment, without those of hidden slots.
 pub struct ShardImage {
     shard: Arc<Shard>,
     hash: HashSnapshot,
@@ -49,7 +49,7 @@ impl Shard {
             shard: Arc::clone(self),
             rows: store.pin_rows()?,
             encoding: store.encoding().clone(),
-            hash: store.hash_engine_mut().begin_snapshot(),
+            hash: store.hash_engine_mut().begin_visible_snapshot(),
             databases,
             now: UnixMs(self.applied_now.load(Ordering::Relaxed)),
         })

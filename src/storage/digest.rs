@@ -19,7 +19,7 @@ use twox_hash::XxHash3_64;
 
 use super::store::Store;
 use super::{Address, Engine, Object, StorageError, StorageResult};
-use crate::types::{Db, UnixMs};
+use crate::types::{Db, SlotSet, UnixMs};
 
 /// 160 bits, as many as Redis's digests have.
 pub type Digest = [u8; 20];
@@ -148,26 +148,33 @@ pub fn digest_value(object: &Object, expires_at: Option<UnixMs>) -> Digest {
 pub fn digest_engine(engine: &dyn Engine, db: Db, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     let mut failure: Option<StorageError> = None;
-    let mut bytes = Vec::new();
-    engine.for_each_key(db, b"", now, &mut |key, _| match engine.object(Address::new(db, key), now) {
-        Ok(Some((object, expires_at))) => {
-            bytes.clear();
-            bytes.extend_from_slice(&db.0.to_le_bytes());
-            bytes.extend_from_slice(key);
-            bytes.extend_from_slice(&digest_value(&object, expires_at));
-            fold(&mut all, &mix(Domain::Key, &bytes));
-            true
-        }
-        Ok(None) => true,
-        Err(error) => {
-            failure = Some(error);
-            false
-        }
+    engine.for_each_key(db, b"", now, &mut |key, _| {
+        failure = fold_key(&mut all, engine, Address::new(db, key), now).err();
+        failure.is_none()
     })?;
     failure.map_or(Ok(all), Err)
 }
 
-/// The digest of all keys of a shard that are live at `now` (`DEBUG DIGEST`); zero when there are
+/// Adds a key to a digest, if it is live.
+fn fold_key(all: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
+    if let Some((object, expires_at)) = engine.object(at, now)? {
+        let bytes = [&at.db.0.to_le_bytes(), at.key, &digest_value(&object, expires_at)].concat();
+        fold(all, &mix(Domain::Key, &bytes));
+    }
+    Ok(())
+}
+
+/// The digest of the keys of some slots that are live at `now`, hidden or not; zero when there are none.
+///
+/// # Errors
+/// When an engine cannot be read, and when a value is half loaded.
+pub fn digest_slots(store: &Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Digest> {
+    let mut all = Digest::default();
+    store.for_each_key_in(slots, &mut |engine, at| fold_key(&mut all, engine, at, now))?;
+    Ok(all)
+}
+
+/// The digest of all visible keys of a shard that are live at `now` (`DEBUG DIGEST`); zero when there are
 /// none.
 ///
 /// # Errors

@@ -10,6 +10,7 @@
 //!   as arguments, so that all replicas compute the same state.
 //! - A read treats a key as absent from the millisecond after its expiry on (`now > expires_at`),
 //!   before the sweep has removed it. A write that meets such a key removes it first.
+//! - A key of a *hidden* slot can be reached by its name only. Counts, walks, sweeps and eviction pass over it.
 //! - Empty collections do not exist: removing the last element removes the key.
 //!
 //! This module does not know commands, replies, raft or the network.
@@ -22,6 +23,7 @@ mod engines;
 pub mod error;
 pub mod field_expiry;
 pub mod hash;
+mod hidden;
 pub mod keyed_hash;
 mod kind;
 pub mod lists;
@@ -48,7 +50,7 @@ pub use object::Object;
 pub use placement::{KeyspaceLists, Placement};
 pub use rules::{EngineKind, KeyspaceRule, KeyspaceRules};
 pub use settings::EncodingSettings;
-pub use value::{Expiry, KeyMeta, Kind, ScanCursor, StringValue, SyncJob};
+pub use value::{Expiry, KeyMeta, Kind, ScanCursor, SlotUsage, StringValue, SyncJob};
 pub use zsets::{ScoreRule, ZaddOutcome, ZsetEdge};
 
 use crate::types::rng::Rng;
@@ -116,6 +118,10 @@ pub trait Engine:
     fn object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<(Object, Option<UnixMs>)>>;
     /// Earliest expiry of all keys, if any key has one.
     fn next_expiry(&self) -> Option<UnixMs>;
+    /// Whether a key or a field has an expiry before `now`.
+    fn has_due(&self, now: UnixMs) -> bool {
+        [self.next_expiry(), self.next_field_expiry()].into_iter().flatten().any(|at| at < now)
+    }
     /// Bytes the engine's data takes in memory and on disk, for INFO and KEYSPACE INFO.
     fn usage(&self) -> value::EngineUsage;
 
@@ -133,7 +139,7 @@ pub trait Engine:
     /// Removes up to `limit` keys whose expiry is before `now`, oldest first, and reports each.
     /// Deterministic. Returns how many were removed.
     fn expire_due(&mut self, now: UnixMs, limit: usize, removed: &mut dyn FnMut(Db, &[u8])) -> StorageResult<usize>;
-    /// Empties a database.
+    /// Empties a database, its hidden slots included.
     fn flush_db(&mut self, db: Db) -> StorageResult<()>;
     /// Exchanges the contents of two databases.
     fn swap_db(&mut self, a: Db, b: Db) -> StorageResult<()>;

@@ -2,6 +2,7 @@
 
 mod placing;
 mod portion;
+mod slot_image;
 mod slots;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use crate::types::{Db, UnixMs};
 
 pub use placing::Transfer;
 pub use portion::{Moving, Portion};
+pub use slot_image::{SlotImage, WithStore};
 
 /// Keys that were asked for.
 type Asked = BTreeSet<(Db, Vec<u8>)>;
@@ -232,8 +234,7 @@ impl Store {
 
     /// Whether a key or a field has an expiry before `now`.
     pub fn has_due(&self, now: UnixMs) -> bool {
-        let is_due = |at: Option<UnixMs>| at.is_some_and(|at| at < now);
-        self.engines().any(|(_, engine)| is_due(engine.next_expiry()) || is_due(engine.next_field_expiry()))
+        self.engines().any(|(_, engine)| engine.has_due(now))
     }
 
     /// Whether [`Self::sweep`] may find something.

@@ -63,6 +63,21 @@ pub struct EngineUsage {
     pub disk_bytes: u64,
 }
 
+/// The keys of one slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SlotUsage {
+    /// Their number.
+    pub keys: u64,
+    /// About how many bytes they take, in memory or on disk.
+    pub bytes: u64,
+}
+
+impl std::iter::Sum for SlotUsage {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self { keys: sum.keys + one.keys, bytes: sum.bytes + one.bytes })
+    }
+}
+
 /// Called with a field and its value; answers whether to go on.
 pub type VisitField<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
 

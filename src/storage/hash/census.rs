@@ -52,6 +52,12 @@ impl Census {
         prefixes.flat_map(|prefix| [(prefix, false), (prefix, true)])
     }
 
+    /// Number of keys in a slot that expire.
+    pub(super) fn volatile_in(&self, slot: Slot) -> u64 {
+        let volatile = self.classes.iter().skip(1).step_by(2);
+        volatile.filter_map(|counts| counts.by_slot.get(usize::from(slot.0))).copied().map(u64::from).sum()
+    }
+
     /// Counts a key.
     #[inline]
     pub(super) fn add(&mut self, slot: Slot, key: &[u8], expires: bool, bytes: usize) {

@@ -42,8 +42,8 @@ use super::sorted::LargeZset;
 use super::stream::MemoryStream;
 use super::{Databases, database_mut, list_view, packed, small_set};
 use crate::codec::{Reader, push_sized, push_varint};
-use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
+use crate::storage::{Address, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
@@ -286,9 +286,14 @@ fn write_record(out: &mut Vec<u8>, table: &SlotTable, blob: &Blob) {
 /// Adds the keys of a chunk to databases, in their order.
 ///
 /// # Errors
-/// `Corrupt` when the bytes are not a chunk, or name a key that is there already. Keys before the
+/// `Corrupt` when the bytes are not a chunk, or name a key that is there already or that `admits` refuses. Keys before the
 /// damage are there then.
-pub(super) fn load(chunk: &[u8], clock: u32, databases: &mut Databases) -> StorageResult<()> {
+pub(super) fn load(
+    chunk: &[u8],
+    clock: u32,
+    databases: &mut Databases,
+    admits: &dyn Fn(Address<'_>) -> bool,
+) -> StorageResult<()> {
     let mut reader = Reader::new(chunk, "snapshot chunk");
     let version = reader.u8()?;
     if !(VERSION..=VERSION_LAST_PART).contains(&version) {
@@ -305,7 +310,9 @@ pub(super) fn load(chunk: &[u8], clock: u32, databases: &mut Databases) -> Stora
         let database = database_mut(databases, db);
         database.reserve(slot, count as usize);
         for _ in 0..count {
-            load_record(&mut reader, slot, clock, database, is_part)?;
+            load_record(&mut reader, slot, clock, database, is_part, &|key| {
+                admits(Address { db, slot, key, touch: false })
+            })?;
         }
     }
     Ok(())
@@ -317,11 +324,15 @@ fn load_record(
     clock: u32,
     database: &mut Database,
     is_part: bool,
+    admits: &dyn Fn(&[u8]) -> bool,
 ) -> StorageResult<()> {
     let bytes = reader.sized()?;
     let (tag, key, payload) = split_record(bytes)?;
     if slot_of(key) != slot {
         return Err(corrupt(reader, format_args!("a key that is not of slot {}", slot.0)));
+    }
+    if !admits(key) {
+        return Err(corrupt(reader, "a key that does not belong here"));
     }
     if is_part && !(tag & FORM_MASK == FORM_LARGE && payload.is_empty()) {
         return Err(corrupt(reader, "a part of something that is no list"));

@@ -6,11 +6,13 @@ use super::access;
 use super::blob::Blob;
 use super::census::{Census, GROUP, GROUPS, Prefixes};
 use super::dense::{hash_of, record_bytes};
-use super::expiry::{Due, ExpiryIndex};
+use super::due_keys::DueKeys;
+use super::expiry::Due;
 use super::quicklist::Quicklist;
 use super::record::{self, Payload, Record};
 use super::slot_table::{Large, SlotTable, field_due};
 use super::snapshot::Part;
+use crate::storage::hidden::Hidden;
 use crate::types::eviction::Amount;
 use crate::types::rng::Rng;
 use crate::types::{SLOT_COUNT, Slot, UnixMs};
@@ -46,42 +48,60 @@ pub(super) struct Database {
     group_keys: [u32; GROUPS],
     keys: u64,
     with_expiry: u64,
-    expiries: ExpiryIndex<Due>,
+    expiries: DueKeys,
     /// The hashes with fields that expire, by the earliest of them.
-    field_expiries: ExpiryIndex<Due>,
+    field_expiries: DueKeys,
     /// Approximate bytes of all keys and values.
     bytes: usize,
     census: Census,
+    hidden: Hidden,
     /// Snapshots that still want the slots as they were.
     frozen: Vec<Arc<Part>>,
 }
 
 impl Database {
-    pub(super) fn new(prefixes: Prefixes) -> Self {
+    pub(super) fn new(prefixes: Prefixes, hidden: Hidden) -> Self {
         Self {
             slots: (0..SLOTS).map(|_| None).collect(),
             occupied: [0; GROUPS],
             group_keys: [0; GROUPS],
             keys: 0,
             with_expiry: 0,
-            expiries: ExpiryIndex::default(),
-            field_expiries: ExpiryIndex::default(),
+            expiries: DueKeys::default(),
+            field_expiries: DueKeys::default(),
             bytes: 0,
             census: Census::new(prefixes),
+            hidden,
             frozen: Vec::new(),
         }
     }
 
     // ---- reading ----
 
-    /// Number of keys.
+    /// Number of keys, hidden ones included.
     pub(super) fn len(&self) -> u64 {
         self.keys
     }
 
-    /// Number of keys with an expiry.
+    /// Number of visible keys.
+    pub(super) fn visible_len(&self) -> u64 {
+        self.keys - self.keys_in(self.hidden.iter())
+    }
+
+    /// Number of keys in some slots.
+    pub(super) fn keys_in(&self, slots: impl Iterator<Item = Slot>) -> u64 {
+        slots.filter_map(|slot| self.slot(slot)).map(|table| table.table.len() as u64).sum()
+    }
+
+    /// Number of visible keys with an expiry.
     pub(super) fn with_expiry(&self) -> u64 {
-        self.with_expiry
+        self.with_expiry - self.hidden.iter().map(|slot| self.census.volatile_in(slot)).sum::<u64>()
+    }
+
+    /// Whether a slot is hidden.
+    #[inline]
+    pub(super) fn hides(&self, slot: Slot) -> bool {
+        self.hidden.contains(slot)
     }
 
     /// Approximate bytes it takes.
@@ -105,14 +125,14 @@ impl Database {
         self.group_keys[group]
     }
 
-    /// The earliest expiry.
-    pub(super) fn first_due(&self) -> Option<Due> {
-        self.expiries.first()
+    /// The earliest expiry of a visible key, unless it is later than `last`.
+    pub(super) fn first_due(&self, last: UnixMs) -> Option<Due> {
+        self.expiries.first(&self.hidden, last)
     }
 
-    /// The hash with the earliest expiry of a field.
-    pub(super) fn first_field_due(&self) -> Option<Due> {
-        self.field_expiries.first()
+    /// The visible hash with the earliest expiry of a field, unless that is later than `last`.
+    pub(super) fn first_field_due(&self, last: UnixMs) -> Option<Due> {
+        self.field_expiries.first(&self.hidden, last)
     }
 
     /// The keys of a slot, if it has any.
@@ -135,13 +155,22 @@ impl Database {
         Some(Slot((group * GROUP) as u16 + word.trailing_zeros() as u16))
     }
 
-    /// The slots that have keys, upwards, with their tables.
-    pub(super) fn occupied_slots(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
+    /// The first visible slot from `from` on that has keys.
+    pub(super) fn next_visible(&self, from: usize) -> Option<Slot> {
+        let mut slot = self.next_occupied(from)?;
+        while self.hides(slot) {
+            slot = self.next_occupied(usize::from(slot.0) + 1)?;
+        }
+        Some(slot)
+    }
+
+    /// The tables of the visible slots, upwards.
+    fn visible_tables(&self) -> impl Iterator<Item = &SlotTable> {
         let mut next = 0;
         std::iter::from_fn(move || {
-            let slot = self.next_occupied(next)?;
+            let slot = self.next_visible(next)?;
             next = usize::from(slot.0) + 1;
-            Some((slot, self.slot(slot).expect("its bit is set")))
+            self.slot(slot)
         })
     }
 
@@ -160,7 +189,7 @@ impl Database {
     /// The position of the key that expires as `due` says; of several the first by name.
     pub(super) fn find_due(&self, due: Due) -> Option<usize> {
         let due_of = |record: Record<'_>| Some(Due::of(record.expires_at()?, due.slot, record.key()));
-        self.expiries.find_first(due, &self.slot(due.slot)?.table, due_of)
+        self.expiries.index.find_first(due, &self.slot(due.slot)?.table, due_of)
     }
 
     /// The position of the hash whose earliest field expires as `due` says; of several the first by name.
@@ -170,7 +199,7 @@ impl Database {
             Payload::Large(index) => Some(Due::of(field_due(table.large(index))?, due.slot, record.key())),
             _ => None,
         };
-        self.field_expiries.find_first(due, &table.table, due_of)
+        self.field_expiries.index.find_first(due, &table.table, due_of)
     }
 
     /// The time of the last access of the key at a position.
@@ -178,27 +207,37 @@ impl Database {
         self.slot(slot).expect("the position was found").table.entries()[position].clock()
     }
 
-    /// A random live key, each with the same chance.
+    /// A random live and visible key, each with the same chance.
     pub(super) fn random(&self, now: UnixMs, rng: &mut Rng) -> Option<&[u8]> {
-        if self.keys == 0 {
+        let mut group_keys = self.group_keys;
+        for slot in self.hidden.iter() {
+            group_keys[usize::from(slot.0) / GROUP] -= self.slot(slot).map_or(0, |table| table.table.len() as u32);
+        }
+        let keys = match self.hidden.slots() {
+            None => self.keys,
+            Some(_) => group_keys.iter().copied().map(u64::from).sum(),
+        };
+        if keys == 0 {
             return None;
         }
-        let drawn = (0..RANDOM_TRIES).map(|_| self.nth(rng.below(self.keys))).find(|record| !record.is_expired(now));
+        let drawn =
+            (0..RANDOM_TRIES).map(|_| self.nth(&group_keys, rng.below(keys))).find(|record| !record.is_expired(now));
         let any_live = || {
-            let mut records = self.occupied_slots().flat_map(|(_, slot)| slot.table.entries()).map(Record::of);
+            let mut records = self.visible_tables().flat_map(|slot| slot.table.entries()).map(Record::of);
             records.find(|record| !record.is_expired(now))
         };
         drawn.or_else(any_live).map(Record::key)
     }
 
-    /// The record at a position among all keys.
-    fn nth(&self, mut index: u64) -> Record<'_> {
-        for (group, &count) in self.group_keys.iter().enumerate() {
+    /// The record at a position among the visible keys, given their number in each group.
+    fn nth(&self, group_keys: &[u32; GROUPS], mut index: u64) -> Record<'_> {
+        for (group, &count) in group_keys.iter().enumerate() {
             if index >= u64::from(count) {
                 index -= u64::from(count);
                 continue;
             }
-            for slot in self.slots[group * GROUP..(group + 1) * GROUP].iter().flatten() {
+            let slots = (group * GROUP..(group + 1) * GROUP).map(|slot| Slot(slot as u16));
+            for slot in slots.filter(|&slot| !self.hides(slot)).filter_map(|slot| self.slot(slot)) {
                 if index < slot.table.len() as u64 {
                     return slot.table.record(index as usize);
                 }
@@ -209,6 +248,13 @@ impl Database {
     }
 
     // ---- writing ----
+
+    /// Hides these slots, and shows all others.
+    pub(super) fn hide(&mut self, hidden: &Hidden) {
+        self.hidden = hidden.clone();
+        self.expiries.rewind();
+        self.field_expiries.rewind();
+    }
 
     /// A slot's table, to change it: every change of a slot comes through here, after the
     /// snapshots that still want the slot have got it.
@@ -316,10 +362,19 @@ impl Database {
 
     #[inline]
     fn note_resized(&mut self, slot: Slot, position: usize, bytes_before: usize, bytes_after: usize) {
-        self.bytes = self.bytes - bytes_before + bytes_after;
+        self.note_bytes(slot, bytes_before, bytes_after);
         let record = self.record(slot, position);
         let class = self.census.class_of(record.key(), record.expires_at().is_some());
         self.census.resize(class, bytes_before, bytes_after);
+    }
+
+    /// Keeps the account of bytes, for the database and for a slot that is left with keys.
+    #[inline]
+    fn note_bytes(&mut self, slot: Slot, freed: usize, added: usize) {
+        self.bytes = self.bytes - freed + added;
+        if let Some(table) = &mut self.slots[usize::from(slot.0)] {
+            table.bytes = table.bytes - freed + added;
+        }
     }
 
     fn note_added(&mut self, slot: Slot, bytes: usize) {
@@ -327,7 +382,7 @@ impl Database {
         self.occupied[group] |= 1 << (usize::from(slot.0) % GROUP);
         self.group_keys[group] += 1;
         self.keys += 1;
-        self.bytes += bytes;
+        self.note_bytes(slot, 0, bytes);
     }
 
     fn replace(
@@ -366,7 +421,7 @@ impl Database {
         let clock = access::next(blob.clock(), clock);
         record::replace(blob, key, expires_at, payload, clock);
         added += record_bytes(blob);
-        self.bytes = self.bytes - freed + added;
+        self.note_bytes(slot, freed, added);
         self.census.remove(slot, key, old_expires_at.is_some(), freed);
         self.census.add(slot, key, expires_at.is_some(), added);
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
@@ -388,7 +443,7 @@ impl Database {
         let new = record::create(key, expires_at, old.payload(), blob.clock());
         let added = freed - record_bytes(blob) + record_bytes(&new);
         *blob = new;
-        self.bytes = self.bytes - freed + added;
+        self.note_bytes(slot, freed, added);
         self.census.remove(slot, key, old_expires_at.is_some(), freed);
         self.census.add(slot, key, expires_at.is_some(), added);
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
@@ -449,7 +504,7 @@ impl Database {
         }
         self.group_keys[group] -= 1;
         self.keys -= 1;
-        self.bytes -= freed;
+        self.note_bytes(slot, freed, 0);
         let key = Record::of(&blob).key();
         self.census.remove(slot, key, expires_at.is_some(), freed);
         self.change_expiry((slot, hash, key), expires_at, None);
@@ -466,7 +521,7 @@ impl Database {
             self.field_expiries.remove(Due::of(at, slot, key), key);
         }
         if let Some(at) = new {
-            self.field_expiries.insert(Due::of(at, slot, key), hash, key);
+            self.field_expiries.insert(Due::of(at, slot, key), hash, key, &self.hidden);
         }
     }
 
@@ -481,7 +536,7 @@ impl Database {
         }
         if let Some(at) = new {
             self.with_expiry += 1;
-            self.expiries.insert(Due::of(at, slot, key), hash, key);
+            self.expiries.insert(Due::of(at, slot, key), hash, key, &self.hidden);
         }
     }
 

@@ -221,7 +221,7 @@ impl HashEngine {
             below => below,
         };
         let mut stopped = false;
-        while let Some(slot) = database.next_occupied(from) {
+        while let Some(slot) = database.next_visible(from) {
             if stopped {
                 return ScanCursor(u64::from(slot.0));
             }
@@ -280,7 +280,7 @@ impl Engine for HashEngine {
     }
 
     fn len(&self, db: Db) -> u64 {
-        self.database(db).map_or(0, Database::len)
+        self.database(db).map_or(0, Database::visible_len)
     }
 
     fn expires(&self, db: Db) -> u64 {
@@ -345,7 +345,13 @@ impl Engine for HashEngine {
     }
 
     fn next_expiry(&self) -> Option<UnixMs> {
-        self.databases.iter().flatten().filter_map(|database| database.first_due()).map(|due| due.at).min()
+        let first = self.databases.iter().flatten().filter_map(|database| database.first_due(UnixMs(i64::MAX)));
+        first.map(|due| due.at).min()
+    }
+
+    fn has_due(&self, now: UnixMs) -> bool {
+        let mut first = self.databases.iter().flatten().flat_map(|it| [it.first_due(now), it.first_field_due(now)]);
+        first.any(|due| due.is_some_and(|due| due.at < now))
     }
 
     fn usage(&self) -> EngineUsage {
@@ -422,7 +428,7 @@ impl Engine for HashEngine {
         for count in 0..limit {
             let first = self.databases.iter_mut().enumerate().filter_map(|(number, database)| {
                 let database = database.as_mut()?;
-                Some((database.first_due()?, Db(number as u16), database))
+                Some((database.first_due(now)?, Db(number as u16), database))
             });
             let Some((due, db, database)) = first.min_by_key(|(due, db, _)| (due.at, *db)) else { return Ok(count) };
             if due.at >= now {

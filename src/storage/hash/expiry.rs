@@ -5,6 +5,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::collections::btree_set::BTreeSet;
+use std::ops::Bound;
 
 use twox_hash::XxHash3_64;
 
@@ -116,6 +117,16 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
     /// The earliest place in the order.
     pub(super) fn first(&self) -> Option<D> {
         self.hashes.first_key_value().map(|(due, _)| *due)
+    }
+
+    /// The places behind one, in order; all of them behind none.
+    pub(super) fn after(&self, place: Option<D>) -> impl Iterator<Item = D> {
+        self.hashes.range((place.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(due, _)| *due)
+    }
+
+    /// Whether a name has this place.
+    pub(super) fn contains(&self, due: D) -> bool {
+        self.hashes.contains_key(&due)
     }
 
     /// The position in `table` of the first name of a place; `due_of` tells the place of a record.

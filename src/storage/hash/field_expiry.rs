@@ -86,7 +86,8 @@ impl FieldExpiryEngine for HashEngine {
     }
 
     fn next_field_expiry(&self) -> Option<UnixMs> {
-        self.databases.iter().flatten().filter_map(|database| database.first_field_due()).map(|due| due.at).min()
+        let first = self.databases.iter().flatten().filter_map(|database| database.first_field_due(UnixMs(i64::MAX)));
+        first.map(|due| due.at).min()
     }
 
     fn expire_fields_due(&mut self, now: UnixMs, limit: usize, removed: &mut FieldRemoved<'_>) -> StorageResult<usize> {
@@ -94,7 +95,7 @@ impl FieldExpiryEngine for HashEngine {
         while count < limit {
             let first = self.databases.iter_mut().enumerate().filter_map(|(number, database)| {
                 let database = database.as_mut()?;
-                Some((database.first_field_due()?, Db(number as u16), database))
+                Some((database.first_field_due(now)?, Db(number as u16), database))
             });
             let Some((due, db, database)) = first.min_by_key(|(due, db, _)| (due.at, *db)) else { break };
             if due.at >= now {

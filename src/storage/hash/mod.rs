@@ -16,7 +16,8 @@
 //! | `fields` | large hashes, and the read view of all hashes |
 //! | `compact_zset`, `sorted`, `ranking` | sorted sets: small, large, and the order of large ones |
 //! | `slot_table` | the keys of a slot |
-//! | `expiry` | keys in order of expiry |
+//! | `expiry`, `due_keys` | keys in order of expiry; the same without hidden slots |
+//! | `slots` | hiding, counting and clearing slots |
 //! | `database` | the slots of a database, its counts, and the gate that all changes pass |
 //! | `access`, `census`, `sampling` | for eviction: access clocks, counts of keys by class, samples |
 //! | `engine` | the [`Engine`](super::Engine) interface |
@@ -51,6 +52,7 @@ mod compact;
 mod compact_zset;
 mod database;
 mod dense;
+mod due_keys;
 mod engine;
 mod expiry;
 mod field_expiry;
@@ -69,6 +71,7 @@ mod sets;
 #[allow(unsafe_code, reason = "hands out memory; see the module")]
 mod slab;
 mod slot_table;
+mod slots;
 mod small_set;
 mod snapshot;
 mod sorted;
@@ -97,8 +100,9 @@ use self::access::clock_of;
 use self::census::Prefixes;
 use self::database::Database;
 use self::snapshot::Part;
+use super::hidden::Hidden;
 use super::{EncodingSettings, StorageResult};
-use crate::types::{Db, Slot, UnixMs};
+use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
 /// Keys or fields from which what holds them is freed by another thread.
 const LAZY_FREE_MIN_ITEMS: usize = 4096;
@@ -116,6 +120,8 @@ struct Databases {
     by_number: Vec<Option<Box<Database>>>,
     /// The prefixes that each of them meters.
     prefixes: Prefixes,
+    /// The slots that each of them hides.
+    hidden: Hidden,
 }
 
 impl Deref for Databases {
@@ -168,12 +174,27 @@ impl HashEngine {
         self.clock = clock_of(now);
     }
 
-    /// Begins a snapshot of the state as it is now. Several may run at once.
+    /// Begins a snapshot of the state as it is now, hidden slots included. Several may run at once.
     pub fn begin_snapshot(&mut self) -> HashSnapshot {
-        let databases = self.databases.iter_mut().enumerate();
-        HashSnapshot::begin(databases.filter_map(|(number, database)| {
+        self.begin_snapshot_without(std::iter::empty())
+    }
+
+    /// Begins a snapshot of the slots that are not hidden.
+    pub fn begin_visible_snapshot(&mut self) -> HashSnapshot {
+        let hidden = self.databases.hidden.clone();
+        self.begin_snapshot_without(hidden.iter())
+    }
+
+    /// Begins a snapshot of some slots, hidden or not.
+    pub(super) fn begin_snapshot_of(&mut self, slots: &SlotSet) -> HashSnapshot {
+        self.begin_snapshot_without((0..SLOT_COUNT).map(Slot).filter(|&slot| !slots.contains(slot)))
+    }
+
+    fn begin_snapshot_without(&mut self, unwanted: impl Iterator<Item = Slot>) -> HashSnapshot {
+        let databases = self.databases.iter_mut().enumerate().filter_map(|(number, database)| {
             Some((Db(number as u16), database.as_deref_mut()?)).filter(|(_, database)| database.len() > 0)
-        }))
+        });
+        HashSnapshot::begin(databases, unwanted)
     }
 
     /// Adds the keys of one chunk of a snapshot. Loaded into an empty engine, all chunks of a
@@ -183,7 +204,7 @@ impl HashEngine {
     /// `Corrupt` when the bytes are not a chunk or name a key that is there already; keys before
     /// the damage are there then.
     pub fn load_chunk(&mut self, chunk: &[u8]) -> StorageResult<()> {
-        chunk::load(chunk, access::first(self.clock), &mut self.databases)
+        self.load_admitted(chunk, &|_| true)
     }
 
     /// Number of keys in a slot of a database, expired ones included.
@@ -209,7 +230,8 @@ fn database_mut(databases: &mut Databases, db: Db) -> &mut Database {
     if databases.len() <= index {
         databases.resize_with(index + 1, || None);
     }
-    databases.by_number[index].get_or_insert_with(|| Box::new(Database::new(Arc::clone(&databases.prefixes))))
+    let new = || Box::new(Database::new(Arc::clone(&databases.prefixes), databases.hidden.clone()));
+    databases.by_number[index].get_or_insert_with(new)
 }
 
 /// Frees something on another thread.

@@ -54,7 +54,7 @@ impl HashEngine {
         self.databases.prefixes = prefixes.into();
     }
 
-    /// Visits each class with the amount of its keys.
+    /// Visits each class with the amount of its keys. Hidden keys count, since they take memory.
     pub fn for_each_class(&self, mut visit: impl FnMut(KeyClass<'_>, Amount)) {
         for (db, database) in self.numbered() {
             let classes = &database.census().classes;
@@ -67,7 +67,7 @@ impl HashEngine {
         }
     }
 
-    /// Takes one of every `stride` keys of the wanted classes, and ranks them.
+    /// Takes one of every `stride` visible keys of the wanted classes, and ranks them.
     pub fn sample(
         &self,
         is_wanted: impl Fn(KeyClass<'_>) -> bool,
@@ -97,7 +97,7 @@ impl HashEngine {
         }
     }
 
-    fn numbered(&self) -> impl Iterator<Item = (Db, &Database)> {
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (Db, &Database)> {
         (0..).zip(self.databases.iter()).filter_map(|(number, database)| Some((Db(number), database.as_deref()?)))
     }
 }
@@ -134,7 +134,8 @@ impl<'a> Sampler<'a> {
                 continue;
             }
             for slot in group * GROUP..(group + 1) * GROUP {
-                let Some(table) = database.slot(Slot(slot as u16)) else { continue };
+                let number = Slot(slot as u16);
+                let Some(table) = database.slot(number).filter(|_| !database.hides(number)) else { continue };
                 let entries = table.table.entries();
                 let keys = wanted_of(entries.len() as u32, others.iter().map(|it| it.by_slot[slot]).sum());
                 let mut due = keys.saturating_sub(self.skip).div_ceil(self.stride);

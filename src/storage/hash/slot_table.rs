@@ -69,12 +69,14 @@ pub(super) struct SlotTable {
     pub(super) table: DenseTable,
     /// Boxed, because few slots have any.
     large: Option<Box<LargeValues>>,
+    /// Approximate bytes of its keys and values. The database keeps the account.
+    pub(super) bytes: usize,
 }
 
 impl SlotTable {
     /// An empty table with room for `keys` keys.
     pub(super) fn with_capacity(keys: usize) -> Self {
-        Self { table: DenseTable::with_capacity(keys), large: None }
+        Self { table: DenseTable::with_capacity(keys), large: None, bytes: 0 }
     }
 
     /// The large value with this index.

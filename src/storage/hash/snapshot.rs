@@ -87,12 +87,17 @@ pub struct HashSnapshot {
 }
 
 impl HashSnapshot {
-    /// Begins with the databases that have keys.
-    pub(super) fn begin<'d>(databases: impl Iterator<Item = (Db, &'d mut Database)>) -> Self {
+    /// Begins with the databases that have keys. Slots that are not wanted count as done.
+    pub(super) fn begin<'d>(
+        databases: impl Iterator<Item = (Db, &'d mut Database)>,
+        unwanted: impl Iterator<Item = Slot>,
+    ) -> Self {
+        let mut done = [0; SLOT_COUNT as usize / 64];
+        unwanted.for_each(|slot| done[usize::from(slot.0) / 64] |= 1 << (slot.0 % 64));
         let shared = Arc::new(Shared::default());
         let mut parts = Vec::new();
         for (db, database) in databases {
-            let done = (0..usize::from(SLOT_COUNT) / 64).map(|_| AtomicU64::new(0)).collect();
+            let done = done.into_iter().map(AtomicU64::new).collect();
             let part = Arc::new(Part { db, done, shared: Arc::clone(&shared), retired: Mutex::new(None) });
             database.freeze_for(Arc::clone(&part));
             parts.push(part);

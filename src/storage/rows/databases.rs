@@ -1,20 +1,28 @@
 //! Numbers and counters of the databases.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use parking_lot::Mutex;
 
 use super::field_times::{field_due_prefix, field_due_start};
 use super::format::{
-    Physical, RowRange, after_prefix, database_row, database_rows, database_value, decode_database, expiry_prefix,
-    expiry_start, split_expiry,
+    Physical, Position, RowRange, after_prefix, database_row, database_rows, database_value, decode_database,
+    expiry_prefix, expiry_start, index_name, slot_of_position, split_expiry,
 };
 use super::front::Front;
 use super::overlay::{Merged, Overlay};
+use super::slot_counts::SlotCounts;
 use super::store::VisitRow;
 use crate::storage::StorageResult;
-use crate::types::{Db, UnixMs};
+use crate::storage::hidden::Hidden;
+use crate::types::{Db, Slot, UnixMs};
 
-/// What is known of the earliest expiry of a database.
+/// How far beyond the time that was asked for the earliest expiry is looked for, while slots are hidden.
+const LOOK_AHEAD_MS: i64 = 100;
+
+/// What is known of the earliest expiry of a database's visible keys.
 ///
 /// Removing the earliest leaves a bound behind, from which the next reader who asks looks on. That saves
 /// each sweep from walking over the places of everything swept before, which an LSM tree still has for
@@ -38,6 +46,11 @@ impl Earliest {
         self.exact.load(Ordering::Acquire)
     }
 
+    /// Notes a better bound. Another reader may have found the earliest meanwhile.
+    fn raise(&self, UnixMs(at): UnixMs) {
+        self.at_or_after.fetch_max(at, Ordering::AcqRel);
+    }
+
     fn set(&self, UnixMs(at): UnixMs, exact: bool) {
         self.at_or_after.store(at, Ordering::Release);
         self.exact.store(exact, Ordering::Release);
@@ -48,8 +61,14 @@ impl Earliest {
 #[derive(Debug)]
 pub(super) struct Database {
     pub(super) physical: Physical,
+    /// Its keys, hidden ones included.
     pub(super) len: u64,
     pub(super) expires: u64,
+    /// An image of slots shares them.
+    pub(super) counts: Arc<Mutex<SlotCounts>>,
+    pub(super) hidden: Hidden,
+    /// The slot of this position has no key before it.
+    pub(super) cleared_until: Option<Position>,
     earliest: Earliest,
     /// The rows in order of expiry. A million of them may be of the same millisecond.
     expiries: Front,
@@ -60,12 +79,15 @@ pub(super) struct Database {
 }
 
 impl Database {
-    fn new(physical: Physical) -> Self {
+    fn new(physical: Physical, hidden: &Hidden) -> Self {
         let never = || Earliest::bound(i64::MAX, true);
         Self {
             physical,
             len: 0,
             expires: 0,
+            counts: Arc::default(),
+            hidden: hidden.clone(),
+            cleared_until: None,
             earliest: never(),
             expiries: Front::default(),
             earliest_field: never(),
@@ -75,7 +97,8 @@ impl Database {
     }
 
     /// Counts a key.
-    pub(super) fn key_added(&mut self) {
+    pub(super) fn key_added(&mut self, slot: Slot) {
+        self.cleared_until.take_if(|until| slot_of_position(*until) == slot);
         self.len += 1;
         self.dirty = true;
     }
@@ -88,10 +111,12 @@ impl Database {
     }
 
     /// Counts an expiry.
-    pub(super) fn expiry_added(&mut self, at: UnixMs, row: &[u8], value: &[u8]) {
-        self.expiries.added(row, value);
-        if self.expires == 0 || at <= self.earliest.at_or_after() {
-            self.earliest.set(at, true);
+    pub(super) fn expiry_added(&mut self, slot: Slot, at: UnixMs, row: &[u8], value: &[u8]) {
+        if !self.hidden.contains(slot) {
+            self.expiries.added(row, value);
+            if self.expires == 0 || at <= self.earliest.at_or_after() {
+                self.earliest.set(at, true);
+            }
         }
         self.expires += 1;
         self.dirty = true;
@@ -108,7 +133,7 @@ impl Database {
         self.dirty = true;
     }
 
-    /// Visits the expiry rows up to and including a time.
+    /// Visits the expiry rows of visible keys up to and including a time.
     pub(super) fn expiries_until(
         &self,
         reads: &Merged<'_>,
@@ -120,11 +145,14 @@ impl Database {
             Some(next) => expiry_start(self.physical, UnixMs(next)),
             None => after_prefix(&expiry_prefix(self.physical)),
         };
-        self.expiries.walk(reads, RowRange { start, end }, visit)
+        self.expiries.walk_without(reads, RowRange { start, end }, |row, value| self.hides_row(row, value), visit)
     }
 
     /// Notes a hash whose earliest field expires then.
-    pub(super) fn field_due_added(&mut self, at: UnixMs, row: &[u8], value: &[u8]) {
+    pub(super) fn field_due_added(&mut self, slot: Slot, at: UnixMs, row: &[u8], value: &[u8]) {
+        if self.hidden.contains(slot) {
+            return;
+        }
         self.field_dues.added(row, value);
         if at <= self.earliest_field.at_or_after() {
             self.earliest_field.set(at, true);
@@ -139,7 +167,7 @@ impl Database {
         }
     }
 
-    /// Visits the rows of hashes with fields that are due up to and including a time.
+    /// Visits the rows of visible hashes with fields that are due up to and including a time.
     pub(super) fn field_dues_until(
         &self,
         reads: &Merged<'_>,
@@ -151,40 +179,69 @@ impl Database {
             Some(next) => field_due_start(self.physical, UnixMs(next)),
             None => after_prefix(&field_due_prefix(self.physical)),
         };
-        self.field_dues.walk(reads, RowRange { start, end }, visit)
+        self.field_dues.walk_without(reads, RowRange { start, end }, |row, value| self.hides_row(row, value), visit)
     }
 
-    /// The earliest expiry of a field, or what is nearest to it without reading when reading fails.
-    pub(super) fn next_field_expiry(&self, reads: &Merged<'_>) -> Option<UnixMs> {
-        if !self.earliest_field.is_exact() {
-            let mut first = UnixMs(i64::MAX);
-            let looked = self.field_dues_until(reads, UnixMs(i64::MAX), &mut |row, _| {
-                first = split_expiry(row)?.0;
-                Ok(false)
-            });
-            if looked.is_ok() {
-                self.earliest_field.set(first, true);
-            }
-        }
-        Some(self.earliest_field.at_or_after()).filter(|&at| at < UnixMs(i64::MAX))
+    /// The earliest expiry of a field of a visible hash; see [`Self::look`].
+    pub(super) fn next_field_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
+        let at = self.look(&self.earliest_field, last, |last, visit| self.field_dues_until(reads, last, visit));
+        Some(at).filter(|&at| at < UnixMs(i64::MAX))
     }
 
-    /// The earliest expiry, or what is nearest to it without reading when reading fails.
-    pub(super) fn next_expiry(&self, reads: &Merged<'_>) -> Option<UnixMs> {
+    /// The earliest expiry of a visible key; see [`Self::look`].
+    pub(super) fn next_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
         if self.expires == 0 {
             return None;
         }
-        if !self.earliest.is_exact() {
+        let at = self.look(&self.earliest, last, |last, visit| self.expiries_until(reads, last, visit));
+        // All keys that expire may be hidden.
+        Some(at).filter(|&at| at < UnixMs(i64::MAX) || self.hidden.slots().is_none())
+    }
+
+    /// The earliest time of an index. If that is later than `last`, any time between the two may be answered. When reading
+    /// fails, the bound is answered.
+    fn look(
+        &self,
+        earliest: &Earliest,
+        last: UnixMs,
+        walk: impl FnOnce(UnixMs, &mut VisitRow<'_>) -> StorageResult<()>,
+    ) -> UnixMs {
+        if !earliest.is_exact() && earliest.at_or_after() <= last {
+            // Hidden keys are stepped over when their time comes, not all at once.
+            let ahead_ms = if self.hidden.slots().is_some() { LOOK_AHEAD_MS } else { i64::MAX };
+            let until = last.0.max(0).saturating_add(ahead_ms);
             let mut first = None;
-            let looked = self.expiries_until(reads, UnixMs(i64::MAX), &mut |row, _| {
+            let looked = walk(UnixMs(until), &mut |row, _| {
                 first = Some(split_expiry(row)?.0);
                 Ok(false)
             });
-            if let (Ok(()), Some(first)) = (looked, first) {
-                self.earliest.set(first, true);
+            match (looked, first) {
+                (Ok(()), Some(first)) => earliest.set(first, true),
+                (Ok(()), None) if until == i64::MAX => earliest.set(UnixMs(until), true),
+                (Ok(()), None) => earliest.raise(UnixMs(until)),
+                (Err(_), _) => {}
             }
         }
-        Some(self.earliest.at_or_after())
+        earliest.at_or_after()
+    }
+
+    /// Whether the key of a row in order of time is hidden.
+    fn hides_row(&self, row: &[u8], value: &[u8]) -> bool {
+        self.hidden.slots().is_some() && split_expiry(row).is_ok_and(|(_, it)| self.hidden.hides(index_name(it, value)))
+    }
+
+    /// Hides these slots, and shows all others.
+    fn hide(&mut self, hidden: &Hidden) {
+        let counts = self.counts.lock();
+        let shows_keys = self.hidden.iter().any(|slot| !hidden.contains(slot) && counts.may_have_keys(slot));
+        // A bound stays one while keys only go out of sight. Keeping it saves a walk over the tombstones before it.
+        for earliest in [&self.earliest, &self.earliest_field] {
+            earliest.set(if shows_keys { UnixMs(i64::MIN) } else { earliest.at_or_after() }, false);
+        }
+        if shows_keys {
+            (self.expiries, self.field_dues) = Default::default();
+        }
+        self.hidden = hidden.clone();
     }
 }
 
@@ -193,6 +250,8 @@ impl Database {
 pub(super) struct Databases {
     by_number: BTreeMap<Db, Database>,
     next_physical: u32,
+    /// The slots that each of them hides.
+    hidden: Hidden,
 }
 
 impl Databases {
@@ -203,11 +262,24 @@ impl Databases {
             let (db, physical, len, expires) = decode_database(row, value)?;
             let earliest = Earliest::bound(i64::MIN, false);
             let earliest_field = Earliest::bound(i64::MIN, false);
-            let database = Database { len, expires, earliest, earliest_field, dirty: false, ..Database::new(physical) };
+            let counts = Arc::new(Mutex::new(if len > 0 { SlotCounts::unknown() } else { SlotCounts::default() }));
+            let empty = Database::new(physical, &Hidden::default());
+            let database = Database { len, expires, counts, earliest, earliest_field, dirty: false, ..empty };
             by_number.insert(db, database);
             Ok(true)
         })?;
-        Ok(Self { by_number, next_physical })
+        Ok(Self { by_number, next_physical, hidden: Hidden::default() })
+    }
+
+    /// The hidden slots.
+    pub(super) fn hidden(&self) -> &Hidden {
+        &self.hidden
+    }
+
+    /// Hides these slots, and shows all others.
+    pub(super) fn hide(&mut self, hidden: &Hidden) {
+        self.hidden = hidden.clone();
+        self.by_number.values_mut().for_each(|database| database.hide(hidden));
     }
 
     /// The physical number that the next new database gets.
@@ -230,7 +302,7 @@ impl Databases {
     pub(super) fn get_mut(&mut self, db: Db) -> &mut Database {
         if !self.by_number.contains_key(&db) {
             let physical = self.new_physical();
-            self.by_number.insert(db, Database::new(physical));
+            self.by_number.insert(db, Database::new(physical, &self.hidden));
         }
         self.by_number.get_mut(&db).expect("it was just inserted")
     }
@@ -243,7 +315,7 @@ impl Databases {
     /// Gives a database a new physical number, and answers the old one; `None` when it has no key.
     pub(super) fn empty(&mut self, db: Db) -> Option<Physical> {
         let old = self.get(db).filter(|database| database.len > 0)?.physical;
-        let fresh = Database::new(self.new_physical());
+        let fresh = Database::new(self.new_physical(), &self.hidden);
         self.by_number.insert(db, fresh);
         Some(old)
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::Bound;
 
 use super::counted_btree::scaled_bytes;
+use super::databases::Database;
 use super::field_times::FieldTimes;
 use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested};
 use super::hash_view::RowHash;
@@ -133,11 +134,11 @@ impl Engine for RowEngine {
     fn touch(&self, _at: Address<'_>, _now: UnixMs) {}
 
     fn len(&self, db: Db) -> u64 {
-        self.databases.get(db).map_or(0, |database| database.len)
+        self.count_visible(db).0
     }
 
     fn expires(&self, db: Db) -> u64 {
-        self.databases.get(db).map_or(0, |database| database.expires)
+        self.count_visible(db).1
     }
 
     fn random_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>> {
@@ -195,7 +196,15 @@ impl Engine for RowEngine {
 
     fn next_expiry(&self) -> Option<UnixMs> {
         let reads = self.reads();
-        self.databases.iter().filter_map(|(_, database)| database.next_expiry(&reads)).min()
+        self.databases.iter().filter_map(|(_, database)| database.next_expiry(&reads, UnixMs(i64::MAX))).min()
+    }
+
+    fn has_due(&self, now: UnixMs) -> bool {
+        let reads = self.reads();
+        let first = |(_, database): (Db, &Database)| {
+            [database.next_expiry(&reads, now), database.next_field_expiry(&reads, now)]
+        };
+        self.databases.iter().flat_map(first).flatten().any(|at| at < now)
     }
 
     fn usage(&self) -> EngineUsage {

@@ -73,7 +73,7 @@ impl RowEngine {
         times.count += 1;
     }
 
-    fn new_times(&mut self) -> FieldTimes {
+    pub(super) fn new_times(&mut self) -> FieldTimes {
         let expiries = self.new_version();
         // The one after it is for the rows in order of time.
         self.new_version();
@@ -202,7 +202,7 @@ impl FieldExpiryEngine for RowEngine {
 
     fn next_field_expiry(&self) -> Option<UnixMs> {
         let reads = self.reads();
-        self.databases.iter().filter_map(|(_, database)| database.next_field_expiry(&reads)).min()
+        self.databases.iter().filter_map(|(_, database)| database.next_field_expiry(&reads, UnixMs(i64::MAX))).min()
     }
 
     fn expire_fields_due(&mut self, now: UnixMs, limit: usize, removed: &mut FieldRemoved<'_>) -> StorageResult<usize> {
@@ -210,7 +210,7 @@ impl FieldExpiryEngine for RowEngine {
         let mut due: Vec<(UnixMs, Db, Vec<u8>)> = Vec::new();
         let reads = self.reads();
         for (db, database) in self.databases.iter() {
-            if database.next_field_expiry(&reads).is_none_or(|at| at >= now) {
+            if database.next_field_expiry(&reads, now).is_none_or(|at| at >= now) {
                 continue;
             }
             let mut left = limit;

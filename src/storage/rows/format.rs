@@ -48,12 +48,14 @@
 //! cursor is a position in the order of the rows, and names that share a position are visited in one
 //! step.
 
+use std::ops::Range;
+
 use sha2::{Digest, Sha256};
 use twox_hash::XxHash3_64;
 
 use crate::storage::sets::SetEncoding;
 use crate::storage::{Kind, StorageError, StorageResult};
-use crate::types::{Db, Slot, UnixMs};
+use crate::types::{Db, SLOT_COUNT, Slot, UnixMs};
 
 /// Version of the row format, in the state row.
 pub(super) const FORMAT_VERSION: u8 = 2;
@@ -267,6 +269,21 @@ pub(in crate::storage) const POSITION_COUNT: u64 = 1 << 46;
 /// The position of a key.
 pub(in crate::storage) fn position_of(slot: Slot, key: &[u8]) -> Position {
     u64::from(slot.0) << 32 | u64::from(name_hash(key))
+}
+
+/// The slot of a position.
+pub(super) fn slot_of_position(position: Position) -> Slot {
+    Slot((position >> 32) as u16)
+}
+
+/// The positions of the wanted slots from `from` on. Neighbours make one run, which costs one seek.
+pub(super) fn slot_runs(from: Position, is_wanted: impl Fn(Slot) -> bool) -> impl Iterator<Item = Range<Position>> {
+    let mut next = slot_of_position(from).0;
+    std::iter::from_fn(move || {
+        let first = (next..SLOT_COUNT).find(|&slot| is_wanted(Slot(slot)))?;
+        next = (first + 1..SLOT_COUNT).find(|&slot| !is_wanted(Slot(slot))).unwrap_or(SLOT_COUNT);
+        Some(from.max(u64::from(first) << 32)..u64::from(next) << 32)
+    })
 }
 
 fn tag_of_positions(order: KeyOrder) -> u8 {

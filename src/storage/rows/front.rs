@@ -56,13 +56,24 @@ impl Front {
 
     /// Visits the rows of a range until `visit` wants no more. There must be none before the range.
     pub(super) fn walk(&self, reads: &Merged<'_>, range: RowRange, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        self.walk_without(reads, range, |_, _| false, visit)
+    }
+
+    /// The same, but hidden rows count as removed. The front must be made anew before a row stops being hidden.
+    pub(super) fn walk_without(
+        &self,
+        reads: &Merged<'_>,
+        range: RowRange,
+        is_hidden: impl Fn(&[u8], &[u8]) -> bool,
+        visit: &mut VisitRow<'_>,
+    ) -> StorageResult<()> {
         if range.start >= range.end {
             return Ok(());
         }
         for (row, value) in
             self.early.range::<[u8], _>((Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..])))
         {
-            if !visit(row, value)? {
+            if !is_hidden(row, value) && !visit(row, value)? {
                 return Ok(());
             }
         }
@@ -73,6 +84,9 @@ impl Front {
         }
         let mut found = None;
         reads.walk(&range, &mut |row, value| {
+            if is_hidden(row, value) {
+                return Ok(true);
+            }
             found.get_or_insert_with(|| row.to_vec());
             visit(row, value)
         })?;

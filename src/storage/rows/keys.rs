@@ -5,6 +5,7 @@ use super::field_times::{FieldTimes, field_due_row};
 use super::format::{Garbage, Meta, Physical, expiry_row, index_value, key_row, slot_row};
 use super::known::{Known, is_live};
 use super::overlay::Merged;
+use super::slot_counts::SlotCount;
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::UnixMs;
 
@@ -80,7 +81,7 @@ impl RowEngine {
             }
             if let Some(expires_at) = new_expiry {
                 let (row, value) = (expiry_row(physical, expires_at, at.key), index_value(at.key));
-                database.expiry_added(expires_at, &row, &value);
+                database.expiry_added(at.slot, expires_at, &row, &value);
                 self.overlay.put(row, value);
             }
         }
@@ -94,13 +95,17 @@ impl RowEngine {
             }
             if let Some(due) = new_due {
                 let (row, value) = (field_due_row(physical, due, at.key), index_value(at.key));
-                database.field_due_added(due, &row, &value);
+                database.field_due_added(at.slot, due, &row, &value);
                 self.overlay.put(row, value);
             }
         }
+        let count = |known: Option<Known>| known.map(|it| SlotCount::one(it.expires_at.is_some())).unwrap_or_default();
+        if count(old) != count(new_known) {
+            database.counts.lock().change(at.slot, count(new_known) - count(old));
+        }
         match (old.is_some(), new.is_some()) {
             (false, true) => {
-                database.key_added();
+                database.key_added(at.slot);
                 self.index_slot(physical, at, true);
             }
             (true, false) => {

@@ -258,6 +258,10 @@ impl OrderedStore for LsmStore {
             + self.shared.cache.get_usage() as u64 / sharers;
         EngineUsage { memory_bytes: memory, disk_bytes: self.property(properties::TOTAL_SST_FILES_SIZE) }
     }
+
+    fn stored_bytes(&self) -> u64 {
+        self.property(properties::CUR_SIZE_ALL_MEM_TABLES) + self.property(properties::TOTAL_SST_FILES_SIZE)
+    }
 }
 
 /// Reads go to the database as it is: nothing is written while a view is alive.

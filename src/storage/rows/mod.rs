@@ -51,6 +51,7 @@ mod format;
 mod front;
 mod frozen;
 mod hash_view;
+mod image;
 mod keys;
 mod known;
 mod list_view;
@@ -66,6 +67,8 @@ mod pinned;
 mod renewal;
 mod set_view;
 mod sets;
+mod slot_counts;
+mod slots;
 mod store;
 mod stream;
 mod streams;
@@ -78,10 +81,12 @@ mod zsets;
 mod tests;
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 pub use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
 pub use hash_view::RowHash;
+pub(super) use image::RowImage;
 pub use list_view::RowList;
 pub use options::{LogSync, RowOptions};
 pub use set_view::RowSet;
@@ -159,6 +164,8 @@ pub struct RowEngine {
     garbage: Front,
     removed: RemovedElements,
     first_times: FirstTimes,
+    /// About how many bytes the files hold, if somebody has asked since they were written.
+    file_bytes: OnceLock<u64>,
     encoding: EncodingSettings,
 }
 
@@ -235,6 +242,7 @@ impl RowEngine {
             garbage: Front::default(),
             removed: RemovedElements::default(),
             first_times: FirstTimes::default(),
+            file_bytes: OnceLock::new(),
             encoding: EncodingSettings::default(),
         })
     }
@@ -281,6 +289,7 @@ impl RowEngine {
     pub fn pin(&mut self) -> StorageResult<Self> {
         self.write_out()?;
         let mut pinned = Self::open(self.files.pin()?, &self.directory, self.order, self.flush)?;
+        pinned.databases.hide(self.databases.hidden());
         pinned.encoding = self.encoding.clone();
         Ok(pinned)
     }
@@ -312,8 +321,10 @@ impl RowEngine {
     /// # Errors
     /// When the files cannot be written, or are not what an engine writes.
     pub fn end_copy(&mut self) -> StorageResult<()> {
-        let (state, databases) = read_state(&*self.files)?;
+        let (state, mut databases) = read_state(&*self.files)?;
+        databases.hide(self.databases.hidden());
         self.databases = databases;
+        self.file_bytes.take();
         self.next_version = state.next_version;
         (self.opened_at, self.committed, self.flushed) = (state.applied, state.applied, state.applied);
         (self.opened_term, self.term) = (state.term, state.term);
@@ -395,6 +406,7 @@ impl RowEngine {
         self.overlay.put(STATE_ROW.to_vec(), state.encode());
         self.overlay.flush(&*self.files)?;
         self.backlog = None;
+        self.file_bytes.take();
         self.databases.written();
         self.flushed = self.committed;
         Ok(())

@@ -32,6 +32,10 @@ pub(super) trait OrderedStore: Send + Sync {
     }
     /// Bytes in memory and on disk.
     fn usage(&self) -> EngineUsage;
+    /// About how many bytes the rows take, wherever they are.
+    fn stored_bytes(&self) -> u64 {
+        self.usage().disk_bytes
+    }
 }
 
 /// Reads of one engine call.

@@ -1,23 +1,24 @@
 //! Walks over many keys: SCAN, ranges, prefixes, random keys, and the sweep of what has expired.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 
 use super::RowEngine;
 use super::format::{
     KeyOrder, Meta, NAME_MAX_BYTES, POSITION_COUNT, Physical, Position, RowRange, after_prefix, after_row, index_name,
-    is_digested, key_part, key_prefix, key_row, rows_from_position, split_expiry, split_position,
+    is_digested, key_part, key_prefix, key_row, rows_from_position, slot_of_position, slot_runs, split_expiry,
+    split_position,
 };
 use super::known::is_live;
 use super::overlay::Merged;
 use crate::storage::{Address, Kind, ScanCursor, StorageError, StorageResult, VisitKey};
 use crate::types::rng::Rng;
-use crate::types::{Db, Slot, UnixMs};
+use crate::types::{Db, UnixMs};
 
 /// Bounds of a range of keys.
 pub(super) type KeyBounds<'b> = (Bound<&'b [u8]>, Bound<&'b [u8]>);
 
 /// Called with the position, the key and the row of a key; answers whether to go on.
-type VisitPosition<'v> = dyn FnMut(Position, &[u8], &Meta<'_>) -> StorageResult<bool> + 'v;
+pub(super) type VisitPosition<'v> = dyn FnMut(Position, &[u8], &Meta<'_>) -> StorageResult<bool> + 'v;
 
 /// Databases of up to this many keys draw a random key from all of them, each with the same chance.
 const COUNTED_MAX: u64 = 64;
@@ -30,10 +31,6 @@ const RANDOM_ROWS_MAX: usize = 256;
 const RANDOM_PLACES_MAX: usize = 8;
 /// Rows looked at for any live key when chance found none.
 const RANDOM_FALLBACK_ROWS_MAX: usize = 100_000;
-
-fn slot_of_position(position: Position) -> Slot {
-    Slot((position >> 32) as u16)
-}
 
 /// The first byte string behind all those that start with `prefix`, if there is one.
 fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
@@ -92,7 +89,7 @@ impl DigestedGroup {
 }
 
 impl RowEngine {
-    /// Visits the keys of a database in the order of SCAN, expired ones included.
+    /// Visits the visible keys of a database in the order of SCAN, expired ones included.
     fn walk_positions(
         &self,
         reads: &Merged<'_>,
@@ -100,24 +97,64 @@ impl RowEngine {
         from: Position,
         visit: &mut VisitPosition<'_>,
     ) -> StorageResult<()> {
-        reads.walk(&rows_from_position(self.order, physical, from), &mut |row, value| {
-            let (position, part) = split_position(row)?;
-            match self.order {
-                KeyOrder::Slot => {
-                    let meta = Meta::decode(value)?;
-                    visit(position, meta.key(part), &meta)
-                }
-                KeyOrder::Bytes => {
-                    let key = index_name(part, value);
-                    let row = key_row(self.order, physical, slot_of_position(position), key);
-                    let going = reads.get_with(&row, |value| visit(position, key, &Meta::decode(value)?))?;
-                    going.ok_or_else(|| StorageError::Corrupt {
-                        what: "slot index",
-                        detail: format!("no row for key {}", key.escape_ascii()),
-                    })
-                }
+        let Some(hidden) = self.databases.hidden().slots() else {
+            return self.walk_run(reads, physical, &(from..POSITION_COUNT), visit);
+        };
+        let mut going = true;
+        for run in slot_runs(from, |slot| !hidden.contains(slot)) {
+            self.walk_run(reads, physical, &run, &mut |position, key, meta| {
+                going = visit(position, key, meta)?;
+                Ok(going)
+            })?;
+            if !going {
+                break;
             }
-        })
+        }
+        Ok(())
+    }
+
+    /// Visits the keys of some positions in order, hidden and expired ones included.
+    pub(super) fn walk_run(
+        &self,
+        reads: &Merged<'_>,
+        physical: Physical,
+        run: &Range<Position>,
+        visit: &mut VisitPosition<'_>,
+    ) -> StorageResult<()> {
+        let rows = self.rows_of_run(physical, run);
+        reads.walk(&rows, &mut |row, value| self.visit_position(reads, physical, (row, value), visit))
+    }
+
+    /// The rows of some positions, in the order of SCAN.
+    pub(super) fn rows_of_run(&self, physical: Physical, run: &Range<Position>) -> RowRange {
+        let first_row = |position| rows_from_position(self.order, physical, position).start;
+        RowRange { start: first_row(run.start), end: first_row(run.end) }
+    }
+
+    /// Visits the key that a row in the order of SCAN stands for.
+    pub(super) fn visit_position(
+        &self,
+        reads: &Merged<'_>,
+        physical: Physical,
+        (row, value): (&[u8], &[u8]),
+        visit: &mut VisitPosition<'_>,
+    ) -> StorageResult<bool> {
+        let (position, part) = split_position(row)?;
+        match self.order {
+            KeyOrder::Slot => {
+                let meta = Meta::decode(value)?;
+                visit(position, meta.key(part), &meta)
+            }
+            KeyOrder::Bytes => {
+                let key = index_name(part, value);
+                let row = key_row(self.order, physical, slot_of_position(position), key);
+                let going = reads.get_with(&row, |value| visit(position, key, &Meta::decode(value)?))?;
+                going.ok_or_else(|| StorageError::Corrupt {
+                    what: "slot index",
+                    detail: format!("no row for key {}", key.escape_ascii()),
+                })
+            }
+        }
     }
 
     /// One step of SCAN. The cursor is one more than the position to go on at; keys of the same position are
@@ -192,7 +229,10 @@ impl RowEngine {
         self.reads().walk_either_way(&rows, reverse, &mut |row, value| {
             let meta = Meta::decode(value)?;
             let key = meta.key(key_part(KeyOrder::Bytes, row)?);
-            if !is_live(meta.expires_at, now) || !RangeBounds::<[u8]>::contains(&bounds, key) {
+            if !is_live(meta.expires_at, now)
+                || database.hidden.hides(key)
+                || !RangeBounds::<[u8]>::contains(&bounds, key)
+            {
                 return Ok(true);
             }
             let kind = meta.shape.kind();

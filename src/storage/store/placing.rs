@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Store;
+use crate::storage::hidden::Hidden;
 use crate::storage::placement::Position;
 use crate::storage::rows::{RowEngine, RowOptions};
 use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, Object, Placement, StorageResult};
@@ -119,6 +120,7 @@ impl Store {
         };
         let mut engine = open(&directory, options)?;
         engine.set_encoding(self.encoding());
+        engine.hide(&Hidden::new(self.hidden().clone()));
         *self.slot_of_engine(kind) = Some(engine);
         Ok(())
     }

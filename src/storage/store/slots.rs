@@ -1,26 +1,47 @@
 //! The slots of a store: those that its shard owns, and those whose keys are hidden.
 
 use super::Store;
-use crate::types::{Slot, SlotSet};
+use crate::storage::hidden::Hidden;
+use crate::storage::rows::RowEngine;
+use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult};
+use crate::types::{Db, SLOT_COUNT, Slot, SlotSet};
+
+/// Called with a key and the engine that keeps it.
+type VisitAddress<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> StorageResult<()> + 'v;
 
 /// What the shard has told the store of its slots.
 pub(super) struct Visibility {
     owned: SlotSet,
     owns_all: bool,
     hidden: SlotSet,
+    /// Number of slots that are owned or hidden.
+    held: u64,
     has_given: bool,
 }
 
 impl Default for Visibility {
     fn default() -> Self {
-        Self { owned: SlotSet::all(), owns_all: true, hidden: SlotSet::new(), has_given: false }
+        Self {
+            owned: SlotSet::all(),
+            owns_all: true,
+            hidden: SlotSet::new(),
+            held: SLOT_COUNT.into(),
+            has_given: false,
+        }
     }
 }
 
 impl Store {
     /// Says which slots the shard owns, which others may have keys, and whether some of these may be owned again.
+    /// It touches no key. Engines that are ahead of the log are told too.
     pub fn set_slots(&mut self, owned: SlotSet, hidden: SlotSet, has_given: bool) {
-        self.slots = Visibility { owns_all: owned.is_all(), owned, hidden, has_given };
+        if hidden != self.slots.hidden {
+            let hidden = Hidden::new(hidden.clone());
+            self.hash.hide(&hidden);
+            self.row_engines().for_each(|engine| engine.hide(&hidden));
+        }
+        let held = (owned.len() + hidden.len()) as u64;
+        self.slots = Visibility { owns_all: owned.is_all(), owned, hidden, held, has_given };
     }
 
     /// The slots that the shard owns.
@@ -49,4 +70,60 @@ impl Store {
     pub fn has_given(&self) -> bool {
         self.slots.has_given
     }
+
+    /// The keys of a slot in all databases and engines, hidden or not. It reads nothing from a disk.
+    ///
+    /// The bytes are an estimate. So are the keys of a row engine that has not walked the slot since it opened its files.
+    pub fn slot_usage(&self, slot: Slot) -> SlotUsage {
+        let held = if self.owns(slot) || self.hidden().contains(slot) { self.slots.held } else { 0 };
+        self.rows().map(|engine| engine.slot_usage(slot, held)).chain([self.hash.slot_usage(slot)]).sum()
+    }
+
+    /// The exact number of keys in some slots of a database, hidden or not. A row engine walks each slot once after it has
+    /// opened its files, and leaves out slots that it cannot read.
+    pub fn keys_in_slots(&self, db: Db, slots: &SlotSet) -> u64 {
+        self.hash.keys_in_slots(db, slots) + self.rows().map(|engine| engine.keys_in_slots(db, slots)).sum::<u64>()
+    }
+
+    /// Whether any database has a key in these slots, hidden or not. It reads one key at most.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be read.
+    pub fn has_keys_in(&self, slots: &SlotSet) -> StorageResult<bool> {
+        self.rows().try_fold(self.hash.has_keys_in(slots), |any, engine| Ok(any || engine.has_keys_in(slots)?))
+    }
+
+    /// Removes up to `limit` keys of some slots from each engine, inside an entry: of one database or of all, hidden or not,
+    /// due or not. Answers how many. Engines whose files hold the entry are left alone, so the answer differs in a replay.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be read.
+    pub fn clear_slots(&mut self, slots: &SlotSet, db: Option<Db>, limit: usize) -> StorageResult<usize> {
+        self.is_changing = true;
+        let mut removed = self.hash.clear_slots(slots, db, limit);
+        for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {
+            if let Some(engine) = engine.as_mut().filter(|_| !self.ahead[kind as usize]) {
+                removed += engine.clear_slots(slots, db, limit)?;
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Visits the keys of some slots with their engines, hidden and expired ones included.
+    pub(in crate::storage) fn for_each_key_in(
+        &self,
+        slots: &SlotSet,
+        visit: &mut VisitAddress<'_>,
+    ) -> StorageResult<()> {
+        self.hash.for_each_key_in(slots, &mut |db, key| visit(&self.hash, Address::new(db, key)))?;
+        self.rows()
+            .try_for_each(|engine| engine.for_each_key_in(slots, &mut |db, key| visit(engine, Address::new(db, key))))
+    }
+
+    fn rows(&self) -> impl Iterator<Item = &RowEngine> {
+        self.lsm.iter().chain(&self.btree)
+    }
 }
+
+#[cfg(test)]
+mod tests;

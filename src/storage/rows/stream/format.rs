@@ -265,6 +265,13 @@ pub(in crate::storage::rows) fn group_prefix(version: u64, group: u64) -> Vec<u8
     row
 }
 
+/// The stream's version and the group, if a row of a stream is one of a group.
+pub(in crate::storage::rows) fn group_of_row(row: &[u8]) -> Option<(u64, u64)> {
+    let (version, rest) = row.get(1..)?.split_first_chunk()?;
+    let group = rest.strip_prefix(&[GROUP])?.first_chunk()?;
+    Some((u64::from_be_bytes(*version), u64::from_be_bytes(*group)))
+}
+
 pub(super) fn group_row(version: u64, group: GroupId) -> Vec<u8> {
     in_group(version, group, GROUP_HEAD)
 }

@@ -6,5 +6,5 @@ mod groups;
 mod view;
 
 pub(super) use edit::RowStreamEdit;
-pub(super) use format::{State, group_prefix};
+pub(super) use format::{State, group_of_row, group_prefix};
 pub(super) use view::RowStream;

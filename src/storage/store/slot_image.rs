@@ -1,0 +1,131 @@
+//! The keys of some slots as of one moment, in chunks that another store loads.
+//!
+//! ```text
+//! chunk := body | engine: u8 | version: u8 | XXH3-64 of all before it: u64
+//! ```
+//!
+//! `engine` is its number in [`EngineKind::ALL`]. The body is a chunk of a snapshot for the hash engine (`hash/chunk.rs`),
+//! and rows for the others (`rows/image.rs`). Rows are loaded without being understood, so only the checksum finds their damage.
+
+use std::collections::VecDeque;
+
+use twox_hash::XxHash3_64;
+
+use super::Store;
+use crate::limits::DATABASES_MAX;
+use crate::storage::hash::{HashSnapshot, SlotCursor};
+use crate::storage::rows::RowImage;
+use crate::storage::{Address, EngineKind, StorageError, StorageResult};
+use crate::types::SlotSet;
+
+const VERSION: u8 = 1;
+const WHAT: &str = "chunk of slots";
+
+/// Calls its argument with the store, under the read lock.
+pub type WithStore<'a> = dyn Fn(&mut dyn FnMut(&Store)) + 'a;
+
+/// The keys of some slots as of one moment, hidden and due ones included. Dropping it abandons it.
+pub struct SlotImage {
+    /// The hash engine's part, until it is walked.
+    hash: Option<(HashSnapshot, SlotCursor)>,
+    /// Its chunks that are complete.
+    ready: Box<dyn Iterator<Item = Vec<u8>> + Send>,
+    rows: VecDeque<(EngineKind, RowImage)>,
+}
+
+impl SlotImage {
+    /// The next chunk; `None` after the last. Slow: not to be called on a thread that serves. `with_store` shows the store
+    /// that the image was taken of, and is called for short steps only.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be read.
+    pub fn next(&mut self, with_store: &WithStore<'_>) -> StorageResult<Option<Vec<u8>>> {
+        loop {
+            if let Some(body) = self.ready.next() {
+                return Ok(Some(seal(body, EngineKind::Hash)));
+            }
+            let Some((snapshot, cursor)) = self.hash.take() else { break };
+            let mut next = Some(cursor);
+            with_store(&mut |store| next = snapshot.serialise_slot(&store.hash, cursor));
+            match next {
+                Some(cursor) => {
+                    self.ready = Box::new(snapshot.drain());
+                    self.hash = Some((snapshot, cursor));
+                }
+                None => self.ready = Box::new(snapshot.finish()),
+            }
+        }
+        while let Some((kind, image)) = self.rows.front_mut() {
+            if let Some(body) = image.next()? {
+                return Ok(Some(seal(body, *kind)));
+            }
+            self.rows.pop_front();
+        }
+        Ok(None)
+    }
+}
+
+/// Makes a chunk of a body.
+pub(super) fn seal(mut body: Vec<u8>, engine: EngineKind) -> Vec<u8> {
+    body.reserve_exact(2 + size_of::<u64>());
+    body.extend_from_slice(&[engine as u8, VERSION]);
+    let checksum = XxHash3_64::oneshot(&body);
+    body.extend_from_slice(&checksum.to_le_bytes());
+    body
+}
+
+/// The body of a chunk, and its engine.
+pub(super) fn unseal(chunk: &[u8]) -> StorageResult<(&[u8], EngineKind)> {
+    let corrupt = |detail: String| StorageError::Corrupt { what: WHAT, detail };
+    let checked = chunk.split_last_chunk().filter(|(rest, sum)| XxHash3_64::oneshot(rest) == u64::from_le_bytes(**sum));
+    let Some((body, &[engine, version])) = checked.and_then(|(rest, _)| rest.split_last_chunk()) else {
+        return Err(corrupt("the checksum does not match".to_owned()));
+    };
+    if version != VERSION {
+        return Err(StorageError::TooNew { what: WHAT, detail: format!("version {version}") });
+    }
+    let kind = EngineKind::ALL.get(usize::from(engine)).ok_or_else(|| corrupt(format!("engine {engine}")))?;
+    Ok((body, *kind))
+}
+
+impl Store {
+    /// Holds on to the keys of some slots as they are now. It copies nothing. To be called between entries.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be written or read.
+    pub fn slot_image(&mut self, slots: &SlotSet) -> StorageResult<SlotImage> {
+        let mut rows = VecDeque::new();
+        for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {
+            if let Some(engine) = engine {
+                rows.extend(engine.slot_image(slots)?.map(|image| (kind, image)));
+            }
+        }
+        let hash = Some((self.hash.begin_snapshot_of(slots), SlotCursor::default()));
+        Ok(SlotImage { hash, ready: Box::new(std::iter::empty()), rows })
+    }
+
+    /// Loads a chunk of an image of `slots`, inside an entry. The chunks come in their order, and nothing but
+    /// [`Self::clear_slots`] may touch the slots before the last. An engine whose files hold the entry is left alone.
+    ///
+    /// # Errors
+    /// `Corrupt` when the chunk is damaged, or has a key that is there already, is of another slot, or belongs into another
+    /// engine here. Keys before that one are loaded. Other errors are those of an engine's files.
+    pub fn load_slots(&mut self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
+        let (body, kind) = unseal(chunk)?;
+        if self.is_ahead(kind) {
+            return Ok(());
+        }
+        self.is_changing = true;
+        let placement = &self.placement;
+        let admits = |at: Address<'_>| {
+            slots.contains(at.slot) && at.db.0 < DATABASES_MAX && placement.engine_for(at.db, at.key) == kind
+        };
+        let rows = match kind {
+            EngineKind::Hash => return self.hash.load_admitted(body, &admits),
+            EngineKind::Lsm => self.lsm.as_mut(),
+            EngineKind::BTree => self.btree.as_mut(),
+        };
+        let missing = || StorageError::Corrupt { what: WHAT, detail: format!("no keyspace has the engine {kind}") };
+        rows.ok_or_else(missing)?.load_admitted(body, &admits)
+    }
+}
