@@ -38,6 +38,8 @@ pub const UNAUTHENTICATED_OUTPUT_MAX_BYTES: usize = 1024;
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it is waited between two attempts to find a shard's leader.
 pub const FORWARD_RETRY: Duration = Duration::from_millis(10);
+/// How long a request waits at a shard for a slot whose hand-over is announced, before it asks the source again.
+pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 /// Bytes of commands that may wait for the next log entry of a shard; connections wait above it.
 pub const PROPOSAL_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Log entries of one shard that may be on their way through raft at a time. A small number lets

@@ -18,7 +18,7 @@ use crate::cluster::metadata::{METADATA_GROUP, MetadataError, Transaction};
 use crate::level::Level;
 use crate::raft::rebuild::{self, Promise};
 use crate::raft::{GroupStatus, Role};
-use crate::shard::{REMOTE_WATCH_LASTS, Shard, WatchId, Watched};
+use crate::shard::{REMOTE_WATCH_LASTS, SentTo, Shard, WatchId, Watched};
 use crate::storage::Address;
 use crate::types::{Db, NodeId, ShardId};
 
@@ -138,6 +138,8 @@ pub enum Reply {
     },
     /// Bytes that a key takes, if it is there.
     MemoryUsage(Option<u64>),
+    /// The shard does not own the slot of the key. Nothing was done.
+    Moved(SentTo),
 }
 
 /// What a node says of keyspaces.
@@ -388,6 +390,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 // The client learns it at EXEC.
                 Watched::Gone | Watched::TooMany => Ok(Reply::WatchIsGone),
                 Watched::NotLeader(leader) => not_leader(leader),
+                Watched::Moved(sent_to) => Ok(Reply::Moved(sent_to)),
             }
         }
         Question::Unwatch { watch: (origin, number), .. } => {
@@ -403,7 +406,10 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             if !shard.read_barrier().await {
                 return not_leader(shard.leader());
             }
-            let bytes = shard.memory_usage(Address::new(Db(*db), key), *samples as usize);
+            let at = Address::new(Db(*db), key);
+            let Some(bytes) = shard.memory_usage(at, *samples as usize) else {
+                return Ok(Reply::Moved(SentTo(shard.sent_to(at.slot))));
+            };
             Ok(Reply::MemoryUsage(bytes.map_err(|error| error.to_string())?))
         }
         Question::Replicas

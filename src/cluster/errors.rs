@@ -4,6 +4,8 @@ pub use crate::command::error::OUT_OF_MEMORY;
 
 /// The answer when a shard has no leader for too long.
 pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
+/// The answer when no shard has owned a slot for too long.
+pub const STILL_MIGRATING: &str = "TRYAGAIN The slot is between two shards now; the command was not executed";
 /// The answer to commands that no frame can hold.
 pub const TOO_LARGE: &str = "ERR the commands are too large to be sent to the shard's leader; they were not executed";
 /// The answer to reads that took long at a leader that was lost.

@@ -15,14 +15,17 @@
 //!          code 2 refused     the error's text, UTF-8
 //!          code 3 took long   nanoseconds of work: varint | then as code 0
 //!          code 4 send it again with the texts of its scripts; nothing was executed
+//!          code 5 moved       for each slot that the shard lacks: slot u16 | the shard that got it u32, 0 if unknown
 //! ```
 //!
 //! A build ignores flags that it does not know, so code 3 needs no feature level. No client has a tracker before level 3.
+//! No slot migrates before level 4.
 //!
 //! # What is executed how often
 //! A batch that surely was not executed (the request was not sent, or its receiver does not lead) goes to whoever
 //! leads next, until the client has waited long enough. A batch of reads is asked again whatever happened, unless its
 //! work depends on what keys hold and it has taken long: it may be what cost the leader its office, and would cost the next its own.
+//! A batch whose shard does not own its slots was not executed either: [`reroute`] brings its commands to their owners.
 //! Writes whose answer was lost are never sent again: their clients learn that the outcome is unknown.
 
 use std::collections::VecDeque;
@@ -37,17 +40,18 @@ use super::errors::{
     LOST_READ, NO_LEADER, OUT_OF_MEMORY, PANICKED, REPLIES_OVER_LIMIT, REPLY_TOO_LONG, TOO_LARGE, UNKNOWN,
 };
 use super::node::ClusterNode;
+use super::reroute::{Hints, Rerouting};
 use super::services;
 use crate::bus::{Answer, Body, Bus, BusError, Class, Urgency};
 use crate::cluster::router::Target;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
-use crate::command::{CommandError, CommandOutcome};
+use crate::command::CommandOutcome;
 use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES, FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::pubsub::TrackerId;
-use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
+use crate::resp::{Protocol, ReplyBuffer};
 use crate::script::Source;
-use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies, Shard};
-use crate::types::{NodeId, ReadPolicy, ShardId};
+use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Replies, Shard};
+use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
 
 const VERSION: u8 = 1;
 const DONE: u8 = 0;
@@ -55,6 +59,7 @@ const NOT_LEADER: u8 = 1;
 const REFUSED: u8 = 2;
 const TOOK_LONG: u8 = 3;
 const LACKS_TEXT: u8 = 4;
+const MOVED: u8 = 5;
 /// Where a request has its flags.
 const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
@@ -222,6 +227,13 @@ fn answer_with_work(executed: Executed, work_ns: u64) -> Body {
             head.push(REFUSED);
             head.extend_from_slice(text.as_bytes());
         }
+        Executed::Moved(moved) => {
+            head.push(MOVED);
+            for (slot, sent_to) in moved.slots {
+                head.extend_from_slice(&slot.0.to_le_bytes());
+                head.extend_from_slice(&sent_to.map_or(0, |shard| shard.0).to_le_bytes());
+            }
+        }
     }
     head.into()
 }
@@ -272,6 +284,7 @@ enum Answered {
     NotLeader(Option<NodeId>),
     Refused(String),
     LacksText,
+    Moved(Vec<(Slot, Option<ShardId>)>),
 }
 
 fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> {
@@ -296,7 +309,7 @@ fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> 
             }
             let replies = reader.take_rest().to_vec();
             let last = ends.iter().rev().nth(1).copied().unwrap_or(0);
-            let outcome = outcome_of(&replies[last..]);
+            let outcome = Replies::outcome_of(&replies[last..]);
             let mut bytes = ReplyBuffer::default();
             bytes.push(replies);
             Ok(Answered::Done(Replies { bytes, ends, outcome }, work))
@@ -305,25 +318,24 @@ fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> 
             let leader = reader.u64()?;
             Ok(Answered::NotLeader((leader != 0).then_some(NodeId(leader))))
         }
+        MOVED => {
+            let mut slots = Vec::new();
+            while reader.remaining() > 0 {
+                let (slot, sent_to) = (reader.u16()?, reader.u32()?);
+                if slot >= SLOT_COUNT {
+                    return Err(reader.error("a slot beyond any"));
+                }
+                slots.push((Slot(slot), (sent_to != 0).then_some(ShardId(sent_to))));
+            }
+            Ok(Answered::Moved(slots))
+        }
         LACKS_TEXT => Ok(Answered::LacksText),
         REFUSED => Ok(Answered::Refused(String::from_utf8_lossy(reader.take_rest()).into_owned())),
         _ => Err(reader.error("an unknown code")),
     }
 }
 
-/// What became of a command, by its reply: an answer has nothing else.
-fn outcome_of(reply: &[u8]) -> CommandOutcome {
-    let reader = ReplyReader::new(reply);
-    match reader.error() {
-        Some(text) => {
-            CommandOutcome::Failed(CommandError::Text(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()))
-        }
-        None if reader.is_nil() => CommandOutcome::Nothing,
-        None => CommandOutcome::Done,
-    }
-}
-
-/// Executes a batch on whatever replica may, and waits for its replies.
+/// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
 pub async fn execute(
     node: &ClusterNode,
     target: &Target,
@@ -331,9 +343,71 @@ pub async fn execute(
     mailbox: &Arc<Mailbox>,
     options: ExecuteOptions,
 ) -> Replies {
+    match execute_at(node, target, batch, mailbox, options).await {
+        Ok(replies) => replies,
+        Err(moved) => Box::pin(reroute(node, &moved, batch, mailbox, options)).await,
+    }
+}
+
+/// Executes a batch that a shard has given back, at the owners of its slots.
+pub async fn reroute(
+    node: &ClusterNode,
+    moved: &Moved,
+    batch: &CommandBatch,
+    mailbox: &Arc<Mailbox>,
+    options: ExecuteOptions,
+) -> Replies {
+    let mut bytes = mailbox.take_buffer();
+    if batch.condition.is_some() {
+        // No other shard knows its watch.
+        bytes.reply(options.protocol).null_array();
+        return Replies::single(bytes, CommandOutcome::Nothing);
+    }
+    let deadline = Instant::now() + FORWARD_TIMEOUT;
+    let (mut rerouting, mut hints) = (Rerouting::new(batch, moved.shard), Hints::default());
+    hints.learn(moved);
+    while !rerouting.is_done() && Instant::now() < deadline {
+        hints.next_round().await;
+        let state = node.state().unwrap_or_default();
+        let shares = rerouting.divide(|slot| hints.shard_of(&state, slot).unwrap_or(moved.shard));
+        let executing = shares.into_iter().map(|(shard, mut share)| async move {
+            let executed = match node.newest_target(shard) {
+                Some(target) => execute_at(node, &target, &mut share.batch, &mailbox.sibling(), options).await,
+                None => Err(Moved { shard, slots: Vec::new() }),
+            };
+            (share, executed)
+        });
+        for (share, executed) in futures_util::future::join_all(executing).await {
+            match executed {
+                // Where cut replies end is not known. They are all that the caller looks at.
+                Ok(replies) if replies.bytes.is_cut() => {
+                    bytes = replies.bytes;
+                    rerouting.answer(&share, Replies::error(REPLIES_OVER_LIMIT, share.batch.len(), options.protocol));
+                }
+                Ok(replies) => rerouting.answer(&share, replies),
+                Err(moved) => hints.learn(&moved),
+            }
+        }
+    }
+    rerouting.finish(bytes, options.protocol)
+}
+
+/// Executes a batch on whatever replica of one shard may, and waits for its replies.
+///
+/// # Errors
+/// When nothing was executed because the shard does not own all slots of the batch. Also when the shard has no leader, and
+/// the metadata say that it is deleted or lacks one of them.
+pub async fn execute_at(
+    node: &ClusterNode,
+    target: &Target,
+    batch: &mut CommandBatch,
+    mailbox: &Arc<Mailbox>,
+    options: ExecuteOptions,
+) -> Result<Replies, Moved> {
     let deadline = Instant::now() + FORWARD_TIMEOUT;
     batch.tracker = mailbox.tracker();
     let commands = batch.len();
+    let refused = |text: &str| Ok(Replies::error(text, commands, options.protocol));
     let only_reads = batch.is_read_only();
     let is_long_read = only_reads && !batch.is_short();
     let mut encoded: Option<Bytes> = None;
@@ -347,8 +421,9 @@ pub async fn execute(
         let local = local.or(opened_since.as_ref().filter(|shard| shard.is_leader()));
         let not_leader = if let Some(shard) = local {
             match shard.execute(batch, mailbox, options).await {
-                Executed::Done(replies) => return replies,
-                Executed::Refused(text) => return Replies::error(text, commands, options.protocol),
+                Executed::Done(replies) => return Ok(replies),
+                Executed::Moved(moved) => return Err(moved),
+                Executed::Refused(text) => return refused(text),
                 Executed::NotLeader(leader) => {
                     may_ask_replica = false;
                     Some(leader)
@@ -363,9 +438,13 @@ pub async fn execute(
                     Ok(Answered::Done(replies, work)) => {
                         mailbox.note_work(work);
                         target.heard().note(leader);
-                        return replies;
+                        return Ok(replies);
                     }
-                    Ok(Answered::Refused(text)) => return Replies::error(&text, commands, options.protocol),
+                    Ok(Answered::Moved(slots)) => {
+                        target.heard().note(leader);
+                        return Err(Moved { shard: target.id(), slots });
+                    }
+                    Ok(Answered::Refused(text)) => return refused(&text),
                     Ok(Answered::LacksText) => {
                         encoded = Some(request_with_texts(batch, options).into());
                         Some(Some(leader))
@@ -377,14 +456,14 @@ pub async fn execute(
                     }
                     Err(error) => {
                         tracing::error!(%error, "a damaged answer on the bus");
-                        return Replies::error(UNKNOWN, commands, options.protocol);
+                        return refused(UNKNOWN);
                     }
                 },
-                Err(BusError::Panicked) if only_reads => return Replies::error(PANICKED, commands, options.protocol),
-                Err(BusError::TooLarge) => return Replies::error(TOO_LARGE, commands, options.protocol),
+                Err(BusError::Panicked) if only_reads => return refused(PANICKED),
+                Err(BusError::TooLarge) => return refused(TOO_LARGE),
                 Err(error) if is_long_read && !error.is_unsent() && sent.elapsed() > SHORT_READ => {
                     tracing::warn!(shard = target.id().0, %error, "a read that took long is not sent to another leader");
-                    return Replies::error(LOST_READ, commands, options.protocol);
+                    return refused(LOST_READ);
                 }
                 Err(error) if error.is_unsent() || only_reads || matches!(error, BusError::Refused(_)) => {
                     target.heard().note_in_vain(leader);
@@ -394,7 +473,7 @@ pub async fn execute(
                 Err(error) => {
                     target.heard().note_in_vain(leader);
                     tracing::debug!(%error, "an answer to a forwarded batch was lost");
-                    return Replies::error(UNKNOWN, commands, options.protocol);
+                    return refused(UNKNOWN);
                 }
             }
         } else {
@@ -415,12 +494,22 @@ pub async fn execute(
             }
         }
         if Instant::now() >= deadline {
-            return Replies::error(NO_LEADER, commands, options.protocol);
+            return refused(NO_LEADER);
         }
         tokio::time::sleep(pause).await;
         pause = FORWARD_RETRY.min(pause * 2);
         opened_since = node.shard(target.id());
+        if pause == FORWARD_RETRY && is_outdated(node, target.id(), batch) {
+            return Err(Moved { shard: target.id(), slots: Vec::new() });
+        }
     }
+}
+
+/// Whether the metadata have a shard no more, or give a slot of a batch to another.
+fn is_outdated(node: &ClusterNode, shard: ShardId, batch: &CommandBatch) -> bool {
+    let state = node.state().unwrap_or_default();
+    node.is_deleted(shard)
+        || batch.needs().to_set().iter().any(|slot| state.owners.of(slot).is_some_and(|owner| owner != shard))
 }
 
 /// Sends a batch to a node; gives up soon after it is known that another leads.
@@ -512,6 +601,9 @@ mod tests {
         }
         let bytes = flat(answer(Executed::NotLeader(Some(NodeId(9)))));
         assert!(matches!(read_answer(&bytes, 1), Ok(Answered::NotLeader(Some(NodeId(9))))));
+        let slots = vec![(Slot(16383), Some(ShardId(7))), (Slot(0), None)];
+        let bytes = flat(answer(Executed::Moved(Moved { shard: ShardId(1), slots: slots.clone() })));
+        assert!(matches!(read_answer(&bytes, 1), Ok(Answered::Moved(back)) if back == slots));
         let cut_off = || Err("task 7 was cancelled".to_owned());
         let bytes = flat(or_unknown(cut_off(), true).expect("an answer"));
         assert!(matches!(read_answer(&bytes, 1), Ok(Answered::Refused(text)) if text == UNKNOWN));

@@ -16,6 +16,7 @@
 //! | [`access`] | what nodes demand of each other before they talk |
 //! | [`node`] | this node's part in the cluster; [`shard_factory`], how it opens replicas; `closed`, those that are not open |
 //! | `services` | the numbers of the services on the bus |
+//! | [`reroute`] | divides a batch anew whose slots have migrated |
 //! | [`forward`] | commands for shards that another node leads |
 //! | [`remote_wait`] | clients that wait at a shard's leader on another node |
 //! | `observer` | who is there and who leads, for this node and for the log |
@@ -79,6 +80,7 @@ pub mod remote_wait;
 mod replicas;
 pub mod replication;
 mod reports;
+pub mod reroute;
 mod resharding;
 pub mod ring;
 pub mod router;

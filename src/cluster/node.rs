@@ -25,7 +25,7 @@ use crate::datadir;
 use crate::level::Level;
 use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
 use crate::shard::Shard;
-use crate::types::{NodeId, ShardId};
+use crate::types::{NodeId, ShardId, Slot};
 
 /// What a node needs to be one of a cluster.
 pub struct ClusterNode {
@@ -192,6 +192,23 @@ impl ClusterNode {
     /// Where the commands of a shard are executed.
     pub fn target(&self, state: &ClusterState, shard: ShardId) -> Target {
         Target::replicated(shard, self.shard(shard), state.holders(shard), self.heard_of(shard))
+    }
+
+    /// A shard as the newest metadata have it, whether or not it is in a table of routes. `None` if they have no such shard.
+    pub fn newest_target(&self, id: ShardId) -> Option<Target> {
+        let state = self.state().filter(|state| state.shards.contains_key(&id))?;
+        Some(self.target(&state, id))
+    }
+
+    /// Whether a shard that this node has known is deleted.
+    pub fn is_deleted(&self, id: ShardId) -> bool {
+        self.state().is_some_and(|state| !state.shards.contains_key(&id))
+    }
+
+    /// The shard that this node leads and that owns a slot or is about to, if there is one.
+    pub fn leads_owner_of(&self, slot: Slot) -> Option<ShardId> {
+        let has_slot = |shard: &&Arc<Shard>| shard.is_leader() && (shard.owns(slot) || shard.is_about_to_take(slot));
+        self.shards.read().values().find(has_slot).map(|shard| shard.id())
     }
 
     /// What is heard of the leader of a shard.

@@ -11,6 +11,7 @@
 //!          3 waits on     place u64: ask again with it | commands, as they are now
 //!          4 timed out
 //!          5 called off
+//!          6 moved        the shard that got the slot u32, 0 if unknown | it has waited here u8 | place u64 | commands, as they are now
 //! call off ticket u128; one way
 //! ```
 //!
@@ -33,7 +34,7 @@ use crate::clock;
 use crate::codec::{DecodeError, Reader};
 use crate::limits::{BUS_FRAME_MAX_BYTES, REMOTE_WAITS_MAX};
 use crate::resp::ReplyBuffer;
-use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Unserved};
+use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unserved};
 use crate::types::{NodeId, ShardId};
 
 /// How long another node's client waits here before its node has to ask again.
@@ -47,6 +48,8 @@ pub(crate) enum Answer {
     Failed(String),
     /// Ask again, with this place.
     StillWaiting(u64),
+    /// Wait on at another shard, with this place.
+    Moved(Unserved, u64),
     /// Nobody knows.
     Lost,
 }
@@ -57,6 +60,8 @@ struct RemoteWaits(Mutex<BTreeMap<u128, Arc<CallOff>>>);
 
 /// The code of that answer.
 const CALLED_OFF: u8 = 5;
+/// The code of the answer that the slot has migrated.
+const MOVED: u8 = 6;
 
 /// How soon a leader that cannot be reached is told again that a client waits no more.
 const CALL_OFF_RETRY: Duration = Duration::from_millis(100);
@@ -186,6 +191,10 @@ async fn wait_here(
             body
         }
         Blocked::Unserved(Unserved::NotLeader(leader)) => not_leader(leader, &now()),
+        Blocked::Unserved(Unserved::Moved { sent_to: SentTo(shard), has_waited }) => {
+            let (shard, place) = (shard.map_or(0, |shard| shard.0), order.unwrap_or(0));
+            [&[MOVED], &shard.to_le_bytes()[..], &[has_waited.into()], &place.to_le_bytes(), &now()].concat().into()
+        }
         Blocked::Refused(text) => refused(text),
         Blocked::Unserved(Unserved::TimedOut) if !is_last => waits_on(order.unwrap_or(0), &now()),
         Blocked::Unserved(Unserved::TimedOut) => vec![4].into(),
@@ -311,6 +320,14 @@ fn read_answer(bytes: &[u8], batch: &mut CommandBatch) -> Result<Answer, DecodeE
             let place = reader.u64()?;
             take_commands(&mut reader, batch)?;
             Answer::StillWaiting(place)
+        }
+        MOVED => {
+            let (shard, has_waited, place) = (reader.u32()?, reader.flag()?, reader.u64()?);
+            take_commands(&mut reader, batch)?;
+            Answer::Moved(
+                Unserved::Moved { sent_to: SentTo((shard != 0).then_some(ShardId(shard))), has_waited },
+                place,
+            )
         }
         4 => Answer::Over(Blocked::Unserved(Unserved::TimedOut)),
         CALLED_OFF => Answer::Over(Blocked::Unserved(Unserved::Cancelled)),

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use smallvec::SmallVec;
 
 use super::merge::Merge;
+pub use crate::command::error::CROSS_SLOT;
 use crate::command::key_positions::KeyPositions;
 use crate::command::spec::KeySpec;
 use crate::command::{CommandSpec, Shards, keys_of};
@@ -25,6 +26,7 @@ use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
 
 /// A shard, and where its commands are executed.
+#[derive(Clone)]
 pub struct Target {
     id: ShardId,
     /// The replica in this process, if there is one.
@@ -257,6 +259,11 @@ impl Router {
         &self.targets[position]
     }
 
+    /// The shard with a number, if it has slots in this table.
+    pub fn find(&self, id: ShardId) -> Option<&Target> {
+        self.targets.iter().find(|target| target.id == id)
+    }
+
     /// The shards of which this process has a replica.
     pub fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
         self.targets.iter().filter_map(Target::local)
@@ -287,6 +294,17 @@ impl Router {
     /// Where a read or a write is executed. Its number of arguments was checked.
     #[inline]
     pub fn route<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
+        self.route_noting(spec, args, &mut None)
+    }
+
+    /// The same. If it is found on the way that all keys are in one slot, that is left in `only`.
+    #[inline]
+    pub fn route_noting<'a>(
+        &self,
+        spec: &'static CommandSpec,
+        args: &[&'a [u8]],
+        only: &mut Option<Slot>,
+    ) -> Route<'a> {
         if self.targets.len() == 1 {
             return Route::One(0);
         }
@@ -294,18 +312,18 @@ impl Router {
             return Route::NoShards;
         }
         match spec.keys {
-            [KeySpec::Range { first: 1, last: 1, .. }] => Route::One(self.position_of(slot_of(args[1]))),
-            _ => self.route_several(spec, args),
+            [KeySpec::Range { first: 1, last: 1, .. }] => Route::One(self.position_of(*only.insert(slot_of(args[1])))),
+            _ => self.route_several(spec, args, only),
         }
     }
 
-    fn route_several<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
+    fn route_several<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]], only: &mut Option<Slot>) -> Route<'a> {
         // What is wrong with the arguments any shard can say.
         let Ok(keys) = keys_of(spec, args) else { return Route::One(0) };
         let Some(&(first, _)) = keys.first() else { return self.route_without_keys(spec, args) };
         let slot = slot_of(args[first]);
         if keys[1..].iter().all(|&(index, _)| slot_of(args[index]) == slot) {
-            return Route::One(self.position_of(slot));
+            return Route::One(self.position_of(*only.insert(slot)));
         }
         match spec.shards {
             // The shards say what is wrong with arguments that cannot be divided.
@@ -354,8 +372,6 @@ impl Router {
     }
 }
 
-/// The answer to a command whose keys are in different slots.
-pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// The answer to a command on a node that is in no cluster yet.
 pub const NO_SHARDS: &str = "CLUSTERDOWN Hash slot not served";
 

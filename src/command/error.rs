@@ -17,6 +17,9 @@ pub enum CommandError {
     Storage(#[from] StorageError),
 }
 
+/// The answer to a command whose keys are in different slots.
+pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
 /// What handlers return; the reply itself is in the reply buffer.
 pub type CommandResult = Result<(), CommandError>;
 

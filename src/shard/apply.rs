@@ -16,7 +16,7 @@ use super::commands::Commands;
 use super::cross_engine::may_span_engines;
 use super::fault_injection::PlantedPanic;
 use super::key_events::{KeyEvent, changed_keys};
-use super::log_entry::{Header, Record, Records, fence_of};
+use super::log_entry::{Guard, Header, Record, Records, fence_of};
 use super::moving::KEYS_ARE_MOVING;
 use super::notifications::AbsentKeys;
 use super::outcome::{LEFT_OUT, conclude, fail};
@@ -26,7 +26,7 @@ use super::script_growth::ScriptGrowth;
 use super::scripts::{Occasion, OneEngine};
 use super::store_lock::takes_long;
 use super::waits::Moments;
-use super::{Replies, Shard, propagation, proposer, snapshot};
+use super::{Replies, Shard, guard, propagation, proposer, snapshot};
 use crate::clock;
 use crate::command::effects::Effects;
 use crate::command::events::{EventClass, EventFilter};
@@ -122,6 +122,9 @@ fn apply(
             proposer::bounce(proposal);
         }
         return skip(shard, index, term);
+    }
+    if header.level >= Level::SLOTS {
+        shard.queue.knows_slots.store(true, Ordering::Relaxed);
     }
     let settings = Settings::of(payload).map_err(io::Error::other)?;
     if !is_own {
@@ -273,7 +276,12 @@ impl StateMachine for Machine {
             // Nobody reads what is half there.
             shard.out_of_service.store(true, Ordering::Relaxed);
             shard.feeds.end("a snapshot has replaced a replica of this node");
+            let owned_before = shard.owned();
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
+            // The entries that it stands for may have given slots away.
+            if shard.owned() != owned_before {
+                shard.queue.knows_slots.store(true, Ordering::Relaxed);
+            }
             shard.note_service();
             shard.note_free();
             shard.tell(KeyEvent::Restored);
@@ -316,10 +324,23 @@ impl<'p> Execution<'_, 'p> {
         let mut ops = ops.iter();
         let mut failure = None;
         for batch in &*batches {
+            let mut own = ops.by_ref().take(batch.ops);
+            if batch.is_guarded && failure.is_none() {
+                match self.pass_next_guard(&mut args) {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        for _ in own.filter(|op| matches!(op, Op::Read { .. })) {
+                            local.next(self.store, &mut local_args)?;
+                        }
+                        wakers.extend(batch.give_back());
+                        continue;
+                    }
+                    Err(error) => failure = Some(error),
+                }
+            }
             let mut replies = batch.mailbox.take_buffer();
             replies.open().reserve(batch.ops * TYPICAL_REPLY_BYTES);
             let mut ends = Vec::new();
-            let mut own = ops.by_ref().take(batch.ops);
             let begun = self.begun;
             let mut outcome = CommandOutcome::Done;
             while let Some(op) = own.next() {
@@ -435,6 +456,37 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
+    /// Executes records up to the next guard, and [passes](Self::pass) it.
+    #[inline]
+    fn pass_next_guard(&mut self, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
+        loop {
+            match self.commands.next(self.store, args)? {
+                Some(Record::Guard(guard)) => return self.pass(guard, args),
+                Some(Record::Command { .. }) | None => {
+                    let detail = "it lacks a guard that was put into it".to_owned();
+                    return Err(StorageError::Corrupt { what: "log entry", detail });
+                }
+                Some(other) => {
+                    self.internal(other)?;
+                    self.shard.invalidations.report(TrackerId::NONE);
+                }
+            }
+        }
+    }
+
+    /// Answers whether the batch behind a guard is to be executed. If not, its writes are skipped.
+    #[inline]
+    fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
+        if guard::admits(self.store, guard) {
+            return Ok(true);
+        }
+        for _ in 0..guard.writes {
+            self.next_command(args)?;
+            self.ordinal += 1;
+        }
+        Ok(false)
+    }
+
     /// Executes the records that are left, with nobody to answer to.
     fn replay(&mut self) -> StorageResult<()> {
         let mut args = Vec::new();
@@ -454,6 +506,7 @@ impl<'p> Execution<'_, 'p> {
                     replies.limit(UNREAD_REPLY_MAX_BYTES);
                     self.write(spec, db, &args, &mut replies.reply(Protocol::Resp2))?;
                 }
+                Record::Guard(guard) => _ = self.pass(guard, &mut args)?,
                 other => self.internal(other)?,
             }
         }
@@ -523,6 +576,9 @@ impl<'p> Execution<'_, 'p> {
             }
             if spec.name == "OBJECT" {
                 return Ok(CommandOutcome::Failed(CommandError::Static(OF_ONE_REPLICA)));
+            }
+            if let Some(error) = guard::refusal_in_script(self.store, spec, args) {
+                return Ok(CommandOutcome::Failed(error));
             }
             match engine.admit(self.store, self.shared.databases, (spec, db, args)) {
                 Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
@@ -619,6 +675,9 @@ impl<'p> Execution<'_, 'p> {
     fn internal(&mut self, record: Record<'_>) -> StorageResult<()> {
         match record {
             Record::Command { .. } => unreachable!("commands are executed where their arguments are"),
+            Record::Guard(_) => {
+                Err(StorageError::Corrupt { what: "log entry", detail: "a guard inside of a batch".to_owned() })
+            }
             Record::Expire { until, limit } => {
                 self.sweeps += 1;
                 let part = Part::Sweep(self.sweeps);

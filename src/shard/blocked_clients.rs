@@ -21,6 +21,10 @@
 //! queue in the same moment; and, behind commands such as RENAME and SORT that make a key ready without adding to it, all
 //! that are in the queue already, and reads. Each of them is executed whole, so nothing is lost or given out twice.
 //!
+//! # Slots that migrate
+//! When the shard gives a slot away, the clients that wait for its keys are sent on with their places in the order. At the
+//! target they wait for the hand-over's end, and enter before the writes that have waited for it too.
+//!
 //! # No wake-up is lost
 //! A client is entered under the store's read lock, after the store was seen to have nothing for it; the machine notes a
 //! change under the write lock. A change that happens while a client is being served is seen when the client goes back to
@@ -36,8 +40,9 @@ use tokio::sync::{Notify, watch};
 
 use super::command_batch::{CommandBatch, Mailbox, Push, Step};
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
-use super::{ExecuteOptions, Executed, Shard, wait_done};
+use super::{ExecuteOptions, Executed, SentTo, Shard, wait_done};
 use crate::clock;
+use crate::command::error::CROSS_SLOT;
 use crate::command::streams::{has_news, stream_wait};
 use crate::command::{CommandOutcome, Flags, Handler, ReadContext, Waiting};
 use crate::limits::FORWARD_TIMEOUT;
@@ -46,7 +51,8 @@ use crate::resp::ReplyBuffer;
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, Kind};
 use crate::types::ReadPolicy;
-use crate::types::{Db, NodeId};
+use crate::types::slot::slot_of;
+use crate::types::{Db, NodeId, SlotSet};
 
 /// Why a client stops waiting without having been served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +63,13 @@ pub enum Unserved {
     Cancelled,
     /// This replica does not lead any more, or never did. Who does, if known.
     NotLeader(Option<NodeId>),
+    /// The shard does not own the slot of its first key, or has given away another.
+    Moved {
+        /// Where to ask next.
+        sent_to: SentTo,
+        /// The shard owned the slot when the client came.
+        has_waited: bool,
+    },
 }
 
 /// What became of a request that may wait.
@@ -122,6 +135,8 @@ struct BlockedClient {
     mailbox: Arc<Mailbox>,
     /// Wakes its task, which then runs the command by itself.
     wake: Arc<Notify>,
+    /// Tells its task that the shard has given away a slot of its keys.
+    given: Arc<Notify>,
     /// It is a read, which is not in the log.
     is_read: bool,
     /// A key was changed while it was being served.
@@ -154,6 +169,8 @@ pub(super) struct BlockedClients {
     state: Mutex<State>,
     /// The queue was full when somebody should have been served.
     retry: AtomicBool,
+    /// Shared by the clients that wait for a slot to be taken, until they have entered.
+    pub(super) arriving: tokio::sync::RwLock<()>,
 }
 
 impl BlockedClients {
@@ -162,6 +179,15 @@ impl BlockedClients {
         let mut state = self.state.lock();
         if state.keys.get(db, key).is_some() && state.seen.insert((db, key.to_vec())) {
             state.changed.push((db, key.to_vec()));
+        }
+    }
+
+    /// Tells the clients that wait for keys in slots to go on elsewhere.
+    fn note_given(&self, slots: &SlotSet) {
+        for client in self.state.lock().clients.values() {
+            if client.keys.iter().any(|(_, key)| slots.contains(slot_of(key))) {
+                client.given.notify_one();
+            }
         }
     }
 
@@ -268,8 +294,9 @@ impl KeySubscriber for BlockedClients {
             KeyEvent::Changed(db, key) | KeyEvent::Expired(db, key) | KeyEvent::Evicted(db, key) => {
                 self.note_change(db, key)
             }
+            KeyEvent::Given(slots) => self.note_given(slots),
             // Clients wait at the leader, and a leader restores no snapshot.
-            KeyEvent::Given(_) | KeyEvent::Restored => {}
+            KeyEvent::Restored => {}
         }
     }
 }
@@ -281,6 +308,7 @@ struct Place<'a> {
     keys: Vec<(Db, Vec<u8>)>,
     mailbox: Arc<Mailbox>,
     wake: Arc<Notify>,
+    given: Arc<Notify>,
     /// False for a reader of streams that had something to read at once: its `$` is not resolved.
     is_prepared: bool,
 }
@@ -487,11 +515,21 @@ impl Shard {
             return Some(Blocked::Served(error));
         }
         let leadership = self.leadership();
+        let keys: Vec<(Db, Vec<u8>)> =
+            waiting.keys(step.spec, &step.borrowed()).into_iter().map(|key| (step.db, key.to_vec())).collect();
+        let mut arriving = None;
+        if let Some(slot) = keys.first().map(|(_, key)| slot_of(key)).filter(|&slot| !self.owns(slot)) {
+            arriving = self.blocked.arriving.try_read().ok();
+            self.wait_for_take(&[slot]).await;
+        }
         if call_off.is_off() {
             // It went while nobody knew whether this replica leads.
             return Some(Blocked::Unserved(Unserved::Cancelled));
         }
-        let (place, stage) = self.block(batch, (step, waiting), options, order, reply_max_bytes);
+        let (place, stage) = match self.block(batch, (step, waiting, keys), options, order, reply_max_bytes) {
+            Ok(entered) => entered,
+            Err(blocked) => return Some(blocked),
+        };
         // Who is idle was found to have nothing when it entered. For the others, nobody has looked before the command has run.
         if stage == Stage::New {
             let timeout = clock::instant() + FORWARD_TIMEOUT;
@@ -500,12 +538,21 @@ impl Shard {
             }
         }
         self.blocked.settle(place.order);
+        drop(arriving);
         self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await
     }
 
     /// Sends a client on to the leader, if one is known.
     fn not_leader(&self) -> Blocked {
         Blocked::Unserved(Unserved::NotLeader(self.leader().filter(|_| !self.is_leader())))
+    }
+
+    /// Sends a client on to the shard that got the slot of its first key.
+    fn moved_away(&self, keys: &[(Db, Vec<u8>)], has_waited: bool) -> Unserved {
+        let slot = keys.first().map(|(_, key)| slot_of(key));
+        // If this shard has that slot, the client comes back and is told what is wrong.
+        let sent_to = slot.and_then(|slot| if self.owns(slot) { Some(self.id) } else { self.sent_to(slot) });
+        Unserved::Moved { sent_to: SentTo(sent_to), has_waited }
     }
 
     /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
@@ -517,26 +564,30 @@ impl Shard {
         matches!(tried, Ok((_, CommandOutcome::Failed(_)))).then_some(replies)
     }
 
-    /// Enters a client among those who wait for its keys.
+    /// Enters a client among those who wait for its keys, if the shard owns them.
     fn block<'a>(
         self: &'a Arc<Self>,
         batch: &mut CommandBatch,
-        (step, waiting): (Step, Waiting),
+        (step, waiting, keys): (Step, Waiting, Vec<(Db, Vec<u8>)>),
         options: ExecuteOptions,
         order: &mut Option<u64>,
         reply_max_bytes: usize,
-    ) -> (Place<'a>, Stage) {
+    ) -> Result<(Place<'a>, Stage), Blocked> {
         let mailbox = Mailbox::new();
         mailbox.set_tracker(batch.tracker);
         mailbox.limit_replies(reply_max_bytes);
         let is_read = batch.is_read_only();
-        let wake = Arc::new(Notify::new());
+        let (wake, given) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let group = group_of(&step);
         let mut is_prepared = true;
-        let keys: Vec<(Db, Vec<u8>)> =
-            waiting.keys(step.spec, &step.borrowed()).into_iter().map(|key| (step.db, key.to_vec())).collect();
         // No entry is applied between the look at the keys and the entering.
         let store = self.replica();
+        match keys.iter().position(|(_, key)| !store.owns_all() && !store.owns(slot_of(key))) {
+            Some(0) => return Err(Blocked::Unserved(self.moved_away(&keys, false))),
+            // Keys of several slots were let in while one shard had all.
+            Some(_) => return Err(Blocked::Refused(CROSS_SLOT)),
+            None => {}
+        }
         let (mut stage, mut first, mut later, mut reads) = (Stage::New, None, None, None);
         if waiting.kind == Kind::Stream {
             let shared = self.shared();
@@ -566,13 +617,14 @@ impl Shard {
             options,
             mailbox: Arc::clone(&mailbox),
             wake: Arc::clone(&wake),
+            given: Arc::clone(&given),
             is_read,
             again: false,
             is_speculative: false,
             group,
         };
         let order = *order.insert(self.blocked.enter(client, *order));
-        (Place { shard: self, order, keys, mailbox, wake, is_prepared }, stage)
+        Ok((Place { shard: self, order, keys, mailbox, wake, given, is_prepared }, stage))
     }
 
     /// Waits until a client is served or stops waiting. `None` when it has to enter again.
@@ -619,7 +671,7 @@ impl Shard {
                         Some(done.outcome)
                     }
                     Executed::Refused(text) => return Some(Blocked::Refused(text)),
-                    Executed::NotLeader(_) => None,
+                    Executed::NotLeader(_) | Executed::Moved(_) => None,
                 },
                 () = due => {
                     end = Some(Unserved::TimedOut);
@@ -629,12 +681,23 @@ impl Shard {
                     end = Some(Unserved::Cancelled);
                     continue;
                 }
+                () = place.given.notified(), if end.is_none() => {
+                    end = Some(self.moved_away(&place.keys, true));
+                    continue;
+                }
                 () = other_leads => {
                     end = Some(Unserved::NotLeader(self.leader()));
                     continue;
                 }
             };
-            let Some(outcome) = outcome else { return Some(self.not_leader()) };
+            let Some(outcome) = outcome else {
+                let is_moved = self.moved(batch).is_some();
+                return Some(if is_moved {
+                    Blocked::Unserved(self.moved_away(&place.keys, true))
+                } else {
+                    self.not_leader()
+                });
+            };
             // A value of another kind is no answer then, unless it still is one when it is looked at.
             let is_refused = self.blocked.was_speculative(place.order) && outcome.is_wrong_type();
             if !is_refused && !matches!(outcome, CommandOutcome::Nothing) {
@@ -659,10 +722,7 @@ impl Shard {
 /// A batch of one command.
 fn batch_of(step: &Step) -> CommandBatch {
     let mut batch = CommandBatch::default();
-    match step.spec.handler {
-        Handler::Read(_) => batch.push_read(step.spec, step.db, &step.borrowed()),
-        _ => batch.push_write(step.spec, step.db, &step.borrowed()),
-    }
+    batch.push(step.spec, step.db, &step.borrowed());
     batch
 }
 

@@ -16,7 +16,7 @@ use crate::command::{
     Access, CommandError, CommandOutcome, CommandSpec, Flags, Group, Handler, KeySpec, find, keys_of,
 };
 use crate::pubsub::TrackerId;
-use crate::resp::{Protocol, ReplyBuffer};
+use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::script::{Invocation, Source};
 use crate::stats::slowlog::Origin;
 use crate::storage::Kind;
@@ -83,6 +83,11 @@ impl CommandBatch {
     /// what it pushes are served when it is applied, not with it.
     pub fn be_part(&mut self) {
         self.is_part = true;
+    }
+
+    /// Whether [`be_part`](Self::be_part) was called.
+    pub fn is_part(&self) -> bool {
+        self.is_part
     }
 
     /// Number of heavy commands: reads, and writes for which [`is_heavy`] says so.
@@ -162,6 +167,14 @@ impl CommandBatch {
         Encoder(&mut self.local).command(db, args);
         self.ops.push(Op::Read { spec, db });
         self.heavy += 1;
+    }
+
+    /// Adds a read or a write.
+    pub fn push(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
+        match spec.handler {
+            Handler::Write(_) => self.push_write(spec, db, args),
+            _ => self.push_read(spec, db, args),
+        }
     }
 
     /// Appends the commands, to be sent to another node; `cluster::forward` says how.
@@ -290,13 +303,14 @@ impl CommandBatch {
         Some(steps)
     }
 
-    /// The commands of its transactions.
-    pub(crate) fn in_transactions(&self) -> Vec<Step> {
+    /// Its commands and transactions.
+    pub(crate) fn requests(&self) -> Vec<Request> {
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
-        let (mut steps, mut args, mut left) = (Vec::new(), Vec::new(), 0);
+        let (mut requests, mut args, mut left) = (Vec::with_capacity(self.len()), Vec::new(), 0u32);
         for op in &self.ops {
             let (spec, records) = match *op {
                 Op::Transaction { commands } => {
+                    requests.push(Request { steps: Vec::new(), is_transaction: true });
                     left = commands;
                     continue;
                 }
@@ -304,12 +318,20 @@ impl CommandBatch {
                 Op::Read { spec, .. } => (spec, &mut local),
             };
             let Ok(Some(Record::Command { db })) = records.next(&mut args) else { break };
-            if left > 0 {
-                left -= 1;
-                steps.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
+            let step = Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() };
+            match requests.last_mut().filter(|_| left > 0) {
+                Some(transaction) => transaction.steps.push(step),
+                None => requests.push(Request { steps: vec![step], is_transaction: false }),
             }
+            left = left.saturating_sub(1);
         }
-        steps
+        requests
+    }
+
+    /// The commands of its transactions.
+    pub(crate) fn in_transactions(&self) -> Vec<Step> {
+        let transactions = self.requests().into_iter().filter(|request| request.is_transaction);
+        transactions.flat_map(|request| request.steps).collect()
     }
 
     /// The command, if there is one only and no transaction.
@@ -414,6 +436,16 @@ impl Replies {
     /// The reply to a single command.
     pub(crate) fn single(bytes: ReplyBuffer, outcome: CommandOutcome) -> Self {
         Self { ends: vec![bytes.len()], bytes, outcome }
+    }
+
+    /// What became of a command of which only the reply is known.
+    pub fn outcome_of(reply: &[u8]) -> CommandOutcome {
+        let reader = ReplyReader::new(reply);
+        match reader.error() {
+            Some(text) => failed(&String::from_utf8_lossy(text.trim_ascii_end())),
+            None if reader.is_nil() => CommandOutcome::Nothing,
+            None => CommandOutcome::Done,
+        }
     }
 
     /// The same error for every command.
@@ -599,6 +631,8 @@ pub(crate) struct Submitted {
     pub(crate) ops: usize,
     /// The texts of its scripts.
     pub(crate) sources: Vec<Arc<Source>>,
+    /// A guard stands before its commands in the entry.
+    pub(crate) is_guarded: bool,
     /// Number of its replies.
     replies: usize,
     is_answered: Cell<bool>,
@@ -613,6 +647,7 @@ impl Submitted {
             wants_ends: batch.wants_ends,
             ops: batch.ops.len(),
             sources: batch.sources.values().cloned().collect(),
+            is_guarded: false,
             replies: batch.len(),
             is_answered: Cell::new(false),
         }
@@ -626,11 +661,12 @@ impl Submitted {
 
     /// Says that the batch was not executed here and never will be.
     pub(crate) fn bounce(&self) {
-        if !self.is_answered.replace(true)
-            && let Some(waker) = self.mailbox.bounce()
-        {
-            waker.wake();
-        }
+        self.give_back().into_iter().for_each(Waker::wake);
+    }
+
+    /// The same; returns whom to wake, so that it can be done without locks.
+    pub(crate) fn give_back(&self) -> Option<Waker> {
+        if self.is_answered.replace(true) { None } else { self.mailbox.bounce() }
     }
 
     /// Answers every command with the same error, unless the batch has its replies.
@@ -667,6 +703,12 @@ pub(super) struct Push {
     pub(super) kind: Kind,
     /// So many waiting clients are served right behind it; it may add more, for others when it is applied.
     pub(super) elements_max: usize,
+}
+
+/// A command or a transaction: it has one reply.
+pub struct Request {
+    pub(crate) steps: Vec<Step>,
+    pub(crate) is_transaction: bool,
 }
 
 /// A command with its arguments.

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::log_entry::{Record, Records};
+use super::log_entry::{Guard, Record, Records};
 use crate::command::looked_up_arguments;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::store::Store;
@@ -17,6 +17,8 @@ struct Prefetched<'p> {
     end: usize,
     /// Its likely key, with the slot of that.
     first: Option<(&'p [u8], Slot)>,
+    /// The guard before it, until that is taken. Reading ahead goes on across batches.
+    guard: Option<Guard<'p>>,
 }
 
 /// Decodes records, and has the store read the memory of the next keys ahead.
@@ -50,6 +52,9 @@ impl<'p> Commands<'p> {
                 return Ok(self.other.take());
             }
         }
+        if let Some(guard) = self.prefetched[self.taken].guard.take() {
+            return Ok(Some(Record::Guard(guard)));
+        }
         let start = if self.taken == 0 { 0 } else { self.prefetched[self.taken - 1].end };
         let Prefetched { db, end, .. } = self.prefetched[self.taken];
         self.taken += 1;
@@ -68,6 +73,7 @@ impl<'p> Commands<'p> {
         self.args.clear();
         (self.decoded, self.taken) = (0, 0);
         let mut look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> = SmallVec::new();
+        let mut guard = None;
         while self.decoded < LOOK_AHEAD_COMMANDS_MAX {
             match self.records.next(&mut self.scratch)? {
                 Some(Record::Command { db }) => {
@@ -80,9 +86,10 @@ impl<'p> Commands<'p> {
                         look_ups.push(LookUp { at, member });
                     }
                     self.args.append(&mut self.scratch);
-                    self.prefetched[self.decoded] = Prefetched { db, end: self.args.len(), first };
+                    self.prefetched[self.decoded] = Prefetched { db, end: self.args.len(), first, guard: guard.take() };
                     self.decoded += 1;
                 }
+                Some(Record::Guard(next)) if next.writes > 0 => guard = Some(next),
                 other => {
                     self.other = other;
                     break;

@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering;
 
 use super::command_batch::{Step, Submitted};
 use super::deciding::Header;
+use super::guard::NOT_OWNED;
 use super::key_events::{ChangedKeys, KeyBefore, changed_keys};
 use super::log_entry::Encoder;
 use super::notifications::{AbsentKeys, misses_of_read};
@@ -49,6 +50,7 @@ use crate::storage::placement::EngineSet;
 use crate::storage::store::Store;
 use crate::storage::{Address, Engine, KeyspaceLists, Object, StorageResult};
 use crate::types::rng::Rng;
+use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
 /// How often a dry run begins anew because a command asked for more keys. Each time the keys are found by the
@@ -181,6 +183,17 @@ impl Shard {
             proposer::bounce(Proposal { batches, ..Proposal::default() });
             return None;
         };
+        if !waiting.is_empty() {
+            // Their effects are the next entry, so no hand-over comes between.
+            let store = self.store.read();
+            waiting.retain(|commands| {
+                let is_owned = commands.needs.are_owned(&store);
+                if !is_owned {
+                    commands.submitted.bounce();
+                }
+                is_owned
+            });
+        }
         while !waiting.is_empty() {
             let Plan { effects, replies, dirty, notifications, messages } = {
                 let store = self.store.read();
@@ -289,6 +302,9 @@ impl Shard {
             }
             let more: BTreeSet<Key> = scene.scratch.take_asked();
             let more: BTreeSet<Key> = more.into_iter().filter(|key| !scene.before.contains_key(key)).collect();
+            if more.iter().any(|(_, key)| !store.owns(slot_of(key))) {
+                return Err(stops(Stop::Refused(NOT_OWNED)));
+            }
             if !more.is_empty() {
                 return Err(stops(Stop::Asks(more)));
             }

@@ -12,6 +12,8 @@
 //!         | 8 | db u16 | from u8 | to u8 | key | expires_at_ms i64 | object a value leaves one engine for another
 //!         | 9 | position u64                                               all keys below it are where the list says
 //!         | 10 | db u16 | only_volatile u8 | key                           evict a key from memory; since level 3
+//!         | 12 | writes varint | all u8 | slots                            a guard of the next commands; since level 4
+//! slots   = length varint | length / 2 × slot u16
 //! key, object, name, value, list = length varint | bytes
 //! ```
 //! Integers are little-endian, varints LEB128. `level` is the feature level that was in force when the entry was proposed
@@ -31,7 +33,7 @@
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::level::Level;
 use crate::storage::{StorageError, StorageResult};
-use crate::types::{Db, UnixMs};
+use crate::types::{Db, SLOT_COUNT, Slot, UnixMs};
 
 /// The setting that says how many databases there are.
 pub const DATABASES: &[u8] = b"databases";
@@ -163,6 +165,25 @@ pub enum Record<'a> {
         /// The position.
         position: u64,
     },
+    /// The next commands are executed only if the shard owns some slots.
+    Guard(Guard<'a>),
+}
+
+/// The condition of a batch; see `guard`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Guard<'a> {
+    /// Number of the command records behind it that belong to the batch.
+    pub writes: u64,
+    /// `None` for all.
+    slots: Option<&'a [u8]>,
+}
+
+impl Guard<'_> {
+    /// The slots that the shard must own; `None` for all.
+    #[inline]
+    pub fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
+        Some(self.slots?.as_chunks().0.iter().map(|&bytes| Slot(u16::from_le_bytes(bytes) % SLOT_COUNT)))
+    }
 }
 
 const SETTING: u8 = 5;
@@ -171,6 +192,7 @@ const KEYSPACES: u8 = 7;
 const TRANSFER: u8 = 8;
 const REACHED: u8 = 9;
 const EVICT: u8 = 10;
+const GUARD: u8 = 12;
 
 /// The fence of an entry, if it has one.
 pub fn fence_of(entry: &[u8]) -> Option<u64> {
@@ -191,6 +213,19 @@ pub fn insert_texts<'t>(entry: &mut Vec<u8>, texts: impl Iterator<Item = &'t [u8
     let records = entry.split_off(HEADER_BYTES + fence_of(entry).map_or(0, |term| 1 + size_of_val(&term)));
     texts.for_each(|text| Encoder(entry).setting(SCRIPT_TEXT, text));
     entry.extend(records);
+}
+
+/// Takes the guards out of an entry that this process has encoded.
+pub fn remove_guards(entry: &mut Vec<u8>) {
+    let all = entry.split_off(HEADER_BYTES);
+    let (mut records, mut args, mut start) = (Records::over(&all), Vec::new(), 0);
+    while let Some(record) = records.next(&mut args).expect("it was encoded here") {
+        let end = all.len() - records.reader.remaining();
+        if !matches!(record, Record::Guard(_)) {
+            entry.extend_from_slice(&all[start..end]);
+        }
+        start = end;
+    }
 }
 
 /// Visits the settings of an entry, with their names.
@@ -264,6 +299,10 @@ impl<'a> Records<'a> {
                 Record::Transfer { db, engines, key, expires_at, object: reader.sized()? }
             }
             REACHED => Record::Reached { position: reader.u64()? },
+            GUARD => {
+                let (writes, is_all) = (reader.varint()?, reader.u8()? != 0);
+                Record::Guard(Guard { writes, slots: Some(reader.sized()?).filter(|_| !is_all) })
+            }
             other => return Err(too_new(format!("a record with tag {other}"))),
         }))
     }
@@ -286,6 +325,16 @@ impl Encoder<'_> {
         for arg in args {
             push_sized(self.0, arg);
         }
+    }
+
+    /// The guard of so many commands, which need these slots, or all.
+    pub fn guard(&mut self, writes: usize, slots: Option<&[Slot]>) {
+        self.0.push(GUARD);
+        push_varint(self.0, writes as u64);
+        self.0.push(slots.is_none().into());
+        let slots = slots.unwrap_or_default();
+        push_varint(self.0, 2 * slots.len() as u64);
+        self.0.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
     }
 
     /// A sweep of expired keys.
@@ -432,6 +481,24 @@ mod tests {
         assert_eq!(bytes, b"\x0a\x02\0\x01\x01k");
         let record = Records::over(&bytes).next(&mut Vec::new()).unwrap();
         assert_eq!(record, Some(Record::Evict { db: Db(2), only_volatile: true, key: b"k" }));
+    }
+
+    #[test]
+    fn a_guard_has_the_bytes_of_level_4_and_can_be_taken_out() {
+        let mut entry = sample();
+        let start = entry.len();
+        Encoder(&mut entry).guard(3, Some(&[Slot(258), Slot(1)]));
+        Encoder(&mut entry).guard(1, None);
+        assert_eq!(entry[start..], *b"\x0c\x03\0\x04\x02\x01\x01\0\x0c\x01\x01\0");
+        let mut records = Records::over(&entry[start..]);
+        for expected in [(3, Some(vec![Slot(258), Slot(1)])), (1, None)] {
+            let Some(Record::Guard(guard)) = records.next(&mut Vec::new()).unwrap() else { panic!("a guard") };
+            assert_eq!((guard.writes, guard.slots().map(Vec::from_iter)), expected);
+        }
+        let mut expected = sample();
+        [&mut entry, &mut expected].into_iter().for_each(|entry| Encoder(entry).remove(Db(0), b"k"));
+        remove_guards(&mut entry);
+        assert_eq!(entry, expected);
     }
 
     #[test]

@@ -16,12 +16,12 @@ use tokio::sync::Notify;
 use super::command_batch::{CommandBatch, Mailbox, Op, Step, Submitted};
 use super::log_entry::{
     BULK_MAX_BYTES, DATABASES, Encoder, HEADER_BYTES, Header, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, insert_texts,
-    set_fence, settings_of,
+    remove_guards, set_fence, settings_of,
 };
 use super::script_texts::{ScriptTexts, Sources};
 use super::waits::Moments;
 use super::watch::WatchId;
-use super::{PlantedPanic, Refusal, Replies};
+use super::{Needs, PlantedPanic, Refusal, Replies};
 use crate::clock;
 use crate::command::events::Notification;
 use crate::level::Level;
@@ -64,6 +64,7 @@ pub(crate) struct Proposal {
 pub(crate) struct Conditional {
     pub(crate) log: Vec<u8>,
     pub(crate) watch: WatchId,
+    needs: Option<Needs>,
     local: Vec<u8>,
     ops: Vec<Op>,
     pub(crate) submitted: Submitted,
@@ -86,6 +87,7 @@ impl Proposal {
 /// Commands of which one reads one engine and changes another: one command, or a transaction.
 pub(crate) struct CrossEngineWrite {
     pub(crate) steps: Vec<Step>,
+    pub(crate) needs: Needs,
     /// They are a transaction, perhaps on a condition.
     pub(crate) transaction: Option<Option<WatchId>>,
     pub(crate) submitted: Submitted,
@@ -131,6 +133,20 @@ struct Waiting {
     /// Texts of scripts that it will probably have to bring.
     text_bytes: usize,
     proposal: Proposal,
+}
+
+impl Waiting {
+    /// Adds a batch, behind its guard if it has `needs`.
+    fn push(&mut self, mut submitted: Submitted, needs: Option<&Needs>, (log, local, ops): (&[u8], &[u8], &[Op])) {
+        if let Some(needs) = needs {
+            needs.encode(ops.iter().filter(|op| matches!(op, Op::Write { .. })).count(), &mut self.log);
+            submitted.is_guarded = true;
+        }
+        self.log.extend_from_slice(log);
+        self.proposal.local.extend_from_slice(local);
+        self.proposal.ops.extend_from_slice(ops);
+        self.proposal.batches.push(submitted);
+    }
 }
 
 /// Settings that decide what commands do.
@@ -209,6 +225,8 @@ pub(crate) struct Queue {
     origin: u64,
     /// Every entry has a fence: there are other replicas, which may lead.
     fences: bool,
+    /// The log shows that slots may migrate, although this node may not have heard of that level yet.
+    pub(crate) knows_slots: AtomicBool,
     /// What the entries gathered here are executed with. To be locked after `waiting`.
     settings: Mutex<Settings>,
     /// The texts of scripts in the entries that are applied.
@@ -233,6 +251,7 @@ impl Queue {
         Self {
             origin,
             fences,
+            knows_slots: AtomicBool::new(false),
             settings: Mutex::default(),
             texts: Mutex::default(),
             waiting: Mutex::default(),
@@ -306,6 +325,12 @@ impl Queue {
         sources.filter(|source| !self.texts.lock().will_have(&source.id)).map(|source| source.text.len()).sum()
     }
 
+    /// What the guard of a batch names. It is made at any level: the level of an entry is known when that is closed.
+    #[inline]
+    fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
+        self.fences.then(|| batch.needs())
+    }
+
     /// Copies a batch into the entry being gathered.
     pub(crate) fn submit(
         &self,
@@ -314,6 +339,7 @@ impl Queue {
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
+        let needs = self.needs(batch);
         let mut waiting = self.waiting.lock();
         if self.closed.load(Ordering::Relaxed) {
             return Err(Refusal::Stopped);
@@ -324,10 +350,8 @@ impl Queue {
         }
         let entry = self.tail(&mut waiting);
         entry.text_bytes += self.new_text_bytes(batch.sources.values());
-        entry.log.extend_from_slice(&batch.log);
-        entry.proposal.local.extend_from_slice(&batch.local);
-        entry.proposal.batches.push(Submitted::new(batch, mailbox, protocol, touch));
-        entry.proposal.ops.extend_from_slice(&batch.ops);
+        let submitted = Submitted::new(batch, mailbox, protocol, touch);
+        entry.push(submitted, needs.as_ref(), (&batch.log, &batch.local, &batch.ops));
         drop(waiting);
         self.changed.notify_one();
         Ok(())
@@ -341,10 +365,12 @@ impl Queue {
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
+        let needs = self.needs(batch);
         self.submit_deciding(batch.bytes(), |deciding| {
             deciding.conditional.push_back(Conditional {
                 log: batch.log.clone(),
                 watch,
+                needs,
                 local: batch.local.clone(),
                 ops: batch.ops.clone(),
                 submitted: Submitted::new(batch, mailbox, protocol, touch),
@@ -361,10 +387,12 @@ impl Queue {
         protocol: Protocol,
     ) -> Result<(), Refusal> {
         let (bytes, transaction) = (batch.bytes(), batch.is_transaction().then_some(batch.condition));
+        let needs = batch.needs();
         self.submit_deciding(bytes, |deciding| {
             let submitted = Submitted::new(batch, mailbox, protocol, true);
             deciding.cross_engine.push_back(CrossEngineWrite {
                 steps: std::mem::take(steps),
+                needs,
                 transaction,
                 submitted,
                 bytes,
@@ -440,10 +468,8 @@ impl Queue {
                 Verdict::Fails => failed.push(transaction.submitted),
                 Verdict::Holds => {
                     entry.text_bytes += self.new_text_bytes(transaction.submitted.sources.iter());
-                    entry.log.extend_from_slice(&transaction.log);
-                    entry.proposal.local.extend_from_slice(&transaction.local);
-                    entry.proposal.ops.extend_from_slice(&transaction.ops);
-                    entry.proposal.batches.push(transaction.submitted);
+                    let Conditional { log, needs, local, ops, submitted, .. } = transaction;
+                    entry.push(submitted, needs.as_ref(), (&log, &local, &ops));
                 }
             }
         }
@@ -517,7 +543,14 @@ impl Queue {
         if !new.is_empty() {
             insert_texts(&mut log, new.values().map(|source| &*source.text));
         }
-        Header { level: Level::in_force(), now, seed, origin: self.origin, sequence }.write(&mut log);
+        let level = Level::in_force();
+        if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
+            let guarded = proposal.batches.iter_mut().map(|batch| std::mem::take(&mut batch.is_guarded));
+            if guarded.filter(|&was_guarded| was_guarded).count() > 0 {
+                remove_guards(&mut log);
+            }
+        }
+        Header { level, now, seed, origin: self.origin, sequence }.write(&mut log);
         set_fence(&mut log, term);
         if sweeps {
             Encoder(&mut log).expire(now, self.sweep_max_keys.load(Ordering::Relaxed));

@@ -14,7 +14,9 @@ use super::command_batch::{Op, Step};
 use super::log_entry::Records;
 use super::moving::KEYS_ARE_MOVING;
 use super::store_lock::READ_TIMEOUT;
-use super::{CommandBatch, Mailbox, Read, Refusal, Replies, Shard, cross_engine, proposer, wait_done};
+use super::{
+    CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, cross_engine, owns_keys, proposer, wait_done,
+};
 use crate::clock;
 use crate::command::CommandOutcome;
 use crate::command::error::OUT_OF_MEMORY;
@@ -53,6 +55,8 @@ pub enum Executed {
     NotLeader(Option<NodeId>),
     /// Nothing was executed: the answer to every command.
     Refused(&'static str),
+    /// Nothing was executed and nothing will be: the shard does not own all slots of the batch.
+    Moved(Moved),
 }
 
 fn keys_in(store: &Store, db: Db) -> (u64, u64) {
@@ -126,14 +130,12 @@ impl Shard {
         self.read().map(|store| keys_in(&store, db))
     }
 
-    /// Bytes that a key of this replica takes, judged by so many elements of a collection.
-    ///
-    /// # Errors
-    /// When an engine cannot be read.
-    pub fn memory_usage(&self, at: Address<'_>, samples: usize) -> StorageResult<Option<u64>> {
-        let store = self.replica();
-        let bytes = store.engine(at.db, at.key).memory_usage(at, samples, self.read_time(clock::now()))?;
-        Ok(bytes.map(|bytes| bytes as u64))
+    /// Bytes that a key of this replica takes, judged by so many elements of a collection. `None` if the shard does not own
+    /// its slot.
+    pub fn memory_usage(&self, at: Address<'_>, samples: usize) -> Option<StorageResult<Option<u64>>> {
+        let store = Some(self.replica()).filter(|store| store.owns(at.slot))?;
+        let bytes = store.engine(at.db, at.key).memory_usage(at, samples, self.read_time(clock::now()));
+        Some(bytes.map(|bytes| bytes.map(|bytes| bytes as u64)))
     }
 
     /// The same as [`replica_keys`](Self::replica_keys), for those who only show it: while the store is busy, what it was when somebody looked last.
@@ -207,6 +209,30 @@ impl Shard {
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,
     ) -> Executed {
+        loop {
+            let executed = self.execute_once(batch, mailbox, options).await;
+            let Executed::Moved(moved) = &executed else { return executed };
+            let slots: Vec<_> = moved.slots.iter().map(|&(slot, _)| slot).collect();
+            if !Box::pin(self.wait_for_take(&slots)).await {
+                return executed;
+            }
+            // Clients that have come with the slots take their places first.
+            drop(self.blocked.arriving.write().await);
+        }
+    }
+
+    /// The answer to a batch that was not executed, for lack of leadership or of a slot.
+    fn not_executed(&self, batch: &CommandBatch) -> Executed {
+        let other_leads = || Executed::NotLeader(self.leader().filter(|_| !self.is_leader()));
+        self.moved(batch).map_or_else(other_leads, Executed::Moved)
+    }
+
+    async fn execute_once(
+        self: &Arc<Self>,
+        batch: &mut CommandBatch,
+        mailbox: &Arc<Mailbox>,
+        options: ExecuteOptions,
+    ) -> Executed {
         if self.out_of_service.load(Ordering::Relaxed) {
             return Executed::NotLeader(None);
         }
@@ -266,7 +292,7 @@ impl Shard {
         let mut bytes = ReplyBuffer::default();
         match wait_done(mailbox, &mut bytes).await {
             Some(outcome) => Executed::Done(Replies { bytes, ends: mailbox.take_ends(), outcome }),
-            None => Executed::NotLeader(self.leader().filter(|_| !self.is_leader())),
+            None => self.not_executed(batch),
         }
     }
 
@@ -325,6 +351,11 @@ impl Shard {
                 let Op::Read { spec, db } = *op else { continue };
                 if records.next(&mut args).is_err() {
                     return Executed::Refused("ERR a forwarded command was damaged");
+                }
+                if !owns_keys(&store, spec, &args, inner > 0) {
+                    // Reads can be repeated, so the replies so far are dropped.
+                    drop(store);
+                    return self.not_executed(batch);
                 }
                 let mut context = self.read_context(&store, &shared, db, now);
                 (context.touch, context.now) = (options.touch, self.not_before_applied(now));

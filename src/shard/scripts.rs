@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::Shard;
+use super::{Shard, guard};
 use crate::clock::{self, processor_time};
 use crate::command::error::CommandResult;
 use crate::command::{
@@ -118,6 +118,9 @@ impl Shard {
             shared: *context.shared,
         };
         self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {
+            if let Some(error) = guard::refusal_in_script(context.store, spec, args) {
+                return Ok(CommandOutcome::Failed(error));
+            }
             let (rng, hits, misses, found_nothing) = (Rng::new(seed()).into(), 0.into(), 0.into(), Cell::default());
             let context = ReadContext { db, rng, hits, misses, found_nothing, ..*context };
             self.execute_read(spec, &context, args, reply, tally).map_err(Abort::Storage)

@@ -7,10 +7,11 @@ use super::deciding::Header;
 use super::key_events::{ChangedKeys, changed_keys, is_there};
 use super::log_entry::{Record, Records};
 use super::queue::{Conditional, Verdict};
-use super::{Shard, WatchId};
+use super::{SentTo, Shard, WatchId};
 use crate::clock;
 use crate::command::{CommandOutcome, Flags, find};
 use crate::storage::store::Store;
+use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, UnixMs};
 
 /// What became of a WATCH.
@@ -24,6 +25,8 @@ pub enum Watched {
     TooMany,
     /// This replica does not lead. Who does, if known.
     NotLeader(Option<NodeId>),
+    /// The shard does not own the slot of the first key.
+    Moved(SentTo),
 }
 
 /// What the transactions of one entry change, as far as their arguments say it.
@@ -61,6 +64,12 @@ impl Shard {
         lasts: Option<Duration>,
     ) -> Watched {
         let now = self.read_time(clock::now());
+        if !store.owns_all()
+            && let Some(at) = keys.iter().position(|key| !store.owns(slot_of(key)))
+        {
+            // Keys of several slots were let in while one shard had all.
+            return if at == 0 { Watched::Moved(SentTo(self.sent_to(slot_of(keys[0])))) } else { Watched::Gone };
+        }
         if !self.watches.has_room(to, keys) {
             return Watched::TooMany;
         }

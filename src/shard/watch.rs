@@ -37,7 +37,8 @@ use smallvec::SmallVec;
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use crate::clock;
 use crate::limits::WATCH_MAX_BYTES;
-use crate::types::Db;
+use crate::types::slot::slot_of;
+use crate::types::{Db, SlotSet};
 
 /// Names a watch. The number alone would be another's after a restart of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,6 +181,13 @@ impl Watches {
         }
     }
 
+    /// Marks the watches of keys in slots: another shard will change them.
+    fn touch_slots(&self, slots: &SlotSet) {
+        for watch in self.state.lock().watches.values_mut() {
+            watch.changed |= watch.keys.iter().any(|(_, key, _)| slots.contains(slot_of(key)));
+        }
+    }
+
     /// Marks all watches: nobody knows what changed.
     fn touch_all(&self) {
         self.state.lock().watches.values_mut().for_each(|watch| watch.changed = true);
@@ -224,7 +232,8 @@ impl KeySubscriber for Watches {
             KeyEvent::Changed(db, key) | KeyEvent::Evicted(db, key) => self.touch(db, key),
             // `holds` sees that a key is gone. A key that had expired before it was watched does not count.
             KeyEvent::Expired(..) => {}
-            KeyEvent::Given(_) | KeyEvent::Restored => self.touch_all(),
+            KeyEvent::Given(slots) => self.touch_slots(slots),
+            KeyEvent::Restored => self.touch_all(),
         }
     }
 }
@@ -254,6 +263,15 @@ mod tests {
         assert!(watches.holds(other, 3, THERE));
         watches.touch_all();
         assert!(!watches.holds(other, 3, THERE));
+    }
+
+    #[test]
+    fn a_hand_over_marks_who_watches_a_key_of_its_slots() {
+        let (watches, id) = watching(&[("a", true), ("b", false)]);
+        for (given, holds) in [(b"c", true), (b"b", false)] {
+            watches.hear(KeyEvent::Given(&[slot_of(given)].into_iter().collect()));
+            assert_eq!(watches.holds(id, 3, THERE), holds);
+        }
     }
 
     #[test]

@@ -45,10 +45,9 @@ fn node<'c>(call: &Call<'c>) -> Result<&'c Arc<ClusterNode>, CommandError> {
     call.server.cluster.as_ref().ok_or(DISABLED)
 }
 
-/// `ASKING`
+/// `ASKING` changes nothing: no slot is half migrated.
 pub(super) fn asking(call: &mut Call<'_>) -> Executed {
     node(call)?;
-    call.session.asking = true;
     call.ok()
 }
 

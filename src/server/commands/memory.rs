@@ -11,6 +11,7 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::server::memory as process_memory;
 use crate::storage::Address;
+use crate::types::ShardId;
 
 /// Below so many bytes there is nothing to judge.
 const JUDGED_BYTES_MIN: u64 = 5 << 20;
@@ -67,19 +68,20 @@ fn usage(call: &mut Call<'_>) -> Executed {
     let target = router.target(position);
     // Other nodes may be of a build that does not know the question.
     let is_known = Level::VALUE_CONDITIONS.is_in_force();
-    if let Some(shard) = target.serving().or_else(|| target.local().filter(|_| !is_known)) {
-        let bytes = shard.memory_usage(Address::new(db, key), samples)?;
-        write(&mut call.reply(), bytes);
+    let (here, at) = (target.serving().or_else(|| target.local().filter(|_| !is_known)), Address::new(db, key));
+    if let Some(bytes) = here.and_then(|shard| shard.memory_usage(at, samples)) {
+        write(&mut call.reply(), bytes?);
         return DONE;
     }
     if server.cluster.is_none() || !is_known {
         return Err(CANNOT_READ);
     }
-    let shard = router.target(position).id().0;
-    let question = ask::Question::MemoryUsage { shard, db: db.0, key: key.to_vec(), samples: samples as u64 };
+    let (slot, key, samples) = (at.slot, key.to_vec(), samples as u64);
+    let question =
+        move |shard: ShardId| ask::Question::MemoryUsage { shard: shard.0, db: db.0, key: key.clone(), samples };
     Ok(Some(Box::pin(async move {
-        match server.ask_leader(router.target(position), &question).await {
-            Ok(ask::Reply::MemoryUsage(bytes)) => {
+        match server.ask_owner(slot, question).await {
+            Ok((_, ask::Reply::MemoryUsage(bytes))) => {
                 let mut out = Vec::new();
                 write(&mut Reply::new(&mut out, protocol), bytes);
                 out.into()

@@ -18,7 +18,8 @@ use crate::server::dispatch::gather::execute_batch;
 use crate::server::remote::{Remote, push_request};
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
-use crate::types::Db;
+use crate::types::slot::slot_of;
+use crate::types::{Db, ShardId};
 
 /// How often keys are sent that keep changing.
 const ATTEMPTS_MAX: usize = 5;
@@ -114,20 +115,21 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
 
 impl Migration {
     async fn run(&mut self, target: &Target) -> Result<(), String> {
-        if self.copies || self.keys.is_empty() {
+        let Some(slot) = self.keys.first().filter(|_| !self.copies).map(|key| slot_of(key)) else {
             return self.send(target).await?.map_or(Ok(()), Err);
-        }
-        let shard = target.id().0;
-        let watch = ask::Question::Watch { shard, db: self.db.0, keys: self.keys.iter().cloned().collect(), to: None };
+        };
+        let (db, keys): (_, Vec<_>) = (self.db.0, self.keys.iter().cloned().collect());
+        let watch = |shard: ShardId| ask::Question::Watch { shard: shard.0, db, keys: keys.clone(), to: None };
         for _ in 0..ATTEMPTS_MAX {
-            let (origin, number) = match self.server.ask_leader(target, &watch).await {
-                Ok(ask::Reply::Watch(origin, number)) => (origin, number),
+            let (owner, origin, number) = match self.server.ask_owner(slot, &watch).await {
+                Ok((owner, ask::Reply::Watch(origin, number))) => (owner, origin, number),
                 Ok(_) => return Err("ERR too many keys for one MIGRATE".to_owned()),
                 Err(_) => return Err(CANNOT_SERVE_TEXT.to_owned()),
             };
-            let has_moved = self.attempt(target, WatchId { origin, number }).await;
+            let has_moved = self.attempt(&owner, WatchId { origin, number }).await;
             // If this is lost, the leader forgets the watch in time.
-            drop(self.server.ask_leader(target, &ask::Question::Unwatch { shard, watch: (origin, number) }).await);
+            let unwatch = ask::Question::Unwatch { shard: owner.id().0, watch: (origin, number) };
+            drop(self.server.ask_leader(&owner, &unwatch).await);
             if has_moved? {
                 return Ok(());
             }

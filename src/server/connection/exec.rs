@@ -1,5 +1,6 @@
 //! EXEC, from the first command of a transaction to the last.
 
+use std::borrow::Cow;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -144,14 +145,15 @@ impl Connection {
 
     /// Executes the reads and writes of a transaction, at one moment.
     async fn execute_block(&mut self, block: Block, audience: &mut Audience) -> Replies {
-        let Block { position, mut batch, policy } = block;
+        let Block { shard, mut batch, policy } = block;
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
-        let executing =
-            Box::pin(
-                async move { execute_batch(&server, router.target(position), &mut batch, &mailbox, options).await },
-            );
+        let executing = Box::pin(async move {
+            // Only the shard of a watch can be missing. No other knows the watch, so any answers nil.
+            let target = server.target_of(&router, shard).unwrap_or(Cow::Borrowed(router.target(0)));
+            execute_batch(&server, &target, &mut batch, &mailbox, options).await
+        });
         self.see_through(executing, audience).await
     }
 

@@ -50,8 +50,6 @@ pub struct Session {
     pub batch_heavy_max: usize,
     /// How reads make sure that they miss nothing, if the client has chosen.
     pub read_policy: Option<ReadPolicy>,
-    /// The next command may be for a slot that is on its way here (`ASKING`).
-    pub asking: bool,
     /// Close after the replies so far were sent.
     pub closing: bool,
     /// The client has a subscription.
@@ -84,7 +82,6 @@ impl Session {
             reply_start: usize::MAX,
             batch_heavy_max: BATCH_HEAVY_AT_FIRST,
             read_policy: None,
-            asking: false,
             closing: false,
             is_subscribed: false,
             is_in_exec: false,
@@ -159,7 +156,6 @@ impl Session {
         self.set_user(Arc::clone(&UNRESOLVED));
         self.reply_mode = ReplyMode::On;
         self.read_policy = None;
-        self.asking = false;
         self.take_transaction();
         self.client.set_name("");
         self.client.no_evict.store(false, Ordering::Relaxed);

@@ -12,7 +12,7 @@ use crate::command::Shared;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::server::Server;
-use crate::shard::Shard;
+use crate::shard::{SentTo, Shard};
 use crate::storage::EngineKind;
 use crate::types::{Db, NodeId, ShardId};
 
@@ -106,7 +106,7 @@ impl Server {
         (0..self.shared().databases).map(Db)
     }
 
-    /// Asks the leader of a shard, whoever that is.
+    /// Asks the leader of a shard, whoever that is. For a shard that is deleted the reply is `Moved`.
     ///
     /// # Errors
     /// When there is none for too long, or the leader fails.
@@ -136,6 +136,9 @@ impl Server {
                         tracing::debug!(%error, "a shard's leader cannot be asked");
                     }
                 }
+            }
+            if node.is_deleted(target.id()) {
+                return Ok(ask::Reply::Moved(SentTo(None)));
             }
             if clock::instant() >= deadline {
                 return Err(CannotRead);

@@ -8,6 +8,8 @@
 //! So a node that goes away without a word leaves its clients at the leader for a few seconds only. An element may be given to
 //! a client that is gone in that time. A client that goes away by itself is called off at once.
 //!
+//! When the slot migrates, the client waits on at the target, with its place and the time that it has left.
+//!
 //! A leader that steps down says so, and its clients wait on at the next one. If the connection to it is lost instead, nobody
 //! knows whether the client was being served, and it is told so.
 
@@ -18,9 +20,10 @@ use std::time::{Duration, Instant};
 use super::dispatcher::{Dispatcher, Outcome, Timed};
 use crate::clock;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::reroute::Hints;
 use crate::cluster::router::Target;
 use crate::cluster::{errors, remote_wait};
-use crate::command::{CommandSpec, Handler, Waiting};
+use crate::command::{CommandSpec, Waiting};
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;
 use crate::server::Server;
@@ -28,7 +31,9 @@ use crate::server::connection::clients::Client;
 use crate::server::connection::session::Session;
 use crate::server::connection::waiter::Waiter;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
-use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Unserved};
+use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Moved, SentTo, Unserved};
+use crate::types::Slot;
+use crate::types::slot::slot_of;
 
 /// A leader at which a client waited for so long did lead.
 const WAITED_WELL: Duration = Duration::from_secs(1);
@@ -65,7 +70,6 @@ impl Dispatcher<'_> {
     pub(super) fn wait(
         &mut self,
         session: &Session,
-        position: usize,
         (spec, waiting): (&'static CommandSpec, Waiting),
         args: &[&[u8]],
     ) -> Outcome {
@@ -73,10 +77,9 @@ impl Dispatcher<'_> {
         self.release();
         let mut batch = CommandBatch::default();
         batch.tracker = session.client.mailbox.tracker();
-        match spec.handler {
-            Handler::Read(_) => batch.push_read(spec, session.db, args),
-            _ => batch.push_write(spec, session.db, args),
-        }
+        batch.push(spec, session.db, args);
+        // What is wrong with the arguments any shard can say.
+        let slot = waiting.keys(spec, args).first().map_or(Slot(0), |key| slot_of(key));
         let server = Arc::clone(self.server);
         let (client, options) = (Arc::clone(&session.client), session.options());
         let user_generation = session.user_generation;
@@ -87,7 +90,7 @@ impl Dispatcher<'_> {
             let waiter = Arc::new(Waiter { request: args, ..Waiter::default() });
             let shown = Shown::new(&client, &waiter);
             server.check_again(&client, user_generation);
-            let request = Request { server: &server, position, options, deadline };
+            let request = Request { server: &server, slot, options, deadline };
             let end = request.wait(&mut batch, &waiter.call_off).await;
             drop(shown);
             let error = match end {
@@ -124,7 +127,7 @@ enum End {
 
 struct Request<'a> {
     server: &'a Arc<Server>,
-    position: usize,
+    slot: Slot,
     options: ExecuteOptions,
     deadline: Option<Instant>,
 }
@@ -137,10 +140,11 @@ impl Request<'_> {
         let mut was_tried = false;
         // Since when nobody leads.
         let mut lost_since: Option<Instant> = None;
+        let mut hints = Hints::default();
         loop {
             // This node's replica may have been opened meanwhile.
             let router = self.server.router();
-            let target = router.target(self.position);
+            let target = &*self.server.likely_owner(&router, &hints, self.slot);
             let started = clock::instant();
             let local = target.local().filter(|shard| shard.is_leader());
             let outcome = match (local, self.server.cluster.as_ref()) {
@@ -157,6 +161,7 @@ impl Request<'_> {
                 (None, None) => return End::Failed(CANNOT_SERVE_TEXT.to_owned()),
             };
             let led_before = lost_since.is_none();
+            let is_moved = matches!(outcome, Blocked::Unserved(Unserved::Moved { .. }));
             match outcome {
                 Blocked::Served(replies) if replies.is_cut() => {
                     self.server.counters.errors.count(errors::REPLIES_OVER_LIMIT);
@@ -166,6 +171,13 @@ impl Request<'_> {
                 Blocked::Refused(text) => return End::Failed(text.to_owned()),
                 Blocked::Unserved(Unserved::TimedOut) => return End::TimedOut,
                 Blocked::Unserved(Unserved::Cancelled) => return End::CalledOff,
+                Blocked::Unserved(Unserved::Moved { sent_to: SentTo(sent_to), has_waited }) => {
+                    if has_waited {
+                        // This is another migration.
+                        (hints, lost_since) = (Hints::default(), None);
+                    }
+                    hints.learn(&Moved { shard: target.id(), slots: vec![(self.slot, sent_to)] });
+                }
                 Blocked::Unserved(Unserved::NotLeader(leader)) => {
                     if let Some(leader) = leader {
                         target.heard().note(leader);
@@ -183,12 +195,20 @@ impl Request<'_> {
             let lost = *lost_since.get_or_insert_with(clock::instant);
             let since = over_since.map_or(lost, |at| at.max(lost));
             if since.elapsed() > FORWARD_TIMEOUT {
-                return End::Failed(errors::NO_LEADER.to_owned());
+                return End::Failed(if is_moved { errors::STILL_MIGRATING } else { errors::NO_LEADER }.to_owned());
             }
             if call_off.is_off() {
                 return End::CalledOff;
             }
-            tokio::time::sleep(FORWARD_RETRY).await;
+            if is_moved {
+                hints.next_round().await;
+            } else {
+                // The shard that a hint has named may have given the slot on, and lost its leader since.
+                if lost.elapsed() > WAITED_WELL {
+                    hints = Hints::default();
+                }
+                tokio::time::sleep(FORWARD_RETRY).await;
+            }
         }
     }
 
@@ -230,6 +250,10 @@ impl Request<'_> {
                     *order = (place != 0).then_some(place);
                     // It has no room for more.
                     tokio::time::sleep(ASK_AGAIN.saturating_sub(asked.elapsed())).await;
+                }
+                remote_wait::Answer::Moved(moved, place) => {
+                    *order = (place != 0).then_some(place);
+                    return Ok(Blocked::Unserved(moved));
                 }
                 remote_wait::Answer::Lost => {
                     target.heard().note_in_vain(leader);

@@ -33,13 +33,12 @@ use crate::server::connection::pushes::check_listener;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::redact::redacted;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, NO_CLUSTER, Pending};
-use crate::shard::{CommandBatch, ExecuteOptions, Read, is_heavy};
+use crate::shard::{CommandBatch, ExecuteOptions, Read, is_heavy, owns_keys};
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp};
 use crate::types::rng::Rng;
-use crate::types::slot::slot_of;
-use crate::types::{Db, ReadPolicy, UnixMs};
+use crate::types::{Db, ReadPolicy, Slot, UnixMs};
 
 /// What became of a command.
 pub enum Outcome {
@@ -303,25 +302,18 @@ impl<'s> Dispatcher<'s> {
         let writes = matches!(spec.handler, Handler::Write(_));
         let policy = if writes { ReadPolicy::Lease } else { self.policy(session, spec, args) };
         let redirects = self.server.limits.redirects.load(Ordering::Relaxed);
-        if redirects {
-            let asking = std::mem::take(&mut session.asking);
-            if let Some(error) = self.redirection(session, policy, spec, args, asking) {
-                if !batches.is_empty() {
-                    return Outcome::FlushFirst;
-                }
-                self.note_rejection(args);
-                self.refuse(session, &error, out);
-                return Outcome::Done;
-            }
+        if redirects && let Some(error) = self.redirection(session, policy, spec, args) {
+            return self.refuse_in_turn(session, batches, args, &error, out);
         }
         if self.server.counters.budget.refuses(spec, session.db, args) {
             return self.reject_write(session, batches, spec, &CommandError::Static(OUT_OF_MEMORY), out);
         }
+        let mut slot = None;
         // Clients that are redirected ask every node about all keys, also where one shard has them.
         let route = if redirects && !writes && spec.keys.is_empty() && self.router.len() == 1 {
             self.router.route_without_keys(spec, args)
         } else {
-            self.router.route(spec, args)
+            self.router.route_noting(spec, args, &mut slot)
         };
         if let (Route::One(position), Some(waiting)) = (&route, Waiting::of(spec, args)) {
             let refusal = || self.server.write_refusal(spec, Some(self.router.target(*position)));
@@ -331,7 +323,7 @@ impl<'s> Dispatcher<'s> {
             if !batches.is_empty() {
                 return Outcome::FlushFirst;
             }
-            return self.wait(session, *position, (spec, waiting), args);
+            return self.wait(session, (spec, waiting), args);
         }
         match route {
             Route::One(position) if writes => self.write(session, batches, position, spec, args, out),
@@ -344,7 +336,7 @@ impl<'s> Dispatcher<'s> {
                 batches.demand(position, policy);
                 full(batches)
             }
-            Route::One(position) if !self.may_read(policy, position) => {
+            Route::One(position) if !self.may_read(policy, position, (spec, args, slot)) => {
                 // It goes to a replica that may, or waits until this one may.
                 self.begin(session, spec, args);
                 self.release();
@@ -384,45 +376,6 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// With `cluster-routing redirect`: where the client has to go instead, as Redis Cluster puts it.
-    #[cold]
-    pub(super) fn redirection(
-        &self,
-        session: &Session,
-        policy: ReadPolicy,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        _asking: bool,
-    ) -> Option<CommandError> {
-        // What is wrong with the arguments any shard can say.
-        let keys = keys_of(spec, args).ok()?;
-        let &(first, _) = keys.first()?;
-        let slot = slot_of(args[first]);
-        if keys.iter().any(|&(index, _)| slot_of(args[index]) != slot) {
-            return Some(CommandError::Static(CROSS_SLOT));
-        }
-        if self.router.is_empty() {
-            return Some(CommandError::Static(NO_SHARDS));
-        }
-        let target = self.router.target(self.router.position_of(slot));
-        let here = match target.local() {
-            None => false,
-            Some(shard) => shard.is_leader() || (target.may_read_here(policy) && !spec.is_write()),
-        };
-        if here {
-            return None;
-        }
-        let node = self.server.cluster.as_ref()?;
-        let is_tls = self.server.tls.serves(session.client.local);
-        let address = target
-            .leader(node.number, None)
-            .and_then(|leader| node.state()?.record_for(leader, is_tls).map(|record| record.client_address()));
-        Some(match address {
-            Some(address) => CommandError::Text(format!("MOVED {} {address}", slot.0)),
-            None => CommandError::Static("CLUSTERDOWN The cluster is down"),
-        })
-    }
-
     /// How a read makes sure that it misses nothing: as the connection has chosen, else as its keyspaces say, else as
     /// the node's setting does. Of several keyspaces the strictest counts.
     #[inline]
@@ -460,14 +413,20 @@ impl<'s> Dispatcher<'s> {
         keys.iter().map(|&(index, _)| of_key(index)).reduce(ReadPolicy::stricter).unwrap_or(default)
     }
 
-    /// Whether a read may be executed on this node's replica now, without waiting for anybody.
+    /// Whether a read may be executed on this node's replica now, without waiting for anybody. The lock is kept for it.
     #[inline]
-    fn may_read(&mut self, policy: ReadPolicy, position: usize) -> bool {
+    fn may_read(
+        &mut self,
+        policy: ReadPolicy,
+        position: usize,
+        (spec, args, slot): (&CommandSpec, &[&[u8]], Option<Slot>),
+    ) -> bool {
         if policy != ReadPolicy::Lease {
             return false;
         }
         self.lock(position);
-        self.store.is_some()
+        let owns = |store: &Store| slot.map_or_else(|| owns_keys(store, spec, args, false), |slot| store.owns(slot));
+        self.store.as_ref().is_some_and(|(_, store)| store.owns_all() || owns(store))
     }
 
     /// The shards that a read of all keys concerns: all, or, for clients that ask every node, those that this node

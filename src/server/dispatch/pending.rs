@@ -98,7 +98,12 @@ impl ShardBatch {
             (State::Submitted | State::Elsewhere, Some(cluster)) => {
                 let target = how.router.target(self.position);
                 let options = ExecuteOptions { policy: self.policy, ..how.options };
-                let delivered = forward::execute(cluster, target, &mut self.batch, mailbox, options).await;
+                // A batch that its guard has stopped need not go through the log again.
+                let bounced_by = target.local().filter(|_| matches!(self.state, State::Submitted));
+                let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
+                    Some(moved) => Box::pin(forward::reroute(cluster, &moved, &self.batch, mailbox, options)).await,
+                    None => forward::execute(cluster, target, &mut self.batch, mailbox, options).await,
+                };
                 (self.replies, self.ends) = (delivered.bytes, delivered.ends);
                 return;
             }

@@ -32,7 +32,7 @@ use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{CommandBatch, WatchId, Watched};
 use crate::types::ReadPolicy;
 use crate::types::slot::slot_of;
-use crate::types::{Db, Slot};
+use crate::types::{Db, ShardId, Slot};
 
 const NO_MULTI: CommandError = CommandError::Static("ERR Command not allowed inside a transaction");
 const NESTED: CommandError = CommandError::Static("ERR MULTI calls can not be nested");
@@ -54,8 +54,8 @@ struct Plan {
     /// Whether there are other commands than those.
     mixed: bool,
     writes: bool,
-    /// What is watched on that shard.
-    watch: Option<WatchId>,
+    /// What is watched, and where: the table may have the slot elsewhere, because it is older or newer than the watch.
+    watch: Option<(ShardId, WatchId)>,
     watches: bool,
     lost: bool,
 }
@@ -170,7 +170,7 @@ impl Dispatcher<'_> {
             return Some(error);
         }
         if self.server.limits.redirects.load(Ordering::Relaxed)
-            && let Some(error) = self.redirection(session, self.policy(session, spec, args), spec, args, false)
+            && let Some(error) = self.redirection(session, self.policy(session, spec, args), spec, args)
         {
             return Some(error);
         }
@@ -241,7 +241,7 @@ impl Dispatcher<'_> {
             Some(CommandError::Static(CROSS_SLOT))
         } else if self.server.limits.redirects.load(Ordering::Relaxed) {
             // Only the leader knows what changes a key.
-            self.redirection(session, ReadPolicy::Lease, spec, args, false)
+            self.redirection(session, ReadPolicy::Lease, spec, args)
         } else {
             None
         };
@@ -253,13 +253,13 @@ impl Dispatcher<'_> {
         let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
         let position = if self.router.len() == 1 { 0 } else { self.router.position_of(slot) };
         let target = self.router.target(position);
-        let known = session.watches.lock().shards.iter().find(|of| of.shard == target.id()).map(|of| of.watch);
-        let (shard, keys) = (target.id(), args.len() - 1);
-        let note = move |list: &mut WatchList, watched| {
+        let known = session.watches.lock().at(target.id());
+        let keys = args.len() - 1;
+        let note = move |list: &mut WatchList, shard, watched| {
             list.keys += keys;
             match watched {
                 None => list.lost = true,
-                Some(_) if known.is_some() => {}
+                Some(_) if list.at(shard).is_some() => {}
                 Some(watch) => list.shards.push(OfShard { shard, slot, watch }),
             }
             list.keys
@@ -275,32 +275,31 @@ impl Dispatcher<'_> {
             }
             Some(watched @ (Watched::Yes(_) | Watched::Gone)) => {
                 let watch = if let Watched::Yes(watch) = watched { Some(watch) } else { None };
-                let keys = note(&mut session.watches.lock(), watch);
+                let keys = note(&mut session.watches.lock(), target.id(), watch);
                 session.client.watched_keys.store(keys, Ordering::Relaxed);
                 timed.over(args, false);
                 out.reply(session.protocol).ok();
                 Outcome::Done
             }
-            Some(Watched::NotLeader(_)) | None => {
-                let question = ask::Question::Watch {
-                    shard: shard.0,
-                    db: session.db.0,
-                    keys: args[1..].iter().map(|key| key.to_vec()).collect(),
-                    to: known.map(|watch| (watch.origin, watch.number)),
-                };
-                let (server, router) = (Arc::clone(self.server), Arc::clone(self.router));
+            Some(Watched::NotLeader(_) | Watched::Moved(_)) | None => {
+                let (db, keys): (_, Vec<_>) = (session.db.0, args[1..].iter().map(|key| key.to_vec()).collect());
+                let server = Arc::clone(self.server);
                 let (watches, client) = (Arc::clone(&session.watches), Arc::clone(&session.client));
                 let asked = Box::pin(async move {
-                    let watch = match server.ask_leader(router.target(position), &question).await {
-                        Ok(ask::Reply::Watch(origin, number)) => Some(WatchId { origin, number }),
-                        Ok(ask::Reply::WatchIsGone) => None,
+                    let question = |shard: ShardId| {
+                        let to = watches.lock().at(shard).map(|watch| (watch.origin, watch.number));
+                        ask::Question::Watch { shard: shard.0, db, keys: keys.clone(), to }
+                    };
+                    let (owner, watch) = match server.ask_owner(slot, question).await {
+                        Ok((owner, ask::Reply::Watch(origin, number))) => (owner, Some(WatchId { origin, number })),
+                        Ok((owner, ask::Reply::WatchIsGone)) => (owner, None),
                         Ok(_) | Err(_) => {
                             watches.lock().lost = true;
                             server.counters.errors.count(CANNOT_SERVE_TEXT);
                             return LateReply::error(CANNOT_SERVE_TEXT, Protocol::Resp2);
                         }
                     };
-                    let keys = note(&mut watches.lock(), watch);
+                    let keys = note(&mut watches.lock(), owner.id(), watch);
                     client.watched_keys.store(keys, Ordering::Relaxed);
                     b"+OK\r\n".to_vec().into()
                 });
@@ -340,7 +339,7 @@ impl Dispatcher<'_> {
             if self.router.len() > 1 && *slot.get_or_insert(of.slot) != of.slot {
                 return Err(WATCHED_ELSEWHERE);
             }
-            watch = Some(of.watch);
+            watch = Some((of.shard, of.watch));
         }
         if self.router.is_empty() && !databases.is_empty() {
             return Err(CommandError::Static(NO_SHARDS));
@@ -349,7 +348,9 @@ impl Dispatcher<'_> {
             Some(slot) if self.router.len() > 1 => self.router.position_of(slot),
             _ => 0,
         };
-        Ok(Plan { position, databases, mixed, writes, watch, watches: !list.is_empty(), lost: list.lost })
+        // Watches at two shards that may be one transaction's have a migration between them.
+        let lost = list.lost || list.shards.len() > 1;
+        Ok(Plan { position, databases, mixed, writes, watch, watches: !list.is_empty(), lost })
     }
 
     /// Why a transaction cannot be executed, if it cannot.
@@ -372,7 +373,7 @@ impl Dispatcher<'_> {
             let mut keyed = commands.zip(&plan.databases).filter(|(queued, _)| !queued.spec.keys.is_empty());
             return keyed.find_map(|(queued, &db)| {
                 let args = queued.borrowed();
-                self.redirection(session, self.policy_in(db, session, queued.spec, &args), queued.spec, &args, false)
+                self.redirection(session, self.policy_in(db, session, queued.spec, &args), queued.spec, &args)
             });
         }
         None
@@ -449,7 +450,8 @@ impl Dispatcher<'_> {
             out.reply(session.protocol).null_array();
             return Outcome::Done;
         }
-        let block = batch.map(|batch| Block { position: plan.position, batch, policy });
+        let shard = || plan.watch.map_or_else(|| self.router.target(plan.position).id(), |(shard, _)| shard);
+        let block = batch.map(|batch| Block { shard: shard(), batch, policy });
         Outcome::Exec(Box::new(Exec { commands: transaction.commands, block, decides: plan.watches }))
     }
 
@@ -480,7 +482,7 @@ impl Dispatcher<'_> {
             }
             self.begin(session, queued.spec, &args);
         }
-        if let Some(watch) = plan.watch {
+        if let Some((_, watch)) = plan.watch {
             batch.require(watch);
         }
         Some(batch)

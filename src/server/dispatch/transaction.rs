@@ -51,8 +51,8 @@ pub struct Transaction {
 
 /// The reads and writes of a transaction, which a shard executes at one moment.
 pub(in crate::server) struct Block {
-    /// Position of the shard.
-    pub(in crate::server) position: usize,
+    /// The shard that has its watch, or else its slot by the table.
+    pub(in crate::server) shard: ShardId,
     pub(in crate::server) batch: CommandBatch,
     /// What its reads need.
     pub(in crate::server) policy: ReadPolicy,
@@ -89,6 +89,11 @@ pub(in crate::server) struct WatchList {
 pub(in crate::server) type Watches = Arc<Mutex<WatchList>>;
 
 impl WatchList {
+    /// The watch at a shard.
+    pub(super) fn at(&self, shard: ShardId) -> Option<WatchId> {
+        self.shards.iter().find(|of| of.shard == shard).map(|of| of.watch)
+    }
+
     /// Whether nothing is watched.
     pub(super) fn is_empty(&self) -> bool {
         self.shards.is_empty() && !self.lost
@@ -134,18 +139,17 @@ impl Session {
         }
         let router = server.router();
         for OfShard { shard, watch, .. } in shards {
-            let Some(position) = router.targets().iter().position(|target| target.id() == shard) else { continue };
-            let target = router.target(position);
+            let Some(target) = server.target_of(&router, shard) else { continue };
             if let Some(shard) = target.local() {
                 shard.unwatch(watch);
             }
             if target.serving().is_none() {
-                let (server, router) = (Arc::clone(server), Arc::clone(&router));
+                let (server, target) = (Arc::clone(server), target.into_owned());
                 let question = ask::Question::Unwatch { shard: shard.0, watch: (watch.origin, watch.number) };
                 // If it is lost, or the runtime is going down, the leader forgets the watch in time.
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     runtime.spawn(async move {
-                        let _ = server.ask_leader(router.target(position), &question).await;
+                        let _ = server.ask_leader(&target, &question).await;
                     });
                 }
             }

@@ -38,6 +38,6 @@ impl<'t> FencingToken<'t> {
     pub(super) async fn revoke(&self) -> bool {
         self.release().await;
         let question = watch_nothing(self.target, Some((self.watch.origin, self.watch.number)));
-        matches!(self.server.ask_leader(self.target, &question).await, Ok(Reply::WatchIsGone))
+        matches!(self.server.ask_leader(self.target, &question).await, Ok(Reply::WatchIsGone | Reply::Moved(_)))
     }
 }

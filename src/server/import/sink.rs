@@ -12,7 +12,7 @@ use super::fence::FencingToken;
 use super::source::{Chunk, Fault};
 use super::status::Phase;
 use crate::cluster::errors::{NO_LEADER, OUT_OF_MEMORY};
-use crate::cluster::router::{Args, NO_SHARDS, Route};
+use crate::cluster::router::{Args, NO_SHARDS, Route, Router, Target};
 use crate::command::{CommandSpec, Flags, Handler, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
@@ -32,8 +32,10 @@ const NOT_REVOKED: &str = "a write is still on its way to a shard whose leader d
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
 
+/// A command with its database.
+type Write<'c> = (&'static CommandSpec, Db, Args<'c>);
 /// The writes for one shard.
-type Part<'c> = Vec<(&'static CommandSpec, Db, Args<'c>)>;
+type Part<'c> = Vec<Write<'c>>;
 
 /// The receiving end of an import.
 pub(super) struct Sink<'s> {
@@ -50,6 +52,16 @@ fn refused(args: &[&[u8]], why: &str) -> Fault {
     Fault::Stop(format!("the source's {} cannot be executed here: {why}", shown.collect::<Vec<_>>().join(" ")))
 }
 
+/// Adds a write to the parts of its shards.
+fn place<'c>(router: &Router, parts: &mut [Part<'c>], (spec, db, args): Write<'c>) -> Result<(), Fault> {
+    match router.route(spec, &args) {
+        Route::One(position) => parts[position].push((spec, db, args)),
+        Route::Split(split) => split.parts.into_iter().for_each(|(at, args)| parts[at].push((spec, db, args))),
+        _ => return Err(refused(&args, "its keys are in different slots, which needs a single shard")),
+    }
+    Ok(())
+}
+
 impl<'s> Sink<'s> {
     pub(super) fn new(server: &'s Arc<Server>) -> Self {
         Self { server }
@@ -58,10 +70,10 @@ impl<'s> Sink<'s> {
     /// Fails if a database has a key.
     pub(super) async fn check_empty(&self) -> Result<(), String> {
         let (router, dbsize) = (self.server.router(), find(b"DBSIZE").expect("it is in the table"));
-        for position in 0..router.len() {
+        for target in router.targets() {
             let mut batch = CommandBatch::default();
             self.server.databases().for_each(|db| batch.push_read(dbsize, db, &[b"DBSIZE"]));
-            if let Some(reply) = ReplyReader::new(&self.execute(position, batch).await).find(|it| *it != b":0\r\n") {
+            if let Some(reply) = ReplyReader::new(&self.execute(target, batch).await).find(|it| *it != b":0\r\n") {
                 return Err(ReplyReader::new(reply).error().map_or(HAS_KEYS.into(), lossy).into_owned());
             }
         }
@@ -94,20 +106,18 @@ impl<'s> Sink<'s> {
             if (budget.is_full() && spec.flags.has(Flags::DENYOOM)) || budget.refuses(spec, *db, &args) {
                 return Err(refused(&args, OUT_OF_MEMORY));
             }
-            let goes_alone = server.spans_engines(spec, *db, &args);
+            // Writes with keys may be divided anew, and must not pass one about all keys then.
+            let goes_alone =
+                server.spans_engines(spec, *db, &args) || (spec.keys.is_empty() && server.cluster.is_some());
             if goes_alone {
-                self.submit(&mut parts, is_copy).await?;
+                self.submit(&router, &mut parts, is_copy).await?;
             }
-            match router.route(spec, &args) {
-                Route::One(position) => parts[position].push((spec, *db, args)),
-                Route::Split(split) => split.parts.into_iter().for_each(|(at, args)| parts[at].push((spec, *db, args))),
-                _ => return Err(refused(&args, "its keys are in different slots, which needs a single shard")),
-            }
+            place(&router, &mut parts, (spec, *db, args))?;
             if goes_alone {
-                self.submit(&mut parts, is_copy).await?;
+                self.submit(&router, &mut parts, is_copy).await?;
             }
         }
-        self.submit(&mut parts, is_copy).await?;
+        self.submit(&router, &mut parts, is_copy).await?;
         if is_copy {
             let keys = chunk.writes.iter().filter(|(_, args)| args[0] == b"RESTORE").count();
             server.import.status.lock().copied_keys += keys as u64;
@@ -128,52 +138,65 @@ impl<'s> Sink<'s> {
         changing.await.map_err(|error| refused(args, &error))
     }
 
-    /// Executes the parts side by side, and empties them.
-    async fn submit(&self, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
-        let mut executing = Vec::new();
-        for (position, part) in parts.iter_mut().enumerate().filter(|(_, part)| !part.is_empty()) {
-            executing.push(self.execute_part(position, std::mem::take(part), is_copy));
-        }
-        join_all(executing).await.into_iter().collect()
-    }
-
-    async fn execute_part(&self, position: usize, part: Part<'_>, is_copy: bool) -> Result<(), Fault> {
+    /// Executes the parts side by side, and empties them. Those that were not executed are divided anew: their slots may have
+    /// migrated.
+    async fn submit(&self, router: &Arc<Router>, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
+        let (mut router, mut parts) = (Arc::clone(router), parts.iter_mut().map(std::mem::take).collect::<Vec<_>>());
         for _ in 0..ATTEMPTS_MAX {
-            if self.server.import_status().is_none_or(|status| status.phase == Phase::Elsewhere) {
-                return Err(Fault::Stop("an operator has ended it on another node".to_owned()));
-            }
-            let Some(replies) = self.attempt(position, &part).await? else {
-                tokio::time::sleep(ATTEMPT_PAUSE).await;
-                continue;
-            };
-            let failed = ReplyReader::new(&replies)
-                .zip(&part)
-                .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
-            let Some((error, args)) = failed else { return Ok(()) };
-            // The commands of a copy may be executed twice, those of a stream may not.
-            let may_repeat = error == NO_LEADER || (is_copy && error.starts_with(UNKNOWN));
-            if !may_repeat {
-                return Err(refused(args, &error));
+            let open: Vec<_> = router.targets().iter().zip(parts).filter(|(_, part)| !part.is_empty()).collect();
+            let done = join_all(open.iter().map(|(target, part)| self.execute_part(target, part, is_copy))).await;
+            let done = done.into_iter().collect::<Result<Vec<bool>, Fault>>()?;
+            if done.iter().all(|&is_done| is_done) {
+                return Ok(());
             }
             tokio::time::sleep(ATTEMPT_PAUSE).await;
+            let newest = self.server.router();
+            parts = vec![Part::new(); newest.len()];
+            for ((target, part), _) in open.into_iter().zip(done).filter(|&(_, is_done)| !is_done) {
+                for write in part {
+                    if !write.0.keys.is_empty() {
+                        place(&newest, &mut parts, write)?;
+                    } else if let Some(at) = newest.targets().iter().position(|other| other.id() == target.id()) {
+                        parts[at].push(write);
+                    } else {
+                        return Err(Fault::CopyAgain(NO_LEADER.to_owned()));
+                    }
+                }
+            }
+            router = newest;
         }
         Err(Fault::CopyAgain(NO_LEADER.to_owned()))
     }
 
+    /// Answers `false` if the part is to be sent again.
+    async fn execute_part(&self, target: &Target, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
+        if self.server.import_status().is_none_or(|status| status.phase == Phase::Elsewhere) {
+            return Err(Fault::Stop("an operator has ended it on another node".to_owned()));
+        }
+        let Some(replies) = self.attempt(target, part).await? else { return Ok(false) };
+        let failed = ReplyReader::new(&replies)
+            .zip(part)
+            .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
+        let Some((error, args)) = failed else { return Ok(true) };
+        // The commands of a copy may be executed twice, those of a stream may not.
+        let may_repeat = error == NO_LEADER || (is_copy && error.starts_with(UNKNOWN));
+        if may_repeat { Ok(false) } else { Err(refused(args, &error)) }
+    }
+
     /// The replies to a part, or one error for all; `None` if it was not executed. It will not be executed later.
-    async fn attempt(&self, position: usize, part: &Part<'_>) -> Result<Option<Vec<u8>>, Fault> {
-        let (router, mut batch) = (self.server.router(), CommandBatch::default());
+    async fn attempt(&self, target: &Target, part: &Part<'_>) -> Result<Option<Vec<u8>>, Fault> {
+        let mut batch = CommandBatch::default();
         let fill =
             |batch: &mut CommandBatch| part.iter().for_each(|(spec, db, args)| batch.push_write(spec, *db, args));
         if self.server.cluster.is_none() {
             fill(&mut batch);
-            return Ok(Some(self.execute(position, batch).await));
+            return Ok(Some(self.execute(target, batch).await));
         }
-        let Some(token) = FencingToken::acquire(self.server, router.target(position)).await else { return Ok(None) };
+        let Some(token) = FencingToken::acquire(self.server, target).await else { return Ok(None) };
         batch.push_transaction(part.len());
         batch.require(token.watch);
         fill(&mut batch);
-        let replies = self.execute(position, batch).await;
+        let replies = self.execute(target, batch).await;
         let mut reader = ReplyReader::new(&replies);
         if reader.error().is_some_and(|error| error.starts_with(UNKNOWN.as_bytes())) {
             for _ in 0..ATTEMPTS_MAX {
@@ -194,8 +217,7 @@ impl<'s> Sink<'s> {
         Ok(Some(reader.rest().to_vec()))
     }
 
-    async fn execute(&self, position: usize, mut batch: CommandBatch) -> Vec<u8> {
-        let router = self.server.router();
-        execute_batch(self.server, router.target(position), &mut batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec()
+    async fn execute(&self, target: &Target, mut batch: CommandBatch) -> Vec<u8> {
+        execute_batch(self.server, target, &mut batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec()
     }
 }

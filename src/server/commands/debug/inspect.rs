@@ -4,9 +4,11 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use crate::clock;
+use crate::cluster::errors::STILL_MIGRATING;
 use crate::cluster::router::Router;
 use crate::command::error::{NO_SUCH_KEY, NOT_INTEGER};
 use crate::command::{CommandError, database};
+use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;
 use crate::server::commands::call::{CANNOT_READ, Call, DONE, Executed, late_error};
 use crate::storage::{Address, Engine, HashRead, Object, StringValue, digest};
@@ -30,12 +32,19 @@ pub(super) struct Keys {
 pub(super) fn look(call: &mut Call<'_>, look: Look) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let names = call.args[2..].iter().map(|name| name.to_vec()).collect();
-    let keys = Keys { router: server.router(), db: call.session.db, names };
+    let mut keys = Keys { router: server.router(), db: call.session.db, names };
     Ok(Some(Box::pin(async move {
-        let mut out = Vec::new();
-        let looked = match keys.are_up_to_date().await {
-            true => look(&keys, &mut Reply::new(&mut out, protocol)),
-            false => Err(CANNOT_READ),
+        let (mut out, deadline) = (Vec::new(), clock::instant() + FORWARD_TIMEOUT);
+        let looked = loop {
+            let looked = match keys.are_up_to_date().await {
+                true => look(&keys, &mut Reply::new(&mut out, protocol)),
+                false => Err(CANNOT_READ),
+            };
+            if !matches!(looked, Err(CommandError::Static(STILL_MIGRATING))) || clock::instant() >= deadline {
+                break looked;
+            }
+            tokio::time::sleep(FORWARD_RETRY).await;
+            (keys.router, out) = (server.router(), Vec::new());
         };
         looked.map_or_else(|error| late_error(&server, protocol, &error.to_string()), |()| out.into())
     })))
@@ -68,6 +77,9 @@ impl Keys {
         let shard = self.router.shard_of_key(name).ok_or(CANNOT_READ)?;
         let store = shard.replica();
         let at = Address::new(self.db, name);
+        if !store.owns(at.slot) {
+            return Err(CommandError::Static(STILL_MIGRATING));
+        }
         look(store.engine(at.db, at.key), at, shard.read_time(clock::now()))
     }
 }

@@ -1,0 +1,45 @@
+//! Questions about a key find the shard that owns its slot, although the table of routes may be behind.
+
+use std::borrow::Cow;
+
+use super::all_shards::CannotRead;
+use crate::clock;
+use crate::cluster::ask::{Question, Reply};
+use crate::cluster::reroute::Hints;
+use crate::cluster::router::{Router, Target};
+use crate::limits::FORWARD_TIMEOUT;
+use crate::server::Server;
+use crate::shard::Moved;
+use crate::types::{ShardId, Slot};
+
+impl Server {
+    /// The shard with a number, also if it is not in the table. `None` if it is deleted.
+    pub(in crate::server) fn target_of<'r>(&self, router: &'r Router, shard: ShardId) -> Option<Cow<'r, Target>> {
+        router.find(shard).map(Cow::Borrowed).or_else(|| self.cluster.as_ref()?.newest_target(shard).map(Cow::Owned))
+    }
+
+    /// The shard to ask next for a slot: by the hints, else by the table, which must not be empty.
+    pub(super) fn likely_owner<'r>(&self, router: &'r Router, hints: &Hints, slot: Slot) -> Cow<'r, Target> {
+        let shard = self.cluster.as_ref().and_then(|node| hints.shard_of(&*node.state()?, slot));
+        let by_table = || Cow::Borrowed(router.target(router.position_of(slot)));
+        shard.and_then(|shard| self.target_of(router, shard)).unwrap_or_else(by_table)
+    }
+
+    /// Asks the leader of the shard that owns a slot. Answers that shard, and its reply.
+    pub(in crate::server) async fn ask_owner(
+        &self,
+        slot: Slot,
+        question: impl Fn(ShardId) -> Question,
+    ) -> Result<(Target, Reply), CannotRead> {
+        let (deadline, mut hints) = (clock::instant() + FORWARD_TIMEOUT, Hints::default());
+        while clock::instant() < deadline {
+            hints.next_round().await;
+            let target = self.likely_owner(&self.router(), &hints, slot).into_owned();
+            match self.ask_leader(&target, &question(target.id())).await? {
+                Reply::Moved(sent_to) => hints.learn(&Moved { shard: target.id(), slots: vec![(slot, sent_to.0)] }),
+                reply => return Ok((target, reply)),
+            }
+        }
+        Err(CannotRead)
+    }
+}

@@ -1,0 +1,142 @@
+//! A shard executes a batch only if it owns the slots of all its keys.
+//!
+//! Among other replicas, a *guard* stands in the log before the writes of each batch. It names the slots of the batch's keys,
+//! also those of its reads. If the shard lacks one when the guard is applied, every replica skips the whole batch, and its
+//! client's node routes it anew. Reads outside of the log look at the slots under the read lock that they hold anyway.
+
+use std::sync::Arc;
+
+use bincode::{Decode, Encode};
+use smallvec::SmallVec;
+
+use super::command_batch::Op;
+use super::log_entry::{Encoder, Guard, Records};
+use super::{CommandBatch, Shard};
+use crate::command::{CommandError, CommandSpec, KeySpec, Shards, keys_of};
+use crate::limits::TAKE_WAIT_MAX;
+use crate::storage::store::Store;
+use crate::types::slot::slot_of;
+use crate::types::{ShardId, Slot, SlotSet};
+
+/// The answer to a script's command on keys of another shard.
+pub(super) const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
+
+/// A batch was not executed and never will be, because the shard does not own its slots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Moved {
+    /// The shard that was asked.
+    pub shard: ShardId,
+    /// The slots that it lacks, each with the shard that got it from there last. Empty if the shard could not say.
+    pub slots: Vec<(Slot, Option<ShardId>)>,
+}
+
+/// The shard that got a slot last from the one that answers, if that knows any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct SentTo(pub Option<ShardId>);
+
+/// The slots that a shard must own to execute some commands.
+#[derive(Clone, Debug, Default)]
+pub struct Needs {
+    /// In the order of the keys; one may come again.
+    slots: SmallVec<[Slot; 32]>,
+    is_all: bool,
+}
+
+impl Needs {
+    /// Adds a command. One about all keys needs all slots if it `is_inner`: in a transaction or a script.
+    #[inline]
+    pub fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
+        match spec.keys {
+            [KeySpec::Range { first: 1, last: 1, .. }] => self.add_slot(slot_of(args[1])),
+            // What is wrong with the arguments any shard can say.
+            _ => keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at]))),
+        }
+        self.is_all |= is_inner && matches!(spec.shards, Shards::All(_) | Shards::InTurn | Shards::AnyOne);
+    }
+
+    #[inline]
+    fn add_slot(&mut self, slot: Slot) {
+        if self.slots.last() != Some(&slot) {
+            self.slots.push(slot);
+        }
+    }
+
+    /// The slots, each once.
+    pub fn to_set(&self) -> SlotSet {
+        if self.is_all { SlotSet::all() } else { self.slots.iter().copied().collect() }
+    }
+
+    /// Whether a store's shard owns them all.
+    pub(super) fn are_owned(&self, store: &Store) -> bool {
+        store.owns_all() || (!self.is_all && self.slots.iter().all(|&slot| store.owns(slot)))
+    }
+
+    /// Appends the guard of so many writes.
+    pub(super) fn encode(&self, writes: usize, out: &mut Vec<u8>) {
+        Encoder(out).guard(writes, (!self.is_all).then_some(&self.slots[..]));
+    }
+}
+
+impl CommandBatch {
+    /// The slots that a shard must own to execute the batch.
+    pub fn needs(&self) -> Needs {
+        let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
+        let (mut needs, mut args, mut inner) = (Needs::default(), Vec::new(), 0u32);
+        for op in &self.ops {
+            let (spec, records) = match *op {
+                Op::Transaction { commands } => {
+                    inner = commands;
+                    continue;
+                }
+                Op::Write { spec } => (spec, &mut log),
+                Op::Read { spec, .. } => (spec, &mut local),
+            };
+            records.next(&mut args).expect("a batch holds the records that were encoded or checked for it");
+            needs.add(spec, &args, inner > 0);
+            inner = inner.saturating_sub(1);
+        }
+        needs
+    }
+}
+
+/// Whether the batch behind a guard is executed.
+#[inline]
+pub(super) fn admits(store: &Store, guard: Guard<'_>) -> bool {
+    store.owns_all() || guard.slots().is_some_and(|mut slots| slots.all(|slot| store.owns(slot)))
+}
+
+/// Whether a store's shard may execute a command; see [`Needs::add`].
+#[inline]
+pub fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
+    store.owns_all() || {
+        let mut needs = Needs::default();
+        needs.add(spec, args, is_inner);
+        needs.are_owned(store)
+    }
+}
+
+/// The error for a command of a script, if the shard may not execute it.
+#[inline]
+pub(super) fn refusal_in_script(store: &Store, spec: &CommandSpec, args: &[&[u8]]) -> Option<CommandError> {
+    (!owns_keys(store, spec, args, true)).then_some(CommandError::Static(NOT_OWNED))
+}
+
+impl Shard {
+    /// The slots of a batch that the shard lacks, if it lacks any and this replica leads. A follower may lag behind.
+    pub fn moved(&self, batch: &CommandBatch) -> Option<Moved> {
+        let lacking = batch.needs().to_set().difference(&self.owned());
+        (self.is_leader() && !lacking.is_empty())
+            .then(|| Moved { shard: self.id, slots: lacking.iter().map(|slot| (slot, self.sent_to(slot))).collect() })
+    }
+
+    /// Waits a while as long as the hand-over of one of the slots to this shard is under way. Answers whether it owns
+    /// all of them then.
+    pub(super) async fn wait_for_take(self: &Arc<Self>, slots: &[Slot]) -> bool {
+        let mut changed = self.holdings_changed();
+        let taking =
+            async { while slots.iter().any(|&slot| self.is_about_to_take(slot)) && changed.changed().await.is_ok() {} };
+        // The source may have lost its leader before it gave them.
+        let _ = tokio::time::timeout(TAKE_WAIT_MAX, taking).await;
+        slots.iter().all(|&slot| self.owns(slot))
+    }
+}
