@@ -232,6 +232,10 @@ bench-features: setup build ## scripts, transactions, PUBLISH and tracking besid
 bench-members: setup build ## what growing, shrinking and repair cost; writes benches/membership/RESULTS.md
 	benches/membership/run.py $(ARGS)
 
+.PHONY: bench-values
+bench-values: setup-build build ## how long clients wait while a snapshot takes ten million elements; writes benches/values/RESULTS.md
+	benches/values/run.py $(ARGS)
+
 .PHONY: bench-planner
 bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md
 	cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md

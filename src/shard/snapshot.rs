@@ -28,6 +28,7 @@ use std::sync::atomic::Ordering;
 
 use super::Shard;
 use super::script_texts::ScriptTexts;
+use crate::level::Level;
 use crate::raft::SnapshotJob;
 use crate::storage::hash::{HashSnapshot, SlotCursor};
 use crate::storage::rows::FrozenRows;
@@ -78,7 +79,7 @@ pub(super) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
             sync.extend(engine.prepare_sync()?);
             Ok(())
         })?;
-        snapshot = Some(store.hash_engine_mut().begin_snapshot());
+        snapshot = Some(begin_hash(&mut store));
     }
     let now_ms = shard.applied_now.load(Ordering::Relaxed);
     let (engines, placement) = (store.row_engine_bits(), placement_of(&store));
@@ -94,6 +95,11 @@ pub(super) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
     })
 }
 
+/// Begins the snapshot of the hash engine, in a form that all builds of the cluster read.
+fn begin_hash(store: &mut Store) -> HashSnapshot {
+    store.hash_engine_mut().begin_snapshot().with_whole_values(!Level::SLOTS.is_in_force())
+}
+
 fn placement_of(store: &Store) -> Vec<u8> {
     let mut placement = Vec::new();
     store.placement().encode(&mut placement);
@@ -103,7 +109,7 @@ fn placement_of(store: &Store) -> Vec<u8> {
 /// Freezes the state with the rows of the row engines, for another replica. The store must be between two entries.
 pub(super) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut store = shard.lock_for_machine();
-    let snapshot = Some(store.hash_engine_mut().begin_snapshot());
+    let snapshot = Some(begin_hash(&mut store));
     let rows = Some(store.freeze_rows()?);
     let now_ms = shard.applied_now.load(Ordering::Relaxed);
     let (engines, placement) = (store.row_engine_bits(), placement_of(&store));

@@ -2,44 +2,58 @@
 //!
 //! ```text
 //! | access clock: AtomicU32 | length: u16 | length bytes |
-//! | access clock: AtomicU32 | u16::MAX | length: u64 | length bytes |     from 65,535 bytes on
+//! | access clock: AtomicU32 | length: u16 | owners: AtomicU16 | length bytes |              from 1,024 bytes on
+//! | access clock: AtomicU32 | u16::MAX | owners: AtomicU16 | length: u64 | length bytes |   from 65,535 bytes on
 //! ```
 //!
 //! A `Box<[u8]>` would do the same with safe code, but is two words wide and has no place for the
 //! clock: with a million keys of 16 bytes and values of 64 that is 8 bytes a key in the entries and
 //! 10 in the allocation, which is made in steps of four bytes here (`slab`).
 //!
+//! A clone copies a short blob and shares a longer one, as an `Arc` would. So the time to copy a page of records for a
+//! snapshot does not grow with their lengths.
+//!
 //! This module does not know what the bytes mean. It and `slab` are the only ones of the engine with unsafe code.
 
 use std::ptr::{self, NonNull};
 use std::slice;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{self, AtomicU16, AtomicU32, Ordering};
 
 use super::slab;
 
 /// Where the length stands, behind the clock.
 const LENGTH_AT: usize = size_of::<AtomicU32>();
-/// Where the bytes stand, or the length that does not fit 16 bits.
+/// Where the bytes stand, or the number of owners.
 const SHORT_HEADER_BYTES: usize = LENGTH_AT + size_of::<u16>();
-const LONG_HEADER_BYTES: usize = SHORT_HEADER_BYTES + size_of::<u64>();
+/// Where the bytes stand behind the number of owners, or the length that does not fit 16 bits.
+const SHARED_HEADER_BYTES: usize = SHORT_HEADER_BYTES + size_of::<AtomicU16>();
+const LONG_HEADER_BYTES: usize = SHARED_HEADER_BYTES + size_of::<u64>();
+/// Fewest bytes that clones share.
+const SHARED_MIN_BYTES: usize = 1024;
 /// Says that the length stands behind.
 const LONG: u16 = u16::MAX;
 
 /// Owned bytes and the time of their last access.
 pub(super) struct Blob {
     /// Points to memory of [`whole_bytes`]`(length)` bytes from [`slab`] with an initialised header and `length`
-    /// initialised bytes behind it. Nothing else points to it.
+    /// initialised bytes behind it. Nothing else points to it, except the clones that its number of owners counts.
     memory: NonNull<u8>,
 }
 
-// SAFETY: a `Blob` owns its memory alone, as a `Box<[u8]>` does; no part is bound to a thread.
+// SAFETY: a `Blob` owns its memory as a `Box<[u8]>` or an `Arc<[u8]>` does; any thread may free it.
 unsafe impl Send for Blob {}
-// SAFETY: under a shared reference the bytes and the length are only read, and the clock is atomic.
+// SAFETY: under a shared reference the bytes and the length are only read, and the clock and the owners are atomic.
 unsafe impl Sync for Blob {}
 
 /// Bytes of header and bytes of a blob.
 const fn whole_bytes(length: usize) -> usize {
-    length + if length < LONG as usize { SHORT_HEADER_BYTES } else { LONG_HEADER_BYTES }
+    if length < SHARED_MIN_BYTES {
+        length + SHORT_HEADER_BYTES
+    } else if length < LONG as usize {
+        length + SHARED_HEADER_BYTES
+    } else {
+        length + LONG_HEADER_BYTES
+    }
 }
 
 impl Blob {
@@ -51,26 +65,29 @@ impl Blob {
         // is owned here alone, so no part overlaps it.
         unsafe {
             memory.cast::<AtomicU32>().write(AtomicU32::new(clock));
-            let bytes = if total < usize::from(LONG) {
-                memory.add(LENGTH_AT).cast::<u16>().write(total as u16);
-                memory.add(SHORT_HEADER_BYTES)
-            } else {
-                memory.add(LENGTH_AT).cast::<u16>().write(LONG);
-                memory.add(SHORT_HEADER_BYTES).cast::<u64>().write_unaligned(total as u64);
-                memory.add(LONG_HEADER_BYTES)
-            };
-            copy_parts(bytes.as_ptr(), parts);
+            memory.add(LENGTH_AT).cast::<u16>().write(total.min(usize::from(LONG)) as u16);
+            if total >= SHARED_MIN_BYTES {
+                memory.add(SHORT_HEADER_BYTES).cast::<AtomicU16>().write(AtomicU16::new(1));
+            }
+            if total >= usize::from(LONG) {
+                memory.add(SHARED_HEADER_BYTES).cast::<u64>().write_unaligned(total as u64);
+            }
+            copy_parts(memory.add(whole_bytes(total) - total).as_ptr(), parts);
         }
         Self { memory }
     }
 
-    /// Replaces the bytes by `parts` without a new allocation, if they are as long together.
+    /// Replaces the bytes by `parts` without a new allocation, if they are as long together and no clone shares them.
     pub(super) fn overwrite(&mut self, parts: &[&[u8]]) -> bool {
         if parts.iter().map(|part| part.len()).sum::<usize>() != self.len() {
             return false;
         }
-        // SAFETY: `parts` are together as long as the blob's bytes. No part overlaps them,
-        // because this blob is borrowed mutably.
+        // Acquire: the reads of a clone that is gone come before this write.
+        if self.owners().is_some_and(|owners| owners.load(Ordering::Acquire) > 1) {
+            return false;
+        }
+        // SAFETY: `parts` are together as long as the blob's bytes. Nothing else reads them and no part overlaps them,
+        // because this blob is their only owner and is borrowed mutably.
         unsafe { copy_parts(self.span().0.as_ptr(), parts) };
         true
     }
@@ -82,16 +99,26 @@ impl Blob {
         unsafe { self.memory.cast().as_ref() }
     }
 
+    /// The number of blobs that own the memory, if it is long enough to be shared.
+    #[inline]
+    fn owners(&self) -> Option<&AtomicU16> {
+        // SAFETY: from this length on the header has an initialised count, at an even address. It lives as long as `self`.
+        (self.len() >= SHARED_MIN_BYTES).then(|| unsafe { self.memory.add(SHORT_HEADER_BYTES).cast().as_ref() })
+    }
+
     /// Where the bytes begin, and their number.
     #[inline]
     fn span(&self) -> (NonNull<u8>, usize) {
         // SAFETY: the header is initialised, and the bytes begin behind it, or the memory ends just there.
         unsafe {
             let length = self.memory.add(LENGTH_AT).cast::<u16>().read();
-            if length != LONG {
+            if usize::from(length) < SHARED_MIN_BYTES {
                 return (self.memory.add(SHORT_HEADER_BYTES), usize::from(length));
             }
-            let length = self.memory.add(SHORT_HEADER_BYTES).cast::<u64>().read_unaligned();
+            if length != LONG {
+                return (self.memory.add(SHARED_HEADER_BYTES), usize::from(length));
+            }
+            let length = self.memory.add(SHARED_HEADER_BYTES).cast::<u64>().read_unaligned();
             (self.memory.add(LONG_HEADER_BYTES), length as usize)
         }
     }
@@ -112,7 +139,7 @@ impl Blob {
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         let (start, length) = self.span();
-        // SAFETY: `length` initialised bytes stand there; they change only under `&mut self`.
+        // SAFETY: `length` initialised bytes stand there; they change only under `&mut self` of their only owner.
         unsafe { slice::from_raw_parts(start.as_ptr(), length) }
     }
 
@@ -152,10 +179,33 @@ unsafe fn copy_parts(mut target: *mut u8, parts: &[&[u8]]) {
     }
 }
 
+impl Clone for Blob {
+    /// Clones that share their bytes share the clock too.
+    fn clone(&self) -> Self {
+        if let Some(owners) = self.owners() {
+            let mut count = owners.load(Ordering::Relaxed);
+            while count < u16::MAX {
+                match owners.compare_exchange_weak(count, count + 1, Ordering::Relaxed, Ordering::Relaxed) {
+                    Ok(_) => return Self { memory: self.memory },
+                    Err(other) => count = other,
+                }
+            }
+        }
+        Self::concat(&[self.bytes()], self.clock())
+    }
+}
+
 impl Drop for Blob {
     fn drop(&mut self) {
         let bytes = whole_bytes(self.len());
-        // SAFETY: the memory was allocated with this length and is not used after the drop.
+        if let Some(owners) = self.owners() {
+            // As in `Arc`: what the other owners did comes before the memory is freed.
+            if owners.fetch_sub(1, Ordering::Release) > 1 {
+                return;
+            }
+            atomic::fence(Ordering::Acquire);
+        }
+        // SAFETY: the memory was allocated with this length, and its last owner is being dropped.
         unsafe { slab::free(self.memory, bytes) };
     }
 }
@@ -180,7 +230,7 @@ mod tests {
 
     #[test]
     fn lengths_around_the_long_header() {
-        for length in [1, 500, 506, 507, 65_534, 65_535, 65_536, 200_000] {
+        for length in [1, 500, 506, 507, 1023, 1024, 65_534, 65_535, 65_536, 200_000] {
             let bytes: Vec<u8> = (0..length).map(|at| at as u8).collect();
             let mut blob = Blob::concat(&[&bytes[..1], &bytes[1..]], 9);
             assert_eq!((blob.len(), blob.clock(), blob.bytes()), (length, 9, &bytes[..]));
@@ -189,6 +239,31 @@ mod tests {
             assert!(blob.overwrite(&[&other]));
             assert_eq!((blob.len(), blob.clock(), blob.bytes()), (length, 9, &other[..]));
         }
+    }
+
+    #[test]
+    fn a_clone_keeps_its_bytes_and_shares_long_ones() {
+        for length in [10, SHARED_MIN_BYTES - 1, SHARED_MIN_BYTES, 70_000] {
+            let (old, new) = (vec![1; length], vec![2; length]);
+            let mut blob = Blob::concat(&[&old], 5);
+            let clone = blob.clone();
+            let is_shared = length >= SHARED_MIN_BYTES;
+            assert_eq!(clone.address() == blob.address(), is_shared);
+            assert_eq!(blob.overwrite(&[&new]), !is_shared);
+            std::thread::spawn(move || assert_eq!((clone.bytes(), clone.clock()), (&old[..], 5))).join().unwrap();
+            assert!(blob.overwrite(&[&new]));
+            let last = blob.clone();
+            drop(blob);
+            assert_eq!(last.bytes(), new);
+        }
+    }
+
+    #[test]
+    fn a_clone_is_a_copy_when_the_count_is_full() {
+        let blob = Blob::concat(&[&[7; SHARED_MIN_BYTES]], 0);
+        blob.owners().unwrap().store(u16::MAX, Ordering::Relaxed);
+        assert_ne!(blob.clone().address(), blob.address());
+        blob.owners().unwrap().store(1, Ordering::Relaxed);
     }
 
     #[test]

@@ -8,7 +8,6 @@ use super::census::{Census, GROUP, GROUPS, Prefixes};
 use super::dense::{hash_of, record_bytes};
 use super::due_keys::DueKeys;
 use super::expiry::Due;
-use super::quicklist::Quicklist;
 use super::record::{self, Payload, Record};
 use super::slot_table::{Large, SlotTable, field_due};
 use super::snapshot::Part;
@@ -28,15 +27,6 @@ pub(super) enum NewValue<'a> {
     Inline(Payload<'a>),
     /// It stands beside the record.
     Large(Large),
-}
-
-/// How [`Database::extend_list`] ended.
-pub(super) enum Extended {
-    Done,
-    /// There is no such key.
-    NotThere(Box<Quicklist>),
-    /// The key has a value of another kind.
-    OtherValue,
 }
 
 /// One logical database.
@@ -223,7 +213,7 @@ impl Database {
         let drawn =
             (0..RANDOM_TRIES).map(|_| self.nth(&group_keys, rng.below(keys))).find(|record| !record.is_expired(now));
         let any_live = || {
-            let mut records = self.visible_tables().flat_map(|slot| slot.table.entries()).map(Record::of);
+            let mut records = self.visible_tables().flat_map(|slot| slot.table.entries().iter()).map(Record::of);
             records.find(|record| !record.is_expired(now))
         };
         drawn.or_else(any_live).map(Record::key)
@@ -347,17 +337,11 @@ impl Database {
         true
     }
 
-    /// Adds what a snapshot tells of a list later than of its beginning.
-    pub(super) fn extend_list(&mut self, slot: Slot, key: &[u8], more: Box<Quicklist>) -> Extended {
-        let Some(table) = self.slot_mut(slot) else { return Extended::NotThere(more) };
-        let Some(position) = table.table.find(hash_of(key), key) else { return Extended::NotThere(more) };
-        let Payload::Large(index) = table.table.record(position).payload() else { return Extended::OtherValue };
-        let Large::List(list) = table.large_mut(index) else { return Extended::OtherValue };
-        let before = list.bytes();
-        list.extend(*more);
-        let after = list.bytes();
-        self.note_resized(slot, position, before, after);
-        Extended::Done
+    /// Makes room for so many more keys in a slot that has some.
+    pub(super) fn reserve_more(&mut self, slot: Slot, keys: usize) {
+        if let Some(table) = self.slot_mut(slot) {
+            table.table.reserve(keys);
+        }
     }
 
     #[inline]
@@ -463,8 +447,20 @@ impl Database {
         clock: u32,
         change: impl FnOnce(&mut Large) -> T,
     ) -> T {
+        self.touch(slot, position, clock);
+        self.change_large_untouched(slot, position, index, change)
+    }
+
+    /// The same where it counts as no access.
+    #[inline]
+    pub(super) fn change_large_untouched<T>(
+        &mut self,
+        slot: Slot,
+        position: usize,
+        index: u32,
+        change: impl FnOnce(&mut Large) -> T,
+    ) -> T {
         let table = self.slot_mut(slot).as_mut().expect("the position was found");
-        access::touch(&table.table.entries()[position], clock);
         let large = table.large_mut(index);
         let (freed, old_fields_due) = (large.bytes(), field_due(large));
         let result = change(large);

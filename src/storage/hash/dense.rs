@@ -15,19 +15,20 @@
 //! compares sixteen of them at once. With 61 records (a million keys over all slots) entries and positions together
 //! take 11 bytes a record, where a `HashTable<u32>` and a doubling `Vec` would take 20; and to remove a record
 //! costs no look at the one that takes its place.
+//!
+//! The entries of a large table stand in pages that snapshots share (`paged`). A snapshot has no need of the positions.
 
 use std::hint::black_box;
 
 use hashbrown::HashTable;
 
 use super::blob::Blob;
+use super::paged::{Paged, SHRINK_MIN};
 use super::record::Record;
 pub(super) use crate::storage::keyed_hash::keyed_hash as hash_of;
 
 /// Fewest entries that room is made for.
 const ENTRIES_MIN: usize = 4;
-/// Fewest entries below which nothing is shrunk.
-const SHRINK_MIN: usize = 32;
 /// Most records of which one byte of each hash is kept, beside the entries.
 const FEW_MAX: usize = 8;
 /// Most records of which two bytes of each hash are kept. To compare 256 takes as long as a read of memory.
@@ -130,7 +131,7 @@ impl Positions {
     }
 
     #[inline]
-    fn find(&self, hash: u64, entries: &[Blob], mut is: impl FnMut(usize) -> bool) -> Option<usize> {
+    fn find(&self, hash: u64, entries: &Paged<Blob>, mut is: impl FnMut(usize) -> bool) -> Option<usize> {
         with_table!(
             self,
             few => (0..entries.len().min(FEW_MAX)).find(|&position| few[position] == tag(hash) as u8 && is(position)),
@@ -141,7 +142,7 @@ impl Positions {
 
     /// Adds the last position.
     #[inline]
-    fn push(&mut self, hash: u64, position: usize, entries: &[Blob]) {
+    fn push(&mut self, hash: u64, position: usize, entries: &Paged<Blob>) {
         with_table!(
             self,
             few => few[position] = tag(hash) as u8,
@@ -158,7 +159,7 @@ impl Positions {
     }
 
     /// Forgets a position and gives it to the last record. Among a few, what is behind the last one is not looked at.
-    fn swap_remove(&mut self, hash: u64, position: usize, entries: &[Blob]) {
+    fn swap_remove(&mut self, hash: u64, position: usize, entries: &Paged<Blob>) {
         let last = entries.len() - 1;
         with_table!(
             self,
@@ -179,7 +180,7 @@ impl Positions {
         );
     }
 
-    fn for_each_candidate(&self, hash: u64, entries: &[Blob], mut visit: impl FnMut(usize)) {
+    fn for_each_candidate(&self, hash: u64, entries: &Paged<Blob>, mut visit: impl FnMut(usize)) {
         with_table!(
             self,
             few => (0..entries.len().min(FEW_MAX))
@@ -196,20 +197,20 @@ impl Positions {
     }
 }
 
-fn hash_at(entries: &[Blob], position: usize) -> u64 {
+fn hash_at(entries: &Paged<Blob>, position: usize) -> u64 {
     hash_of(Record::of(&entries[position]).key())
 }
 
 /// Records in order, found by key.
 pub(super) struct DenseTable {
-    entries: Vec<Blob>,
+    entries: Paged<Blob>,
     positions: Positions,
 }
 
 impl DenseTable {
     /// An empty table with room for `records` records.
     pub(super) fn with_capacity(records: usize) -> Self {
-        Self { entries: Vec::with_capacity(records), positions: Positions::for_records(records) }
+        Self { entries: Paged::with_capacity(records), positions: Positions::for_records(records) }
     }
 
     /// Number of records.
@@ -220,7 +221,7 @@ impl DenseTable {
 
     /// The records in order.
     #[inline]
-    pub(super) fn entries(&self) -> &[Blob] {
+    pub(super) fn entries(&self) -> &Paged<Blob> {
         &self.entries
     }
 
@@ -246,7 +247,7 @@ impl DenseTable {
     #[inline]
     pub(super) fn candidate(&self, hash: u64) -> Option<&Blob> {
         let position = self.positions.find(hash, &self.entries, |_| true)?;
-        self.entries.get(position)
+        Some(&self.entries[position])
     }
 
     /// The positions of all records with this hash, in no particular order. There is more than one
@@ -260,14 +261,25 @@ impl DenseTable {
         });
     }
 
+    /// Makes room among the positions for so many more records, so that adding them hashes no others again.
+    pub(super) fn reserve(&mut self, more: usize) {
+        let records = self.entries.len() + more;
+        if records > self.positions.capacity().min(self.positions.limit()).max(TAGS_MAX) {
+            self.index_anew(records);
+        }
+    }
+
+    /// Number of records that the positions have room for.
+    #[cfg(test)]
+    pub(super) fn room(&self) -> usize {
+        self.positions.capacity()
+    }
+
     /// Adds a record whose key is not there yet.
     pub(super) fn push(&mut self, hash: u64, blob: Blob) {
         let position = self.entries.len();
         if position == self.positions.limit() {
             self.index_anew(position + 1);
-        }
-        if position == self.entries.capacity() {
-            self.entries.reserve_exact(grown::<Blob>(position) - position);
         }
         self.entries.push(blob);
         self.positions.push(hash, position, &self.entries);
@@ -291,12 +303,9 @@ impl DenseTable {
         }
     }
 
-    /// Gives memory back when three quarters of it have become free.
+    /// Gives the memory of the positions back when three quarters of it have become free.
     fn shrink(&mut self) {
         let len = self.entries.len();
-        if self.entries.capacity() > SHRINK_MIN && len < self.entries.capacity() / 4 {
-            self.entries.shrink_to(grown::<Blob>(len));
-        }
         if len <= FEW_MAX / 2 && self.positions.limit() > FEW_MAX {
             self.index_anew(len);
         } else if self.positions.capacity() > SHRINK_MIN && len < self.positions.capacity() / 4 {
@@ -332,7 +341,12 @@ pub(super) fn grown<T>(len: usize) -> usize {
 const WALK_AHEAD: usize = 16;
 
 /// All blobs in order, each read before it is asked for, together with its neighbours.
-pub(super) fn prefetched(blobs: &[Blob]) -> impl Iterator<Item = &Blob> {
+pub(super) fn prefetched(blobs: &Paged<Blob>) -> impl Iterator<Item = &Blob> {
+    blobs.runs().flat_map(prefetched_run)
+}
+
+/// The same for blobs that lie together.
+pub(super) fn prefetched_run(blobs: &[Blob]) -> impl Iterator<Item = &Blob> {
     blobs.chunks(WALK_AHEAD).flat_map(|group| {
         let mut read = 0;
         for blob in group {

@@ -133,7 +133,7 @@ fn string_value(bytes: &[u8]) -> NewValue<'_> {
     if bytes.len() <= INLINE_MAX_BYTES {
         NewValue::Inline(Payload::of_string(bytes))
     } else {
-        NewValue::Large(Large::String(bytes.to_vec()))
+        NewValue::Large(Large::string(bytes.to_vec()))
     }
 }
 
@@ -387,7 +387,7 @@ impl Engine for HashEngine {
                 let value = if bytes.len() <= INLINE_MAX_BYTES {
                     NewValue::Inline(Payload::of_string(&bytes))
                 } else {
-                    NewValue::Large(Large::String(bytes))
+                    NewValue::Large(Large::string(bytes))
                 };
                 database.put((at.slot, hash, at.key), position, expires_at, value, clock);
             }
@@ -507,10 +507,7 @@ impl Engine for HashEngine {
                 Payload::Bytes { bytes: old, .. } => bytes.extend_from_slice(old),
                 Payload::Int(number) => bytes = number.to_string().into_bytes(),
                 Payload::Large(index) if matches!(table.large(index), Large::String(_)) => {
-                    database.change_large(at.slot, position, index, clock, |large| match large {
-                        Large::String(bytes) => edit(bytes),
-                        _ => unreachable!("it was a string"),
-                    });
+                    database.change_large(at.slot, position, index, clock, |large| large.edit_string(&mut *edit));
                     return Ok(());
                 }
                 _ => return Err(StorageError::WrongType),
@@ -520,7 +517,7 @@ impl Engine for HashEngine {
         let value = if bytes.len() <= INLINE_EDITED_MAX_BYTES {
             NewValue::Inline(Payload::Bytes { bytes: &bytes, edited: true })
         } else {
-            NewValue::Large(Large::String(bytes))
+            NewValue::Large(Large::string(bytes))
         };
         database.put((at.slot, hash, at.key), position, expires_at, value, clock);
         Ok(())

@@ -4,6 +4,7 @@ use super::blob::Blob;
 use super::compact;
 use super::dense::{DenseTable, hash_of, prefetched, record_bytes};
 use super::expiry::{FieldDue, FieldExpiries};
+use super::paged::Paged;
 use super::record::{self, Payload, Record};
 use crate::storage::value::VisitField;
 use crate::storage::{EncodingSettings, ScanCursor};
@@ -63,8 +64,13 @@ impl LargeHash {
     }
 
     /// The records of the fields, in order.
-    pub(super) fn records(&self) -> &[Blob] {
+    pub(super) fn records(&self) -> &Paged<Blob> {
         self.table.entries()
+    }
+
+    /// Makes room for so many more fields.
+    pub(super) fn reserve(&mut self, fields: usize) {
+        self.table.reserve(fields);
     }
 
     /// Whether it reports `listpackex`.

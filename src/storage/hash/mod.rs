@@ -32,7 +32,9 @@
 //! | `small_set` | a small set inside its key's record |
 //! | `set_members` | large sets, and the read view of all sets |
 //! | `sets` | the engine's operations of sets |
-//! | `chunk`, `snapshot` | serialised slots, beside writes |
+//! | `chunk`, `layout`, `snapshot` | serialised slots, beside writes |
+//! | `paged`, `shared_bytes` | vectors and bytes that snapshots share |
+//! | `frozen`, `parts` | large values and crowded slots as they were, written in parts; the loading of parts |
 //!
 //! # Invariants
 //! - The order of keys in a slot and of fields in a hash depends on the history of writes alone, and
@@ -57,10 +59,14 @@ mod engine;
 mod expiry;
 mod field_expiry;
 mod fields;
+mod frozen;
 mod hashes;
+mod layout;
 mod list_view;
 mod lists;
 mod packed;
+mod paged;
+mod parts;
 mod prefetch;
 mod quicklist;
 mod ranking;
@@ -68,6 +74,7 @@ mod record;
 mod sampling;
 mod set_members;
 mod sets;
+mod shared_bytes;
 #[allow(unsafe_code, reason = "hands out memory; see the module")]
 mod slab;
 mod slot_table;

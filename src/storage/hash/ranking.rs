@@ -21,6 +21,7 @@
 use std::ops::Range;
 
 use super::dense::{DenseTable, allocated_bytes};
+use super::paged::Paged;
 use crate::storage::zsets::compare;
 
 /// Positions in a leaf: with its length a leaf fills an allocation of 512 bytes.
@@ -34,7 +35,7 @@ pub(super) struct Items<'a> {
     /// The members, as keys of records.
     pub(super) table: &'a DenseTable,
     /// The score of each position.
-    pub(super) scores: &'a [f64],
+    pub(super) scores: &'a Paged<f64>,
 }
 
 impl<'a> Items<'a> {
@@ -484,12 +485,12 @@ mod tests {
         for seed in 0..6 {
             let mut rng = Rng::new(seed);
             let mut table = DenseTable::with_capacity(0);
-            let mut scores: Vec<f64> = Vec::new();
+            let mut scores: Paged<f64> = Paged::with_capacity(0);
             let mut ranking = Ranking::new();
             let scores_differ = [1, 4, 1 << 40][seed as usize % 3];
             for step in 0..30_000u32 {
                 let growing = step < 15_000;
-                if scores.is_empty() || rng.below(10) < if growing { 8 } else { 2 } {
+                if scores.len() == 0 || rng.below(10) < if growing { 8 } else { 2 } {
                     let member = rng.next_u64().to_le_bytes();
                     let position = scores.len() as u32;
                     let blob = create(&member, None, Payload::Bytes { bytes: b"", edited: false }, 0);

@@ -2,6 +2,7 @@
 
 use super::blob::Blob;
 use super::dense::{DenseTable, hash_of, prefetched, record_bytes};
+use super::paged::Paged;
 use super::record::{self, Payload, Record};
 use super::small_set;
 use crate::storage::ScanCursor;
@@ -44,8 +45,13 @@ impl LargeSet {
     }
 
     /// The records of the members, in order.
-    pub(super) fn records(&self) -> &[Blob] {
+    pub(super) fn records(&self) -> &Paged<Blob> {
         self.table.entries()
+    }
+
+    /// Makes room for so many more members.
+    pub(super) fn reserve(&mut self, members: usize) {
+        self.table.reserve(members);
     }
 
     /// Whether it has a member.

@@ -6,17 +6,20 @@ use super::fields::LargeHash;
 use super::quicklist::Quicklist;
 use super::record::{Payload, Record};
 use super::set_members::LargeSet;
+use super::shared_bytes::SharedBytes;
 use super::sorted::LargeZset;
 use super::stream::MemoryStream;
 use crate::types::UnixMs;
 
+/// Fewest bytes of a value that a snapshot shares, and does not serialise under the lock.
+pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
 /// Chunks of a list from which another thread frees it: each is an allocation of some kilobytes.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;
 
 /// A value that is too large for its key's record, or grows in place.
 pub(super) enum Large {
     /// A string with room to grow.
-    String(Vec<u8>),
+    String(SharedBytes),
     /// A hash with a table of its own.
     Hash(Box<LargeHash>),
     /// A list in chunks.
@@ -30,11 +33,40 @@ pub(super) enum Large {
 }
 
 impl Large {
+    /// A string. Snapshots share a long one.
+    pub(super) fn string(bytes: Vec<u8>) -> Self {
+        let mut bytes = SharedBytes::Own(bytes);
+        bytes.share_from(FROZEN_MIN_BYTES);
+        Self::String(bytes)
+    }
+
+    /// Changes a string in place.
+    ///
+    /// # Panics
+    /// When the value is no string.
+    pub(super) fn edit_string(&mut self, edit: impl FnOnce(&mut Vec<u8>)) {
+        let Self::String(bytes) = self else { unreachable!("it was a string") };
+        edit(bytes.make_mut());
+        bytes.share_from(FROZEN_MIN_BYTES);
+    }
+
+    /// Number of the elements that a snapshot writes: bytes of a string, chunks of a list, nodes of a stream, fields or members.
+    pub(super) fn elements(&self) -> usize {
+        match self {
+            Self::String(bytes) => bytes.len(),
+            Self::Hash(hash) => hash.len(),
+            Self::List(list) => list.chunk_count(),
+            Self::Zset(zset) => zset.len(),
+            Self::Stream(stream) => stream.node_count(),
+            Self::Set(set) => set.len(),
+        }
+    }
+
     /// Approximate bytes the value takes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
-                Self::String(bytes) => allocated_bytes(bytes.capacity()),
+                Self::String(bytes) => bytes.memory(),
                 Self::Hash(hash) => allocated_bytes(size_of::<LargeHash>()) + hash.bytes(),
                 Self::List(list) => allocated_bytes(size_of::<Quicklist>()) + list.bytes(),
                 Self::Zset(zset) => allocated_bytes(size_of::<LargeZset>()) + zset.bytes(),
@@ -83,6 +115,11 @@ impl SlotTable {
     pub(super) fn large(&self, index: u32) -> &Large {
         let values = self.large.as_ref().expect("a record names a large value");
         values.values[index as usize].as_ref().expect("a record names a large value")
+    }
+
+    /// The large values by index, with gaps.
+    pub(super) fn large_values(&self) -> &[Option<Large>] {
+        self.large.as_ref().map_or(&[], |large| &large.values)
     }
 
     /// The large value with this index, to change it. The caller keeps account of its bytes.

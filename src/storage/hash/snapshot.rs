@@ -10,9 +10,9 @@
 //! handed to the part whole, and read from there. Databases that are swapped take their parts along.
 //!
 //! A write waits for one slot to be serialised, at about a gigabyte a second. A slot of 61 keys of
-//! 80 bytes takes it some microseconds, a hash of a million small fields a tenth of a second: the
-//! largest single slot is the bound. Large lists, queues above all, are not serialised: the snapshot shares their chunks, and
-//! a write copies the chunk it changes. The queue between both sides holds what writes have
+//! 80 bytes takes it some microseconds. Large values and slots with many keys are not serialised under the lock: the snapshot
+//! shares their pieces, and a write copies the piece that it changes (`frozen`).
+//! The queue between both sides holds what writes have
 //! serialised and the task has not yet drained; at worst, with the task stalled, the data set.
 
 use std::sync::Arc;
@@ -129,6 +129,14 @@ impl HashSnapshot {
         }
         self.walked.store(true, Ordering::Relaxed);
         None
+    }
+
+    /// With `whole`, writes only chunks that builds before feature level 4 read: a value other than a list stands in one chunk.
+    /// To be called before the engine changes.
+    #[must_use]
+    pub fn with_whole_values(self, whole: bool) -> Self {
+        self.shared.writer.lock().whole_values = whole;
+        self
     }
 
     /// Whether the last value in a chunk goes on in the next.

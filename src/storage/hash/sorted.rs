@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use super::compact_zset;
-use super::dense::{DenseTable, grown, hash_of, prefetched, record_bytes};
+use super::dense::{DenseTable, hash_of, prefetched, record_bytes};
+use super::paged::Paged;
 use super::ranking::{Items, Ranking};
 use super::record::{self, Payload, Record};
 use crate::storage::ScanCursor;
@@ -19,7 +20,7 @@ const SCORE_BYTES: usize = 9;
 /// positions, so that comparing scores reads nothing else.
 pub(super) struct LargeZset {
     table: DenseTable,
-    scores: Vec<f64>,
+    scores: Paged<f64>,
     ranking: Ranking,
     /// Approximate bytes of the members' records.
     bytes: usize,
@@ -30,7 +31,7 @@ impl LargeZset {
     fn with_capacity(members: usize) -> Self {
         Self {
             table: DenseTable::with_capacity(members),
-            scores: Vec::with_capacity(members),
+            scores: Paged::with_capacity(members),
             ranking: Ranking::new(),
             bytes: 0,
         }
@@ -97,6 +98,28 @@ impl LargeZset {
         &self.table
     }
 
+    /// The scores, at the positions of their members.
+    pub(super) fn scores(&self) -> &Paged<f64> {
+        &self.scores
+    }
+
+    /// Makes room for so many more members.
+    pub(super) fn reserve(&mut self, members: usize) {
+        self.table.reserve(members);
+    }
+
+    /// Adds a member, unless it is there; answers whether it was not.
+    pub(super) fn load(&mut self, member: &[u8], score: f64) -> bool {
+        let hash = hash_of(member);
+        let is_new = self.table.find(hash, member).is_none();
+        if is_new {
+            let position = self.len() as u32;
+            self.push(hash, member, score);
+            self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position);
+        }
+        is_new
+    }
+
     /// Members with their scores, in the order of their addition.
     pub(super) fn unordered(&self) -> impl Iterator<Item = (f64, &[u8])> {
         self.scores.iter().zip(prefetched(self.table.entries())).map(|(&score, blob)| (score, Record::of(blob).key()))
@@ -111,9 +134,6 @@ impl LargeZset {
         let blob = record::create(member, None, Payload::Bytes { bytes: b"", edited: false }, 0);
         self.bytes += record_bytes(&blob);
         self.table.push(hash, blob);
-        if self.scores.len() == self.scores.capacity() {
-            self.scores.reserve_exact(grown::<f64>(self.scores.len()) - self.scores.len());
-        }
         self.scores.push(score);
     }
 
@@ -163,9 +183,6 @@ impl LargeZset {
         }
         self.bytes -= record_bytes(&self.table.swap_remove(hash, position));
         self.scores.swap_remove(position);
-        if self.scores.len() < self.scores.capacity() / 4 {
-            self.scores.shrink_to(grown::<f64>(self.scores.len()));
-        }
     }
 }
 

@@ -62,7 +62,7 @@ fn expiry(at: Option<UnixMs>) -> Expiry {
 /// A large value again, where one that is made anew from its parts might be smaller or have another encoding.
 fn copy_of(large: &Large, now: UnixMs) -> Option<Large> {
     match large {
-        Large::String(bytes) => Some(Large::String(bytes.clone())),
+        Large::String(bytes) => Some(Large::string(bytes.to_vec())),
         Large::Hash(hash) => {
             let fields = HashFields::large(hash, now);
             if hash.is_small() || fields.has_expiries() {

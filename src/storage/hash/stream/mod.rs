@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use groups::Groups;
 use node::{Node, Packed};
+pub(super) use snapshot::FrozenStream;
 pub(super) use view::MemoryView;
 
 use super::dense::allocated_bytes;
@@ -35,13 +36,23 @@ pub(in crate::storage) struct MemoryStream {
 }
 
 fn node_bytes(node: &Node) -> usize {
-    allocated_bytes(node.capacity()) + NODE_OVERHEAD_BYTES
+    node.memory() + NODE_OVERHEAD_BYTES
 }
 
 impl MemoryStream {
     /// Approximate bytes that the stream takes.
     pub(in crate::storage) fn bytes(&self) -> usize {
         allocated_bytes(size_of::<Self>()) + self.node_bytes + self.groups.bytes()
+    }
+
+    /// Approximate bytes of its nodes.
+    pub(super) fn node_bytes(&self) -> usize {
+        self.node_bytes
+    }
+
+    /// Number of its nodes.
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.len()
     }
 
     /// Number of allocations, about, to judge how long freeing it takes.

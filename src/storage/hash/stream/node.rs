@@ -13,6 +13,7 @@
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
+use crate::storage::hash::shared_bytes::SharedBytes;
 use crate::storage::object_codec::corrupt;
 use crate::storage::streams::{NodeMark, StreamEntry, StreamNode, weight};
 use crate::types::StreamId;
@@ -23,9 +24,14 @@ const SAME_FIELDS: u8 = 2;
 /// Room that is made at least when a node grows, in bytes.
 const GROWTH_MIN_BYTES: usize = 64;
 
+/// Fewest bytes of a closed node that snapshots share.
+const SHARED_MIN_BYTES: usize = 512;
+
 /// Entries of a stream that lie together.
+#[derive(Clone)]
 pub(super) struct Node {
-    bytes: Vec<u8>,
+    /// While they are shared they have no room to spare, so a copy takes the same memory.
+    bytes: SharedBytes,
     /// Where the first entry is.
     entries_at: u32,
     live: u32,
@@ -83,7 +89,7 @@ impl Node {
         fields().for_each(|field| push_sized(&mut bytes, field));
         let weight = weight::kept(weight::empty_node(fields()));
         let entries_at = u32::try_from(bytes.len()).expect("the fields of an entry are far below 4 GiB");
-        Self { bytes, entries_at, live: 0, total: 0, weight, last: StreamId::MIN }
+        Self { bytes: SharedBytes::Own(bytes), entries_at, live: 0, total: 0, weight, last: StreamId::MIN }
     }
 
     /// What stands in the node.
@@ -97,13 +103,21 @@ impl Node {
     }
 
     /// Bytes of memory that the packed entries take.
-    pub(super) fn capacity(&self) -> usize {
-        self.bytes.capacity()
+    pub(super) fn memory(&self) -> usize {
+        self.bytes.memory()
     }
 
-    /// Gives back room that is not used, when the node gets no more entries.
+    /// Length of the packed entries.
+    pub(super) fn packed_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Gives back room that is not used and lets snapshots share the rest, when the node gets no more entries.
     pub(super) fn close(&mut self) {
-        self.bytes.shrink_to_fit();
+        if let SharedBytes::Own(bytes) = &mut self.bytes {
+            bytes.shrink_to_fit();
+        }
+        self.bytes.share_from(SHARED_MIN_BYTES);
     }
 
     fn has_fields(&self, fields: &[&[u8]]) -> bool {
@@ -123,18 +137,19 @@ impl Node {
         let runs: usize = stored().map(|run| varint_bytes(run.len() as u64) + run.len()).sum();
         let length = varint_bytes(ms) + varint_bytes(seq) + count_bytes + runs;
         let needed = 1 + varint_bytes(length as u64) + length;
-        if self.bytes.capacity() - self.bytes.len() < needed {
+        let bytes = self.bytes.make_own();
+        if bytes.capacity() - bytes.len() < needed {
             // A quarter at a time: a node stays as it is for most of its life, and doubling would waste the half.
-            self.bytes.reserve_exact(needed.max(self.bytes.len() / 4).max(GROWTH_MIN_BYTES));
+            bytes.reserve_exact(needed.max(bytes.len() / 4).max(GROWTH_MIN_BYTES));
         }
-        self.bytes.push(if same { SAME_FIELDS } else { 0 });
-        push_varint(&mut self.bytes, length as u64);
-        push_varint(&mut self.bytes, ms);
-        push_varint(&mut self.bytes, seq);
+        bytes.push(if same { SAME_FIELDS } else { 0 });
+        push_varint(bytes, length as u64);
+        push_varint(bytes, ms);
+        push_varint(bytes, seq);
         if !same {
-            push_varint(&mut self.bytes, pairs);
+            push_varint(bytes, pairs);
         }
-        stored().for_each(|run| push_sized(&mut self.bytes, run));
+        stored().for_each(|run| push_sized(bytes, run));
         self.weight = weight::kept(u64::from(self.weight) + weight::entry(id, master, fields, same));
         self.last = id;
         self.live += 1;
@@ -177,7 +192,7 @@ impl Node {
     /// Removes an entry, if it is there.
     pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> bool {
         let Some(at) = self.find(master, id).map(|entry| entry.at) else { return false };
-        self.bytes[at] |= DELETED;
+        self.bytes.make_mut()[at] |= DELETED;
         self.live -= 1;
         true
     }
@@ -191,7 +206,7 @@ impl Node {
             .map(|entry| entry.at)
             .collect();
         for &at in &gone {
-            self.bytes[at] |= DELETED;
+            self.bytes.make_mut()[at] |= DELETED;
         }
         let count = gone.len() as u32;
         self.live -= count;
@@ -234,8 +249,9 @@ impl Node {
         if verified.live == 0 || verified.entries > total || verified.last_live > last {
             return Err(corrupt(reader, "a node of a stream that contradicts itself"));
         }
-        let node =
-            Self { bytes: bytes.to_vec(), entries_at: verified.entries_at, live: verified.live, total, weight, last };
+        let bytes = SharedBytes::Own(bytes.to_vec());
+        let mut node = Self { bytes, entries_at: verified.entries_at, live: verified.live, total, weight, last };
+        node.close();
         Ok((master, verified.last_live, node))
     }
 }

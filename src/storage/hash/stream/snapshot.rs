@@ -5,9 +5,13 @@
 //! node   := master: id | last: id | total: varint | weight: varint | its bytes: run
 //! group  := as in crate::storage::streams::object
 //! ```
+//!
+//! A part of a stream is a stream with some of the nodes. Only the last part has the groups.
+
+use std::collections::VecDeque;
 
 use super::MemoryStream;
-use super::node::Node;
+use super::node::{Node, Packed};
 use crate::codec::{Reader, push_varint};
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
@@ -17,14 +21,75 @@ use crate::types::StreamId;
 /// Fewest bytes of a node, and of a group.
 const ITEM_MIN_BYTES: usize = 19;
 
+/// A stream as it was.
+pub(in crate::storage::hash) struct FrozenStream {
+    counters: Vec<u8>,
+    /// Those that are not yet written.
+    nodes: VecDeque<(StreamId, Node)>,
+    groups: Vec<u8>,
+}
+
+impl FrozenStream {
+    /// The counters, which stand before the number of nodes.
+    pub(in crate::storage::hash) fn counters(&self) -> &[u8] {
+        &self.counters
+    }
+
+    /// Writes nodes as long as `admit` accepts the length that `out` would have, and then the groups of this part.
+    pub(in crate::storage::hash) fn take(&mut self, out: &mut Vec<u8>, mut admit: impl FnMut(usize) -> bool) {
+        while let Some((master, node)) = self.nodes.front().filter(|(_, node)| admit(out.len() + node.packed_bytes())) {
+            node.write(*master, out);
+            self.nodes.pop_front();
+        }
+        if self.nodes.is_empty() {
+            out.append(&mut self.groups);
+        } else {
+            push_varint(out, 0);
+        }
+    }
+}
+
 impl MemoryStream {
+    /// The stream as it is now. It shares the closed nodes; the groups are serialised at once.
+    pub(in crate::storage::hash) fn freeze(&self) -> FrozenStream {
+        let (mut counters, mut groups) = (Vec::new(), Vec::new());
+        self.write_counters(&mut counters);
+        self.write_groups(&mut groups);
+        let nodes = self.nodes.iter().map(|(master, node)| (*master, node.clone())).collect();
+        FrozenStream { counters, nodes, groups }
+    }
+
+    /// Adds the next part of the stream. Answers false, and changes nothing, when the part cannot follow.
+    pub(in crate::storage::hash) fn extend(&mut self, part: Self) -> bool {
+        let last = self.nodes.last_key_value();
+        let last = last.and_then(|(master, node)| node.packed(*master).filter(Packed::is_live).last());
+        let overlaps = last.zip(part.nodes.first_key_value()).is_some_and(|(last, (master, _))| last.id >= *master);
+        if overlaps || self.head.last != part.head.last || self.head.groups > 0 {
+            return false;
+        }
+        self.head.len += part.head.len;
+        self.head.groups = part.head.groups;
+        self.groups = part.groups;
+        part.nodes.into_iter().for_each(|(master, node)| self.add_node(master, node));
+        self.find_first();
+        true
+    }
+
     /// Writes the stream.
     pub(in crate::storage::hash) fn write(&self, out: &mut Vec<u8>) {
+        self.write_counters(out);
+        push_varint(out, self.nodes.len() as u64);
+        self.nodes.iter().for_each(|(master, node)| node.write(*master, out));
+        self.write_groups(out);
+    }
+
+    fn write_counters(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.head.last.to_bytes());
         out.extend_from_slice(&self.head.max_deleted.to_bytes());
         push_varint(out, self.head.added);
-        push_varint(out, self.nodes.len() as u64);
-        self.nodes.iter().for_each(|(master, node)| node.write(*master, out));
+    }
+
+    fn write_groups(&self, out: &mut Vec<u8>) {
         push_varint(out, self.groups.len() as u64);
         for (name, id, group) in self.groups.by_name() {
             let group = StreamGroup::of(self, name.to_vec(), id, &group.head());

@@ -1,0 +1,314 @@
+//! Large values and crowded slots as they were: frozen under the lock, made into chunks outside of it.
+//!
+//! | what | is frozen | a write meanwhile copies |
+//! |---|---|---|
+//! | a hash, a set, a sorted set | from 256 KiB of memory | a page or two (`paged`) for each element |
+//! | a slot | when its table has pages | the same for each key |
+//! | a list | from 32 chunks | the chunk that it changes |
+//! | a stream | from 256 KiB of entries | the node that it changes |
+//! | a string | from 256 KiB | the string, once, if it edits it |
+//!
+//! The groups of a stream are serialised under the lock. So are the values of a slot that stand beside their records and are
+//! too small to be frozen. `chunk` draws the bytes.
+
+use std::collections::VecDeque;
+
+use super::blob::Blob;
+use super::dense::prefetched_run;
+use super::layout::{
+    CHUNK_FULL_BYTES, LARGE_LIST, LARGE_SET, LARGE_STREAM, LARGE_STRING, LARGE_ZSET, VERSION, VERSION_KEYS,
+    VERSION_LAST_PART, VERSION_PART, VERSION_VALUE, kind_of_hash, push_large_head, push_section, write_large,
+};
+use super::paged::FrozenPages;
+use super::quicklist::FrozenChunk;
+use super::record::{Payload, Record};
+use super::shared_bytes::SharedBytes;
+use super::slot_table::{FROZEN_MIN_BYTES, Large, SlotTable};
+use super::stream::FrozenStream;
+use crate::codec::{push_sized, push_varint};
+use crate::types::{Db, Slot};
+
+/// Fewest chunks of a list that is frozen.
+const FROZEN_MIN_CHUNKS: usize = 32;
+/// Most elements or keys in a part. Loading it holds the write lock, for a time that goes by their number.
+const PART_ITEMS_MAX: usize = 8192;
+
+/// Whether a value is so large that it is frozen.
+pub(super) fn is_to_freeze(value: &Large) -> bool {
+    match value {
+        Large::String(bytes) => bytes.len() >= FROZEN_MIN_BYTES,
+        Large::List(list) => list.chunk_count() >= FROZEN_MIN_CHUNKS,
+        Large::Stream(stream) => stream.node_bytes() >= FROZEN_MIN_BYTES,
+        Large::Hash(_) | Large::Set(_) | Large::Zset(_) => value.bytes() >= FROZEN_MIN_BYTES,
+    }
+}
+
+/// The elements of a value that are not yet written.
+enum Elements {
+    String(SharedBytes),
+    /// Of a hash or a set.
+    Records {
+        kind: u8,
+        records: FrozenPages<Blob>,
+    },
+    Zset {
+        members: FrozenPages<Blob>,
+        scores: FrozenPages<f64>,
+    },
+    List(VecDeque<FrozenChunk>),
+    Stream(FrozenStream),
+}
+
+/// A large value as it was, given out in chunks.
+pub(super) struct FrozenValue {
+    elements: Elements,
+    /// Number of elements, as [`Large::elements`] counts them.
+    len: usize,
+    /// Number of those that were given out.
+    given: usize,
+}
+
+impl FrozenValue {
+    /// Freezes a value that [`is_to_freeze`].
+    pub(super) fn of(value: &Large) -> Box<Self> {
+        let elements = match value {
+            Large::String(bytes) => Elements::String(bytes.clone()),
+            Large::Hash(hash) => Elements::Records { kind: kind_of_hash(hash), records: hash.records().freeze() },
+            Large::Set(set) => Elements::Records { kind: LARGE_SET, records: set.records().freeze() },
+            Large::Zset(zset) => {
+                Elements::Zset { members: zset.table().entries().freeze(), scores: zset.scores().freeze() }
+            }
+            Large::List(list) => Elements::List(list.freeze()),
+            Large::Stream(stream) => Elements::Stream(stream.freeze()),
+        };
+        Box::new(Self { elements, len: value.elements(), given: 0 })
+    }
+
+    /// The next chunk. `head` is the section and the record of the key.
+    fn next_chunk(&mut self, head: &[u8], whole_values: bool) -> Option<Vec<u8>> {
+        let (before, left) = (self.given, self.len - self.given);
+        if left == 0 {
+            return None;
+        }
+        // Every build reads lists in parts.
+        let is_list = matches!(self.elements, Elements::List(_));
+        if whole_values && !is_list {
+            let mut out = [&[VERSION], head].concat();
+            self.push_start(&mut out, left);
+            self.take(&mut out, |_, _| true);
+            return Some(out);
+        }
+        let mut body = Vec::with_capacity(CHUNK_FULL_BYTES);
+        let count = self.take(&mut body, |count, bytes| count == 0 || fits_part(count, bytes));
+        let mut out = match (is_list, count == left) {
+            (true, true) => vec![VERSION_LAST_PART],
+            (true, false) => vec![VERSION_PART],
+            (false, _) => start_part(VERSION_VALUE, before, left - count),
+        };
+        out.extend_from_slice(head);
+        self.push_start(&mut out, count);
+        out.extend_from_slice(&body);
+        Some(out)
+    }
+
+    /// Writes what stands before so many elements.
+    fn push_start(&self, out: &mut Vec<u8>, count: usize) {
+        match &self.elements {
+            Elements::String(_) => out.push(LARGE_STRING),
+            Elements::Records { kind, .. } => out.push(*kind),
+            Elements::Zset { .. } => out.push(LARGE_ZSET),
+            Elements::List(_) => out.push(LARGE_LIST),
+            Elements::Stream(stream) => {
+                out.push(LARGE_STREAM);
+                out.extend_from_slice(stream.counters());
+            }
+        }
+        push_varint(out, count as u64);
+    }
+
+    /// Writes elements and answers their number. `fits` is asked before each, with the number so far and the length that
+    /// `out` would have.
+    fn take(&mut self, out: &mut Vec<u8>, fits: impl Fn(usize, usize) -> bool) -> usize {
+        let mut count = 0;
+        let mut admit = |bytes: usize| {
+            let is_admitted = fits(count, bytes);
+            count += usize::from(is_admitted);
+            is_admitted
+        };
+        match &mut self.elements {
+            Elements::String(bytes) => {
+                let rest = &bytes[self.given..];
+                count = if fits(1, rest.len()) { rest.len() } else { CHUNK_FULL_BYTES };
+                out.extend_from_slice(&rest[..count]);
+            }
+            Elements::Records { records, .. } => take_records(records, |blob| {
+                admit(out.len() + blob.len()).then(|| push_sized(out, blob.bytes())).is_some()
+            }),
+            Elements::Zset { members, scores } => take_records(members, |blob| {
+                let is_admitted = admit(out.len() + blob.len());
+                if is_admitted {
+                    push_sized(out, Record::of(blob).key());
+                    out.extend_from_slice(&scores.front()[0].to_le_bytes());
+                    scores.advance(1);
+                }
+                is_admitted
+            }),
+            Elements::List(chunks) => {
+                while let Some(chunk) = chunks.front().filter(|chunk| admit(out.len() + chunk.packed().len())) {
+                    push_sized(out, chunk.packed());
+                    chunks.pop_front();
+                }
+            }
+            Elements::Stream(stream) => stream.take(out, admit),
+        }
+        self.given += count;
+        count
+    }
+}
+
+/// Whether a part with so many items takes one more, which makes it so long.
+fn fits_part(items: usize, bytes: usize) -> bool {
+    items < PART_ITEMS_MAX && bytes <= CHUNK_FULL_BYTES
+}
+
+/// The beginning of a chunk that has so many elements or keys before and behind it.
+fn start_part(version: u8, before: usize, after: usize) -> Vec<u8> {
+    let mut out = vec![version];
+    push_varint(&mut out, before as u64);
+    push_varint(&mut out, after as u64);
+    out
+}
+
+/// Offers records to `take` until it declines one, which stays.
+fn take_records(records: &mut FrozenPages<Blob>, mut take: impl FnMut(&Blob) -> bool) {
+    loop {
+        let offered = records.front().len();
+        let taken = prefetched_run(records.front()).take_while(|blob| take(blob)).count();
+        records.advance(taken);
+        if offered == 0 || taken < offered {
+            return;
+        }
+    }
+}
+
+/// A key with a frozen value: its chunks, each made when it is asked for.
+pub(super) struct FrozenKey {
+    /// The section and the record.
+    head: Vec<u8>,
+    value: Box<FrozenValue>,
+    whole_values: bool,
+}
+
+impl FrozenKey {
+    /// The key in `blob`. With `whole_values`, only a list goes over several chunks.
+    pub(super) fn new((db, slot): (Db, Slot), blob: &Blob, value: Box<FrozenValue>, whole_values: bool) -> Self {
+        let mut head = Vec::new();
+        push_section(&mut head, db, slot, 1);
+        push_large_head(&mut head, blob);
+        Self { head, value, whole_values }
+    }
+}
+
+impl Iterator for FrozenKey {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        self.value.next_chunk(&self.head, self.whole_values)
+    }
+}
+
+/// A value that stood beside its record in a frozen slot.
+enum Kept {
+    Written(Vec<u8>),
+    Frozen(Box<FrozenValue>),
+}
+
+/// A slot with many keys as it was: its chunks, each made when it is asked for.
+pub(super) struct FrozenSlot {
+    place: (Db, Slot),
+    records: FrozenPages<Blob>,
+    /// By the index that their records name.
+    large: Vec<Option<Kept>>,
+    /// The key whose chunks are being given out.
+    current: Option<FrozenKey>,
+    len: usize,
+    /// Number of keys that were given out or begun.
+    given: usize,
+    whole_values: bool,
+}
+
+impl FrozenSlot {
+    /// Freezes a slot. With `whole_values` it writes only what every build reads.
+    pub(super) fn new(place: (Db, Slot), table: &SlotTable, whole_values: bool) -> Self {
+        let keep = |value: &Large| {
+            if is_to_freeze(value) {
+                return Kept::Frozen(FrozenValue::of(value));
+            }
+            let mut written = Vec::new();
+            write_large(&mut written, value);
+            Kept::Written(written)
+        };
+        Self {
+            place,
+            records: table.table.entries().freeze(),
+            large: table.large_values().iter().map(|value| value.as_ref().map(keep)).collect(),
+            current: None,
+            len: table.table.len(),
+            given: 0,
+            whole_values,
+        }
+    }
+
+    /// Writes keys until they fill a chunk or one has a frozen value, which becomes the current one. Answers how many it wrote.
+    fn take_keys(&mut self, out: &mut Vec<u8>) -> usize {
+        let mut count = 0;
+        take_records(&mut self.records, |blob| {
+            if self.current.is_some() || !fits_part(count, out.len()) {
+                return false;
+            }
+            self.given += 1;
+            match Record::of(blob).payload() {
+                Payload::Large(index) => match self.large[index as usize].take().expect("one record names a value") {
+                    Kept::Written(value) => {
+                        push_large_head(out, blob);
+                        out.extend_from_slice(&value);
+                    }
+                    Kept::Frozen(value) => {
+                        self.current = Some(FrozenKey::new(self.place, blob, value, self.whole_values));
+                        return true;
+                    }
+                },
+                _ => push_sized(out, blob.bytes()),
+            }
+            count += 1;
+            true
+        });
+        count
+    }
+}
+
+impl Iterator for FrozenSlot {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        loop {
+            if let Some(chunk) = self.current.as_mut().and_then(FrozenKey::next) {
+                return Some(chunk);
+            }
+            self.current = None;
+            let before = self.given;
+            if before == self.len {
+                return None;
+            }
+            let mut body = Vec::with_capacity(CHUNK_FULL_BYTES);
+            let count = self.take_keys(&mut body);
+            if count > 0 {
+                let after = self.len - before - count;
+                let mut out = if self.whole_values { vec![VERSION] } else { start_part(VERSION_KEYS, before, after) };
+                push_section(&mut out, self.place.0, self.place.1, count as u32);
+                out.extend_from_slice(&body);
+                return Some(out);
+            }
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! A vector whose pages snapshots share.
+//!
+//! ```text
+//! short: | item | item | ...                          one vector, up to FLAT_MAX items
+//! long:  | page | page | ... | tail |                 full pages behind `Arc`s, and a vector with the rest
+//! ```
+//!
+//! To freeze a long vector costs a reference for each page and a copy of the tail. A write to a page that is shared copies this
+//! page first. Whoever lets go of a page last frees its items, on whatever thread that is.
+//!
+//! A short vector has no pages: it is as large as a `Vec`, and an item is one read of memory away.
+
+use std::collections::VecDeque;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+use super::dense::grown;
+
+/// Items in a page. With the counts of its `Arc`, a page of words fills an allocation of 4 KiB.
+pub(super) const PAGE_ITEMS: usize = 510;
+/// Most items without pages. The slots of a hundred million keys stay below.
+pub(super) const FLAT_MAX: usize = 16 * PAGE_ITEMS;
+/// Room for items below which nothing is shrunk.
+pub(super) const SHRINK_MIN: usize = 32;
+
+/// Items by position.
+pub(super) struct Paged<T>(Form<T>);
+
+enum Form<T> {
+    Flat(Vec<T>),
+    Pages(Box<Pages<T>>),
+}
+
+const _: () = assert!(size_of::<Paged<f64>>() == size_of::<Vec<f64>>());
+
+struct Pages<T> {
+    full: Vec<Arc<[T; PAGE_ITEMS]>>,
+    /// Up to a page of items.
+    tail: Vec<T>,
+}
+
+impl<T: Clone> Pages<T> {
+    fn push(&mut self, item: T) {
+        if self.tail.len() == PAGE_ITEMS {
+            let page: Arc<[T]> = self.tail.drain(..).collect();
+            self.full.push(page.try_into().ok().expect("the tail was as long as a page"));
+        }
+        self.tail.push(item);
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        if self.tail.is_empty() {
+            self.tail.extend(Arc::unwrap_or_clone(self.full.pop()?));
+        }
+        self.tail.pop()
+    }
+}
+
+impl<T: Clone> Paged<T> {
+    /// An empty vector that is about to get so many items.
+    pub(super) fn with_capacity(items: usize) -> Self {
+        Self(Form::Flat(Vec::with_capacity(items.min(FLAT_MAX))))
+    }
+
+    /// Number of items.
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        match &self.0 {
+            Form::Flat(items) => items.len(),
+            Form::Pages(pages) => pages.full.len() * PAGE_ITEMS + pages.tail.len(),
+        }
+    }
+
+    /// Whether it has pages to share.
+    pub(super) fn has_pages(&self) -> bool {
+        matches!(self.0, Form::Pages(_))
+    }
+
+    /// Number of items that there is room for.
+    #[cfg(test)]
+    pub(super) fn capacity(&self) -> usize {
+        match &self.0 {
+            Form::Flat(items) => items.capacity(),
+            Form::Pages(pages) => pages.full.len() * PAGE_ITEMS + pages.tail.capacity(),
+        }
+    }
+
+    /// The full pages, and the items behind them.
+    fn split(&self) -> (&[Arc<[T; PAGE_ITEMS]>], &[T]) {
+        match &self.0 {
+            Form::Flat(items) => (&[], items),
+            Form::Pages(pages) => (&pages.full, &pages.tail),
+        }
+    }
+
+    /// All items in order, in runs that lie together.
+    pub(super) fn runs(&self) -> impl Iterator<Item = &[T]> {
+        let (full, tail) = self.split();
+        full.iter().map(|page| &page[..]).chain([tail])
+    }
+
+    /// All items in order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.runs().flatten()
+    }
+
+    /// Adds an item at the end. A short vector grows by single size classes of the allocator.
+    #[inline]
+    pub(super) fn push(&mut self, item: T) {
+        match &mut self.0 {
+            Form::Flat(items) if items.len() < FLAT_MAX => {
+                if items.len() == items.capacity() {
+                    items.reserve_exact(grown::<T>(items.len()) - items.len());
+                }
+                items.push(item);
+            }
+            Form::Flat(items) => {
+                let mut pages = Pages { full: Vec::new(), tail: Vec::with_capacity(PAGE_ITEMS) };
+                items.drain(..).chain([item]).for_each(|item| pages.push(item));
+                self.0 = Form::Pages(Box::new(pages));
+            }
+            Form::Pages(pages) => pages.push(item),
+        }
+    }
+
+    /// Removes an item; the last one takes its place. Gives memory back when three quarters of it have become free.
+    pub(super) fn swap_remove(&mut self, position: usize) -> T {
+        let last = match &mut self.0 {
+            Form::Flat(items) => {
+                let removed = items.swap_remove(position);
+                if items.capacity() > SHRINK_MIN && items.len() < items.capacity() / 4 {
+                    items.shrink_to(grown::<T>(items.len()));
+                }
+                return removed;
+            }
+            Form::Pages(pages) => pages.pop().expect("a vector with pages has items"),
+        };
+        let len = self.len();
+        let removed = if position == len { last } else { std::mem::replace(&mut self[position], last) };
+        if len < FLAT_MAX / 4
+            && let Form::Pages(pages) = &mut self.0
+        {
+            let mut items = Vec::with_capacity(grown::<T>(len));
+            pages.full.drain(..).for_each(|page| items.extend(Arc::unwrap_or_clone(page)));
+            items.append(&mut pages.tail);
+            self.0 = Form::Flat(items);
+        }
+        removed
+    }
+
+    /// The items as they are now. Those outside of full pages are cloned.
+    pub(super) fn freeze(&self) -> FrozenPages<T> {
+        let (full, tail) = self.split();
+        let full = full.iter().map(|page| Arc::clone(page) as Arc<[T]>);
+        FrozenPages { pages: full.chain([Arc::from(tail)]).collect(), taken: 0 }
+    }
+}
+
+impl<T> Index<usize> for Paged<T> {
+    type Output = T;
+
+    #[inline]
+    fn index(&self, position: usize) -> &T {
+        match &self.0 {
+            Form::Flat(items) => &items[position],
+            Form::Pages(pages) => match pages.full.get(position / PAGE_ITEMS) {
+                Some(page) => &page[position % PAGE_ITEMS],
+                None => &pages.tail[position - pages.full.len() * PAGE_ITEMS],
+            },
+        }
+    }
+}
+
+impl<T: Clone> IndexMut<usize> for Paged<T> {
+    #[inline]
+    fn index_mut(&mut self, position: usize) -> &mut T {
+        match &mut self.0 {
+            Form::Flat(items) => &mut items[position],
+            Form::Pages(pages) => {
+                let Pages { full, tail } = &mut **pages;
+                let in_pages = full.len() * PAGE_ITEMS;
+                match full.get_mut(position / PAGE_ITEMS) {
+                    Some(page) => &mut Arc::make_mut(page)[position % PAGE_ITEMS],
+                    None => &mut tail[position - in_pages],
+                }
+            }
+        }
+    }
+}
+
+/// The items of a vector as they were. They are taken from the front, and each page is let go behind its last item.
+pub(super) struct FrozenPages<T> {
+    /// Only the last can be empty.
+    pages: VecDeque<Arc<[T]>>,
+    /// Items of the first page that were taken.
+    taken: usize,
+}
+
+impl<T> FrozenPages<T> {
+    /// The next items that lie together; none at the end.
+    pub(super) fn front(&self) -> &[T] {
+        self.pages.front().map_or(&[], |page| &page[self.taken..])
+    }
+
+    /// Takes so many of the items that [`front`](Self::front) gives.
+    pub(super) fn advance(&mut self, items: usize) {
+        self.taken += items;
+        if self.front().is_empty() {
+            self.pages.pop_front();
+            self.taken = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::rng::Rng;
+
+    fn thawed(mut frozen: FrozenPages<u64>) -> Vec<u64> {
+        let mut items = Vec::new();
+        while let Some(&item) = frozen.front().first() {
+            items.push(item);
+            frozen.advance(1);
+        }
+        items
+    }
+
+    #[test]
+    fn agrees_with_a_vector_and_what_is_frozen_stays() {
+        let mut rng = Rng::new(3);
+        let (mut paged, mut plain) = (Paged::with_capacity(0), Vec::new());
+        let mut frozen = Vec::new();
+        for (growing, has_pages) in [(70, true), (10, false), (70, true)] {
+            for step in 0..30_000 {
+                let (item, position) = (rng.next_u64(), rng.below(plain.len().max(1) as u64) as usize);
+                if plain.is_empty() || rng.below(100) < growing {
+                    paged.push(item);
+                    plain.push(item);
+                } else if rng.below(4) == 0 {
+                    (paged[position], plain[position]) = (item, item);
+                } else {
+                    assert_eq!(paged.swap_remove(position), plain.swap_remove(position));
+                }
+                if step % 1500 == 0 {
+                    frozen.push((paged.freeze(), plain.clone()));
+                }
+            }
+            assert_eq!((paged.len(), paged.has_pages()), (plain.len(), has_pages));
+            assert!(paged.iter().eq(&plain));
+        }
+        for (frozen, plain) in frozen {
+            assert!(thawed(frozen) == plain);
+        }
+    }
+}

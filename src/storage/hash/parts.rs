@@ -1,0 +1,160 @@
+//! The loading of values and slots that go over several chunks.
+//!
+//! Between two parts a value is an ordinary one that has the elements so far. So a snapshot can take it, a command can remove it,
+//! and the next part goes on with it after a restart. Each part says how many elements follow. The table makes room for all of
+//! them at the first part, and hashes nothing again later. After a restart it makes room once more.
+
+use super::database::Database;
+use super::dense::hash_of;
+use super::layout::{
+    LARGE_SET, LARGE_STRING, LARGE_ZSET, VERSION, VERSION_KEYS, VERSION_LAST_PART, VERSION_PART, VERSION_VALUE,
+    kind_of_hash, load_fields, load_large, load_members, read_count, read_scored,
+};
+use super::record::Payload;
+use super::slot_table::Large;
+use crate::codec::Reader;
+use crate::storage::StorageResult;
+use crate::storage::object_codec::corrupt;
+use crate::types::Slot;
+
+/// Most elements or keys that room is made for before they come: a damaged number must not take all memory.
+const ROOM_MAX_ITEMS: usize = 1 << 26;
+/// The same for the bytes of a string.
+const ROOM_MAX_BYTES: usize = 512 << 20;
+
+/// Where a chunk stands among others.
+#[derive(Clone, Copy)]
+pub(super) enum Position {
+    /// It has whole keys.
+    Alone,
+    /// It has a part of a list.
+    InList { is_last: bool },
+    /// It has a part of another value, between so many elements.
+    InValue { before: usize, after: usize },
+    /// It has whole keys of a slot, between so many keys.
+    InSlot { before: usize, after: usize },
+}
+
+impl Position {
+    /// Reads what stands before the sections of a chunk.
+    pub(super) fn read(reader: &mut Reader<'_>) -> StorageResult<Self> {
+        Ok(match reader.u8()? {
+            VERSION => Self::Alone,
+            VERSION_PART => Self::InList { is_last: false },
+            VERSION_LAST_PART => Self::InList { is_last: true },
+            VERSION_VALUE => Self::InValue { before: reader.varint()? as usize, after: reader.varint()? as usize },
+            VERSION_KEYS => Self::InSlot { before: reader.varint()? as usize, after: reader.varint()? as usize },
+            version => return Err(corrupt(reader, format_args!("version {version}"))),
+        })
+    }
+
+    /// Whether the chunk has a part of a value.
+    pub(super) fn is_of_value(self) -> bool {
+        matches!(self, Self::InList { .. } | Self::InValue { .. })
+    }
+
+    /// Whether the value goes on in the next chunk.
+    pub(super) fn is_unfinished(self) -> bool {
+        matches!(self, Self::InList { is_last: false } | Self::InValue { after: 1.., .. })
+    }
+
+    /// Makes room for the `count` keys of a section and those that follow. An engine that lacks the keys before is given
+    /// single chunks, and needs none.
+    pub(super) fn reserve_keys(self, database: &mut Database, slot: Slot, count: usize) {
+        if let Self::InSlot { before, after } = self
+            && database.slot(slot).is_some_and(|table| table.table.len() == before)
+        {
+            database.reserve_more(slot, count + after.min(ROOM_MAX_ITEMS));
+        }
+    }
+
+    /// Reads the value behind a record. Answers it, unless it was added to the parts before it.
+    ///
+    /// # Errors
+    /// `Corrupt` also when a part is missing or comes twice. Elements before the damage may be there then.
+    pub(super) fn load_value(
+        self,
+        reader: &mut Reader<'_>,
+        database: &mut Database,
+        slot: Slot,
+        key: &[u8],
+    ) -> StorageResult<Option<Large>> {
+        let found = if self.is_of_value() { database.find(slot, hash_of(key), key) } else { None };
+        let Some(position) = found else { return self.begin_value(reader).map(Some) };
+        let Payload::Large(index) = database.record(slot, position).payload() else {
+            return Err(corrupt(reader, "a part whose key has another value"));
+        };
+        database.change_large_untouched(slot, position, index, |value| self.extend_value(reader, value))?;
+        Ok(None)
+    }
+
+    fn begin_value(self, reader: &mut Reader<'_>) -> StorageResult<Large> {
+        let mut value = load_large(reader)?;
+        match (self, matches!(value, Large::List(_))) {
+            (Self::Alone | Self::InSlot { .. }, _) | (Self::InList { .. }, true) => {}
+            (Self::InValue { before: 0, after }, false) => reserve(&mut value, after),
+            _ => return Err(corrupt(reader, "a part that cannot begin a value")),
+        }
+        Ok(value)
+    }
+
+    fn extend_value(self, reader: &mut Reader<'_>, value: &mut Large) -> StorageResult<()> {
+        let follows = match (self, &mut *value) {
+            (Self::InList { .. }, Large::List(list)) => match load_large(reader)? {
+                Large::List(part) => {
+                    list.extend(*part);
+                    true
+                }
+                _ => false,
+            },
+            (Self::InValue { before, after }, value) if before == value.elements() && before > 0 => {
+                add_elements(reader, value, after)?
+            }
+            _ => false,
+        };
+        if follows { Ok(()) } else { Err(corrupt(reader, "a part that does not follow what its key has")) }
+    }
+}
+
+/// Makes room for so many more elements.
+fn reserve(value: &mut Large, elements: usize) {
+    let items = elements.min(ROOM_MAX_ITEMS);
+    match value {
+        Large::String(_) => value.edit_string(|bytes| bytes.reserve_exact(elements.min(ROOM_MAX_BYTES))),
+        Large::Hash(hash) => hash.reserve(items),
+        Large::Set(set) => set.reserve(items),
+        Large::Zset(zset) => zset.reserve(items),
+        Large::List(_) | Large::Stream(_) => {}
+    }
+}
+
+/// Adds the elements of a part to a value, with room for those `after` them; answers false if it is of another kind.
+fn add_elements(reader: &mut Reader<'_>, value: &mut Large, after: usize) -> StorageResult<bool> {
+    if let Large::Stream(stream) = value {
+        let Large::Stream(part) = load_large(reader)? else { return Ok(false) };
+        return Ok(stream.extend(*part));
+    }
+    let kind = reader.u8()?;
+    if let (LARGE_STRING, Large::String(_)) = (kind, &*value) {
+        let part = reader.sized()?;
+        reserve(value, after.saturating_add(part.len()));
+        value.edit_string(|bytes| bytes.extend_from_slice(part));
+        return Ok(true);
+    }
+    let count = read_count(reader)?;
+    reserve(value, after.saturating_add(count));
+    match value {
+        Large::Hash(hash) if kind == kind_of_hash(hash) => load_fields(reader, hash, count)?,
+        Large::Set(set) if kind == LARGE_SET => load_members(reader, set, count)?,
+        Large::Zset(zset) if kind == LARGE_ZSET => {
+            for _ in 0..count {
+                let (score, member) = read_scored(reader)?;
+                if !zset.load(member, score) {
+                    return Err(corrupt(reader, "a member that stands twice"));
+                }
+            }
+        }
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
