@@ -27,6 +27,7 @@ CRASH_ROUNDS ?= 50
 POWER_ROUNDS ?= 100
 FAULT_ROUNDS ?= 200
 MEMBER_ROUNDS ?= 300
+SLOT_ROUNDS ?= 300
 COMMANDS ?= 10000000
 # Units of Redis's suite that depend on how the engines on disk store values; `make redis-tests ENGINE=all` runs all on each engine.
 STORED_UNITS := unit/keyspace unit/scan unit/expire unit/multi unit/sort unit/bitops unit/dump unit/type/string \
@@ -201,6 +202,11 @@ faults: setup build ## long fault rounds with the linearizability checker (FAULT
 faults-members: setup build ## faults and fail points while nodes come and go (MEMBER_ROUNDS=300)
 	tests/faults/members --rounds $(MEMBER_ROUNDS) $(ARGS)
 
+.PHONY: faults-slots
+faults-slots: setup build ## fail points while slots migrate (SLOT_ROUNDS=300), and three planted defects
+	tests/faults/slots --rounds $(SLOT_ROUNDS) $(ARGS)
+	for defect in take-early take-back-on-timeout take-back-on-no; do tests/faults/slots --planted $$defect --rounds 20; done
+
 .PHONY: faults-planted
 faults-planted: setup build ## show that the fault tests find two planted defects
 	tests/faults/run --planted acknowledge --rounds 60 $(ARGS)
@@ -235,6 +241,10 @@ bench-members: setup build ## what growing, shrinking and repair cost; writes be
 .PHONY: bench-values
 bench-values: setup-build build ## how long clients wait while a snapshot takes ten million elements; writes benches/values/RESULTS.md
 	benches/values/run.py $(ARGS)
+
+.PHONY: bench-slots
+bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes; writes benches/slots/RESULTS.md
+	benches/slots/run.py $(ARGS)
 
 .PHONY: bench-planner
 bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md

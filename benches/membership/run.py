@@ -54,10 +54,12 @@ def figure(node, section: str, name: str) -> int:
 
 
 @contextmanager
-def running(options, **shape):
-    """A settled cluster. Its logs are kept if the measurement fails."""
+def running(options, program=None, **shape):
+    """A settled cluster, of another build if one is named. Its logs are kept if the measurement fails."""
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=options.dir) as directory:
         cluster = ChangingCluster(directory, settings=dict(options.set), **shape)
+        for node in cluster.nodes:
+            node.program = program
         try:
             cluster.start().wait_settled()
             yield cluster
@@ -296,12 +298,12 @@ def nine(options) -> list:
 PARTS = {"resize": resize, "wipe": wiped, "large": large, "nine": nine}
 
 
-def write_section(path: Path, title: str, text: str):
+def write_section(path: Path, heading: str, parts: dict, title: str, text: str):
     """Replaces one section of the results."""
     old = path.read_text().split("\n## ")[1:] if path.exists() else []
     sections = dict(section.split("\n\n", 1) for section in old) | {title: text}
-    titles = [part.__doc__ for part in PARTS.values() if part.__doc__ in sections]
-    path.write_text(HEADING + "".join(f"\n## {title}\n\n{sections[title]}" for title in titles))
+    titles = [part.__doc__ for part in parts.values() if part.__doc__ in sections]
+    path.write_text(heading + "".join(f"\n## {title}\n\n{sections[title]}" for title in titles))
 
 
 def main():
@@ -322,7 +324,7 @@ def main():
     for part in [PARTS.get(name) or parser.error(f"no part {name}") for name in options.only.split(",")]:
         text = "\n".join([f"{where} Settings: {settings}.", "", *part(options), ""])
         print(f"## {part.__doc__}\n\n{text}", flush=True)
-        write_section(options.output, part.__doc__, text)
+        write_section(options.output, HEADING, PARTS, part.__doc__, text)
 
 
 if __name__ == "__main__":

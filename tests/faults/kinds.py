@@ -4,8 +4,9 @@ import shutil
 import signal
 import socket
 import time
+from pathlib import Path
 
-from harness import HOST
+from harness import HOST, wait_until
 from network import bridge, isolate, one_way
 
 CUTS = ("isolate", "one_way", "bridge", "partition")
@@ -166,3 +167,19 @@ def plant(node, defect):
     if defect:
         with node.client() as client:
             client.call("DEBUG", "PLANT", DEFECTS[defect])
+
+
+def is_struck(node) -> bool:
+    """True if a node's process has ended or is stopped."""
+    return not node.alive or Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split()[0] == "T"
+
+
+def revive(victims: list):
+    """Continues or starts nodes, all at once."""
+    for node in victims:
+        if node.alive:
+            node.process.send_signal(signal.SIGCONT)
+        else:
+            node.launch()
+    for node in victims:
+        wait_until(f"{node.directory.name} answers", lambda: node.call("PING"))
