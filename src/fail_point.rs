@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use rustix::process::{Signal, getpid, kill_process};
 
-/// A step of a change of members.
+/// A step of a change of members, or of a migration of slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailPoint {
     /// A node has joined, and the metadata do not have it yet.
@@ -22,9 +22,45 @@ pub enum FailPoint {
     LeaverAsked,
     /// A replica's directory is put aside, and the log still has its entries.
     ReplicaHalfDeleted,
+    /// A source has frozen its image.
+    ImageBegun,
+    /// A chunk of an image is at the target.
+    LoadSent,
+    /// The whole image is at the target.
+    ImageSent,
+    /// The target has caught up, and the source still owns the slots.
+    BeforeGive,
+    /// The source's leader is about to apply its `Give`.
+    GiveCommitted,
+    /// The source has given the slots, and has sent nothing since.
+    GiveApplied,
+    /// The source has asked the target to take the slots.
+    TakeSent,
+    /// The source knows that the slots are taken.
+    TakenKnown,
+    /// The source has closed a migration that was taken.
+    Closed,
+    /// Some keys of leftover slots are removed.
+    Clearing,
+    /// All keys of leftover slots are removed, and the slots are not free yet.
+    BeforeCleared,
+    /// A target has begun an arrival.
+    Expected,
+    /// A target has loaded a chunk of an image.
+    LoadApplied,
+    /// A target has executed captured writes.
+    RedoApplied,
+    /// A target has taken slots, and has not answered.
+    TakeCommitted,
+    /// A target has settled a migration, and has not answered.
+    Settled,
+    /// A shard is about to write its claims into the metadata.
+    OwnerUnwritten,
+    /// The metadata have a shard's claims.
+    OwnerCommitted,
 }
 
-const NAMES: [(&str, FailPoint); 8] = [
+const NAMES: &[(&str, FailPoint)] = &[
     ("node-invited", FailPoint::NodeInvited),
     ("replicas-changed", FailPoint::ReplicasChanged),
     ("learner-added", FailPoint::LearnerAdded),
@@ -33,6 +69,24 @@ const NAMES: [(&str, FailPoint); 8] = [
     ("voters-changed", FailPoint::VotersChanged),
     ("leaver-asked", FailPoint::LeaverAsked),
     ("replica-half-deleted", FailPoint::ReplicaHalfDeleted),
+    ("image-begun", FailPoint::ImageBegun),
+    ("load-sent", FailPoint::LoadSent),
+    ("image-sent", FailPoint::ImageSent),
+    ("before-give", FailPoint::BeforeGive),
+    ("give-committed", FailPoint::GiveCommitted),
+    ("give-applied", FailPoint::GiveApplied),
+    ("take-sent", FailPoint::TakeSent),
+    ("taken-known", FailPoint::TakenKnown),
+    ("closed", FailPoint::Closed),
+    ("clearing", FailPoint::Clearing),
+    ("before-cleared", FailPoint::BeforeCleared),
+    ("expected", FailPoint::Expected),
+    ("load-applied", FailPoint::LoadApplied),
+    ("redo-applied", FailPoint::RedoApplied),
+    ("take-committed", FailPoint::TakeCommitted),
+    ("settled", FailPoint::Settled),
+    ("owner-unwritten", FailPoint::OwnerUnwritten),
+    ("owner-committed", FailPoint::OwnerCommitted),
 ];
 
 /// The signal for each of [`NAMES`].

@@ -346,3 +346,18 @@ pub const LIBRARY_FUNCTIONS_MAX: usize = 4096;
 pub const IMAGES_MAX_BYTES: usize = 16 << 20;
 /// Interpreters that are kept between calls.
 pub const IDLE_INTERPRETERS_MAX: usize = 16;
+
+/// Bytes of the slots of one migration, unless a single slot has more.
+pub const MIGRATION_MAX_BYTES: u64 = 256 << 20;
+/// Captured writes at which a part of a migration is closed.
+pub const MIGRATION_PART_BYTES: usize = 256 << 10;
+/// Captured writes that may wait at a source. Beyond them the attempt ends, and the next has half the slots.
+pub const MIGRATION_TAIL_MAX_BYTES: usize = 64 << 20;
+/// The same for a migration of one slot.
+pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
+/// Captured writes that the target may lack when a hand-over begins.
+pub const HANDOVER_LAG_BYTES: usize = 256 << 10;
+/// The same when the target has not caught up that far for some seconds.
+pub const HANDOVER_LAG_MAX_BYTES: usize = 8 << 20;
+/// Keys of leftover slots that one log entry removes from each engine.
+pub const MIGRATION_CLEAR_STEP_KEYS: u32 = 1000;

@@ -12,6 +12,7 @@
 //! | `surplus` | the replicas are deleted that have moved away |
 //! | `founding`, `membership` | the raft groups have the members that they are to have |
 //! | routes | requests find their shard, whether or not this node has a replica of it |
+//! | `migration` | the shards that this node leads own the slots that the ring wants with them |
 //! | `leaders` | shards are led from where the layout has them |
 //! | `settings` | this node obeys the cluster's settings |
 
@@ -107,6 +108,7 @@ async fn round(
     set_routes(server, node, state, routed);
     membership::follow(node, state);
     surplus::follow(node, state);
+    super::migration::follow(node, state);
     troubles.extend(levels::raise(node, state).await.err());
     leaders::spread(node, state, led_since);
     troubles

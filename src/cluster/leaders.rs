@@ -60,7 +60,9 @@ pub(super) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &
         tokio::spawn(async move { hand_over(metadata.group(), candidates).await });
     }
     let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
-    let due = shards.into_iter().filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
+    // Another leader would begin a copy of slots again.
+    let shards = shards.into_iter().filter(|shard| !may_lead || !shard.is_copying());
+    let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
     // One at a time where nobody waits for it: each is a moment without a leader for its keys.
     for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {
         tokio::spawn(async move { hand_over(shard.group(), candidates).await });

@@ -36,6 +36,7 @@
 //! | `recovery` | mends replicas whose files, or whose memory of their votes, are lost |
 //! | `replicas` | opens the replicas that this node keeps |
 //! | [`join`] | how nodes become a cluster |
+//! | `migration`, `owners` | slots go from shard to shard; who owns which slot |
 //! | `progress` | jobs and plans in words and figures |
 //! | [`orders`] | an operator adds, removes, replaces or drains a node |
 //! | `coordinator` | decides for all nodes; `detector` finds failures for it, `scheduler` begins and ends moves |
@@ -66,6 +67,7 @@ mod levels;
 mod membership;
 pub mod merge;
 pub mod metadata;
+mod migration;
 pub mod node;
 mod observer;
 pub mod orders;

@@ -73,6 +73,10 @@ pub struct ClusterNode {
     pub(super) changing: Mutex<BTreeSet<ShardId>>,
     /// Moves that such a task has brought to their end, with the voters after each, until the metadata know it.
     pub(super) finished: Mutex<BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>>,
+    /// The shards for which a task of this node does a leader's part in migrations.
+    pub(super) migrating: Mutex<BTreeSet<ShardId>>,
+    /// Held while claims of a shard are written to the metadata.
+    pub(super) claiming: tokio::sync::Mutex<()>,
     /// The metadata are being told which shards were founded.
     pub(super) telling_founded: AtomicBool,
     /// The cluster's settings that this node has taken over.
@@ -114,6 +118,8 @@ impl ClusterNode {
             heard_of_removal: AtomicBool::new(false),
             changing: Mutex::default(),
             finished: Mutex::default(),
+            migrating: Mutex::default(),
+            claiming: tokio::sync::Mutex::default(),
             telling_founded: AtomicBool::new(false),
             obeyed: Mutex::default(),
             configured: Mutex::default(),

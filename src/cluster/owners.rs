@@ -13,6 +13,18 @@ use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 /// A shard's claims in the metadata: ranges of slots as first slot, last slot and generation.
 pub type Claims = Vec<(u16, u16, u64)>;
 
+/// The ranges of some claims of one shard, whose slots ascend.
+pub fn claims_of(claims: impl Iterator<Item = (Slot, Claim)>) -> Claims {
+    let mut ranges = Claims::new();
+    for (Slot(slot), claim) in claims {
+        match ranges.last_mut() {
+            Some((_, last, generation)) if *last + 1 == slot && *generation == claim.generation => *last = slot,
+            _ => ranges.push((slot, slot, claim.generation)),
+        }
+    }
+    ranges
+}
+
 /// By slot, the newest claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners(Arc<[Claim]>);

@@ -46,3 +46,5 @@ pub(super) const CORES: u8 = SERVICE_FIRST_FREE + 29;
 pub(super) const RETIRE: u8 = SERVICE_FIRST_FREE + 30;
 /// Answer when you have the newest metadata; see `catch_up`.
 pub(super) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
+/// A message of a migration of slots; see `migration`.
+pub(super) const MIGRATION: u8 = SERVICE_FIRST_FREE + 23;

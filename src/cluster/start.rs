@@ -88,6 +88,7 @@ impl ClusterNode {
         catch_up::serve(self, server.clone());
         addresses::serve(self);
         membership::serve(self);
+        super::migration::serve(self);
         reports::serve(self);
         super::census::serve(self);
         clocks::follow(self);

@@ -434,11 +434,6 @@ pub fn founded_name(shard: ShardId) -> String {
     shard.name(FOUNDED)
 }
 
-/// Under which name a shard's claims are kept.
-pub fn claims_name(shard: ShardId) -> String {
-    shard.name(CLAIMS)
-}
-
 /// Under which name the value of a setting is kept.
 pub fn setting_name(setting: &str) -> String {
     format!("{SETTING}{setting}")

@@ -24,6 +24,7 @@ use super::panics::Part;
 use super::queue::{Proposal, Settings};
 use super::script_growth::ScriptGrowth;
 use super::scripts::{Occasion, OneEngine};
+use super::slots::{Answer, Capture, MigrationId};
 use super::store_lock::takes_long;
 use super::waits::Moments;
 use super::{Replies, Shard, guard, propagation, proposer, snapshot};
@@ -197,6 +198,9 @@ fn execute(
         header,
         commands: Commands::new(records),
         index,
+        term,
+        is_captured: shard.slots.begin_entry(&header, settings),
+        answer: None,
         ordinal: 0,
         sweeps: 0,
         part: Part::Other,
@@ -299,6 +303,11 @@ pub(super) struct Execution<'a, 'p> {
     header: Header,
     commands: Commands<'p>,
     index: LogIndex,
+    term: u64,
+    /// Slots are being copied, so writes to them are captured.
+    is_captured: bool,
+    /// The answer to its step of a migration.
+    answer: Option<Answer>,
     /// Counts the commands of the entry: each has its own random numbers, so that skipping one
     /// (whose engine is ahead, when the log is replayed) does not change the others.
     ordinal: u64,
@@ -318,7 +327,7 @@ pub(super) struct Execution<'a, 'p> {
 impl<'p> Execution<'_, 'p> {
     /// Executes an entry whose clients wait on this node.
     fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
-        let Proposal { batches, ops, local, answers, notifications, messages, .. } = proposal;
+        let Proposal { batches, ops, local, answers, notifications, messages, step, .. } = proposal;
         let mut local = Commands::new(Records::over(local));
         let (mut args, mut local_args) = (Vec::new(), Vec::new());
         let mut ops = ops.iter();
@@ -385,6 +394,10 @@ impl<'p> Execution<'_, 'p> {
             // Records that no client waits for may stand after the last command.
             None => self.replay(),
         };
+        if let Some((step, answer)) = step.take().zip(self.answer) {
+            // Who waited may be gone.
+            let _ = step.send(answer);
+        }
         if result.is_ok() {
             self.shard.notify_all(self.shared.events, notifications);
             messages.iter().for_each(|step| self.shard.publish_for_script(step.spec, &step.borrowed()));
@@ -523,6 +536,14 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
+    /// Tells the copy of slots of a change, if there is one.
+    #[inline]
+    fn capture(&self, tell: impl FnOnce(&mut Capture)) {
+        if self.is_captured {
+            self.shard.slots.with_capture(tell);
+        }
+    }
+
     /// Notes the effect of a record that has replaced or removed a key.
     fn propagate_value(&mut self, at: Address<'_>) -> StorageResult<()> {
         self.effects.as_mut().map_or(Ok(()), |effects| effects.push_value(self.store, at, self.header.now))
@@ -611,6 +632,9 @@ impl<'p> Execution<'_, 'p> {
             return Err(StorageError::Corrupt { what: "log entry", detail });
         };
         let (mut rng, part, start) = (Rng::new(seed), Part::Command(self.ordinal), reply.len());
+        if spec.keys.is_empty() {
+            self.shard.end_copies(self.store, "a command has changed all keys");
+        }
         self.shard.invalidations.note_write(spec);
         let changed = || changed_keys(spec, db, self.shared.databases, args);
         let before = self.shard.before_write(self.store, self.header.now, changed);
@@ -646,6 +670,9 @@ impl<'p> Execution<'_, 'p> {
         }
         let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
         let only = context.only_changed.take();
+        if self.store.may_have_changed() {
+            self.capture(|capture| capture.command(spec, db, args, seed));
+        }
         self.tally.hits += hits;
         self.tally.misses += misses;
         if dirty > 0 {
@@ -697,6 +724,7 @@ impl<'p> Execution<'_, 'p> {
                 self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
                 self.shard.tell(KeyEvent::Changed(db, key));
                 self.store.engine_mut(db, key).put_object(at, Object::decode(object)?, expires_at)?;
+                self.capture(|capture| capture.put(db, key, expires_at, object));
                 self.propagate_value(at)
             }
             Record::Remove { db, key } => {
@@ -704,12 +732,21 @@ impl<'p> Execution<'_, 'p> {
                 self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
                 self.shard.tell(KeyEvent::Changed(db, key));
                 self.store.engine_mut(db, key).remove(at, UnixMs(i64::MIN))?;
+                self.capture(|capture| capture.remove(db, key));
                 self.propagate_value(at)
             }
             Record::Evict { db, only_volatile, key } => {
                 let at = Address::new(db, key);
-                self.shard.apply_eviction(self.store, at, only_volatile, self.header.now, self.shared.events)?;
+                if !self.shard.apply_eviction(self.store, at, only_volatile, self.header.now, self.shared.events)? {
+                    return Ok(());
+                }
+                self.capture(|capture| capture.remove(db, key));
                 self.propagate_value(at)
+            }
+            Record::Step { step, data } => {
+                let (place, is_own) = (MigrationId(self.term, self.index.0), self.shard.queue.is_own(&self.header));
+                self.answer = Some(self.shard.apply_step(self.store, (step, data), place, is_own)?);
+                Ok(())
             }
             Record::Keyspaces { list } => self.begin_change(list),
             Record::Transfer { db, engines, key, expires_at, object } => {
@@ -728,7 +765,7 @@ impl<'p> Execution<'_, 'p> {
     fn expire(&mut self, until: UnixMs, limit: usize) -> StorageResult<()> {
         let (mut expired, mut expired_fields) = (0, 0);
         let (shard, planted) = (self.shard, self.planted.as_ref());
-        let (level, filter) = (self.header.level, self.shared.events);
+        let (level, filter, is_captured) = (self.header.level, self.shared.events, self.is_captured);
         let mut propagate = |db, args: &[&[u8]]| {
             if let Some(effects) = &mut self.effects {
                 effects.push(db, args);
@@ -746,11 +783,17 @@ impl<'p> Execution<'_, 'p> {
                 }
                 shard.tell(KeyEvent::Expired(db, key));
                 propagate(db, &[b"DEL", key]);
+                if is_captured {
+                    shard.slots.with_capture(|capture| capture.remove(db, key));
+                }
                 shard.notify(filter, EventClass::Expired, "expired", db, key);
             })?;
             let mut hashes: Vec<(Db, Vec<u8>)> = Vec::new();
             let fields = engine.expire_fields_due(until, limit, &mut |db, key, field| {
                 propagate(db, &[b"HDEL", key, field]);
+                if is_captured {
+                    shard.slots.with_capture(|capture| capture.remove_field(db, key, field));
+                }
                 shard.tell(KeyEvent::Changed(db, key));
                 if filter.is_on() && hashes.last().is_none_or(|last| last.0 != db || last.1 != key) {
                     hashes.push((db, key.to_vec()));

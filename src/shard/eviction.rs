@@ -201,7 +201,7 @@ impl Shard {
         self.may_evict() && self.submit_and_wait(encode).await
     }
 
-    /// Executes the record of an eviction.
+    /// Executes the record of an eviction. Answers whether the key has gone.
     pub(super) fn apply_eviction(
         &self,
         store: &mut Store,
@@ -209,15 +209,15 @@ impl Shard {
         only_volatile: bool,
         now: UnixMs,
         events: EventFilter,
-    ) -> StorageResult<()> {
+    ) -> StorageResult<bool> {
         // The slot may have been given away since the offer.
         if !store.owns(at.slot) {
-            return Ok(());
+            return Ok(false);
         }
         let engine = store.hash_engine_mut();
-        let Some(meta) = engine.meta(at, UnixMs(i64::MIN))? else { return Ok(()) };
+        let Some(meta) = engine.meta(at, UnixMs(i64::MIN))? else { return Ok(false) };
         if only_volatile && meta.expires_at.is_none() {
-            return Ok(());
+            return Ok(false);
         }
         if engine.remove(at, now)? {
             self.counters.budget.evicted_keys.fetch_add(1, Relaxed);
@@ -229,6 +229,6 @@ impl Shard {
             self.tell(KeyEvent::Expired(at.db, at.key));
             self.notify(events, EventClass::Expired, "expired", at.db, at.key);
         }
-        Ok(())
+        Ok(true)
     }
 }

@@ -12,9 +12,10 @@
 //!         | 8 | db u16 | from u8 | to u8 | key | expires_at_ms i64 | object a value leaves one engine for another
 //!         | 9 | position u64                                               all keys below it are where the list says
 //!         | 10 | db u16 | only_volatile u8 | key                           evict a key from memory; since level 3
+//!         | 11 | step | data                                               a step of a migration, see `slots`; since level 4
 //!         | 12 | writes varint | all u8 | slots                            a guard of the next commands; since level 4
 //! slots   = length varint | length / 2 × slot u16
-//! key, object, name, value, list = length varint | bytes
+//! key, object, name, value, list, step, data = length varint | bytes
 //! ```
 //! Integers are little-endian, varints LEB128. `level` is the feature level that was in force when the entry was proposed
 //! (`crate::level`). Every replica and every replay executes its commands as they were at that level. `origin` and `sequence`
@@ -160,6 +161,13 @@ pub enum Record<'a> {
         /// The encoded object.
         object: &'a [u8],
     },
+    /// A step of a migration of slots.
+    Step {
+        /// The encoded step.
+        step: &'a [u8],
+        /// What it brings.
+        data: &'a [u8],
+    },
     /// All keys below a position are where the list says.
     Reached {
         /// The position.
@@ -192,6 +200,7 @@ const KEYSPACES: u8 = 7;
 const TRANSFER: u8 = 8;
 const REACHED: u8 = 9;
 const EVICT: u8 = 10;
+const STEP: u8 = 11;
 const GUARD: u8 = 12;
 
 /// The fence of an entry, if it has one.
@@ -288,6 +297,7 @@ impl<'a> Records<'a> {
             }
             4 => Record::Remove { db: Db(reader.u16()?), key: reader.sized()? },
             EVICT => Record::Evict { db: Db(reader.u16()?), only_volatile: reader.u8()? != 0, key: reader.sized()? },
+            STEP => Record::Step { step: reader.sized()?, data: reader.sized()? },
             SETTING => Record::Setting { name: reader.sized()?, value: reader.sized()? },
             FENCE => Record::Fence { term: reader.u64()? },
             KEYSPACES => Record::Keyspaces { list: reader.sized()? },
@@ -366,6 +376,13 @@ impl Encoder<'_> {
         self.0.extend_from_slice(&db.0.to_le_bytes());
         self.0.push(only_volatile.into());
         push_sized(self.0, key);
+    }
+
+    /// A step of a migration.
+    pub fn step(&mut self, step: &[u8], data: &[u8]) {
+        self.0.push(STEP);
+        push_sized(self.0, step);
+        push_sized(self.0, data);
     }
 
     /// A setting.

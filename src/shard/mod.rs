@@ -346,7 +346,7 @@ impl Shard {
 
     /// The time of an entry that is closed now.
     #[inline]
-    fn entry_time(&self, now: UnixMs) -> UnixMs {
+    pub fn entry_time(&self, now: UnixMs) -> UnixMs {
         let applied = UnixMs(self.applied_now.load(Ordering::Relaxed));
         let now = if clock::is_known() { now } else { self.time_since(applied, now) };
         now.min(self.counters.import.latest()).max(applied)

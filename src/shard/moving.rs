@@ -223,6 +223,10 @@ fn decide(keyspaces: &Keyspaces, store: &Store, encoder: &mut Encoder<'_>) -> St
         return Ok(Step::Moved);
     }
     let Some(rules) = keyspaces.next(store.placement()) else { return Ok(Step::Settled) };
+    if store.has_given() {
+        // Their keys are hidden, so they would stay in the wrong engine.
+        return Ok(Step::NotNow);
+    }
     let mut list = Vec::new();
     rules.encode(&mut list);
     encoder.keyspaces(&list);
@@ -256,6 +260,7 @@ impl Execution<'_, '_> {
     /// Begins to carry out a list of keyspaces.
     pub(super) fn begin_change(&mut self, list: &[u8]) -> StorageResult<()> {
         let rules = KeyspaceRules::decode(list)?;
+        self.shard.end_copies(self.store, "the shard's keyspaces change");
         self.store.begin_change(Arc::new(rules))?;
         self.shard.keyspaces.follow(self.store.placement());
         tracing::info!(shard = self.shard.id.0, "a changed list of keyspaces is carried out");

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::command_batch::{CommandBatch, Mailbox, Op, Step, Submitted};
 use super::log_entry::{
@@ -19,6 +19,7 @@ use super::log_entry::{
     remove_guards, set_fence, settings_of,
 };
 use super::script_texts::{ScriptTexts, Sources};
+use super::slots::Answer;
 use super::waits::Moments;
 use super::watch::WatchId;
 use super::{Needs, PlantedPanic, Refusal, Replies};
@@ -56,6 +57,8 @@ pub(crate) struct Proposal {
     pub(crate) notifications: Vec<Notification>,
     /// PUBLISH and SPUBLISH of scripts in a dry run, to be sent when the entry is applied.
     pub(crate) messages: Vec<Step>,
+    /// Who waits for the answer to its step of a migration.
+    pub(crate) step: Option<oneshot::Sender<Answer>>,
     /// Called after the entry was applied or failed.
     pub(crate) done: Vec<Done>,
 }
@@ -202,7 +205,7 @@ impl Settings {
         Ok(settings)
     }
 
-    fn write(&self, encoder: &mut Encoder<'_>) {
+    pub(super) fn write(&self, encoder: &mut Encoder<'_>) {
         if self.databases != DATABASES_DEFAULT {
             encoder.setting(DATABASES, self.databases.to_string().as_bytes());
         }
@@ -572,6 +575,28 @@ impl Queue {
             let entry = self.tail(&mut waiting);
             encode(&mut Encoder(&mut entry.log));
             entry.proposal.done.push(done);
+        }
+        self.changed.notify_one();
+    }
+
+    /// Adds a step of a migration. It begins an entry, so the entry's place in the log names it.
+    pub(crate) fn submit_step(
+        &self,
+        encode: impl FnOnce(&mut Encoder<'_>),
+        answer: oneshot::Sender<Answer>,
+        done: Done,
+    ) {
+        {
+            let mut waiting = self.waiting.lock();
+            if self.closed.load(Ordering::Relaxed) {
+                drop(waiting);
+                return done(false);
+            }
+            let mut entry = self.new_entry(true);
+            encode(&mut Encoder(&mut entry.log));
+            entry.proposal.step = Some(answer);
+            entry.proposal.done.push(done);
+            waiting.push_back(entry);
         }
         self.changed.notify_one();
     }

@@ -4,6 +4,7 @@
 //! body    = version u8 = 3 | now_ms i64 | engines u8 | placement | chunk* | 0 u32
 //!         | version u8 = 4 | now_ms i64 | engines u8 | placement | chunk* | 0 u32 | rows* | 255 u8
 //!         | versions 5 and 6: as 3 and 4, with `chunk | 0 u32` of the `script_texts` behind the placement
+//!         | versions 7 and 8: as 5 and 6, with `chunk | 0 u32` of the holdings behind those; since level 4
 //! engines = bit 1: the LSM engine can hold keys, bit 2: the B+ tree engine can
 //! placement = length u32 | bytes        which engine keeps which key, as `storage::placement` draws it
 //! chunk   = length u32 | bytes          as the hash engine writes them, one or a part of a slot
@@ -42,6 +43,9 @@ const WHOLE_BODY_VERSION: u8 = 4;
 /// The same with texts of scripts. A shard that has run none writes the older ones.
 const SCRIPTED_BODY_VERSION: u8 = 5;
 const SCRIPTED_WHOLE_BODY_VERSION: u8 = 6;
+/// The same with holdings. A shard whose slots have never changed writes the older ones.
+const MIGRATED_BODY_VERSION: u8 = 7;
+const MIGRATED_WHOLE_BODY_VERSION: u8 = 8;
 /// The same without a placement.
 const UNPLACED_BODY_VERSION: u8 = 1;
 const UNPLACED_WHOLE_BODY_VERSION: u8 = 2;
@@ -64,6 +68,7 @@ pub(super) struct Job {
     /// Which engine keeps which key.
     placement: Vec<u8>,
     texts: Option<Vec<u8>>,
+    holdings: Option<Vec<u8>>,
     sync: Vec<SyncJob>,
     /// The rows of row engines, by the engine's number, if they are to be in the body.
     rows: Option<Vec<(u8, Box<dyn FrozenRows>)>>,
@@ -90,6 +95,7 @@ pub(super) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
         engines,
         placement,
         texts: shard.queue.texts.lock().encode(),
+        holdings: shard.slots.encode()?,
         sync,
         rows: None,
     })
@@ -120,6 +126,7 @@ pub(super) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
         engines,
         placement,
         texts: shard.queue.texts.lock().encode(),
+        holdings: shard.slots.encode()?,
         sync: Vec::new(),
         rows,
     })
@@ -127,12 +134,14 @@ pub(super) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
 
 impl SnapshotJob for Job {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        let Self { shard, snapshot, now_ms, engines, placement, texts, sync, rows } = *self;
+        let Self { shard, snapshot, now_ms, engines, placement, texts, holdings, sync, rows } = *self;
         for job in sync {
             job().map_err(io::Error::other)?;
         }
         let mut written = HEADER_BYTES as u64;
         out.write_all(&[match (&rows, &texts) {
+            (None, _) if holdings.is_some() => MIGRATED_BODY_VERSION,
+            (Some(_), _) if holdings.is_some() => MIGRATED_WHOLE_BODY_VERSION,
             (None, None) => BODY_VERSION,
             (Some(_), None) => WHOLE_BODY_VERSION,
             (None, Some(_)) => SCRIPTED_BODY_VERSION,
@@ -142,8 +151,12 @@ impl SnapshotJob for Job {
         out.write_all(&[engines])?;
         out.write_all(&u32::try_from(placement.len()).map_err(io::Error::other)?.to_le_bytes())?;
         out.write_all(&placement)?;
-        if let Some(texts) = texts {
-            written += write_chunk(out, &texts)?;
+        if texts.is_some() || holdings.is_some() {
+            written += texts.map_or(Ok(0), |texts| write_chunk(out, &texts))?;
+            out.write_all(&0u32.to_le_bytes())?;
+        }
+        if let Some(holdings) = holdings {
+            written += write_chunk(out, &holdings)?;
             out.write_all(&0u32.to_le_bytes())?;
         }
         if let Some(snapshot) = snapshot {
@@ -222,7 +235,8 @@ fn read_length(input: &mut impl Read) -> io::Result<u64> {
 pub(super) fn rests_on_files(body: &Path, body_offset: u64) -> io::Result<bool> {
     let mut header = [0u8; HEADER_BYTES];
     File::open(body)?.read_exact_at(&mut header, body_offset)?;
-    Ok(matches!(header[0], BODY_VERSION | SCRIPTED_BODY_VERSION | UNPLACED_BODY_VERSION) && header[9] != 0)
+    Ok(matches!(header[0], BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION | UNPLACED_BODY_VERSION)
+        && header[9] != 0)
 }
 
 /// Replaces the contents of the hash engine by a snapshot's, and checks that the row engines reach as far.
@@ -233,12 +247,12 @@ pub(super) fn restore(shard: &Shard, (index, term): (LogIndex, u64), body: &Path
     let mut header = [0u8; HEADER_BYTES];
     input.read_exact(&mut header)?;
     let (whole, is_placed) = match header[0] {
-        BODY_VERSION | SCRIPTED_BODY_VERSION => (false, true),
-        WHOLE_BODY_VERSION | SCRIPTED_WHOLE_BODY_VERSION => (true, true),
+        BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION => (false, true),
+        WHOLE_BODY_VERSION | SCRIPTED_WHOLE_BODY_VERSION | MIGRATED_WHOLE_BODY_VERSION => (true, true),
         UNPLACED_BODY_VERSION => (false, false),
         UNPLACED_WHOLE_BODY_VERSION => (true, false),
         other => {
-            let detail = format!("version {other}; this build knows 1 to {SCRIPTED_WHOLE_BODY_VERSION}");
+            let detail = format!("version {other}; this build knows 1 to {MIGRATED_WHOLE_BODY_VERSION}");
             return Err(io::Error::other(StorageError::TooNew { what: "snapshot", detail }));
         }
     };
@@ -246,6 +260,10 @@ pub(super) fn restore(shard: &Shard, (index, term): (LogIndex, u64), body: &Path
     let mut texts = ScriptTexts::default();
     if header[0] >= SCRIPTED_BODY_VERSION {
         read_chunks(&mut input, |chunk| Ok(ScriptTexts::decode(chunk).map(|read| texts = read)?))?;
+    }
+    let mut holdings = None;
+    if header[0] >= MIGRATED_BODY_VERSION {
+        read_chunks(&mut input, |chunk| Ok(crate::codec::decode(chunk).map(|read| holdings = Some(read))?))?;
     }
     *shard.queue.texts.lock() = texts;
     let now_ms = i64::from_le_bytes(header[1..9].try_into().expect("eight bytes"));
@@ -268,6 +286,7 @@ pub(super) fn restore(shard: &Shard, (index, term): (LogIndex, u64), body: &Path
     let has_new_rows = whole && restore_rows(&mut store, &mut input, (index, term))?;
     // Rows may be of later entries than the rest: their sender had them in its files when it started.
     store.note_files();
+    shard.restore_holdings(&mut store, holdings);
     // Once the shard is open, its snapshots come from the leader.
     let is_all_new = has_new_rows || (header[9] == 0 && shard.group.get().is_some());
     if is_all_new {

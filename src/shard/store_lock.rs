@@ -12,7 +12,7 @@ use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::Shard;
 use super::command_batch::Op;
-use super::log_entry::Header;
+use super::log_entry::{Header, Record};
 use super::queue::Proposal;
 use crate::clock;
 use crate::command::table;
@@ -38,6 +38,9 @@ pub(super) fn takes_long(shard: &Shard, payload: &[u8], proposal: Option<&Propos
         return true;
     }
     if let Some(proposal) = proposal {
+        if proposal.step.is_some() {
+            return true;
+        }
         let specs = proposal.ops.iter().filter_map(|op| match op {
             Op::Write { spec } | Op::Read { spec, .. } => Some(spec),
             Op::Transaction { .. } => None,
@@ -55,7 +58,10 @@ pub(super) fn takes_long(shard: &Shard, payload: &[u8], proposal: Option<&Propos
     }
     let Ok((_, mut records)) = Header::read(payload) else { return false };
     let mut args = Vec::new();
-    while let Ok(Some(_)) = records.next(&mut args) {
+    while let Ok(Some(record)) = records.next(&mut args) {
+        if matches!(record, Record::Step { .. }) {
+            return true;
+        }
         let Some(spec) = args.first().and_then(|name| table::find(name)) else { continue };
         if !spec.is_short() || (args.len() > ONE_ELEMENT_ARGS && spec.pops_a_count()) {
             return true;

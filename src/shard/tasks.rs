@@ -67,7 +67,8 @@ pub(super) struct Turn<'a>(&'a AtomicBool);
 impl<'a> Turn<'a> {
     /// `None` while somebody else has it.
     pub(super) fn take(is_taken: &'a AtomicBool) -> Option<Self> {
-        (!is_taken.swap(true, Ordering::AcqRel)).then_some(Self(is_taken))
+        // A turn that is made in vain would end the holder's when it is dropped.
+        (!is_taken.swap(true, Ordering::AcqRel)).then(|| Self(is_taken))
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use super::budget::Budget;
 use super::errors::ErrorStats;
 use super::import_hold::ImportHold;
+use super::migrations::MigrationStats;
 use super::slowlog::{Origin, SlowLog};
 use super::traffic::Traffic;
 use super::waits::{Wait, Waited};
@@ -83,6 +84,8 @@ pub struct Counters {
     pub errors: ErrorStats,
     /// The hold of a live import.
     pub import: ImportHold,
+    /// Migrations of slots.
+    pub migrations: MigrationStats,
     /// Whether durations are counted (`latency-tracking`).
     track_latency: AtomicBool,
     /// The data in memory, beside their limits.
@@ -137,6 +140,7 @@ impl Default for Counters {
                 .collect(),
             errors: ErrorStats::default(),
             import: ImportHold::default(),
+            migrations: MigrationStats::default(),
             track_latency: AtomicBool::new(true),
             budget: Budget::new(Vec::new()),
             hits: AtomicU64::default(),

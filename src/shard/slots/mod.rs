@@ -1,33 +1,120 @@
 //! A shard's part in the migration of slots. `docs/internals/migration.md` tells the whole.
 
+mod capture;
+mod copy;
 mod holdings;
 #[cfg(test)]
 mod model;
+mod redo;
+mod steps;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+pub(super) use capture::Capture;
+pub use capture::CopyEnded;
+pub use copy::SlotCopy;
 pub use holdings::{Answer, Claim, Holdings, Migration, MigrationId, Step};
+pub use steps::is_of_image;
 
 use super::Shard;
+use super::log_entry::Header;
+use super::queue::Settings;
+use crate::storage::store::Store;
 use crate::types::{ShardId, Slot, SlotSet};
 
 /// What a replica knows of its slots.
 pub(super) struct Slots {
     /// Only the machine changes them, with the store's write lock.
     holdings: RwLock<Holdings>,
+    /// The holdings with which the shard began. A snapshot does not hold these.
+    first: RwLock<Holdings>,
     changed: watch::Sender<()>,
     /// The arrivals whose source is about to give them.
     announced: Mutex<Vec<MigrationId>>,
+    /// The arrivals of which this replica could not execute a part.
+    spoilt: Mutex<Vec<MigrationId>>,
+    /// To be locked after the store.
+    capture: Mutex<Option<Capture>>,
+    /// There is a capture. It becomes true only under the store's write lock.
+    is_copying: AtomicBool,
 }
 
 impl Slots {
     pub(super) fn new(first: Holdings) -> Self {
-        Self { holdings: RwLock::new(first), changed: watch::Sender::new(()), announced: Mutex::default() }
+        Self {
+            holdings: RwLock::new(first.clone()),
+            first: RwLock::new(first),
+            changed: watch::Sender::new(()),
+            announced: Mutex::default(),
+            spoilt: Mutex::default(),
+            capture: Mutex::default(),
+            is_copying: AtomicBool::new(false),
+        }
+    }
+
+    /// Notes the entry that is applied next. Answers whether its writes are to be captured.
+    #[inline]
+    pub(super) fn begin_entry(&self, header: &Header, settings: &Settings) -> bool {
+        self.is_copying.load(Relaxed)
+            && self.with_capture(|capture| capture.begin_entry(header, settings)) == Some(true)
+    }
+
+    /// Does something with the capture, if there is one.
+    #[cold]
+    pub(super) fn with_capture<T>(&self, act: impl FnOnce(&mut Capture) -> T) -> Option<T> {
+        self.capture.lock().as_mut().map(act)
+    }
+
+    /// The holdings for a snapshot; `None` while they are the first ones.
+    pub(super) fn encode(&self) -> std::io::Result<Option<Vec<u8>>> {
+        let holdings = self.holdings.read();
+        (*holdings != *self.first.read()).then(|| crate::codec::encode(&*holdings)).transpose()
     }
 }
 
 impl Shard {
+    /// Takes over the holdings of a snapshot.
+    pub(super) fn restore_holdings(&self, store: &mut Store, holdings: Option<Holdings>) {
+        self.slots.with_capture(|capture| capture.overtake("a snapshot has replaced the keys"));
+        let holdings = holdings.unwrap_or_else(|| self.slots.first.read().clone());
+        let lost = store.owned().difference(holdings.owned());
+        *self.slots.holdings.write() = holdings;
+        self.slots.spoilt.lock().clear();
+        self.show_holdings(store);
+        if !lost.is_empty() {
+            self.tell(super::key_events::KeyEvent::Given(&lost));
+        }
+    }
+
+    /// Tells the store, and all who wait, what the holdings have become.
+    fn show_holdings(&self, store: &mut Store) {
+        let holdings = self.slots.holdings.read();
+        store.set_slots(holdings.owned().clone(), holdings.hidden(), !holdings.given().is_empty());
+        let is_arriving = |id: &MigrationId| holdings.arrivals().any(|(_, migration, _)| migration.id == *id);
+        self.slots.announced.lock().retain(is_arriving);
+        self.slots.spoilt.lock().retain(is_arriving);
+        self.slots.changed.send_replace(());
+    }
+
+    /// Notes that the source of an arrival is about to give it. It is refused if there is no such arrival.
+    pub fn announce(&self, id: MigrationId) -> Answer {
+        let holdings = self.slots.holdings.read();
+        if !holdings.arrivals().any(|(_, migration, _)| migration.id == id) {
+            return Answer::Refused;
+        }
+        self.slots.announced.lock().push(id);
+        Answer::Done
+    }
+
+    /// Whether no step has changed the holdings yet.
+    pub fn has_first_holdings(&self) -> bool {
+        *self.slots.holdings.read() == *self.slots.first.read()
+    }
+
     /// A copy of the holdings, as far as this replica has applied its log.
     pub fn holdings(&self) -> Holdings {
         self.slots.holdings.read().clone()

@@ -11,6 +11,7 @@ use crate::fail_point;
 use crate::raft;
 use crate::server::commands::call::{Call, Executed};
 use crate::shard::{Defect, PanicWhen, PlantedPanic};
+use crate::stats::migrations::Mistake;
 
 /// `DEBUG CLOCK OFFSET ms`: the time of day is wrong by so much from now on. `DEBUG CLOCK SLEPT ms`: the machine has
 /// just slept for so long. `DEBUG CLOCK HELD ms`: it was held for so long, as a virtual machine, and did not notice.
@@ -61,6 +62,16 @@ pub(super) fn plant(call: &mut Call<'_>) -> Executed {
         tracing::error!(?when, "DEBUG PLANT: what is done to a key panics from now on");
         let planted = PlantedPanic { when, key };
         call.server.router().shards().for_each(|shard| shard.plant_panic(Some(planted.clone())));
+        return call.ok();
+    }
+    let mistakes = [
+        ("TAKE-EARLY", Mistake::TakesEarly),
+        ("TAKE-BACK-ON-TIMEOUT", Mistake::TakesBackOnTimeout),
+        ("TAKE-BACK-ON-NO", Mistake::TakesBackOnNo),
+    ];
+    if let Some((_, mistake)) = mistakes.into_iter().find(|(word, _)| call.is_word(2, word)) {
+        tracing::error!(?mistake, "DEBUG PLANT: this node is defective from now on");
+        *call.server.counters.migrations.planted.lock() = Some(mistake);
         return call.ok();
     }
     let defect = if call.is_word(2, "ACKNOWLEDGE-BEFORE-COMMIT") {

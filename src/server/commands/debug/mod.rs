@@ -8,6 +8,7 @@
 mod faults;
 mod help;
 mod inspect;
+mod migrations;
 mod populate;
 
 use std::sync::Arc;
@@ -58,6 +59,8 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
             tracing::warn!("DEBUG LOG: {}", lossy(call.args[2]));
             call.ok()
         }
+        ("MIGRATIONS", 2) => migrations::holdings(call),
+        ("MIGRATIONS", 4) if call.is_word(2, "DIGEST") => migrations::compare_digests(call),
         ("OBJECT", 3) => inspect::look(call, inspect::object),
         ("PANIC", 2) => faults::panic(call),
         ("PLANT", 3 | 4) => faults::plant(call),
@@ -65,6 +68,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
         ("PROTOCOL", 3) => samples::write(call.args[2], &mut call.reply()).map(|()| None).map_err(CommandError::Static),
         ("QUICKLIST", 3 | 4) => Err(CommandError::Static("ERR Not a quicklist encoded object.")),
         ("RELOAD", 2..) => reload(call, &["MERGE", "NOFLUSH", "NOSAVE"]),
+        ("RING", 5) => migrations::ring(call),
         ("SDSLEN", 3) => inspect::look(call, inspect::sdslen),
         ("SET-ACTIVE-EXPIRE", 3) => {
             let on = parse_i64(call.args[2]).unwrap_or(0) != 0;

@@ -161,6 +161,13 @@ pub(super) fn cluster(out: &mut Writer, server: &Server) {
         let name = policy.name().replace('-', "_");
         out.field(format_args!("cluster_reads_{name}"), server.counters.reads_of(policy).load(Relaxed));
     }
+    let migrations = &server.counters.migrations;
+    out.field("cluster_migrations_done", migrations.done.load(Relaxed));
+    out.field("cluster_migrations_failed", migrations.failed.load(Relaxed));
+    out.field("cluster_migrated_bytes", migrations.bytes.load(Relaxed));
+    out.field("cluster_migration_longest_freeze_us", migrations.longest_freeze_us.load(Relaxed));
+    out.field("cluster_migration_digests_compared", migrations.digests_compared.load(Relaxed));
+    out.field("cluster_migration_digests_differed", migrations.digests_differed.load(Relaxed));
     out.field("cluster_snapshot_bytes_sent", node.bus.snapshot_bytes());
     let peers = node.bus.peers();
     out.field("cluster_bus_bytes_in", peers.iter().map(|peer| peer.bytes_in).sum::<u64>());

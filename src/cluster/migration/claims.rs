@@ -1,0 +1,92 @@
+//! Keeps a shard's holdings and the claims in the metadata in step.
+//!
+//! A shard claims a slot once its `Take` is on the disks of a majority. The source keeps the slot's keys until it sees that claim. So
+//! the metadata never know less than a shard that has lost its log needs: it adopts the slots that they give it, and lets go of those
+//! that another has claimed since.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::durable;
+use super::leader::{Leader, Rounds};
+use super::messages::{Message, Reply, TIMEOUT, send};
+use crate::bus::Class;
+use crate::cluster::metadata::{MetadataError, Transaction};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::owners::{Claims, Owners, claims_of};
+use crate::cluster::state::ClusterState;
+use crate::fail_point::FailPoint;
+use crate::shard::slots::{Answer, Claim, Step};
+use crate::types::{ShardId, SlotSet};
+
+pub(super) async fn claim_forever(leader: &Leader) {
+    let mut rounds = Rounds::new(leader, "a claim to slots");
+    loop {
+        let state = rounds.begin().await;
+        rounds.end(reconcile(leader, &state).await).await;
+    }
+}
+
+async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, String> {
+    let Leader { node, shard, .. } = leader;
+    // Read after the metadata: every claim of this shard in them has come from older holdings.
+    let holdings = shard.holdings();
+    let mut news: BTreeMap<Claim, SlotSet> = BTreeMap::new();
+    for (slot, claim) in state.owners.iter().filter(|(slot, claim)| holdings.is_news(*slot, *claim)) {
+        news.entry(claim).or_default().insert(slot);
+    }
+    for (claim, slots) in news {
+        let (shard, owner) = (shard.id().0, claim.owner.0);
+        tracing::error!(shard, %slots, owner, "this shard has lost a hand-over of slots; it goes by the metadata");
+        leader.take_step(Step::Learn { slots, claim }).await?;
+    }
+    let claims = holdings.owned().iter().filter_map(|slot| Some((slot, holdings.claim(slot)?)));
+    let claims = claims_of(claims.filter(|(slot, claim)| state.owners.claim(*slot) < Some(*claim)));
+    if claims.is_empty() {
+        return Ok(true);
+    }
+    durable::sync_majority(node, shard).await?;
+    FailPoint::OwnerUnwritten.reach();
+    let metadata = node.metadata().ok_or("this node has no metadata")?;
+    let to = metadata.group().leadership().borrow().leader.ok_or("the metadata have no leader")?;
+    let reply = if to == node.number {
+        record(node, shard.id(), claims).await?
+    } else {
+        send(node, (to, shard.id()), Class::Forward, &Message::Claim(claims), Bytes::new()).await?
+    };
+    if reply != Reply::Answer(Answer::Done) {
+        return Err("another node leads the metadata".to_owned());
+    }
+    FailPoint::OwnerCommitted.reach();
+    // It is done when this node's metadata show it.
+    Ok(false)
+}
+
+/// Adds claims of a shard to the metadata, if this node leads them. Those of its claims go that newer ones have beaten.
+pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -> Result<Reply, String> {
+    let metadata = node.metadata().ok_or("this node has no metadata")?;
+    let recording = async {
+        // Transactions for one epoch would refuse one another.
+        let _turn = node.claiming.lock().await;
+        loop {
+            let state = metadata.state();
+            let mut next = (*state).clone();
+            next.claims.entry(shard).or_default().extend(&claims);
+            let owners = Owners::new(&next.first_ring, &next.claims);
+            let newest = owners.iter().filter(|(_, claim)| claim.owner == shard && claim.generation > 0);
+            next.claims.insert(shard, claims_of(newest));
+            if owners == state.owners {
+                return Ok(Reply::Answer(Answer::Done));
+            }
+            let changes = next.changes_since(&state).map_err(|error| error.to_string())?;
+            match metadata.transact(Transaction::new(Some(state.epoch), changes)).await {
+                Ok(()) => return Ok(Reply::Answer(Answer::Done)),
+                Err(MetadataError::Conflict) => {}
+                Err(MetadataError::NotLeader { leader }) => return Ok(Reply::NotLeader(leader)),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, recording).await.or(Err("no majority of the metadata's voters answers"))?
+}

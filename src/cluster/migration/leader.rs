@@ -1,0 +1,86 @@
+//! A shard's leader for one term, and the rounds in which it does its work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::cluster::node::ClusterNode;
+use crate::cluster::state::ClusterState;
+use crate::shard::Shard;
+use crate::shard::slots::{Answer, Step};
+
+/// Pause after a round that has failed, and between two rounds of work that is not done.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// A shard's leader in one term.
+pub(super) struct Leader {
+    pub(super) node: Arc<ClusterNode>,
+    pub(super) shard: Arc<Shard>,
+    pub(super) term: u64,
+}
+
+impl Leader {
+    /// Proposes a step to the shard, and waits for its answer.
+    pub(super) async fn take_step(&self, step: Step) -> Result<Answer, String> {
+        let answer = self.shard.take_step(self.term, &step, &[]).await;
+        answer.ok_or_else(|| "the outcome of a step is unknown".to_owned())
+    }
+}
+
+impl Drop for Leader {
+    fn drop(&mut self) {
+        self.node.migrating.lock().remove(&self.shard.id());
+        // It may lead again already.
+        self.node.closed.changed.notify_one();
+    }
+}
+
+/// The rounds of one kind of work. There is another whenever the holdings or the metadata have changed.
+pub(super) struct Rounds<'a> {
+    leader: &'a Leader,
+    what: &'static str,
+    metadata: watch::Receiver<Arc<ClusterState>>,
+    holdings: watch::Receiver<()>,
+    last_trouble: Option<String>,
+}
+
+impl<'a> Rounds<'a> {
+    /// `what` names the work in the log.
+    pub(super) fn new(leader: &'a Leader, what: &'static str) -> Self {
+        let metadata = leader.node.metadata().expect("the metadata have named the shard").watch();
+        Self { leader, what, metadata, holdings: leader.shard.holdings_changed(), last_trouble: None }
+    }
+
+    /// Begins a round, and answers the metadata for it.
+    pub(super) async fn begin(&mut self) -> Arc<ClusterState> {
+        // With its lease a leader has applied all that its predecessors have written.
+        while !self.leader.shard.leads() {
+            tokio::time::sleep(crate::limits::FORWARD_RETRY).await;
+        }
+        self.holdings.mark_unchanged();
+        Arc::clone(&self.metadata.borrow_and_update())
+    }
+
+    /// Ends a round, which says whether the work is done for now, and waits until the next is due.
+    pub(super) async fn end(&mut self, outcome: Result<bool, String>) {
+        let Self { leader, what, metadata, holdings, last_trouble } = self;
+        let changed = async {
+            tokio::select! {
+                _ = holdings.changed() => {}
+                Ok(()) = metadata.changed() => {}
+            }
+        };
+        match &outcome {
+            Ok(true) => changed.await,
+            Ok(false) => drop(tokio::time::timeout(RETRY, changed).await),
+            Err(why) => {
+                if last_trouble.as_ref() != Some(why) {
+                    tracing::info!(shard = leader.shard.id().0, %why, "{what} is tried again");
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+        *last_trouble = outcome.err();
+    }
+}

@@ -1,0 +1,87 @@
+//! Migrations: slots go from one shard to another while clients work. `docs/internals/migration.md` tells the whole.
+//!
+//! The leader of each shard does three things for as long as its term lasts. It remembers nothing that its successor would need.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `source` | migrates the slots that the ring wants elsewhere, and settles what an earlier leader has left open |
+//! | `claims` | writes the shard's claims into the metadata |
+//! | `cleanup` | declines arrivals that stand still, and removes the keys of leftover slots |
+//!
+//! `leader` has what they share. `target` answers the `messages` of sources. `durable` has a majority sync a step.
+
+mod claims;
+mod cleanup;
+mod durable;
+mod leader;
+mod messages;
+mod source;
+mod target;
+
+use std::sync::Arc;
+
+pub(super) use target::serve;
+
+use self::leader::Leader;
+use super::metadata::Transaction;
+use super::node::ClusterNode;
+use super::state::ClusterState;
+use crate::level::Level;
+use crate::raft::{Leadership, Role};
+use crate::shard::Shard;
+use crate::types::{ShardId, SlotSet};
+
+impl ClusterNode {
+    /// Has the ring want slots with a shard. They migrate afterwards.
+    ///
+    /// # Errors
+    /// In words.
+    pub async fn want_slots(&self, slots: &SlotSet, shard: ShardId) -> Result<(), String> {
+        let deadline = tokio::time::Instant::now() + messages::TIMEOUT;
+        while tokio::time::Instant::now() < deadline {
+            let state = self.current_state().await?;
+            if state.level < Level::SLOTS {
+                return Err(format!("slots migrate from feature level {} on", Level::SLOTS));
+            }
+            let mut next = (*state).clone();
+            next.ring.assign(slots, shard).map_err(|error| error.to_string())?;
+            let changes = next.changes_since(&state).map_err(|error| error.to_string())?;
+            if changes.is_empty() || self.commit(Transaction::new(Some(state.epoch), changes), deadline).await? {
+                return Ok(());
+            }
+        }
+        Err("the metadata keep changing".to_owned())
+    }
+}
+
+/// Starts the work of the leader for each shard that this node has begun to lead.
+pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
+    // Until the ring changes every slot is with its first owner.
+    if !Level::SLOTS.is_in_force() || (state.ring == state.first_ring && state.claims.is_empty() && is_quiet(node)) {
+        return;
+    }
+    let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
+    for shard in shards {
+        let mut leadership = shard.leadership();
+        let Leadership { role, term, .. } = *leadership.borrow_and_update();
+        if role != Role::Leader || !node.migrating.lock().insert(shard.id()) {
+            continue;
+        }
+        let leader = Leader { node: Arc::clone(node), shard, term };
+        tokio::spawn(async move {
+            let term_ends =
+                async { drop(leadership.wait_for(|now| now.role != Role::Leader || now.term != term).await) };
+            tokio::select! {
+                () = term_ends => {}
+                () = source::migrate_forever(&leader) => {}
+                () = claims::claim_forever(&leader) => {}
+                () = cleanup::decline_forever(&leader) => {}
+                () = cleanup::clear_forever(&leader) => {}
+            }
+        });
+    }
+}
+
+fn is_quiet(node: &ClusterNode) -> bool {
+    node.shards.read().values().all(|shard| shard.has_first_holdings())
+}

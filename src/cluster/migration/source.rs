@@ -1,0 +1,341 @@
+//! The driver: the leader of a source migrates the slots that the ring wants elsewhere, some at a time.
+//!
+//! No part is sent twice. An answer that is lost before `Give` ends the attempt, and the next one begins anew. After `Give` only the
+//! target's answer to `Settle` brings the slots back, however long that takes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::durable;
+use super::leader::{Leader, Rounds};
+use super::messages::{Message, Reply, TIMEOUT};
+use super::target::send_to_leader;
+use crate::bus::Class;
+use crate::clock;
+use crate::cluster::state::ClusterState;
+use crate::fail_point::FailPoint;
+use crate::limits::{HANDOVER_LAG_BYTES, HANDOVER_LAG_MAX_BYTES, MIGRATION_MAX_BYTES};
+use crate::runtime::block_in_place;
+use crate::shard::slots::{Answer, CopyEnded, Migration, SlotCopy, Step};
+use crate::stats::migrations::Mistake;
+use crate::types::{SLOT_COUNT, ShardId, SlotSet, UnixMs};
+
+/// While the target does not catch up, the lag that a hand-over may begin with doubles after so long.
+const LAG_DOUBLES_AFTER: Duration = Duration::from_secs(1);
+/// How long a planted mistake lets things go wrong.
+const MISTAKE_LASTS: Duration = Duration::from_millis(300);
+
+pub(super) async fn migrate_forever(leader: &Leader) {
+    let mut driver = Driver { leader, slots_max: usize::from(SLOT_COUNT), last_target: ShardId(0) };
+    let mut rounds = Rounds::new(leader, "a migration of slots");
+    loop {
+        let state = rounds.begin().await;
+        rounds.end(driver.work(&state).await).await;
+    }
+}
+
+struct Driver<'a> {
+    leader: &'a Leader,
+    /// The most slots of the next migration.
+    slots_max: usize,
+    /// Targets have their turns, so that one which cannot be reached holds up no other.
+    last_target: ShardId,
+}
+
+impl Driver<'_> {
+    /// Closes what is open and migrates some slots. Answers whether nothing is left to do.
+    async fn work(&mut self, state: &ClusterState) -> Result<bool, String> {
+        let Leader { node, shard, .. } = self.leader;
+        let mut settled = Ok(());
+        for (&target, migration) in shard.holdings().given() {
+            settled = settled.and(settle(self.leader, target, migration).await);
+        }
+        if self.choose(state).is_none() {
+            return settled.map(|()| true);
+        }
+        let Some(keyspaces) = shard.settled_keyspaces() else { return Ok(false) };
+        // An old ring would send slots back to where they have come from.
+        let Some((target, slots)) = self.choose(&*node.current_state().await?) else { return Ok(false) };
+        self.last_target = target;
+        let (count, stats) = (slots.len(), &node.factory.counters.migrations);
+        match migrate(self.leader, target, slots, keyspaces).await {
+            Ok(()) => {
+                stats.done.fetch_add(1, Relaxed);
+                self.slots_max = usize::from(SLOT_COUNT).min(self.slots_max * 2);
+                Ok(false)
+            }
+            Err(failure) => {
+                stats.failed.fetch_add(1, Relaxed);
+                if let Failure::Ended(CopyEnded::TooSlow) = failure {
+                    self.slots_max = count.div_ceil(2);
+                }
+                Err(format!("to shard {}: {failure}", target.0))
+            }
+        }
+    }
+
+    /// The next target, and some of the slots that the ring wants there.
+    fn choose(&self, state: &ClusterState) -> Option<(ShardId, SlotSet)> {
+        let shard = &self.leader.shard;
+        // An import holds the time of all shards.
+        if state.is_paused || state.import.is_some() {
+            return None;
+        }
+        let holdings = shard.holdings();
+        let wanted = || holdings.owned().iter().filter_map(|slot| Some((state.ring.owner(slot)?, slot)));
+        let is_free = |target: &ShardId| *target != shard.id() && !holdings.given().contains_key(target);
+        let targets = wanted().map(|(target, _)| target).filter(is_free);
+        let target = targets.min_by_key(|target| (*target <= self.last_target, *target))?;
+        let (store, mut bytes) = (shard.replica(), 0);
+        let slots = wanted().filter(|(to, _)| *to == target).map(|(_, slot)| slot).take(self.slots_max);
+        let slots = slots.take_while(|slot| {
+            let is_first = bytes == 0;
+            bytes += store.slot_usage(*slot).bytes;
+            is_first || bytes <= MIGRATION_MAX_BYTES
+        });
+        Some((target, slots.collect()))
+    }
+}
+
+/// The reason why an attempt has failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Ended(#[from] CopyEnded),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(why: &str) -> Self {
+        Self::Other(why.to_owned())
+    }
+}
+
+async fn migrate(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: Vec<u8>) -> Result<(), Failure> {
+    let Leader { node, shard, .. } = leader;
+    let (source, generation) = (shard.id(), shard.holdings().next_generation(&slots));
+    let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
+    let expected = send_to_leader(node, target, Class::Forward, &expect, keyspaces.clone().into()).await?;
+    let Reply::Answer(Answer::Expected(id)) = expected else {
+        return Err("the target still clears these slots, changes its keyspaces, or is retired".into());
+    };
+    let migration = Migration { id, slots, generation };
+    let attempt = async {
+        let copy = block_in_place(|| shard.begin_copy(&migration.slots)).map_err(|error| error.to_string())?;
+        let copy = copy.filter(|_| shard.settled_keyspaces() == Some(keyspaces));
+        let copy = copy.ok_or("the shard's slots or keyspaces have changed")?;
+        FailPoint::ImageBegun.reach();
+        let mut attempt = Attempt { leader, target, migration: &migration, copy, parts: 0 };
+        attempt.send_image().await?;
+        attempt.catch_up().await?;
+        attempt.hand_over().await
+    };
+    match attempt.await {
+        Ok(()) => {
+            FailPoint::TakenKnown.reach();
+            tracing::info!(
+                shard = source.0,
+                target = target.0,
+                slots = migration.slots.len(),
+                "slots were handed over"
+            );
+            Ok(close_when_claimed(leader, target, &migration).await?)
+        }
+        Err(failure) => {
+            let is_given = shard.holdings().given().get(&target) == Some(&migration);
+            if is_given && has_mistake(leader, Mistake::TakesBackOnNo) {
+                leader.take_step(Step::Close { target, id, is_taken: false }).await?;
+            } else if let Err(why) = settle(leader, target, &migration).await {
+                tracing::debug!(shard = source.0, %why, "a migration that has failed is not settled yet");
+            }
+            Err(failure)
+        }
+    }
+}
+
+/// A migration between `Expect` and `Take`.
+struct Attempt<'a> {
+    leader: &'a Leader,
+    target: ShardId,
+    migration: &'a Migration,
+    copy: SlotCopy,
+    /// The parts that the target has executed.
+    parts: u64,
+}
+
+impl Attempt<'_> {
+    async fn send_image(&mut self) -> Result<(), Failure> {
+        while let Some(data) = block_in_place(|| self.copy.next_of_image()).map_err(|error| error.to_string())? {
+            self.copy.check()?;
+            self.leader.node.bus.take_snapshot_turn(data.len() as u64).await;
+            self.send_parts(vec![data], Class::Bulk).await?;
+            FailPoint::LoadSent.reach();
+        }
+        FailPoint::ImageSent.reach();
+        Ok(())
+    }
+
+    /// Sends captured writes until few have come in the meantime.
+    async fn catch_up(&mut self) -> Result<(), Failure> {
+        let (mut lag_max_bytes, mut since) = (HANDOVER_LAG_BYTES, Instant::now());
+        // The sync during the hand-over then has little to write.
+        durable::sync_majority(&self.leader.node, &self.leader.shard).await?;
+        loop {
+            let parts = self.copy.take_captured()?;
+            let lag_bytes: usize = parts.iter().map(Vec::len).sum();
+            self.send_parts(parts, Class::Bulk).await?;
+            if lag_bytes <= lag_max_bytes {
+                return Ok(());
+            }
+            if since.elapsed() >= LAG_DOUBLES_AFTER {
+                if lag_max_bytes >= HANDOVER_LAG_MAX_BYTES {
+                    return Err(CopyEnded::TooSlow.into());
+                }
+                (lag_max_bytes, since) = (lag_max_bytes * 2, Instant::now());
+            }
+        }
+    }
+
+    /// Gives the slots and has the target take them. Nobody serves them in between.
+    async fn hand_over(&mut self) -> Result<(), Failure> {
+        let Leader { node, shard, .. } = self.leader;
+        let announce = Message::Announce { id: self.migration.id, now_ms: shard.entry_time(clock::now()).0 };
+        if self.ask(&announce).await? != Reply::Answer(Answer::Done) {
+            return Err("the target has declined the migration".into());
+        }
+        self.send_parts(self.copy.take_captured()?, Class::Forward).await?;
+        FailPoint::BeforeGive.reach();
+        let give = Step::Give { target: self.target, migration: self.migration.clone() };
+        if has_mistake(self.leader, Mistake::TakesEarly) {
+            self.have_taken(UnixMs(0)).await?;
+            tokio::time::sleep(MISTAKE_LASTS).await;
+            return Ok(self.leader.take_step(give).await.map(drop)?);
+        }
+        let answer = self.leader.take_step(give).await?;
+        let frozen = Instant::now();
+        let given_at = self.copy.given_at().filter(|_| answer == Answer::Done).ok_or("the slots could not be given")?;
+        FailPoint::GiveApplied.reach();
+        let rest = self.copy.take_captured()?;
+        let (sent, synced) = tokio::join!(self.send_parts(rest, Class::Forward), durable::sync_majority(node, shard));
+        sent.and(synced)?;
+        let stats = &node.factory.counters.migrations;
+        if stats.compares_digests.load(Relaxed) {
+            self.compare_digests(given_at).await?;
+        }
+        self.have_taken(given_at).await?;
+        stats.longest_freeze_us.fetch_max(frozen.elapsed().as_micros() as u64, Relaxed);
+        Ok(())
+    }
+
+    async fn have_taken(&mut self, given_at: UnixMs) -> Result<(), String> {
+        let step = Step::Take { source: self.leader.shard.id(), id: self.migration.id, parts: self.parts };
+        let take = Message::Step { step, not_before_ms: given_at.0 };
+        let sent = async {
+            tokio::task::yield_now().await;
+            FailPoint::TakeSent.reach();
+        };
+        match tokio::join!(self.ask(&take), sent).0? {
+            Reply::Answer(Answer::Taken) => Ok(()),
+            _ => Err("the target has declined the migration".to_owned()),
+        }
+    }
+
+    async fn compare_digests(&mut self, now: UnixMs) -> Result<(), String> {
+        let Leader { node, shard, .. } = self.leader;
+        let (slots, stats) = (&self.migration.slots, &node.factory.counters.migrations);
+        let theirs = self.ask(&Message::Digest { slots: slots.clone(), now_ms: now.0 }).await?;
+        // A target that has declined the migration meanwhile may have removed keys.
+        if self.ask(&Message::Announce { id: self.migration.id, now_ms: now.0 }).await? != Reply::Answer(Answer::Done) {
+            return Err("the target has declined the migration".to_owned());
+        }
+        let ours = block_in_place(|| shard.digest_slots(slots, now)).map_err(|error| error.to_string())?;
+        stats.digests_compared.fetch_add(1, Relaxed);
+        if theirs == Reply::Digest(ours) {
+            return Ok(());
+        }
+        stats.digests_differed.fetch_add(1, Relaxed);
+        tracing::error!(shard = shard.id().0, target = self.target.0, %slots, "digests differ at a hand-over");
+        Err("the target does not have what the source has".to_owned())
+    }
+
+    async fn send_parts(&mut self, parts: Vec<Vec<u8>>, class: Class) -> Result<(), String> {
+        let Leader { node, shard, .. } = self.leader;
+        for data in parts {
+            node.factory.counters.migrations.bytes.fetch_add(data.len() as u64, Relaxed);
+            let part = Message::step(Step::Part { source: shard.id(), id: self.migration.id, number: self.parts });
+            if send_to_leader(node, self.target, class, &part, data.into()).await? != Reply::Answer(Answer::Done) {
+                return Err("the target has declined the migration, or cannot execute a part of it".to_owned());
+            }
+            self.parts += 1;
+        }
+        Ok(())
+    }
+
+    async fn ask(&mut self, message: &Message) -> Result<Reply, String> {
+        send_to_leader(&self.leader.node, self.target, Class::Forward, message, Bytes::new()).await
+    }
+}
+
+fn has_mistake(leader: &Leader, mistake: Mistake) -> bool {
+    *leader.node.factory.counters.migrations.planted.lock() == Some(mistake)
+}
+
+/// Has the target decide a migration for good, and closes it if it was given.
+async fn settle(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
+    let (Leader { node, shard, .. }, id) = (leader, migration.id);
+    let is_gone = |state: &ClusterState| !state.shards.contains_key(&target);
+    let is_taken = if node.state().is_some_and(|state| is_gone(&state))
+        && let state = node.current_state().await?
+        && is_gone(&state)
+    {
+        // A shard is retired only when the slots that it has passed on are claimed.
+        is_claimed(&state, migration)
+    } else {
+        let settle = Message::step(Step::Settle { source: shard.id(), id });
+        let asking = send_to_leader(node, target, Class::Forward, &settle, Bytes::new());
+        let reply = if has_mistake(leader, Mistake::TakesBackOnTimeout) {
+            let reply = tokio::time::timeout(MISTAKE_LASTS, asking).await;
+            reply.ok().and_then(Result::ok).unwrap_or(Reply::Answer(Answer::NotTaken))
+        } else {
+            asking.await?
+        };
+        match reply {
+            Reply::Answer(Answer::Taken) => true,
+            Reply::Answer(Answer::NotTaken) => false,
+            _ => return Err(format!("shard {} has changed its leader", target.0)),
+        }
+    };
+    if is_taken {
+        close_when_claimed(leader, target, migration).await
+    } else {
+        leader.take_step(Step::Close { target, id, is_taken }).await.map(drop)
+    }
+}
+
+/// Whether the metadata know that the slots were taken.
+fn is_claimed(state: &ClusterState, migration: &Migration) -> bool {
+    migration.slots.iter().all(|slot| state.owners.claim(slot).is_some_and(|it| it.generation >= migration.generation))
+}
+
+/// Closes a migration that was taken. Until the metadata know that, the target could lose its `Take` without a trace.
+async fn close_when_claimed(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
+    let mut metadata = leader.node.metadata().ok_or("this node has no metadata")?.watch();
+    let claimed = metadata.wait_for(|state: &Arc<ClusterState>| is_claimed(state, migration));
+    if !tokio::time::timeout(TIMEOUT, claimed).await.is_ok_and(|claimed| claimed.is_ok()) {
+        return Err(format!("the metadata do not know yet that shard {} has taken slots", target.0));
+    }
+    leader.take_step(Step::Close { target, id: migration.id, is_taken: true }).await?;
+    FailPoint::Closed.reach();
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Answers the messages of migrations, and finds the leader who does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::messages::{Message, Reply, TIMEOUT, send};
+use super::{claims, durable};
+use crate::bus::Class;
+use crate::clock;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::router::Target;
+use crate::cluster::services;
+use crate::fail_point::FailPoint;
+use crate::limits::FORWARD_RETRY;
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+use crate::shard::slots::{Answer, Step, is_of_image};
+use crate::types::{ShardId, UnixMs};
+
+/// How long a shard's leader is looked for.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// By so much the source's time may be ahead when a hand-over begins. Clients wait until the target's time has caught up.
+const TIME_AHEAD_MAX_MS: i64 = 100;
+
+/// Answers the other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let weak = Arc::downgrade(node);
+    node.bus.serve(
+        services::MIGRATION,
+        Arc::new(move |incoming| {
+            let weak = weak.clone();
+            Box::pin(async move {
+                let node = weak.upgrade().ok_or("the node is going down")?;
+                let own = Arc::clone(&node);
+                let answering = async move {
+                    let (message, data) = Message::read(&incoming.payload)?;
+                    let reply = answer(&own, ShardId(incoming.group), message, data).await?;
+                    Ok(crate::codec::encode(&reply).map_err(|error| error.to_string())?.into())
+                };
+                node.on_workers(answering).await
+            })
+        }),
+    );
+}
+
+async fn answer(node: &ClusterNode, id: ShardId, message: Message, data: &[u8]) -> Result<Reply, String> {
+    let done = Reply::Answer(Answer::Done);
+    let shard = node.shard(id);
+    match (message, &shard) {
+        (Message::Claim(claims), _) => claims::record(node, id, claims).await,
+        (_, None) => Ok(Reply::NotLeader(None)),
+        (Message::Sync { index }, Some(shard)) => durable::sync_here(node, shard, index).await.map(|()| done),
+        (_, Some(shard)) if !shard.leads() => Ok(Reply::NotLeader(shard.leader())),
+        (Message::Announce { id, now_ms }, Some(shard)) => {
+            if time_behind_ms(shard, now_ms) > TIME_AHEAD_MAX_MS {
+                return Err("the target's time is behind the source's".to_owned());
+            }
+            Ok(Reply::Answer(shard.announce(id)))
+        }
+        (Message::Digest { slots, now_ms }, Some(shard)) => {
+            let digest = block_in_place(|| shard.digest_slots(&slots, UnixMs(now_ms)));
+            digest.map(Reply::Digest).map_err(|error| error.to_string())
+        }
+        (Message::Step { step, not_before_ms }, Some(shard)) => {
+            // A key that has expired for the source's clients must not live again here.
+            let waiting = async {
+                while let behind_ms @ 1.. = time_behind_ms(shard, not_before_ms) {
+                    tokio::time::sleep(Duration::from_millis(behind_ms.unsigned_abs())).await;
+                }
+            };
+            tokio::time::timeout(TIMEOUT, waiting).await.or(Err("the target's time is behind the source's"))?;
+            take_step(node, shard, &step, data).await.map(Reply::Answer)
+        }
+    }
+}
+
+fn time_behind_ms(shard: &Shard, time_ms: i64) -> i64 {
+    time_ms.saturating_sub(shard.entry_time(clock::now()).0)
+}
+
+async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) -> Result<Answer, String> {
+    let reached = match step {
+        Step::Expect { .. } => FailPoint::Expected,
+        Step::Part { .. } if is_of_image(data) => FailPoint::LoadApplied,
+        Step::Part { .. } => FailPoint::RedoApplied,
+        Step::Take { .. } => FailPoint::TakeCommitted,
+        Step::Settle { .. } => FailPoint::Settled,
+        _ => return Err("that step is not a target's".to_owned()),
+    };
+    if matches!(reached, FailPoint::Expected | FailPoint::LoadApplied)
+        && (node.factory.counters.budget.is_full() || shard.is_full())
+    {
+        return Err("the target lacks memory or room on its disk".to_owned());
+    }
+    let term = shard.leadership().borrow().term;
+    let answer = shard.take_step(term, step, data).await.ok_or("the target does not know the outcome of a step")?;
+    if answer == Answer::NotTaken {
+        durable::sync_majority(node, shard).await?;
+    }
+    if answer != Answer::Refused {
+        reached.reach();
+    }
+    Ok(answer)
+}
+
+/// Sends a message to the leader of a shard. It is sent again only if it surely had no effect.
+pub(super) async fn send_to_leader(
+    node: &ClusterNode,
+    shard: ShardId,
+    class: Class,
+    message: &Message,
+    data: Bytes,
+) -> Result<Reply, String> {
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let (mut avoid, mut told) = (None, None);
+    while Instant::now() < deadline {
+        let holders = node.state().map(|state| state.holders(shard)).unwrap_or_default();
+        let target = Target::replicated(shard, node.shard(shard), holders, node.heard_of(shard));
+        let leads_here = target.local().is_some_and(|local| local.is_leader()).then_some(node.number);
+        let Some(leader) = leads_here.or(told.take()).or_else(|| target.leader(node.number, avoid.take())) else {
+            tokio::time::sleep(FORWARD_RETRY).await;
+            continue;
+        };
+        let reply = if leader == node.number {
+            answer(node, shard, message.clone(), &data).await
+        } else {
+            send(node, (leader, shard), class, message, data.clone()).await
+        };
+        match reply {
+            Ok(Reply::NotLeader(other)) => {
+                target.heard().note_in_vain(leader);
+                (avoid, told) = (Some(leader), other.filter(|other| *other != leader));
+                tokio::time::sleep(FORWARD_RETRY).await;
+            }
+            Ok(reply) => {
+                target.heard().note(leader);
+                return Ok(reply);
+            }
+            Err(why) => {
+                target.heard().note_in_vain(leader);
+                return Err(why);
+            }
+        }
+    }
+    Err(format!("shard {} has no leader", shard.0))
+}

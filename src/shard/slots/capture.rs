@@ -1,0 +1,196 @@
+//! The writes that a source's leader applies to slots while it copies them.
+//!
+//! The machine captures them below scripts and transactions, each with its time, its seed and its settings. So the target executes
+//! them exactly as the source did. Nothing of this is replicated: a new leader begins the copy again.
+//!
+//! ```text
+//! part = item*                                    the first is a context
+//! item = 0 | entry                                a context: a log entry with a header and settings only
+//!      | 1 | seed u64 | record                    a command, a whole value or a removal, as in a log entry
+//!      | 2 | db u16 | key | field                 a field has expired
+//! entry, record, key, field = length varint | bytes
+//! ```
+
+use std::collections::VecDeque;
+
+use smallvec::SmallVec;
+
+use crate::codec::push_sized;
+use crate::command::{CommandSpec, Shards, keys_of};
+use crate::limits::{MIGRATION_PART_BYTES, MIGRATION_SLOT_TAIL_MAX_BYTES, MIGRATION_TAIL_MAX_BYTES};
+use crate::shard::log_entry::{Encoder, HEADER_BYTES, Header};
+use crate::shard::queue::Settings;
+use crate::types::slot::slot_of;
+use crate::types::{Db, SlotSet, UnixMs};
+
+pub(super) const CONTEXT: u8 = 0;
+pub(super) const RECORD: u8 = 1;
+pub(super) const EXPIRED_FIELD: u8 = 2;
+
+/// The reason why a copy cannot be completed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CopyEnded {
+    /// The captured writes have become too many.
+    #[error("the slots are written faster than they are copied")]
+    TooSlow,
+    /// Something has happened to the slots that no captured write expresses.
+    #[error("{0}")]
+    Overtaken(&'static str),
+}
+
+/// The captured writes of one migration.
+pub(in crate::shard) struct Capture {
+    slots: SlotSet,
+    parts: VecDeque<Vec<u8>>,
+    bytes: usize,
+    max_bytes: usize,
+    /// The context of the entry that is being applied.
+    context: Vec<u8>,
+    /// The last part has that context.
+    has_context: bool,
+    /// The time of the last entry.
+    now: UnixMs,
+    /// The time of the entry that has given the slots.
+    given_at: Option<UnixMs>,
+    end: Option<CopyEnded>,
+    scratch: Vec<u8>,
+}
+
+impl Capture {
+    /// Captures the writes behind an entry of this time.
+    pub(super) fn new(slots: SlotSet, now: UnixMs) -> Self {
+        // A single slot cannot be divided for the next attempt.
+        let max_bytes = if slots.len() == 1 { MIGRATION_SLOT_TAIL_MAX_BYTES } else { MIGRATION_TAIL_MAX_BYTES };
+        let (parts, context, scratch) = Default::default();
+        Self { slots, parts, bytes: 0, max_bytes, context, has_context: false, now, given_at: None, end: None, scratch }
+    }
+
+    /// Notes the entry that is applied next. Answers whether its writes are wanted.
+    pub(super) fn begin_entry(&mut self, header: &Header, settings: &Settings) -> bool {
+        if header.now < self.now {
+            // A key that has expired for clients would live again at the target.
+            self.overtake("the shard's time has gone back");
+        }
+        self.now = header.now;
+        self.context.clear();
+        self.context.resize(HEADER_BYTES, 0);
+        header.write(&mut self.context);
+        settings.write(&mut Encoder(&mut self.context));
+        self.has_context = false;
+        self.end.is_none() && self.given_at.is_none()
+    }
+
+    /// Captures a command that may have changed something.
+    pub(in crate::shard) fn command(&mut self, spec: &CommandSpec, db: Db, args: &[&[u8]], seed: u64) {
+        let keys = keys_of(spec, args).unwrap_or_default();
+        let inside: SmallVec<[usize; 4]> =
+            keys.iter().map(|&(index, _)| index).filter(|&index| self.slots.contains(slot_of(args[index]))).collect();
+        match spec.shards {
+            _ if keys.is_empty() => self.overtake("a command has changed all keys"),
+            _ if inside.is_empty() => {}
+            _ if inside.len() == keys.len() => self.record(seed, |encoder| encoder.command(db, args)),
+            Shards::ByKey { width, .. } => {
+                let narrowed = inside.iter().flat_map(|&index| args[index..].iter().take(width));
+                let narrowed: Vec<&[u8]> = args[..1].iter().chain(narrowed).copied().collect();
+                self.record(seed, |encoder| encoder.command(db, &narrowed));
+            }
+            _ => self.overtake("a command has used keys in these slots and in others"),
+        }
+    }
+
+    /// Captures a whole value.
+    pub(in crate::shard) fn put(&mut self, db: Db, key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
+        if self.slots.contains(slot_of(key)) {
+            self.record(0, |encoder| encoder.put(db, key, expires_at, object));
+        }
+    }
+
+    /// Captures the removal of a key.
+    pub(in crate::shard) fn remove(&mut self, db: Db, key: &[u8]) {
+        if self.slots.contains(slot_of(key)) {
+            self.record(0, |encoder| encoder.remove(db, key));
+        }
+    }
+
+    /// Captures the removal of a field whose time has come.
+    pub(in crate::shard) fn remove_field(&mut self, db: Db, key: &[u8], field: &[u8]) {
+        if self.slots.contains(slot_of(key)) {
+            self.push(|part| {
+                part.push(EXPIRED_FIELD);
+                part.extend_from_slice(&db.0.to_le_bytes());
+                push_sized(part, key);
+                push_sized(part, field);
+            });
+        }
+    }
+
+    /// Ends the copy, unless its slots are given: then it is complete.
+    pub(super) fn overtake(&mut self, why: &'static str) {
+        self.give_up(CopyEnded::Overtaken(why));
+    }
+
+    /// Notes that the shard has ceased to own some slots, by giving them or otherwise.
+    pub(super) fn note_loss(&mut self, lost: &SlotSet, is_given: bool) {
+        if is_given && *lost == self.slots {
+            self.given_at.get_or_insert(self.now);
+        } else if !lost.is_disjoint(&self.slots) {
+            self.overtake("the shard has ceased to own the slots");
+        }
+    }
+
+    /// The time of the entry that has given the slots. No read of them was later.
+    pub(super) fn given_at(&self) -> Option<UnixMs> {
+        self.given_at
+    }
+
+    /// Takes the parts that were captured since the last call.
+    pub(super) fn take(&mut self) -> Result<VecDeque<Vec<u8>>, CopyEnded> {
+        (self.bytes, self.has_context) = (0, false);
+        self.check().map(|()| std::mem::take(&mut self.parts))
+    }
+
+    /// Tells whether the copy can still be completed.
+    pub(super) fn check(&self) -> Result<(), CopyEnded> {
+        self.end.map_or(Ok(()), Err)
+    }
+
+    fn give_up(&mut self, why: CopyEnded) {
+        if self.given_at.is_none() {
+            self.end.get_or_insert(why);
+            self.parts.clear();
+        }
+    }
+
+    fn record(&mut self, seed: u64, encode: impl FnOnce(&mut Encoder<'_>)) {
+        let mut record = std::mem::take(&mut self.scratch);
+        record.clear();
+        encode(&mut Encoder(&mut record));
+        self.push(|part| {
+            part.push(RECORD);
+            part.extend_from_slice(&seed.to_le_bytes());
+            push_sized(part, &record);
+        });
+        self.scratch = record;
+    }
+
+    fn push(&mut self, item: impl FnOnce(&mut Vec<u8>)) {
+        if self.bytes > self.max_bytes {
+            self.give_up(CopyEnded::TooSlow);
+        }
+        if self.end.is_some() || self.given_at.is_some() {
+            return;
+        }
+        if self.parts.back().is_none_or(|part| part.len() >= MIGRATION_PART_BYTES) {
+            self.parts.push_back(Vec::new());
+            self.has_context = false;
+        }
+        let part = self.parts.back_mut().expect("there is a part, made above if need be");
+        let before = part.len();
+        if !std::mem::replace(&mut self.has_context, true) {
+            part.push(CONTEXT);
+            push_sized(part, &self.context);
+        }
+        item(part);
+        self.bytes += part.len() - before;
+    }
+}

@@ -1,0 +1,152 @@
+//! Steps of migrations in the log: how a leader proposes one, and what the machine does beside changing the holdings.
+//!
+//! ```text
+//! step = the proposer's term and the `Step`, encoded by `codec`
+//! data = of `Expect`, the source's list of keyspaces
+//!      | of `Part`, 0 | a chunk of the image
+//!      | of `Part`, 1 | captured writes
+//! ```
+//!
+//! Bytes from another shard never stop this one. A part that cannot be executed is counted like any other, because a replay may not
+//! meet the same failure. Only its answer tells of it, and the source then gives the migration up. A follower that has failed
+//! alone stops when the slots are taken.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::holdings::{Answer, MigrationId, Step};
+use super::redo::redo;
+use crate::fail_point::FailPoint;
+use crate::shard::Shard;
+use crate::shard::key_events::KeyEvent;
+use crate::shard::log_entry::Encoder;
+use crate::storage::store::Store;
+use crate::storage::{KeyspaceRules, StorageError, StorageResult};
+use crate::types::{ShardId, SlotSet};
+
+pub(super) const IMAGE: u8 = 0;
+pub(super) const CAPTURED: u8 = 1;
+
+/// Whether the data of a part are a chunk of the image.
+pub fn is_of_image(data: &[u8]) -> bool {
+    data.first() == Some(&IMAGE)
+}
+
+impl Shard {
+    /// Proposes a step as the leader of a term, behind all that is queued. Answers `None` if its outcome is unknown.
+    pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
+        let step = crate::codec::encode(&(term, step)).ok()?;
+        let (answer, answered) = tokio::sync::oneshot::channel();
+        let (done, applied) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |is_applied| {
+            // Who waited may be gone.
+            let _ = done.send(is_applied);
+        });
+        self.queue.submit_step(|encoder: &mut Encoder<'_>| encoder.step(&step, data), answer, done);
+        if applied.await.ok()? { answered.await.ok() } else { None }
+    }
+
+    /// Has the shard expect no slots any more, if this replica leads and the shard has none. Answers whether it is retired.
+    pub async fn retire(&self) -> bool {
+        let term = self.leadership().borrow().term;
+        self.take_step(term, &Step::Retire, &[]).await == Some(Answer::Done)
+    }
+
+    /// Executes a step at a place in the log. `is_own` says that this process has proposed it.
+    pub(in crate::shard) fn apply_step(
+        &self,
+        store: &mut Store,
+        (step, data): (&[u8], &[u8]),
+        place: MigrationId,
+        is_own: bool,
+    ) -> StorageResult<Answer> {
+        let unknown = |error: std::io::Error| StorageError::TooNew { what: "log entry", detail: error.to_string() };
+        let (term, step): (u64, Step) = crate::codec::decode(step).map_err(unknown)?;
+        if term != place.0 || !suits_engines(store, &step, data) {
+            return Ok(Answer::Refused);
+        }
+        if is_own && matches!(step, Step::Give { .. }) {
+            FailPoint::GiveCommitted.reach();
+        }
+        let answer = self.slots.holdings.write().apply(&step, place);
+        match step {
+            Step::Part { source, id, .. } if answer == Answer::Done => {
+                return self.apply_part(store, (source, id), data);
+            }
+            Step::Take { id, .. } if answer == Answer::Taken && self.slots.spoilt.lock().contains(&id) => {
+                let detail = "this replica could not execute a part of a migration that its leader could".to_owned();
+                return Err(StorageError::Corrupt { what: "state", detail });
+            }
+            Step::Part { .. } => return Ok(answer),
+            Step::Clear { limit } => {
+                let leftover = self.slots.holdings.read().leftover().clone();
+                return store.clear_slots(&leftover, None, limit as usize).map(|_removed| answer);
+            }
+            // The leader saw no keys there. A replica that has some all the same must not show them later.
+            Step::Cleared { ref slots } if answer == Answer::Done => {
+                store.clear_slots(slots, None, usize::MAX)?;
+            }
+            _ => {}
+        }
+        let lost = store.owned().difference(self.slots.holdings.read().owned());
+        self.show_holdings(store);
+        if !lost.is_empty() {
+            self.slots.with_capture(|capture| capture.note_loss(&lost, matches!(step, Step::Give { .. })));
+            self.tell(KeyEvent::Given(&lost));
+        }
+        Ok(answer)
+    }
+
+    fn apply_part(
+        &self,
+        store: &mut Store,
+        (source, id): (ShardId, MigrationId),
+        data: &[u8],
+    ) -> StorageResult<Answer> {
+        let slots: SlotSet = {
+            let holdings = self.slots.holdings.read();
+            let arrival = holdings.arrivals().find(|(from, ..)| *from == source);
+            arrival.expect("a part was accepted for it").1.slots.clone()
+        };
+        let encoding = store.encoding().clone();
+        let executed = catch_unwind(AssertUnwindSafe(|| match data.split_first() {
+            Some((&IMAGE, chunk)) => store.load_slots(&slots, chunk),
+            Some((&CAPTURED, part)) => redo(store, &slots, part),
+            _ => Err(StorageError::Corrupt { what: "migration", detail: "a part of an unknown kind".to_owned() }),
+        }));
+        store.set_encoding(&encoding);
+        let why = match executed {
+            Ok(Ok(())) => return Ok(Answer::Done),
+            Ok(Err(error @ (StorageError::Corrupt { .. } | StorageError::TooNew { .. }))) => error.to_string(),
+            Ok(Err(error)) if error.is_deterministic() => error.to_string(),
+            Ok(Err(error)) => return Err(error),
+            Err(_) => "it has panicked, which is a defect of the server".to_owned(),
+        };
+        tracing::error!(shard = self.id.0, source = source.0, %why, "a part of a migration cannot be executed");
+        self.slots.spoilt.lock().push(id);
+        Ok(Answer::Refused)
+    }
+
+    /// Ends the migrations that have not handed over, because something happens to all keys.
+    #[cold]
+    pub(in crate::shard) fn end_copies(&self, store: &mut Store, why: &'static str) {
+        self.slots.with_capture(|capture| capture.overtake(why));
+        if self.slots.holdings.read().arrivals().next().is_some() {
+            self.slots.holdings.write().decline_all();
+            self.show_holdings(store);
+        }
+    }
+}
+
+/// Whether the keys of a step's slots are in the engines in which the other shard has them.
+fn suits_engines(store: &Store, step: &Step, data: &[u8]) -> bool {
+    let placement = store.placement();
+    match step {
+        Step::Expect { .. } => {
+            placement.change().is_none()
+                && KeyspaceRules::decode(data).is_ok_and(|theirs| placement.lists().all(|own| own.places_as(&theirs)))
+        }
+        // A change of keyspaces passes over hidden keys, and these may be owned again.
+        Step::Give { .. } => placement.change().is_none(),
+        _ => true,
+    }
+}

@@ -1,0 +1,37 @@
+//! What this process has done as the source of migrations of slots, and what tests ask of it there.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
+
+/// A mistake that tests plant to show that they would find it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mistake {
+    /// The target is told to take slots before the source has given them.
+    TakesEarly,
+    /// The source takes slots back when the target does not answer in time.
+    TakesBackOnTimeout,
+    /// The source takes slots back when the target has not said that it has taken them.
+    TakesBackOnNo,
+}
+
+/// The counters of migrations.
+#[derive(Default)]
+pub struct MigrationStats {
+    /// Migrations that have handed their slots over.
+    pub done: AtomicU64,
+    /// Attempts that have failed.
+    pub failed: AtomicU64,
+    /// Bytes of images and captured writes that were sent.
+    pub bytes: AtomicU64,
+    /// The longest time in which nobody served the slots of a hand-over that succeeded.
+    pub longest_freeze_us: AtomicU64,
+    /// Both sides compute the digest of the slots during each hand-over. Their clients wait meanwhile.
+    pub compares_digests: AtomicBool,
+    /// Hand-overs at which digests were compared.
+    pub digests_compared: AtomicU64,
+    /// Those at which they differed, and which were called off.
+    pub digests_differed: AtomicU64,
+    /// The mistake that `DEBUG PLANT` has planted.
+    pub planted: Mutex<Option<Mistake>>,
+}
