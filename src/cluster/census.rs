@@ -132,7 +132,7 @@ async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standing
 }
 
 async fn standing(shard: Arc<Shard>, is_to_retire: bool) -> Option<(ShardId, Standing)> {
-    let is_retired = is_to_retire && shard.holdings().is_retired();
+    let is_retired = is_to_retire && shard.retire().await;
     let is_current = shard.read_barrier().await;
     is_current
         .then(|| (shard.id(), Standing { is_retired, waits_for: shard.holdings().given().keys().copied().collect() }))
