@@ -109,7 +109,7 @@ impl Replica {
 
 /// Scattered slots, the first and the last among them, with that of the tag `{t}`.
 fn some_slots() -> SlotSet {
-    let is_wanted = |slot: &u16| slot / 500 % 2 == 0;
+    let is_wanted = |slot: &u16| slot % 1000 < 500;
     (0..SLOT_COUNT).filter(is_wanted).map(Slot).chain([slot_of(b"t")]).collect()
 }
 
