@@ -145,6 +145,7 @@ test-clusters:
 	$(step) "voters after a loss of power" tests/cluster/loss_of_power
 	$(step) "length of a cluster's log" tests/cluster/log_length
 	$(step) "strangers on the bus" tests/bus/strangers
+	$(step) "a standalone server becomes a cluster" tests/cluster/from_standalone
 	$(step) "nodes come and go" tests/cluster/membership
 	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
 	$(step) "faults" tests/faults/run --rounds 16

@@ -4,9 +4,10 @@
 //! |---|---|
 //! | `LOCK` | held with an advisory lock while a process uses the directory; its process id, in decimal |
 //! | `VERSION` | the feature level that a build has to know to open the directory, in decimal (`crate::level`) |
-//! | `node-id` | the name of the node, made once: 40 hexadecimal digits |
+//! | `node-id` | the name of the node, made once: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the first 16 |
 //! | `CACHE` | only where nothing outlives the process (`appendonly no`): the data here may be deleted |
 //! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
+//! | `cluster-secret` | only if an operator has put it there: the secret of the bus, where no setting gives one |
 //! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/users.rs`) |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `BOOT` | the boot id of the machine at the last start |
@@ -86,8 +87,8 @@ pub enum DataDirError {
     },
     /// It belongs to a server that is in no cluster.
     #[error(
-        "the data directory {} holds the data of a server outside any cluster: start it with 'cluster-enabled no', or \
-         choose another directory with the setting dir",
+        "the data directory {} holds the data of a server outside any cluster: start it with 'cluster-enabled no', and \
+         name it first in 'kvorum cluster create' to make it a node; or choose another directory with the setting dir",
         path.display()
     )]
     Standalone {
@@ -160,6 +161,23 @@ impl DataDir {
     /// The name of this node: 40 hexadecimal digits that stay the same for the life of the directory.
     pub fn node_id(&self) -> &str {
         &self.node_id
+    }
+
+    /// The name that a standalone server has as the first node of a cluster.
+    pub fn first_node_id(&self) -> String {
+        let number = format!("{:016x}", NodeId::STANDALONE.0);
+        format!("{number}{}", &self.node_id[number.len()..])
+    }
+
+    /// Gives the node [that name](Self::first_node_id) from the next start on. Blocking.
+    pub fn rename_to_first_node(&self) -> Result<(), DataDirError> {
+        write_file(&self.path, NODE_ID, &self.first_node_id())
+    }
+
+    /// Whether a directory is that of a standalone server which has become a node of a cluster.
+    pub fn is_converted(path: &Path) -> bool {
+        let name = read_line(&path.join(NODE_ID)).ok().flatten();
+        name.is_some_and(|name| NodeId::STANDALONE.is_named(&name)) && path.join(CLUSTER_ID).exists()
     }
 
     /// The number of the cluster that this node belongs to.

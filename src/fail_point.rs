@@ -58,6 +58,10 @@ pub enum FailPoint {
     OwnerUnwritten,
     /// The metadata have a shard's claims.
     OwnerCommitted,
+    /// A standalone server has its cluster's metadata and its new name, and is no node yet.
+    ConversionPrepared,
+    /// Its directory is that of a node, and its groups have no bus yet.
+    ConversionDecided,
 }
 
 const NAMES: &[(&str, FailPoint)] = &[
@@ -87,6 +91,8 @@ const NAMES: &[(&str, FailPoint)] = &[
     ("settled", FailPoint::Settled),
     ("owner-unwritten", FailPoint::OwnerUnwritten),
     ("owner-committed", FailPoint::OwnerCommitted),
+    ("conversion-prepared", FailPoint::ConversionPrepared),
+    ("conversion-decided", FailPoint::ConversionDecided),
 ];
 
 /// The signal for each of [`NAMES`].

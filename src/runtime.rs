@@ -1,6 +1,27 @@
 //! What every layer may ask of the runtime.
 
-use tokio::runtime::{Handle, RuntimeFlavor};
+use std::io;
+
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+
+use crate::limits::THREAD_STACK_BYTES;
+
+/// The name of the threads of the bus and of raft's groups.
+pub const RAFT_THREADS: &str = "kvorum-raft";
+
+/// Starts a runtime with so many threads of a name.
+///
+/// # Errors
+/// When the operating system refuses.
+pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name(name)
+        .thread_stack_size(THREAD_STACK_BYTES)
+        .enable_all()
+        .build()
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot start the threads {name}: {error}")))
+}
 
 /// Does work that may take long; the other tasks of the thread go on elsewhere.
 ///

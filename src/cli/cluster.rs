@@ -7,6 +7,7 @@ use super::connection::{self, AdminError, Connection, Value};
 use super::credentials::Credentials;
 use super::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
 use crate::clock;
+use crate::types::NodeId;
 
 /// How long a node may take to answer a question.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -138,6 +139,7 @@ impl ClusterOptions {
             Change::Drain(node) => ("DRAIN", std::slice::from_ref(node), &[][..]),
         };
         let newcomers = describe_all(newcomers, &self.credentials)?;
+        refuse_standalone(&newcomers)?;
         let mut args = vec![subcommand];
         if mode == Mode::DryRun {
             args.push("DRY-RUN");
@@ -222,6 +224,46 @@ struct Described<'a> {
     zone: String,
 }
 
+impl Described<'_> {
+    /// Whether it is a standalone server, or the node that one has become.
+    fn began_standalone(&self) -> bool {
+        NodeId::STANDALONE.is_named(&self.record[0])
+    }
+}
+
+/// The data of two servers cannot be merged.
+fn refuse_standalone(newcomers: &[Described<'_>]) -> Result<(), AdminError> {
+    let Some(node) = newcomers.iter().find(|node| node.began_standalone() && node.cluster.is_none()) else {
+        return Ok(());
+    };
+    let message = "it is a standalone server, which can only be the first node of a new cluster: name it first in 'kvorum \
+                   cluster create', or start it with 'cluster-enabled yes' and an empty data directory";
+    Err(AdminError::Refused { address: node.address.to_owned(), message: message.to_owned() })
+}
+
+/// Makes the first node, a standalone server, a cluster, and adds the others. Both steps can be repeated.
+fn convert(nodes: &[Described<'_>], replicas: u16, credentials: &Credentials) -> Result<String, AdminError> {
+    let (first, others) = (&nodes[0], &nodes[1..]);
+    if let Some(other) = others.iter().find(|other| other.cluster.is_some() && other.cluster != first.cluster) {
+        let message = "it belongs to another cluster".to_owned();
+        return Err(AdminError::Refused { address: other.address.to_owned(), message });
+    }
+    let command = ClusterCommand::Status { json: false, watch: false };
+    let options = ClusterOptions { command, node: first.address.to_owned(), credentials: credentials.clone() };
+    let replicas = replicas.to_string();
+    let args: Vec<&str> = ["CONVERT", &replicas].into_iter().chain(first.record.iter().map(String::as_str)).collect();
+    options.call(&args, CHANGE_TIMEOUT)?;
+    tell(&format!("{} is the first node of the cluster; it keeps its data and its number of shards\n", first.address));
+    if !others.is_empty() {
+        let addresses = others.iter().map(|other| other.address.to_owned()).collect();
+        let (text, code) = options.change(&Change::Add(addresses), Mode::Wait)?;
+        if code != EXIT_OK {
+            return Err(AdminError::Refused { address: options.node, message: text });
+        }
+    }
+    options.show("STATUS", false)
+}
+
 fn describe_all<'a>(addresses: &'a [String], credentials: &Credentials) -> Result<Vec<Described<'a>>, AdminError> {
     let describe = |address: &'a String| {
         let mut connection = Connection::open(address, credentials, ANSWER_TIMEOUT)?;
@@ -260,6 +302,15 @@ fn create(
             address: address.to_owned(),
             message: format!("it belongs to cluster {cluster}, and {first_address} to {first_cluster}"),
         });
+    }
+    refuse_standalone(&described[1..])?;
+    if described[0].began_standalone() {
+        if shards.is_some() {
+            let message = "a standalone server keeps its shards: leave --shards out; 'kvorum cluster shards' changes their \
+                           number afterwards";
+            return Err(AdminError::Refused { address: nodes[0].clone(), message: message.to_owned() });
+        }
+        return convert(&described, replicas, credentials);
     }
     // One that has begun before goes on, or the two attempts would make two clusters.
     let maker = first.map_or(described[0].address, |(address, _)| address);

@@ -8,6 +8,9 @@ use anyhow::Context as _;
 use crate::bus::{Secrets, Tls};
 use crate::settings::{Setting, Settings, cluster_secret};
 
+/// The file in the data directory that has the secret where no setting gives one.
+const SECRET_FILE: &str = "cluster-secret";
+
 /// What is needed to be let in.
 pub struct Access {
     /// Certificates; `None` where nodes do not encrypt.
@@ -23,13 +26,39 @@ impl Access {
     /// When a file cannot be used, or when the node would be open to other machines.
     pub fn load(settings: &Settings) -> anyhow::Result<Self> {
         let access = Self { tls: load_tls(settings)?, secrets: load_secrets(settings)? };
-        if settings.bool(Setting::ClusterEnabled) && access.tls.is_none() && access.secrets.is_empty() {
+        if settings.bool(Setting::ClusterEnabled) {
+            access.check_closed(settings)?;
+        }
+        Ok(access)
+    }
+
+    /// Reads the secrets anew, for a standalone server that becomes a node. `tls` is what it has loaded at its start.
+    ///
+    /// # Errors
+    /// When a file cannot be used, or when the bus would be open to other machines or a way around the clients' passwords.
+    pub fn load_for_conversion(settings: &Settings, tls: Option<Tls>, has_users: bool) -> anyhow::Result<Self> {
+        let access = Self { tls, secrets: load_secrets(settings)? };
+        anyhow::ensure!(
+            access.is_guarded() || (!has_users && access.check_closed(settings).is_ok()),
+            "this server has passwords or can be reached from other machines, and the port for other nodes would be open to \
+             anybody: write the cluster's secret into the file {SECRET_FILE} in its data directory, and repeat the command"
+        );
+        Ok(access)
+    }
+
+    fn is_guarded(&self) -> bool {
+        self.tls.is_some() || !self.secrets.is_empty()
+    }
+
+    /// Refuses a bus that anybody on another machine could use.
+    fn check_closed(&self, settings: &Settings) -> anyhow::Result<()> {
+        if !self.is_guarded() {
             let host = bus_host(settings);
             let mut addresses =
                 (host.as_str(), 0).to_socket_addrs().with_context(|| format!("setting bind: {host}"))?;
             anyhow::ensure!(addresses.all(is_loopback), "{}", open_to_the_world(&host));
         }
-        Ok(access)
+        Ok(())
     }
 }
 
@@ -51,7 +80,11 @@ pub fn bus_host(settings: &Settings) -> String {
 }
 
 fn load_secrets(settings: &Settings) -> anyhow::Result<Secrets> {
-    let (text, path) = (settings.string(Setting::ClusterSecret), settings.string(Setting::ClusterSecretFile));
+    let (text, mut path) = (settings.string(Setting::ClusterSecret), settings.string(Setting::ClusterSecretFile));
+    let usual = settings.dir().join(SECRET_FILE);
+    if text.is_empty() && path.is_empty() && usual.exists() {
+        path = usual.to_string_lossy().into();
+    }
     if path.is_empty() {
         return Ok(Secrets::new(text.split_whitespace()));
     }

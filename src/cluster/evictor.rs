@@ -16,7 +16,7 @@ use bincode::{Decode, Encode};
 use futures_util::future::join_all;
 use twox_hash::XxHash3_64;
 
-use super::node::ClusterNode;
+use super::node::{ClusterNode, OptionalNode};
 use super::router::{Router, Target};
 use super::services;
 use super::subscriber::Subscriber;
@@ -109,13 +109,13 @@ pub struct Evictor {
     settings: Arc<Settings>,
     rules: KeyspaceRules,
     counters: Arc<Counters>,
-    cluster: Option<Arc<ClusterNode>>,
+    cluster: OptionalNode,
     refusals: Seldom,
 }
 
 impl Evictor {
     /// An evictor for the budget in `counters`.
-    pub fn new(settings: Arc<Settings>, counters: Arc<Counters>, cluster: Option<Arc<ClusterNode>>) -> Self {
+    pub fn new(settings: Arc<Settings>, counters: Arc<Counters>, cluster: OptionalNode) -> Self {
         Self { rules: settings.keyspace_rules(), settings, counters, cluster, refusals: Seldom::default() }
     }
 
@@ -186,7 +186,7 @@ impl Evictor {
 
     /// The bytes of the replicas that are not in the table of routes. Their keys are arriving or left over, and cannot be evicted.
     fn bytes_without_slots(&self, router: &Router, demand: &Demand) -> u64 {
-        let Some(node) = &self.cluster else { return 0 };
+        let Some(node) = self.cluster.as_ref() else { return 0 };
         let mut replicas = node.shards.read().clone();
         router.targets().iter().for_each(|target| _ = replicas.remove(&target.id()));
         replicas.values().map(|shard| shard.reported_bytes(demand.scope)).sum()

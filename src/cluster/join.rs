@@ -288,7 +288,7 @@ impl ClusterNode {
     }
 }
 
-fn fresh_id() -> u128 {
+pub(super) fn fresh_id() -> u128 {
     use crate::clock::entropy;
     // 0 means no cluster.
     (u128::from(entropy()) << 64 | u128::from(entropy())).max(1)

@@ -272,6 +272,11 @@ impl Metadata {
         Ok(())
     }
 
+    /// Whether these metadata began as those of a standalone server with one shard.
+    pub fn began_as_one_shard(&self) -> bool {
+        self.get(SHARDS).is_some_and(|count| count == b"1")
+    }
+
     /// Takes a snapshot and drops the log before it.
     ///
     /// # Errors

@@ -43,6 +43,7 @@
 //! | [`status`] | what an operator is shown |
 //! | `controller` | makes this node what the metadata say, step by step; most steps have one of the files above |
 //! | [`start`] | begins all services and tasks |
+//! | [`conversion`] | a standalone server becomes the first node of a cluster |
 
 pub mod access;
 mod addresses;
@@ -52,6 +53,7 @@ mod census;
 mod clocks;
 mod closed;
 mod controller;
+pub mod conversion;
 mod coordinator;
 mod detector;
 pub mod errors;

@@ -91,6 +91,31 @@ pub struct ClusterNode {
     pub(crate) troubles: Mutex<Vec<String>>,
 }
 
+/// The node of a process, if it is one. A standalone server may become one; all copies have it then.
+#[derive(Default)]
+pub struct OptionalNode(Arc<OnceLock<Option<Arc<ClusterNode>>>>);
+
+impl OptionalNode {
+    /// Sets the node, unless there is one.
+    pub fn set(&self, node: Arc<ClusterNode>) {
+        self.0.get_or_init(|| Some(node));
+    }
+
+    /// Another handle to the same.
+    pub fn share(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl std::ops::Deref for OptionalNode {
+    type Target = Option<Arc<ClusterNode>>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        self.0.get().unwrap_or(&None)
+    }
+}
+
 impl ClusterNode {
     /// A node that has opened nothing yet.
     pub(super) fn new(name: String, number: NodeId, port: u16, bus: Arc<Bus>, factory: ShardFactory) -> Self {

@@ -40,6 +40,10 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
             tokio::spawn(give_up(Arc::clone(node), shard, state.holders(id)));
         }
     }
+    if node.metadata().is_some_and(|metadata| metadata.began_as_one_shard()) {
+        // Before a replica executes any entry.
+        node.factory.settings.note_one_shard();
+    }
     let mine: Vec<ShardId> = state.held_by(node.number).filter(|id| node.keeps(state, *id)).collect();
     // A new node will get its share.
     let share = state.shards.values().map(|record| record.replicas.len()).sum::<usize>() / state.nodes.len().max(1);

@@ -169,7 +169,7 @@ pub fn shared(settings: &Settings) -> Shared {
         events: EventFilter::parse(&settings.string(Setting::NotifyKeyspaceEvents)),
         databases: u16::try_from(settings.int(Setting::Databases)).unwrap_or(u16::MAX),
         bulk_max_bytes: settings.int(Setting::ProtoMaxBulkLen),
-        one_shard: !settings.bool(Setting::ClusterEnabled) && settings.int(Setting::Shards) == 1,
+        one_shard: settings.began_as_one_shard(),
     }
 }
 

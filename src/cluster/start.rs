@@ -1,7 +1,7 @@
 //! Starts a node's part in its cluster: first what it has, then, when the server is ready, its services and tasks.
 //!
 //! Every service on the bus and every task that runs until the node ends begins here. So this file may import all others of the
-//! cluster, and none of them imports this one.
+//! cluster, and only `conversion` imports this one.
 
 use std::sync::{Arc, Weak};
 
@@ -43,18 +43,9 @@ impl ClusterNode {
     /// # Errors
     /// When files cannot be read.
     pub async fn start(options: ClusterNodeOptions, data_dir: &DataDir) -> anyhow::Result<Arc<Self>> {
-        let ClusterNodeOptions { listener, port, access: Access { tls, secrets }, factory, raft } = options;
-        let name = data_dir.node_id().to_owned();
-        let number = node_number(&name).ok_or_else(|| anyhow::anyhow!("the node's name {name} has no number"))?;
         let cluster = data_dir.cluster_id()?;
-        let bus = {
-            // Sockets and tasks belong to the runtime that they are made in.
-            let listener = listener.into_std()?;
-            let _in_raft = raft.enter();
-            let listener = TcpListener::from_std(listener)?.into();
-            Bus::start(BusOptions { node: number, listener, cluster: cluster.unwrap_or(0), tls, secrets })?
-        };
-        let node = Arc::new(Self::new(name, number, port, bus, factory));
+        let node = Self::with_bus(options, data_dir.node_id().to_owned(), cluster)?;
+        let number = node.number;
         if cluster.is_some() {
             surplus::find_stored(&node)?;
             let peers = data_dir.peers()?;
@@ -71,6 +62,24 @@ impl ClusterNode {
             }
         }
         Ok(node)
+    }
+
+    /// A node that has a bus, and has opened nothing.
+    pub(super) fn with_bus(
+        options: ClusterNodeOptions,
+        name: String,
+        cluster: Option<u128>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let ClusterNodeOptions { listener, port, access: Access { tls, secrets }, factory, raft } = options;
+        let number = node_number(&name).ok_or_else(|| anyhow::anyhow!("the node's name {name} has no number"))?;
+        let bus = {
+            // Sockets and tasks belong to the runtime that they are made in.
+            let listener = listener.into_std()?;
+            let _in_raft = raft.enter();
+            let listener = TcpListener::from_std(listener)?.into();
+            Bus::start(BusOptions { node: number, listener, cluster: cluster.unwrap_or(0), tls, secrets })?
+        };
+        Ok(Arc::new(Self::new(name, number, port, bus, factory)))
     }
 
     /// Begins to answer other nodes, and to do what the metadata say; `server` hears of that.

@@ -445,8 +445,8 @@ fn prefixed<'m>(map: &'m Map, prefix: &'m str) -> impl Iterator<Item = (&'m Stri
 
 /// The number of the node with this name: its first 16 digits.
 pub fn node_number(name: &str) -> Option<NodeId> {
-    // 0 means nobody, and 1 is a standalone server.
-    u64::from_str_radix(name.get(..16)?, 16).ok().filter(|&number| number > 1).map(NodeId)
+    // 0 means nobody.
+    u64::from_str_radix(name.get(..16)?, 16).ok().filter(|&number| number > 0).map(NodeId)
 }
 
 /// Why a cluster cannot be laid out.
@@ -608,6 +608,7 @@ mod tests {
     fn node_numbers_come_from_names() {
         assert_eq!(node_number("00000000000010010000"), Some(NodeId(0x1001)));
         assert_eq!(node_number("short"), None);
-        assert_eq!(node_number("0000000000000001ffff"), None);
+        assert_eq!(node_number("0000000000000000ffff"), None);
+        assert_eq!(node_number("0000000000000001ffff"), Some(NodeId::STANDALONE));
     }
 }

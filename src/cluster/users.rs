@@ -268,6 +268,15 @@ impl SharedUsers {
     }
 }
 
+/// The change that gives a new cluster these users, or no list.
+pub(super) fn first_list(users: Option<&Users>) -> Result<(String, Option<Vec<u8>>), String> {
+    let list = users.map(|users| List { version: 1, changes: Vec::new(), text: users.text() });
+    if list.as_ref().is_some_and(|list| list.text.len() > ACL_USERS_MAX_BYTES) {
+        return Err(format!("the rules of all users of a cluster may take {ACL_USERS_MAX_BYTES} bytes at most"));
+    }
+    Ok((USERS.to_owned(), list.as_ref().map(codec::encode).transpose().map_err(|error| error.to_string())?))
+}
+
 fn copy_path(node: &ClusterNode) -> PathBuf {
     node.factory.dir.join(COPY)
 }

@@ -22,7 +22,8 @@ pub struct Shared {
     pub databases: u16,
     /// `proto-max-bulk-len`: longest string a command may build, in bytes.
     pub bulk_max_bytes: i64,
-    /// Whether the shard has all keys, so that a command may look at keys that its arguments do not name.
+    /// The server, or the one that became this cluster, had one shard. While a shard owns all slots, a command may then look at
+    /// keys that its arguments do not name.
     pub one_shard: bool,
     /// `notify-keyspace-events`. It differs between replicas, and decides nothing about the store.
     pub events: EventFilter,

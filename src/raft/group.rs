@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, OnceLock};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
@@ -17,18 +17,17 @@ use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::lease::{Gate, Leadership, lease_of, watch_leadership};
 use super::log::{GroupLog, GroupView, LogError};
-use super::network::{BusPeers, NoPeers};
-use super::options::{ALONE, ClusterOptions, GroupOptions, Timing};
+use super::network::BusPeers;
+use super::options::{ClusterOptions, GroupOptions, Timing};
 use super::peers::{Member, Registry};
-use super::reads::ReadIndex;
 use super::rebuild;
 use super::role::Role;
 use super::snapshot::{self, SnapshotFileError};
 use super::state_machine::{Adapter, Failure};
-use super::tally::{Standing, Tally};
+use super::tally::Standing;
 use super::types::{Payload, PeerNode, ProposalResponder, TypeConfig};
 use super::votes::{self, Votes};
-use crate::limits::{LOG_PAYLOAD_MAX_BYTES, PROPOSAL_QUEUE_MAX};
+use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE_MAX};
 use crate::types::{LogIndex, NodeId, ShardId, is_damage};
 
 /// A group cannot be opened, or has ended.
@@ -174,15 +173,16 @@ pub struct GroupStatus {
 /// One replica of a raft group. Drop it only after [`Group::shutdown`], or to imitate a crash.
 pub struct Group {
     id: ShardId,
-    dir: PathBuf,
-    log: GroupView,
+    pub(super) dir: PathBuf,
+    pub(super) log: GroupView,
     raft: Raft<TypeConfig, Adapter>,
     gate: Arc<Gate>,
     failure: Failure,
     /// Held while a snapshot is made.
     snapshotting: tokio::sync::Mutex<()>,
     /// What the bus reaches; there is none without a bus.
-    member: Option<Arc<Member>>,
+    pub(super) member: OnceLock<Arc<Member>>,
+    pub(super) peers: BusPeers,
     timing: Timing,
     /// Entries that stay in the log behind a snapshot, unless this is the only replica.
     log_tail_entries: u64,
@@ -221,8 +221,8 @@ impl Group {
         if view.may_lack_votes() {
             return Err(log.damage().into());
         }
-        let timing = cluster.as_ref().map_or(ALONE, |cluster| cluster.timing);
-        let log_tail_entries = cluster.as_ref().map_or(0, |cluster| cluster.log_tail_entries);
+        let timing = cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default();
+        let log_tail_entries = cluster.as_ref().map_or(LOG_TAIL_KEPT_ENTRIES, |cluster| cluster.log_tail_entries);
         // A voter of before may have promised something.
         let was_here = log.has_state();
         let opened = blocking({
@@ -256,43 +256,20 @@ impl Group {
         let adapter = Adapter::new(Box::new(machine), dir.clone(), current, Some(alive));
         let (gate, failure) = (Arc::clone(&adapter.gate), Arc::clone(&adapter.failure));
         let may_elect =
-            votes.as_ref().is_none_or(|votes| votes.silence().is_none() && votes.standing() != Standing::Unknown);
+            votes.as_ref().is_some_and(|votes| votes.silence().is_none() && votes.standing() != Standing::Unknown);
         let config = config(id, timing, cluster.as_ref(), may_elect).validate();
         let config = Arc::new(config.map_err(|error| stopped(id, &error))?);
-        let reads = ReadIndex::default();
         let owned = log.clone();
-        let raft = match &cluster {
-            None => Raft::new(node.0, config, NoPeers, log, adapter).await,
-            Some(cluster) => {
-                let (bus, urgent) = (Arc::clone(&cluster.bus), Arc::clone(&reads.urgent));
-                let peers = BusPeers { bus, group: id, gate: Arc::clone(&gate), urgent };
-                Raft::new(node.0, config, peers, log, adapter).await
-            }
-        };
+        let bus = Arc::new(cluster.as_ref().map_or_else(OnceLock::new, |cluster| Arc::clone(&cluster.bus).into()));
+        let peers = BusPeers { bus, group: id, gate: Arc::clone(&gate), urgent: Arc::default() };
+        let raft = Raft::new(node.0, config, peers.clone(), log, adapter).await;
         let raft = raft.map_err(|error| match failure.lock().take() {
             Some(source) => GroupError::Machine { group: id.0, source },
             None => stopped(id, &error),
         })?;
         let (state, leadership) = watch::channel(Leadership::UNKNOWN);
-        let lease = cluster.as_ref().map(|cluster| lease_of(cluster.timing.election_max()));
+        let lease = lease_of(timing.election_max());
         tokio::spawn(watch_leadership(raft.server_metrics(), Arc::clone(&gate), lease, state));
-        let member = cluster.zip(votes).map(|(cluster, votes)| {
-            Arc::new(Member {
-                id,
-                node,
-                dir: dir.clone(),
-                bus: cluster.bus,
-                raft: raft.clone(),
-                gate: Arc::clone(&gate),
-                votes,
-                alone_at: Default::default(),
-                tally: Tally::default(),
-                pre_tally: Tally::default(),
-                reads,
-                receiver: Arc::default(),
-                copies: Arc::default(),
-            })
-        });
         let group = Self {
             id,
             dir,
@@ -301,12 +278,16 @@ impl Group {
             gate,
             failure,
             snapshotting: Default::default(),
-            member,
+            member: OnceLock::new(),
+            peers,
             timing,
             log_tail_entries,
             leadership,
             machine_gone: machine_gone.into(),
         };
+        if let Some((cluster, votes)) = cluster.zip(votes) {
+            group.become_member(cluster.bus, votes);
+        }
         if let Err(error) = group.begin(node, owned).await {
             // Nobody else would end its tasks.
             group.shutdown().await;
@@ -319,9 +300,15 @@ impl Group {
     /// voter has nobody to wait for. In a cluster, lets the others in.
     async fn begin(&self, node: NodeId, log: GroupLog) -> Result<(), GroupError> {
         let may_lack_entries = self.log.may_lack_entries();
-        let Some(member) = &self.member else {
+        // The core's own state: the metrics may not be there yet.
+        let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+        let membership = membership.await.map_err(|error| stopped(self.id, &error))?;
+        let Some(member) = self.member() else {
             if may_lack_entries {
                 return Err(log.damage().into());
+            }
+            if membership.nodes().any(|(other, _)| *other != node.0) {
+                return Err(stopped(self.id, &"it has members on other nodes, and this server is in no cluster"));
             }
             self.log.trust().map_err(|source| self.io_error(source))?;
             let initialized = self.raft.is_initialized().await.map_err(|error| stopped(self.id, &error))?;
@@ -332,9 +319,6 @@ impl Group {
                 self.raft.initialize(members).await.map_err(|error| stopped(self.id, &error))
             };
         };
-        // The core's own state: the metrics may not be there yet.
-        let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
-        let membership = membership.await.map_err(|error| stopped(self.id, &error))?;
         let is_only_voter = membership.voter_ids().eq([node.0]);
         if may_lack_entries {
             if is_only_voter {
@@ -366,12 +350,12 @@ impl Group {
         Ok(())
     }
 
-    fn io_error(&self, source: io::Error) -> GroupError {
+    pub(super) fn io_error(&self, source: io::Error) -> GroupError {
         GroupError::Io { path: self.dir.clone(), source }
     }
 
     pub(super) fn member(&self) -> Option<&Arc<Member>> {
-        self.member.as_ref()
+        self.member.get()
     }
 
     pub(super) fn gate(&self) -> &Gate {
@@ -532,7 +516,7 @@ impl Group {
             learners: membership.learner_ids().map(NodeId).collect(),
             is_changing: membership.get_joint_config().len() > 1,
             matched: matched.map(|(node, id)| (NodeId(*node), id.as_ref().map(|id| id.index))).collect(),
-            untrusted: self.member.as_ref().is_some_and(|member| member.votes.is_untrusted()),
+            untrusted: self.member().is_some_and(|member| member.votes.is_untrusted()),
             contradicted: self.gate.contradicted.load(Acquire),
         }
     }
@@ -617,7 +601,13 @@ impl Group {
         let kept = self.first_held(recent).await?.map_or(usual, |held| held.min(usual));
         match kept.checked_sub(1) {
             Some(upto) if self.log.purged().is_none_or(|purged| purged.index < upto) => {
-                self.raft.trigger().purge_log(upto).await.map_err(|_| SnapshotError::Stopped)
+                self.raft.trigger().purge_log(upto).await.map_err(|_| SnapshotError::Stopped)?;
+                if self.member().is_none() {
+                    // Nobody is being sent these entries, so they go at once.
+                    let wait = self.raft.wait(Some(self.timing.election_max()));
+                    drop(wait.metrics(|now| now.purged.is_some_and(|id| id.index >= upto), "the log is purged").await);
+                }
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -626,7 +616,7 @@ impl Group {
     /// The first entry that is held for replicas which were sent a copy, if there are any.
     /// `recent` is the first that is near the end of the log.
     async fn first_held(&self, recent: u64) -> Result<Option<u64>, SnapshotError> {
-        let Some(member) = self.member.as_ref().filter(|member| member.copies.any()) else { return Ok(None) };
+        let Some(member) = self.member().filter(|member| member.copies.any()) else { return Ok(None) };
         let Some(needed) = self.first_needed(member, recent) else {
             member.copies.note_held(false);
             return Ok(None);
@@ -654,12 +644,12 @@ impl Group {
 
     /// Whether a replica is sent a copy or catches up after one, so that the log is to be trimmed again soon.
     pub fn sends_copies(&self) -> bool {
-        self.member.as_ref().is_some_and(|member| member.copies.any())
+        self.member().is_some_and(|member| member.copies.any())
     }
 
     /// Whether the log is held for such a replica.
     pub fn holds_log(&self) -> bool {
-        self.member.as_ref().is_some_and(|member| member.copies.are_held())
+        self.member().is_some_and(|member| member.copies.are_held())
     }
 
     /// Drops the log up to an entry that a snapshot of this node contains: who lacks any of it needs the snapshot.
@@ -673,7 +663,7 @@ impl Group {
     /// Ends the group; what was proposed and not applied has an unknown outcome. The state machine
     /// is dropped before this returns. The log stays open.
     pub async fn shutdown(&self) {
-        if let Some(member) = &self.member {
+        if let Some(member) = self.member() {
             Registry::of(&member.bus).remove(member);
         }
         if let Err(error) = self.raft.shutdown().await {
@@ -698,14 +688,16 @@ fn config(id: ShardId, timing: Timing, cluster: Option<&ClusterOptions>, may_ele
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_elect: may_elect,
+        // Without a bus there is nobody to hear from.
+        enable_tick: cluster.is_some(),
         // `Group::snapshot` decides, so that a full disk is no error of openraft's.
         snapshot_policy: SnapshotPolicy::Never,
-        // Where there are others openraft purges nothing by itself: `Group::trim_log` knows who needs what.
-        max_in_snapshot_log_to_keep: cluster.map_or(0, |_| u64::MAX),
+        // openraft purges nothing by itself: `Group::trim_log` knows who needs what.
+        max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(cluster.is_none_or(|cluster| cluster.pre_vote)),
         // A follower that lost what was not synced is sent it again; that it does not vote meanwhile is what
         // makes that sound (`votes`).
-        allow_log_reversion: Some(cluster.is_some()),
+        allow_log_reversion: Some(true),
         // openraft would hand over without giving the lease up first: `members` does not remove a leader.
         removed_leader_step_down: StepDownPolicy::Never,
         // A follower that comes back is to be found soon.

@@ -262,11 +262,11 @@ impl Gate {
     }
 }
 
-/// Keeps the gate up to date until the core ends. Without a lease, the gate opens for an only voter.
+/// Keeps the gate up to date until the core ends.
 pub(super) async fn watch_leadership(
     mut server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     gate: Arc<Gate>,
-    lease: Option<Duration>,
+    lease: Duration,
     state: watch::Sender<Leadership>,
 ) {
     loop {
@@ -289,7 +289,7 @@ pub(super) async fn watch_leadership(
         let is_alone = voters.iter().all(|side| side.iter().eq([&own])) && !voters.is_empty();
         gate.set_only_voter(is_alone);
         gate.set_leader_term(if leads { now.term } else { 0 });
-        let lease = lease.filter(|_| leads && !gate.only_voter.load(Acquire));
+        let lease = (leads && !gate.only_voter.load(Acquire)).then_some(lease);
         if let Some(lease) = lease {
             let is_voter = voters.iter().any(|side| side.contains(&own));
             let acknowledged = gate.acknowledged.by_quorum(now.term, own, &voters).filter(|_| is_voter);

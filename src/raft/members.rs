@@ -170,6 +170,9 @@ impl Group {
     /// # Errors
     /// See [`MembershipError`]; after [`MembershipError::Timeout`] it is a learner and goes on catching up.
     pub async fn add_learner(&self, node: NodeId, address: &str, catch_up: Duration) -> Result<(), MembershipError> {
+        if self.member().is_none() {
+            return Err(invalid("the group has no bus"));
+        }
         let is_member = {
             let metrics = self.raft().metrics();
             let now = metrics.borrow_watched();

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`log`] | the shared write-ahead log |
 //! | [`group`], `options` | a group's handle: propose, read gate, snapshot; what it is opened with |
+//! | `joining` | a group that was opened without a bus gets one |
 //! | `role` | the roles of a node in a group |
 //! | [`state_machine`] | openraft's state machine, made of a [`StateMachine`] |
 //! | [`snapshot`] | snapshot files |
@@ -41,6 +42,7 @@ pub mod clock;
 pub mod codec;
 mod copies;
 pub mod group;
+mod joining;
 mod lease;
 pub mod log;
 mod members;

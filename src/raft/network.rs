@@ -1,8 +1,7 @@
-//! How openraft reaches the other replicas of a group: over the [`Bus`], or not at all.
+//! How openraft reaches the other replicas of a group: over the [`Bus`].
 //!
-//! A group without a bus has one voter, this node, so openraft never asks for a connection. Should one be
-//! asked for all the same, [`NoPeers`] answers that the peer is unreachable, which raft is made to live with:
-//! nothing is lost, nothing is granted.
+//! A group without a bus has one member, this node, so openraft never asks for a connection. It may get a bus
+//! later (`joining`).
 //!
 //! A group with a bus sends append requests without waiting for the answers of those before
 //! ([`APPENDS_IN_FLIGHT_MAX`]); the bus keeps their order. Heartbeats may wait for others, see
@@ -12,9 +11,9 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -50,61 +49,6 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest connection for which a long request still has time, in bytes per microsecond.
 const BYTES_PER_US_MIN: u64 = 10;
 
-/// Makes connections that reach nobody.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NoPeers;
-
-impl RaftNetworkFactory<TypeConfig> for NoPeers {
-    type Network = NoPeers;
-
-    async fn new_client(&mut self, _target: u64, _node: &PeerNode) -> NoPeers {
-        NoPeers
-    }
-}
-
-fn unreachable() -> Unreachable<TypeConfig> {
-    Unreachable::from_string("this server has no bus: its groups have one voter")
-}
-
-impl RaftNetworkV2<TypeConfig> for NoPeers {
-    type SnapshotData = SnapshotFile;
-
-    async fn append_entries(
-        &mut self,
-        _rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(unreachable().into())
-    }
-
-    async fn vote(
-        &mut self,
-        _rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(unreachable().into())
-    }
-
-    /// openraft's default would grant the vote in the peer's name.
-    async fn pre_vote(
-        &mut self,
-        _rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(unreachable().into())
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        _vote: Vote,
-        _snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>,
-        _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        Err(unreachable().into())
-    }
-}
-
 type RpcError = RPCError<TypeConfig>;
 
 fn rpc_error(error: &BusError) -> RpcError {
@@ -123,8 +67,10 @@ fn rpc_error(error: &BusError) -> RpcError {
 }
 
 /// Makes connections over the bus.
+#[derive(Clone)]
 pub(super) struct BusPeers {
-    pub(super) bus: Arc<Bus>,
+    /// Set before the group has a second member.
+    pub(super) bus: Arc<OnceLock<Arc<Bus>>>,
     pub(super) group: ShardId,
     /// Where answers are booked.
     pub(super) gate: Arc<Gate>,
@@ -135,8 +81,9 @@ pub(super) struct BusPeers {
 impl BusPeers {
     fn client(&self, target: u64, node: &PeerNode, heartbeats: bool) -> Peer {
         let node_id = NodeId(target);
-        self.bus.suggest_address(node_id, &node.bus_address);
-        let (bus, gate, urgent) = (Arc::clone(&self.bus), Arc::clone(&self.gate), Arc::clone(&self.urgent));
+        let bus = self.bus.get().expect("a group without a bus has no other members");
+        bus.suggest_address(node_id, &node.bus_address);
+        let (bus, gate, urgent) = (Arc::clone(bus), Arc::clone(&self.gate), Arc::clone(&self.urgent));
         Peer { bus, group: self.group.0, node: target, target: Target::Node(node_id), heartbeats, gate, urgent }
     }
 }

@@ -9,9 +9,6 @@ use crate::bus::Bus;
 use crate::limits::LOG_TAIL_KEPT_ENTRIES;
 use crate::types::{NodeId, ShardId};
 
-/// What an only voter's timers are: it has nobody to hear from.
-pub(super) const ALONE: Timing = Timing { heartbeat_ms: 500, election_min_ms: 1500, election_max_ms: 3000 };
-
 /// How fast a group notices that its leader is gone.
 ///
 /// A follower that has heard its leader waits for `election_max_ms`, in which it votes for nobody else, and then
@@ -85,6 +82,6 @@ pub struct GroupOptions {
     pub dir: PathBuf,
     /// The node's log.
     pub log: Arc<SharedLog>,
-    /// `None`: this node is the only voter there will ever be.
+    /// `None`: this node is the only member, until [`Group::join`](super::Group::join).
     pub cluster: Option<ClusterOptions>,
 }

@@ -128,6 +128,11 @@ pub(super) struct ReadIndex {
 pub(super) type StateTime = Box<dyn Fn() -> i64 + Send + Sync>;
 
 impl ReadIndex {
+    /// `urgent` is shared with the group's connections.
+    pub(super) fn new(urgent: Arc<AtomicUsize>) -> Self {
+        Self { urgent, ..Self::default() }
+    }
+
     /// As the leader.
     pub(super) async fn of_leader(&self, member: &Arc<Member>) -> Outcome {
         self.own.join(member, |member| &member.reads.own, ask_quorum).await

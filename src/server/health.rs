@@ -63,7 +63,7 @@ pub(super) fn why_broken(server: &Server) -> Option<String> {
     if let Some(error) = server.log.failure() {
         return Some(format!("the log cannot be written any more: {error}"));
     }
-    let stopped = match &server.cluster {
+    let stopped = match server.cluster.as_ref() {
         Some(node) if node.metadata()?.group().status().state != Role::Stopped => return None,
         Some(_) => "this node's replica of the metadata".to_owned(),
         None => format!("shard {}", server.router().shards().find(|shard| shard.has_failed())?.id().0),

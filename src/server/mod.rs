@@ -8,6 +8,7 @@
 pub mod banner;
 pub mod commands;
 pub mod connection;
+mod conversion;
 pub mod dispatch;
 mod ending;
 mod eviction;
@@ -17,6 +18,7 @@ pub mod keyspaces;
 mod loading;
 pub mod logging;
 pub mod memory;
+mod ports;
 pub mod process;
 mod redact;
 pub mod registry;

@@ -18,7 +18,7 @@ use super::save::Saves;
 use super::tls::Tls;
 use crate::clock;
 use crate::cluster::errors::OUT_OF_MEMORY;
-use crate::cluster::node::ClusterNode;
+use crate::cluster::node::{ClusterNode, OptionalNode};
 use crate::cluster::router::{Router, Target};
 use crate::cluster::subscriber::Subscriber;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand};
@@ -136,7 +136,7 @@ pub struct Server {
     /// What is counted of commands.
     pub counters: Arc<Counters>,
     /// This node's part in a cluster, if it has one.
-    pub cluster: Option<Arc<ClusterNode>>,
+    pub cluster: OptionalNode,
     /// The write-ahead log.
     pub log: Arc<SharedLog>,
     /// The data directory, locked.
@@ -201,7 +201,7 @@ impl Server {
             keyspaces: KnownKeyspaces::new(&rules),
             rules,
             counters,
-            cluster,
+            cluster: OptionalNode::default(),
             log,
             data_dir,
             acl: UserRegistry::default(),
@@ -225,6 +225,9 @@ impl Server {
             ends: Mutex::default(),
             shutdown_asked: Notify::new(),
         };
+        if let Some(node) = cluster {
+            server.cluster.set(node);
+        }
         server.apply_settings();
         server.know_keyspaces(&[]);
         Arc::new(server)

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -14,6 +14,7 @@ use super::banner::{BannerFacts, banner};
 use super::connection::accept::accept_forever;
 use super::health::{Health, why_broken};
 use super::loading::Entrance;
+use super::ports::{listen_on, listen_to_peers};
 use super::process::{Data, Server};
 use super::repair;
 use super::signals::Signals;
@@ -22,7 +23,7 @@ use super::tls::Tls;
 use super::{logging, memory};
 use crate::clock;
 use crate::clock::file::ClockFile;
-use crate::cluster::access::{Access, bus_host};
+use crate::cluster::access::Access;
 use crate::cluster::evictor::Evictor;
 use crate::cluster::leaders;
 use crate::cluster::metadata::Metadata;
@@ -53,8 +54,6 @@ const FAREWELL: Duration = Duration::from_millis(200);
 const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
 /// How long a node that returns to its cluster waits to hear who leads before it lets clients in.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How far the port of the bus is above that for clients, unless a setting says otherwise (as in Redis Cluster).
-const BUS_PORT_OFFSET: i64 = 10_000;
 
 /// Starts the server and runs it until it is asked to end. `raft` is the runtime of the bus and of raft's groups in a
 /// cluster.
@@ -119,9 +118,9 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     logging::print(&banner(&server.settings, &facts));
     tokio::spawn(keep_house(Arc::clone(&server)));
     let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
-    let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.clone());
+    let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
     tokio::spawn(evictor.run(Arc::downgrade(&subscriber)));
-    if let Some(node) = &server.cluster {
+    if let Some(node) = server.cluster.as_ref() {
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {
             // A client that came before would be told that its slot is not served, or be sent to who does not lead.
@@ -206,7 +205,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
 
 /// Opens the metadata and all shards of a server that is in no cluster.
 async fn open_alone(settings: &Settings, factory: &ShardFactory) -> anyhow::Result<(Router, Arc<Metadata>)> {
-    let node = NodeId(1);
+    let node = NodeId::STANDALONE;
     let metadata =
         Metadata::open(factory.dir.join("metadata"), node, Arc::clone(&factory.log), clock::entropy()).await?;
     let count = usize::try_from(settings.int(Setting::Shards)).expect("the table bounds it");
@@ -275,20 +274,6 @@ fn listen_at(settings: &Settings, setting: Setting) -> anyhow::Result<Vec<TcpLis
     Ok(listeners)
 }
 
-/// Listens for the other nodes of the cluster, on the first address for clients.
-fn listen_to_peers(settings: &Settings, port: u16) -> anyhow::Result<TcpListener> {
-    let bus_port = match settings.int(Setting::ClusterPort) {
-        0 => i64::from(port) + BUS_PORT_OFFSET,
-        port => port,
-    };
-    let bus_port = u16::try_from(bus_port).ok().with_context(|| {
-        format!("port {port} leaves no port for the bus {BUS_PORT_OFFSET} above it: set cluster-port")
-    })?;
-    let host = bus_host(settings);
-    listen_on(&host, bus_port, 511)
-        .with_context(|| format!("cannot listen on {host} port {bus_port} (settings bind and cluster-port)"))
-}
-
 fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Option<HttpPort>> {
     let Some(port) = settings.port(Setting::HttpPort) else { return Ok(None) };
     let host = settings.string(Setting::HttpBind);
@@ -296,23 +281,6 @@ fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Optio
         .with_context(|| format!("cannot listen on {host} port {port} (settings http-bind and http-port)"))?;
     tracing::info!(%host, port, "metrics and health are served over HTTP");
     Ok(Some(HttpPort::start(listener, Arc::clone(health) as _)?))
-}
-
-fn listen_on(host: &str, port: u16, backlog: u32) -> std::io::Result<TcpListener> {
-    let address = std::net::ToSocketAddrs::to_socket_addrs(&(host, port))?
-        .next()
-        .ok_or_else(|| std::io::Error::new(std::io::ErrorKind::NotFound, "the host name has no address"))?;
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => {
-            let socket = TcpSocket::new_v6()?;
-            socket2::SockRef::from(&socket).set_only_v6(true)?;
-            socket
-        }
-    };
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(backlog)
 }
 
 async fn keep_house(server: Arc<Server>) {
@@ -410,17 +378,16 @@ async fn close_log(server: &Server) -> anyhow::Result<()> {
 
 async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Result<()> {
     tracing::info!("shutting down");
-    if let Some(node) = &server.cluster {
+    if let Some(node) = server.cluster.as_ref() {
         leaders::hand_everything_over(node).await;
     }
     // On a full disk the groups wait for the log, and could not end before it gives up.
     let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
     let metadata = async {
-        if let Some(metadata) = alone {
-            metadata.shutdown().await;
-        }
-        if let Some(node) = &server.cluster {
+        if let Some(node) = server.cluster.as_ref() {
             node.shutdown().await;
+        } else if let Some(metadata) = alone {
+            metadata.shutdown().await;
         }
     };
     for group in [bounded(server.shut_down_shards()).await, bounded(metadata).await] {

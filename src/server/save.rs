@@ -177,7 +177,7 @@ impl Server {
     /// replaced by one that lacks shards, or what was written last.
     async fn complete_replicas(&self) -> Result<Vec<Arc<Shard>>, SaveError> {
         let router = self.router();
-        let Some(node) = &self.cluster else { return Ok(router.shards().cloned().collect()) };
+        let Some(node) = self.cluster.as_ref() else { return Ok(router.shards().cloned().collect()) };
         if router.is_empty() {
             return Err(SaveError::NoShards);
         }

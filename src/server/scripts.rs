@@ -113,7 +113,7 @@ impl Server {
         self.counters.scripts.observer.get_or_init(|| Box::new(Observer(Arc::downgrade(self))));
     }
 
-    fn metadata(&self) -> Option<&Arc<Metadata>> {
+    pub(super) fn metadata(&self) -> Option<&Arc<Metadata>> {
         self.scripts.alone.get().or_else(|| self.cluster.as_ref()?.metadata())
     }
 
@@ -212,7 +212,7 @@ impl Server {
         let changing = async {
             let _turn = self.scripts.changing.lock().await;
             loop {
-                if let Some(node) = &self.cluster {
+                if let Some(node) = self.cluster.as_ref() {
                     while node.current_epoch().await.is_err() {
                         tokio::time::sleep(RETRY).await;
                     }
@@ -237,7 +237,7 @@ impl Server {
 
     /// Answers false after a conflict.
     async fn commit(&self, metadata: &Metadata, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
-        let committed = match &self.cluster {
+        let committed = match self.cluster.as_ref() {
             Some(node) => node.commit_everywhere(transaction, deadline).await,
             None => match metadata.transact(transaction).await {
                 Err(MetadataError::Conflict) => Ok(false),

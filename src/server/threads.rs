@@ -3,11 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
-use tokio::runtime::{Builder, Runtime};
-
 use super::{logging, run};
-use crate::limits::THREAD_STACK_BYTES;
+use crate::datadir::DataDir;
+use crate::runtime::{RAFT_THREADS, start_threads};
 use crate::settings::{Setting, Settings};
 
 /// How long the process waits for its threads when the server has ended.
@@ -22,10 +20,14 @@ pub fn serve(settings: Settings) -> anyhow::Result<()> {
     logging::start(&settings)?;
     // What others of this machine must not read is in files of the server and of its engines.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    let workers = runtime("kvorum-worker", settings.io_threads())?;
+    let workers = start_threads("kvorum-worker", settings.io_threads())?;
+    if !settings.bool(Setting::ClusterEnabled) && DataDir::is_converted(&settings.dir()) {
+        tracing::warn!("this server has become a node of a cluster and starts as one; set 'cluster-enabled yes'");
+        settings.enable_cluster();
+    }
     // A command that takes long must not keep a leader from its followers. A server that has none needs no threads for them.
     let clustered = settings.bool(Setting::ClusterEnabled);
-    let raft = clustered.then(|| runtime("kvorum-raft", settings.raft_threads())).transpose()?;
+    let raft = clustered.then(|| start_threads(RAFT_THREADS, settings.raft_threads())).transpose()?;
     let of_raft = raft.as_ref().unwrap_or(&workers).handle().clone();
     let ended = workers.block_on(run(Arc::new(settings), of_raft));
     // A command that takes long may still be under way. Everything it has to wait for is on disk, or has failed.
@@ -33,14 +35,4 @@ pub fn serve(settings: Settings) -> anyhow::Result<()> {
         runtime.shutdown_timeout(LAST_WAIT);
     }
     ended
-}
-
-fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
-    Builder::new_multi_thread()
-        .worker_threads(threads)
-        .thread_name(name)
-        .thread_stack_size(THREAD_STACK_BYTES)
-        .enable_all()
-        .build()
-        .with_context(|| format!("cannot start the threads {name}"))
 }

@@ -82,6 +82,11 @@ impl Tls {
         Ok(Arc::new(tls))
     }
 
+    /// The certificates for other nodes, which a reload reaches too.
+    pub(super) fn of_nodes(&self) -> Option<bus::Tls> {
+        self.bus.clone()
+    }
+
     /// The port for clients with TLS.
     pub fn port(&self) -> Option<u16> {
         self.settings.port(Setting::TlsPort)

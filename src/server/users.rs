@@ -43,7 +43,18 @@ impl Server {
     /// Puts the first users in force, before any client is served.
     pub(super) fn start_users(self: &Arc<Self>, configured: Users) -> Result<(), String> {
         self.set_users(configured, false);
-        if let Some(node) = &self.cluster {
+        self.share_users()?;
+        let (password, users) = (self.settings.string(Setting::Requirepass), self.acl.users());
+        let default = users.default_user();
+        if !password.is_empty() && (default.is_nopass() || !default.has_password(password.as_bytes())) {
+            tracing::warn!("requirepass has no effect: the list of users defines the default user otherwise");
+        }
+        Ok(())
+    }
+
+    /// On a node, obeys the cluster's list of users from now on.
+    pub(super) fn share_users(self: &Arc<Self>) -> Result<(), String> {
+        if let Some(node) = self.cluster.as_ref() {
             let server = Arc::downgrade(self);
             let obey = move |users, is_catching_up| {
                 if let Some(server) = server.upgrade().filter(|server| server.settings.bool(Setting::ObeyClusterUsers))
@@ -53,11 +64,6 @@ impl Server {
                 }
             };
             let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey))?);
-        }
-        let (password, users) = (self.settings.string(Setting::Requirepass), self.acl.users());
-        let default = users.default_user();
-        if !password.is_empty() && (default.is_nopass() || !default.has_password(password.as_bytes())) {
-            tracing::warn!("requirepass has no effect: the list of users defines the default user otherwise");
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -38,6 +38,8 @@ pub struct Settings {
     change: Mutex<()>,
     /// Counts the changes.
     generation: AtomicU64,
+    /// The cluster was a standalone server with one shard.
+    was_one_shard: AtomicBool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
     pub(super) config_file: Option<PathBuf>,
     /// What a file says that takes the place of the table's defaults.
@@ -52,6 +54,7 @@ impl Default for Settings {
             texts: SETTINGS.iter().map(|_| RwLock::new(Arc::from(""))).collect(),
             change: Mutex::new(()),
             generation: AtomicU64::new(0),
+            was_one_shard: AtomicBool::new(false),
             keyspaces: Vec::new(),
             config_file: None,
             defaults: Vec::new(),
@@ -315,6 +318,31 @@ impl Settings {
     /// Changes the setting `users`, so that CONFIG REWRITE writes the users in force.
     pub fn set_users(&self, lines: String) {
         self.store_all(vec![(Setting::Users, Value::Text(lines))]);
+    }
+
+    /// Turns `cluster-enabled` on, in a server that was configured without it and has become a node.
+    pub fn enable_cluster(&self) {
+        self.store_all(vec![(Setting::ClusterEnabled, Value::Number(1))]);
+    }
+
+    /// Notes that the cluster of this node was a standalone server with one shard.
+    pub fn note_one_shard(&self) {
+        if !self.was_one_shard.swap(true, Ordering::Relaxed) {
+            self.generation.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Whether this is a standalone server with one shard, or a node of a cluster that was one.
+    pub fn began_as_one_shard(&self) -> bool {
+        let is_standalone = !self.bool(Setting::ClusterEnabled);
+        (is_standalone && self.int(Setting::Shards) == 1) || self.was_one_shard.load(Ordering::Relaxed)
+    }
+
+    /// The settings that a cluster shares and that do not have their default here, with their values.
+    pub fn changed_cluster_wide(&self) -> Vec<(Setting, String)> {
+        let changed =
+            SETTINGS.iter().filter(|spec| spec.cluster_wide && self.value(spec.setting) != self.default_of(spec));
+        changed.map(|spec| (spec.setting, self.get(spec.setting))).collect()
     }
 
     /// Whether a setting of `no`, `yes` and `local` (such as `enable-debug-command`) allows a client.

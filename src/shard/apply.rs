@@ -136,9 +136,9 @@ fn apply(
         shard.queue.texts.lock().add(&settings.sources);
     }
     let mut wakers = Wakers::default();
-    let is_long = shard.replicated && takes_long(shard, payload, proposal.as_ref());
+    let is_long = shard.is_replicated() && takes_long(shard, payload, proposal.as_ref());
     let waited = proposal.as_ref().filter(|own| !own.batches.is_empty() || !own.answers.is_empty()).map(|own| {
-        let logged = shard.replicated.then(|| shard.log.view(shard.id).flushed_at(index)).flatten();
+        let logged = shard.is_replicated().then(|| shard.log.view(shard.id).flushed_at(index)).flatten();
         Moments { logged, ..own.moments }.waited(busy, now)
     });
     let entry = Entry { index, term, header, records, settings: &settings, waited };

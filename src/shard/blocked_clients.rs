@@ -657,10 +657,11 @@ impl Shard {
                 call_off.wait().await;
             };
             let other_leads = async {
+                let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
+                // Asked afterwards: the shard may have joined a cluster during the wait.
                 if end.is_some() || !self.is_replicated() {
                     std::future::pending::<()>().await;
                 }
-                let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
             };
             let outcome = tokio::select! {
                 biased;

@@ -116,7 +116,7 @@ impl Shard {
 
     /// Notes whether the state is of another history than the log.
     pub(super) fn set_rows_are_foreign(&self, are_foreign: bool) {
-        if self.replicated && self.history.is_foreign.swap(are_foreign, Ordering::AcqRel) != are_foreign {
+        if self.is_replicated() && self.history.is_foreign.swap(are_foreign, Ordering::AcqRel) != are_foreign {
             if are_foreign {
                 tracing::error!(
                     shard = self.id.0,

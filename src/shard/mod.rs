@@ -27,6 +27,7 @@ mod guard;
 mod history;
 mod image;
 mod invalidations;
+mod joining;
 mod key_events;
 pub mod log_entry;
 mod moving;
@@ -150,7 +151,7 @@ pub struct Shard {
     id: ShardId,
     node: NodeId,
     /// There are, or may be, other replicas.
-    replicated: bool,
+    replicated: AtomicBool,
     /// Which engine keeps which key, for those without a hold of the store.
     keyspaces: moving::Keyspaces,
     slots: slots::Slots,
@@ -248,7 +249,7 @@ impl Shard {
         let shard = Arc::new(Self {
             id: options.id,
             node: options.node,
-            replicated: options.cluster.is_some(),
+            replicated: AtomicBool::new(options.cluster.is_some()),
             keyspaces,
             slots: slots::Slots::new(Holdings::new(options.id, options.first_slots)),
             reported: eviction::Reported::new(&options.counters, &mut store),
@@ -302,7 +303,7 @@ impl Shard {
             cluster: options.cluster,
         };
         let group = Group::open(group_options, machine).await?;
-        if !shard.replicated {
+        if !shard.is_replicated() {
             if let Err(error) = group.wait_ready().await {
                 group.shutdown().await;
                 return Err(error.into());
@@ -310,12 +311,11 @@ impl Shard {
             // The replay followed the settings of the log.
             shard.queue.change_settings(|settings| settings.encoding = encoding);
         }
-        let weak = Arc::downgrade(&shard);
-        group.set_time(move || weak.upgrade().map_or(i64::MIN, |shard| shard.read_time(clock::now()).0));
+        shard.tell_time(&group);
         let _ = shard.group.set(group);
         shard.last_snapshot_index.store(shard.status().snapshot_index.unwrap_or(0), Ordering::Relaxed);
         shard.keep_running("the task that writes to the log", proposer::propose_forever(Arc::clone(&shard)));
-        if !shard.replicated {
+        if !shard.is_replicated() {
             shard.pass_engines().await;
         }
         shard.keep_running("the task that looks after the shard", proposer::tick_forever(Arc::clone(&shard)));
@@ -620,7 +620,7 @@ impl Shard {
         self.end_tasks().await;
         self.queue.close_for_good();
         for proposal in self.queue.refuse_waiting() {
-            if self.replicated {
+            if self.is_replicated() {
                 // It came when leadership was handed over already.
                 proposer::bounce(proposal);
             } else {

@@ -155,7 +155,7 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
             let step = step(&shard).await;
             let pause = match &step {
                 Ok(Step::Settled) => break,
-                Ok(Step::Begun) if shard.replicated => ANNOUNCED,
+                Ok(Step::Begun) if shard.is_replicated() => ANNOUNCED,
                 Ok(Step::Begun | Step::Moved) => began.elapsed().max(PAUSE_MIN),
                 Ok(Step::NotNow) | Err(_) => RETRY,
             };

@@ -55,12 +55,12 @@ pub(super) async fn propose_forever(shard: Arc<Shard>) {
                 return shard.refuse_all();
             }
             let Leadership { role, term, .. } = *leadership.borrow_and_update();
-            if shard.replicated && role == Role::Leader && shard.group().applied_term() != term {
+            if shard.is_replicated() && role == Role::Leader && shard.group().applied_term() != term {
                 // What the leaders before this one wrote is still to be applied: their time may be ahead of the time here.
                 let _ = tokio::time::timeout(TICK, leadership.changed()).await;
                 continue;
             }
-            if shard.replicated && !clock::is_settled_on() && begun.elapsed() < CLOCK_TIMEOUT {
+            if shard.is_replicated() && !clock::is_settled_on() && begun.elapsed() < CLOCK_TIMEOUT {
                 // The others' clocks are being asked for.
                 tokio::time::sleep(TICK).await;
                 continue;
@@ -170,7 +170,7 @@ async fn propose(shard: &Arc<Shard>, sequence: u64, payload: Vec<u8>) {
 fn abandon(shard: &Shard, sequence: u64, error: &ProposeError) {
     let Some(proposal) = shard.queue.abandon(sequence) else { return };
     let text = match error {
-        ProposeError::NotLeader { .. } | ProposeError::Stopped if shard.replicated => return bounce(proposal),
+        ProposeError::NotLeader { .. } | ProposeError::Stopped if shard.is_replicated() => return bounce(proposal),
         ProposeError::NotLeader { .. } => "CLUSTERDOWN this node does not lead the shard; the command was not executed",
         ProposeError::Unknown => OUTCOME_UNKNOWN,
         ProposeError::Stopped => "ERR the shard has stopped; the command was not executed",
@@ -263,7 +263,7 @@ fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
 /// still be executed, the rest goes to whoever leads now. The time before it led does not count.
 fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     // A replica that leads and serves nobody, because its state is another's, has work of its own under way.
-    if !shard.replicated || shard.group().read_gate() || (!shard.is_leader() && shard.queue.is_idle()) {
+    if !shard.is_replicated() || shard.group().read_gate() || (!shard.is_leader() && shard.queue.is_idle()) {
         *cut_off_since = None;
     } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT {
         shard.queue.refuse_waiting().into_iter().for_each(bounce);

@@ -227,7 +227,7 @@ pub(crate) struct Queue {
     /// Entries of other processes have another origin.
     origin: u64,
     /// Every entry has a fence: there are other replicas, which may lead.
-    fences: bool,
+    fences: AtomicBool,
     /// The log shows that slots may migrate, although this node may not have heard of that level yet.
     pub(crate) knows_slots: AtomicBool,
     /// What the entries gathered here are executed with. To be locked after `waiting`.
@@ -253,7 +253,7 @@ impl Queue {
     pub(crate) fn new(origin: u64, fences: bool) -> Self {
         Self {
             origin,
-            fences,
+            fences: AtomicBool::new(fences),
             knows_slots: AtomicBool::new(false),
             settings: Mutex::default(),
             texts: Mutex::default(),
@@ -296,11 +296,16 @@ impl Queue {
                 return done(false);
             }
             self.settings.lock().encoding.set(name.as_bytes(), value.as_bytes());
-            let mut entry = self.new_entry(self.fences);
+            let mut entry = self.new_entry(self.fences.load(Ordering::Relaxed));
             entry.proposal.done.push(done);
             waiting.push_back(entry);
         }
         self.changed.notify_one();
+    }
+
+    /// Gives every entry that is begun from now on a fence.
+    pub(super) fn fence_entries(&self) {
+        self.fences.store(true, Ordering::Relaxed);
     }
 
     /// Begins an entry. The term of its fence is known when it is closed.
@@ -319,7 +324,7 @@ impl Queue {
     /// The entry being gathered.
     fn tail<'w>(&self, waiting: &'w mut VecDeque<Waiting>) -> &'w mut Waiting {
         if waiting.back().is_none_or(|entry| entry.log.len() + entry.text_bytes >= ENTRY_TARGET_BYTES) {
-            waiting.push_back(self.new_entry(self.fences));
+            waiting.push_back(self.new_entry(self.fences.load(Ordering::Relaxed)));
         }
         waiting.back_mut().expect("there is an entry, made above if need be")
     }
@@ -331,7 +336,7 @@ impl Queue {
     /// What the guard of a batch names. It is made at any level: the level of an entry is known when that is closed.
     #[inline]
     fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
-        self.fences.then(|| batch.needs())
+        self.fences.load(Ordering::Relaxed).then(|| batch.needs())
     }
 
     /// Copies a batch into the entry being gathered.

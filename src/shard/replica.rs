@@ -66,8 +66,9 @@ fn keys_in(store: &Store, db: Db) -> (u64, u64) {
 
 impl Shard {
     /// Whether there are, or may be, other replicas.
+    #[inline]
     pub fn is_replicated(&self) -> bool {
-        self.replicated
+        self.replicated.load(Ordering::Acquire)
     }
 
     /// Whether this replica leads and may answer reads at once.

@@ -188,7 +188,7 @@ impl Run<'_> {
         let allowed = Duration::from_nanos(invocation.budget.steps.saturating_mul(ESCAPE_NS_PER_STEP)).max(ESCAPE_MIN);
         let escaped_at = match self.occasion {
             Occasion::Repetition => Duration::MAX,
-            Occasion::Replay if self.shard.replicated => processor_time() + allowed * FOLLOWER_PATIENCE,
+            Occasion::Replay if self.shard.is_replicated() => processor_time() + allowed * FOLLOWER_PATIENCE,
             _ => processor_time() + allowed,
         };
         (script, escaped_at)

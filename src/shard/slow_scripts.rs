@@ -160,9 +160,9 @@ impl Shard {
     fn note_cut_off(&self, place: Place, name: &[u8], writes: u64) -> io::Result<()> {
         let (shard, entry, script) = (self.id.0, place.0.0, name.escape_ascii());
         tracing::error!(shard, entry, %script, "a script takes far more time than its steps stand for; it is cut off");
-        let writes = if self.replicated { 0 } else { writes };
+        let writes = if self.is_replicated() { 0 } else { writes };
         self.slow_scripts.note(|notes| notes.cut_off.extend([(place, writes)]))?;
-        if self.replicated {
+        if self.is_replicated() {
             return Err(io::Error::other("the replica has to be read again without a script that was cut off"));
         }
         self.note_left_out(place.0);

@@ -85,7 +85,7 @@ impl Shard {
     /// The store for a read, unless that takes too long: then the read has to wait for it without a thread.
     #[inline]
     pub(super) fn lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
-        if !self.replicated {
+        if !self.is_replicated() {
             return Some(self.replica());
         }
         self.stats.read_batches.fetch_add(1, Relaxed);

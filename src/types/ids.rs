@@ -29,3 +29,13 @@ pub struct ShardId(pub u32);
 /// Identifies a node of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
 pub struct NodeId(pub u64);
+
+impl NodeId {
+    /// A standalone server. It keeps this number when it becomes the first node of a cluster, because its logs have it.
+    pub const STANDALONE: Self = Self(1);
+
+    /// Whether a node's name begins with this number.
+    pub fn is_named(self, name: &str) -> bool {
+        name.starts_with(&format!("{:016x}", self.0))
+    }
+}

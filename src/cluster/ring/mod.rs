@@ -177,6 +177,18 @@ impl Ring {
         Self::from_parts(members.collect(), (0u64..).zip(shards).map(token).collect())
     }
 
+    /// The ring of a standalone server: [`Ring::even`], with the borders rounded up as its router has them.
+    ///
+    /// # Panics
+    /// When there are more shards than slots.
+    pub fn of_standalone(shards: &BTreeSet<ShardId>) -> Self {
+        let Self { members, mut tokens, .. } = Self::even(shards);
+        for (index, token) in (0u64..).zip(&mut tokens) {
+            token.slot = narrow((index * u64::from(SLOT_COUNT)).div_ceil(shards.len() as u64));
+        }
+        Self::from_parts(members, tokens)
+    }
+
     /// Adds a shard, which takes slots from the most loaded.
     ///
     /// It gets `virtual_nodes` tokens. It gets more where its weight is above the mean, in that

@@ -92,6 +92,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             change("ADDSLOTSRANGE", "7.0.0", "Refuses: the cluster places slots itself.", &[]),
             change("BUMPEPOCH", "3.0.0", "Refuses: the metadata group counts epochs.", &[]),
             change("CANCEL", "7.0.0", "Gives a job up.", &[Arg::integer("job")]),
+            change("CONVERT", "7.0.0", "Makes a standalone server a cluster; `kvorum cluster create` sends it.", &[]),
             admin_look(
                 "COUNT-FAILURE-REPORTS",
                 "3.0.0",

@@ -92,7 +92,7 @@ struct Source<'a> {
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]`
 fn sort(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args, true, ctx.shared.one_shard)?;
+    let options = Options::parse(args, true, ctx.shared.one_shard && ctx.store.owns_all())?;
     let source = Source { store: ctx.store, db: ctx.db, now: ctx.now };
     let bytes_max = if ctx.level >= Level::VALUE_CONDITIONS { EXPANDED_VALUE_MAX_BYTES } else { usize::MAX };
     let rows = sorted(source, args[1], &options, bytes_max)?;
@@ -115,7 +115,7 @@ fn sort(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Co
 
 /// `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]`
 fn sort_ro(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args, false, ctx.shared.one_shard)?;
+    let options = Options::parse(args, false, ctx.shared.one_shard && ctx.store.owns_all())?;
     let source = Source { store: ctx.store, db: ctx.db, now: ctx.now };
     ctx.lookup_meta(args[1])?;
     let rows = sorted(source, args[1], &options, EXPANDED_VALUE_MAX_BYTES)?;

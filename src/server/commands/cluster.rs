@@ -19,9 +19,9 @@ use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
-use crate::server::Server;
 use crate::server::replies::lossy;
 use crate::server::version::KVORUM_VERSION;
+use crate::server::{Server, ports};
 use crate::settings::Setting;
 use crate::storage::ScanCursor;
 use crate::types::number::parse_i64;
@@ -88,6 +88,11 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
     if subcommand == "HELP" {
         return call.help("CLUSTER");
     }
+    match subcommand.as_str() {
+        "CONVERT" => return cluster_orders::convert(call),
+        "DESCRIBE" => return describe(call),
+        _ => {}
+    }
     let node = Arc::clone(node(call)?);
     match subcommand.as_str() {
         "ADDSLOTS" | "ADDSLOTSRANGE" | "DELSLOTS" | "DELSLOTSRANGE" | "FLUSHSLOTS" | "SETSLOT" | "REPLICATE" => {
@@ -110,7 +115,6 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "ADD-NODE" | "REMOVE-NODE" | "REPLACE-NODE" | "DRAIN" | "RESHARD" | "CANCEL" | "PAUSE" | "RESUME" => {
             cluster_orders::order(call, node)
         }
-        "DESCRIBE" => describe(call, &node),
         "FAILOVER" => failover(call, node),
         "INFO" => info(call, &node),
         "KEYSLOT" => {
@@ -194,18 +198,27 @@ fn keys_of_slot(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-fn describe(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
-    let cluster = format!("{:032x}", node.bus.cluster());
+/// A standalone server describes the node that it would become.
+fn describe(call: &mut Call<'_>) -> Executed {
+    let server = call.server;
+    let (name, cluster, bus_port) = match server.cluster.as_ref() {
+        Some(node) => (node.name.clone(), node.bus.cluster(), node.bus_port),
+        None => {
+            let port = ports::bus_port(&server.settings, server.port);
+            (server.data_dir.first_node_id(), 0, port.map_err(|error| CommandError::Text(format!("ERR {error}")))?)
+        }
+    };
+    let cluster = format!("{cluster:032x}");
     let zone = call.server.settings.string(Setting::Zone);
     let announced = Some(call.server.settings.int(Setting::ClusterAnnounceBusPort)).filter(|port| *port != 0);
     let mut reply = call.reply();
     reply.map(5);
-    for (field, value) in [("id", &node.name), ("cluster", &cluster), ("version", &KVORUM_VERSION.to_owned())] {
+    for (field, value) in [("id", &name), ("cluster", &cluster), ("version", &KVORUM_VERSION.to_owned())] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"bus-port");
-    reply.integer(announced.unwrap_or(node.bus_port.into()));
+    reply.integer(announced.unwrap_or(bus_port.into()));
     reply.bulk(b"zone");
     reply.bulk(zone.as_bytes());
     DONE

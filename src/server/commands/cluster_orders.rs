@@ -58,6 +58,22 @@ pub(super) fn create(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     })))
 }
 
+/// `CLUSTER CONVERT replicas name host port bus-port`
+pub(super) fn convert(call: &mut Call<'_>) -> Executed {
+    let [_, _, replicas, node @ ..] = call.args else { return Err(SYNTAX) };
+    let (record, replicas) = (record(node.try_into().map_err(|_| SYNTAX)?)?, number(replicas)?);
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let converted = Arc::clone(&server);
+        // A task of its own: it goes on when the client leaves.
+        let converting = tokio::spawn(async move { converted.convert(record, replicas).await });
+        match converting.await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => late_ok(),
+            Err(problem) => late_error(&server, protocol, &format!("ERR {problem:#}")),
+        }
+    })))
+}
+
 /// An order. The reply lists the numbers of its jobs; with DRY-RUN it is a text.
 pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     let subcommand = call.subcommand();

@@ -78,7 +78,7 @@ fn set(call: &mut Call<'_>) -> Executed {
     // Also those that have the value here: other nodes may have another.
     let named = || texts.iter().filter_map(|(name, _)| Setting::named(name));
     let shared = || named().filter(|setting| in_cluster && setting.spec().cluster_wide);
-    if let Some(node) = &server.cluster {
+    if let Some(node) = server.cluster.as_ref() {
         shared().for_each(|setting| node.note_configured(setting));
     }
     let mut cluster_wide = Vec::new();
@@ -88,7 +88,7 @@ fn set(call: &mut Call<'_>) -> Executed {
             if changed.contains(&Setting::Maxclients) {
                 server.check_maxclients()?;
             }
-            if let Some(node) = &server.cluster {
+            if let Some(node) = server.cluster.as_ref() {
                 shared().try_for_each(|setting| node.check_cluster_wide(setting).map_err(|why| (setting, why)))?;
             }
             server.reload_tls(&texts)?;
@@ -222,7 +222,7 @@ impl Server {
         limits.redirects.store(redirects, Ordering::Relaxed);
         let policy = ReadPolicy::from_name(settings.word(Setting::ReadPolicy)).unwrap_or_default();
         limits.read_policy.store(policy as u8, Ordering::Relaxed);
-        if let Some(node) = &self.cluster {
+        if let Some(node) = self.cluster.as_ref() {
             node.replies_max_bytes.store(size(replies_max_bytes), Ordering::Relaxed);
             node.bus.set_snapshot_rate(settings.unsigned(Setting::SnapshotBytesPerSecond));
         }

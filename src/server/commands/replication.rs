@@ -204,7 +204,7 @@ fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_m
 }
 
 async fn count_copies(server: &Server, marks: &mut Marks, on_disk: bool, timeout: Duration) -> Copies {
-    if let Some(node) = &server.cluster {
+    if let Some(node) = server.cluster.as_ref() {
         return node.count_copies(marks, on_disk, timeout).await;
     }
     let log = Arc::clone(&server.log);

@@ -50,7 +50,7 @@ impl Server {
     /// The state of the import, if one holds this server.
     pub(super) fn import_status(&self) -> Option<Status> {
         let own = self.import.status.lock().clone();
-        let Some(node) = &self.cluster else {
+        let Some(node) = self.cluster.as_ref() else {
             return self.counters.import.is_held().then_some(own);
         };
         let state = node.state()?;
@@ -142,7 +142,7 @@ impl Server {
     /// Notes durably that an import holds the data, or that none does.
     async fn hold_for_import(&self, source: Option<(&str, u16)>) -> Result<(), String> {
         let since_ms = clock::now().0 - CLOCK_MARGIN_MS;
-        if let Some(node) = &self.cluster {
+        if let Some(node) = self.cluster.as_ref() {
             let record =
                 |(host, port): (&str, u16)| ImportRecord { node: node.number, host: host.into(), port, since_ms };
             return node.set_import(source.map(record)).await;
@@ -224,7 +224,7 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
 async fn let_time_follow(server: &Server) {
     while server.counters.import.is_held() {
         let level_ms = server.import.status.lock().level_ms;
-        match (level_ms.map(|at| at - CLOCK_MARGIN_MS), &server.cluster) {
+        match (level_ms.map(|at| at - CLOCK_MARGIN_MS), server.cluster.as_ref()) {
             (Some(time_ms), Some(node)) => node.tell_import_time(time_ms).await,
             (Some(time_ms), None) => server.counters.import.advance(time_ms),
             (None, _) => {}

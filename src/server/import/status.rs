@@ -11,12 +11,12 @@ use tokio::task::JoinHandle;
 pub(in crate::server) struct Import {
     pub(super) status: Mutex<Status>,
     /// Locked for the whole of a REPLICAOF.
-    pub(super) running: tokio::sync::Mutex<Option<Running>>,
+    pub(in crate::server) running: tokio::sync::Mutex<Option<Running>>,
     pub(super) survey_now: Notify,
 }
 
 /// The task of an import.
-pub(super) struct Running {
+pub(in crate::server) struct Running {
     /// The task ends when this is dropped.
     pub(super) keep_on: watch::Sender<()>,
     pub(super) task: JoinHandle<()>,

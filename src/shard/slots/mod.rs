@@ -115,6 +115,19 @@ impl Shard {
         *self.slots.holdings.read() == *self.slots.first.read()
     }
 
+    /// Replaces the first slots of a shard that has taken part in no migration.
+    pub(super) fn begin_with_slots(&self, first: SlotSet) {
+        let mut store = self.lock_for_machine();
+        let first = Holdings::new(self.id, first);
+        {
+            // Both at once: a snapshot would hold holdings that differ from the first ones.
+            let mut holdings = self.slots.holdings.write();
+            *self.slots.first.write() = first.clone();
+            *holdings = first;
+        }
+        self.show_holdings(&mut store);
+    }
+
     /// A copy of the holdings, as far as this replica has applied its log.
     pub fn holdings(&self) -> Holdings {
         self.slots.holdings.read().clone()

@@ -146,7 +146,7 @@ pub(super) fn shards(out: &mut Writer, server: &Server) {
 pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.title("Cluster");
     out.field("cluster_enabled", u8::from(server.cluster.is_some()));
-    let Some(node) = &server.cluster else { return };
+    let Some(node) = server.cluster.as_ref() else { return };
     let state = node.state();
     out.field("cluster_epoch", state.as_ref().map_or(0, |state| state.epoch));
     out.field("cluster_nodes", state.as_ref().map_or(0, |state| state.nodes.len()));

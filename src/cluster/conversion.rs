@@ -1,0 +1,146 @@
+//! A standalone server becomes a cluster of one node, while it serves. `docs/internals/conversion.md` tells the whole.
+//!
+//! No data is copied and no group is opened anew. The server keeps its node number, its logs and its snapshots.
+//!
+//! | step | after a crash the server is |
+//! |---|---|
+//! | the metadata get the cluster's layout, and are synced | standalone: it reads none of these values |
+//! | `node-id` gets the node's number | standalone |
+//! | `cluster-id` is written | the only node of a complete cluster |
+//! | the groups get the bus | the same |
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+
+use super::join::fresh_id;
+use super::keyspace_records::wanted_value;
+use super::metadata::{Metadata, Transaction};
+use super::node::ClusterNode;
+use super::records::NodeRecord;
+use super::ring::Ring;
+use super::start::ClusterNodeOptions;
+use super::state::{Changes, founded_name, lay_out, level_value, setting_name};
+use super::users;
+use crate::acl::Users;
+use crate::datadir::{self, DataDir};
+use crate::fail_point::FailPoint;
+use crate::level::Level;
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+
+/// A standalone server, as far as its cluster takes it over.
+pub struct Standalone<'a> {
+    /// Its data directory.
+    pub data_dir: &'a DataDir,
+    /// Its metadata.
+    pub metadata: Arc<Metadata>,
+    /// Its shards.
+    pub shards: Vec<Arc<Shard>>,
+    /// Its users; `None` if nobody has set any.
+    pub users: Option<&'a Users>,
+}
+
+impl ClusterNode {
+    /// Makes the server's directory that of the only node of a new cluster, and answers the node. The shards go on as they
+    /// were until [`ClusterNode::adopt_shards`]. `record` says where others reach the node.
+    ///
+    /// # Errors
+    /// The server goes on as a standalone one.
+    pub async fn convert(
+        options: ClusterNodeOptions,
+        server: Standalone<'_>,
+        record: NodeRecord,
+        replicas: usize,
+    ) -> anyhow::Result<Arc<Self>> {
+        let name = server.data_dir.first_node_id();
+        ensure!(record.name == name, "this server is not node {}", record.name);
+        let id = fresh_id();
+        let node = Self::with_bus(options, name, Some(id))?;
+        node.take_over(server, id, record, replicas).await.inspect_err(|_| node.bus.shutdown())?;
+        tracing::warn!(cluster = format!("{id:032x}"), "this server is the first node of a cluster now");
+        Ok(node)
+    }
+
+    async fn take_over(
+        &self,
+        server: Standalone<'_>,
+        id: u128,
+        record: NodeRecord,
+        replicas: usize,
+    ) -> anyhow::Result<()> {
+        let peers = [(self.number, record.bus_address())];
+        let changes = self.first_values(&server, id, record, replicas)?;
+        server.metadata.transact(Transaction::new(None, changes)).await?;
+        block_in_place(|| {
+            self.log.sync().context("the log cannot be synced")?;
+            server.data_dir.rename_to_first_node()?;
+            FailPoint::ConversionPrepared.reach();
+            anyhow::Ok(datadir::set_cluster_id(server.data_dir.path(), id, &peers)?)
+        })?;
+        FailPoint::ConversionDecided.reach();
+        server.metadata.group().join(&self.bus)?;
+        if server.metadata.began_as_one_shard() {
+            self.factory.settings.note_one_shard();
+        }
+        self.metadata.get_or_init(|| server.metadata);
+        self.shards.write().extend(server.shards.into_iter().map(|shard| (shard.id(), shard)));
+        Ok(())
+    }
+
+    /// The metadata of the new cluster. They replace all that an interrupted attempt has left.
+    fn first_values(
+        &self,
+        server: &Standalone<'_>,
+        id: u128,
+        record: NodeRecord,
+        replicas: usize,
+    ) -> anyhow::Result<Changes> {
+        let mut layout = lay_out(id, vec![record], server.shards.len(), replicas)?;
+        layout.ring = Ring::of_standalone(&layout.shards.keys().copied().collect());
+        let mut changes = layout.creation()?;
+        changes.extend(layout.shards.keys().map(|shard| (founded_name(*shard), Some(Vec::new()))));
+        // The logs have entries of this level.
+        let values = [level_value(Level::in_force()), wanted_value(&self.factory.rules)];
+        changes.extend(values.map(|(name, value)| (name, Some(value))));
+        changes.push(users::first_list(server.users).map_err(anyhow::Error::msg)?);
+        changes.extend(server.metadata.state().settings.keys().map(|name| (setting_name(name), None)));
+        let settings = self.factory.settings.changed_cluster_wide().into_iter();
+        changes.extend(settings.map(|(setting, value)| (setting_name(setting.spec().name), Some(value.into_bytes()))));
+        Ok(changes)
+    }
+
+    /// Prepares the shards of a converted server for other replicas. From then on a read may need this node, so the server
+    /// has to know it before.
+    ///
+    /// # Errors
+    /// When a shard has stopped. The next start makes it a replica.
+    pub async fn adopt_shards(&self) -> anyhow::Result<()> {
+        let state = self.state().context("the metadata have no cluster")?;
+        let (cluster, shards) = (self.raft_options(), self.shards.read().clone());
+        let joining = shards.iter().map(|(id, shard)| shard.join(&cluster, state.first_ring.slots_of(*id)));
+        futures_util::future::try_join_all(joining).await?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::router::equal_ranges;
+    use crate::types::{ShardId, Slot};
+
+    #[test]
+    fn every_shard_keeps_the_slots_that_it_had() {
+        for count in [1, 2, 3, 5, 7, 8, 100, 1023, 1024] {
+            let ring = Ring::of_standalone(&(1..=count).map(ShardId).collect());
+            for (position, slot) in equal_ranges(count as usize).iter().zip(0..) {
+                assert_eq!(
+                    ring.owner(Slot(slot)),
+                    Some(ShardId(u32::from(*position) + 1)),
+                    "{count} shards, slot {slot}"
+                );
+            }
+        }
+    }
+}

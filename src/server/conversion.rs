@@ -1,0 +1,92 @@
+//! The process's part when a standalone server becomes a cluster ([`crate::cluster::conversion`]). No connection is touched.
+
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context as _, bail, ensure};
+use tokio::runtime::{Handle, Runtime};
+
+use super::ports::listen_to_peers;
+use super::process::Server;
+use super::users::default_channels;
+use crate::acl::Users;
+use crate::cluster::access::Access;
+use crate::cluster::conversion::Standalone;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::records::NodeRecord;
+use crate::cluster::shard_factory::ShardFactory;
+use crate::cluster::start::ClusterNodeOptions;
+use crate::cluster::subscriber::Subscriber;
+use crate::level::Level;
+use crate::runtime::{RAFT_THREADS, start_threads};
+use crate::settings::{Setting, Settings};
+
+/// The threads of the bus, which a standalone server has not started. They last as long as the process.
+fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
+    static THREADS: OnceLock<Runtime> = OnceLock::new();
+    if let Some(threads) = THREADS.get() {
+        return Ok(threads.handle().clone());
+    }
+    let threads = start_threads(RAFT_THREADS, settings.raft_threads())?;
+    Ok(THREADS.get_or_init(|| threads).handle().clone())
+}
+
+impl Server {
+    /// Makes this server the only node of a new cluster, unless it is the node of that `record` already. It must not be
+    /// cancelled.
+    pub(super) async fn convert(self: &Arc<Self>, record: NodeRecord, replicas: usize) -> anyhow::Result<()> {
+        // One conversion at a time. Users stay as the cluster gets them.
+        let _users_turn = self.acl.changing.lock().await;
+        if let Some(node) = self.cluster.as_ref() {
+            ensure!(node.name == record.name && node.state().is_some(), "this node is no standalone server");
+            return Ok(());
+        }
+        let settings = &self.settings;
+        ensure!(
+            settings.bool(Setting::Appendonly),
+            "a node of a cluster keeps its votes and its log on disk, and this server has 'appendonly no': move its data with \
+             'kvorum export' and 'kvorum import'"
+        );
+        ensure!(Level::SLOTS.is_in_force(), "this needs feature level {}", Level::SLOTS);
+        let imports_turn = self.import.running.try_lock();
+        if imports_turn.is_err() || self.counters.import.is_held() {
+            bail!("an import has not ended; REPLICAOF NO ONE ends it");
+        }
+        ensure!(self.log.is_stalled().is_none(), "the disk is full");
+        let (users, unset) = (self.acl.users(), Users::parse(b"", default_channels(settings), "")?);
+        let users = Some(&*users).filter(|users| users.text() != unset.text());
+        let options = ClusterNodeOptions {
+            access: Access::load_for_conversion(settings, self.tls.of_nodes(), users.is_some())?,
+            listener: listen_to_peers(settings, self.port)?,
+            port: self.port,
+            factory: self.factory(),
+            raft: raft_threads(settings)?,
+        };
+        let metadata = Arc::clone(self.metadata().context("the metadata are not open")?);
+        let shards = self.router().shards().cloned().collect();
+        let standalone = Standalone { data_dir: &self.data_dir, metadata, shards, users };
+        let node = ClusterNode::convert(options, standalone, record, replicas).await?;
+        self.serve_as(node).await.context("the server is a node now, and has to be restarted to act as one")
+    }
+
+    async fn serve_as(self: &Arc<Self>, node: Arc<ClusterNode>) -> anyhow::Result<()> {
+        self.cluster.set(Arc::clone(&node));
+        self.settings.enable_cluster();
+        self.apply_settings();
+        node.adopt_shards().await?;
+        self.share_users().map_err(anyhow::Error::msg)?;
+        let subscriber: Arc<dyn Subscriber> = Arc::clone(self) as _;
+        node.serve(Arc::downgrade(&subscriber));
+        Ok(())
+    }
+
+    fn factory(&self) -> ShardFactory {
+        ShardFactory {
+            settings: Arc::clone(&self.settings),
+            dir: self.settings.dir(),
+            log: Arc::clone(&self.log),
+            rules: Arc::clone(&self.rules),
+            counters: Arc::clone(&self.counters),
+            pubsub: Arc::clone(&self.pubsub),
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Listening sockets, and the port of the bus.
+
+use std::net::SocketAddr;
+
+use anyhow::Context as _;
+use tokio::net::{TcpListener, TcpSocket};
+
+use crate::cluster::access::bus_host;
+use crate::settings::{Setting, Settings};
+
+/// How far the port of the bus is above that for clients, unless a setting says otherwise (as in Redis Cluster).
+const BUS_PORT_OFFSET: i64 = 10_000;
+
+/// The port of the bus of a node whose clients connect to `port`.
+pub(super) fn bus_port(settings: &Settings, port: u16) -> anyhow::Result<u16> {
+    let bus_port = match settings.int(Setting::ClusterPort) {
+        0 => i64::from(port) + BUS_PORT_OFFSET,
+        port => port,
+    };
+    u16::try_from(bus_port)
+        .ok()
+        .with_context(|| format!("port {port} leaves no port for the bus {BUS_PORT_OFFSET} above it: set cluster-port"))
+}
+
+/// Listens for the other nodes of the cluster, on the first address for clients.
+pub(super) fn listen_to_peers(settings: &Settings, port: u16) -> anyhow::Result<TcpListener> {
+    let bus_port = bus_port(settings, port)?;
+    let host = bus_host(settings);
+    listen_on(&host, bus_port, 511)
+        .with_context(|| format!("cannot listen on {host} port {bus_port} (settings bind and cluster-port)"))
+}
+
+pub(super) fn listen_on(host: &str, port: u16, backlog: u32) -> std::io::Result<TcpListener> {
+    let address = std::net::ToSocketAddrs::to_socket_addrs(&(host, port))?
+        .next()
+        .ok_or_else(|| std::io::Error::new(std::io::ErrorKind::NotFound, "the host name has no address"))?;
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => {
+            let socket = TcpSocket::new_v6()?;
+            socket2::SockRef::from(&socket).set_only_v6(true)?;
+            socket
+        }
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(backlog)
+}
