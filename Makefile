@@ -139,6 +139,7 @@ test-clusters:
 	$(step) "commands across engines" tests/transactions/across_engines
 	$(step) "pub/sub and client-side caching" tests/pubsub/run
 	$(step) "cluster" tests/cluster/run
+	$(step) "balance of load" tests/cluster/balance
 	$(step) "nodes without a replica" tests/cluster/outsiders
 	$(step) "rolling upgrade" tests/cluster/upgrade
 	$(step) "replicas that heal" tests/recovery/rebuild
@@ -250,6 +251,10 @@ bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes
 .PHONY: bench-planner
 bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md
 	cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md
+
+.PHONY: bench-balance
+bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; writes benches/balance/RESULTS.md and docs/balance.svg
+	cargo run --release --locked --example balance -- docs/balance.svg | tee benches/balance/RESULTS.md
 
 .PHONY: bench-large
 bench-large: setup-build build ## a data set four times its memory, LSM and B+ tree (root); writes benches/larger_than_memory/RESULTS.md

@@ -279,7 +279,13 @@ pub const HTTP_REQUEST_MAX_BYTES: usize = 16 * 1024;
 pub const ERROR_CODES_MAX: usize = 128;
 /// Keys that HOTKEYS tracks for each metric.
 pub const HOT_KEYS_TRACKED_MAX: usize = 4096;
-/// Bytes of a key that HOTKEYS keeps.
+/// Keys whose sampled load a node tracks for the balance, and whose averages the coordinator keeps.
+pub const SAMPLED_KEYS_TRACKED_MAX: usize = 256;
+/// The busiest of them that a node reports.
+pub const SAMPLED_KEYS_REPORTED_MAX: usize = 16;
+/// Keys that KEYSPACE HOT lists.
+pub const HOT_KEYS_SHOWN_MAX: usize = 16;
+/// Bytes of a key that HOTKEYS and the balance keep.
 pub const HOT_KEY_MAX_BYTES: usize = 1024;
 /// Appends of a group whose moments the log remembers: more than can be under way.
 pub const FLUSH_TIMES_KEPT: usize = 2 * PROPOSALS_IN_FLIGHT_MAX;

@@ -92,7 +92,9 @@ pub(super) fn needs_of<'a>(
             let read = args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"withvalues"));
             needs.push(Need::Range([args[1], args[2]], Rights { read, write: false }));
         }
-        ("KEYSPACE", "INFO" | "LIST") => needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")]),
+        ("KEYSPACE", "HOT" | "INFO" | "LIST") | ("CLUSTER", "BALANCE") => {
+            needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")])
+        }
         ("SYNC" | "PSYNC", _) => needs.extend([Need::AllDatabases, Need::AllKeys(Reason::Key, b"*")]),
         ("CLUSTER", "GETKEYSINSLOT" | "COUNTKEYSINSLOT" | "SLOT-STATS") => needs.push(Need::Database(db)),
         _ => {}

@@ -35,6 +35,7 @@ pub(super) enum ClusterCommand {
     Status { json: bool, watch: bool },
     Jobs { json: bool, watch: bool },
     Change(Change, Mode),
+    Balance { is_dry_run: bool },
     Cancel(u64),
     Pause,
     Resume,
@@ -86,6 +87,10 @@ impl ClusterOptions {
             }
             ClusterCommand::Jobs { json, .. } => Ok((self.show("JOBS", *json)?, EXIT_OK)),
             ClusterCommand::Change(change, mode) => self.change(change, *mode),
+            ClusterCommand::Balance { is_dry_run } => {
+                let args: &[&str] = if *is_dry_run { &["BALANCE", "DRY-RUN"] } else { &["BALANCE"] };
+                Ok((self.call(args, ANSWER_TIMEOUT)?.text(), EXIT_OK))
+            }
             ClusterCommand::Cancel(job) => order(&["CANCEL", &job.to_string()], &format!("job {job} is cancelled")),
             ClusterCommand::Pause => order(&["PAUSE"], "paused: moves under way are finished, and no others begin"),
             ClusterCommand::Resume => order(&["RESUME"], "resumed"),

@@ -92,6 +92,11 @@ pub(super) fn cluster_command() -> Command {
                 .args([operand("OLD", MEMBER), operand("NEW", NEWCOMER)]),
             changing("drain", "Moves the leaders away from a node until it has restarted").arg(operand("NODE", MEMBER)),
             changing("shards", "Changes the number of shards while clients work").arg(shards.required(true)),
+            asking(
+                "balance",
+                "Shows the load, and evens it out now; the cluster does that by itself after some minutes",
+            )
+            .arg(flag("dry-run", "Say what would move and why, and change nothing")),
             asking("jobs", "Shows the jobs with their progress and the time left").args([json, watch]),
             asking("cancel", "Gives a job up; replicas that have moved stay where they are")
                 .arg(operand("JOB", "Its number").value_parser(clap::value_parser!(u64))),
@@ -122,6 +127,7 @@ pub(super) fn cluster_options(matches: &ArgMatches) -> ClusterOptions {
         "replace" => change(Change::Replace { old: word("OLD"), new: word("NEW") }),
         "drain" => change(Change::Drain(word("NODE"))),
         "shards" => change(Change::Shards(shards())),
+        "balance" => ClusterCommand::Balance { is_dry_run: is("dry-run") },
         "cancel" => ClusterCommand::Cancel(matches.get_one("JOB").copied().expect("it is required")),
         "pause" => ClusterCommand::Pause,
         "resume" => ClusterCommand::Resume,

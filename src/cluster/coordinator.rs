@@ -55,7 +55,7 @@ pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
         let mut next = (*state).clone();
         detector.observe(&mut next, &survey, elapsed.as_millis() as i64);
         reshard(&mut next, &survey, &census);
-        schedule(&mut next, &survey, &detector);
+        schedule(&mut next, &survey);
         if let Err(error) = commit(metadata, &state, &next).await {
             tracing::debug!(%error, "the decisions of a round were not committed; the next round decides anew");
         }

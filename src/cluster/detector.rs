@@ -22,8 +22,6 @@ const ABSENCES_MAX: usize = 3;
 const BUSY_TIMEOUTS: i64 = 30;
 /// A large replica gets a millisecond more for so many bytes.
 const BUSY_BYTES_PER_MS: u64 = 4000;
-/// The half-life of a shard's load.
-const LOAD_HALF_LIFE_MS: f64 = 60_000.0;
 
 /// The coordinator's memory of earlier rounds. It is lost with the leadership of the metadata.
 #[derive(Default)]
@@ -31,7 +29,6 @@ pub(super) struct Detector {
     nodes: BTreeMap<NodeId, NodeHistory>,
     /// The replicas that are not healthy.
     stalls: BTreeMap<(ShardId, NodeId), Stall>,
-    loads: BTreeMap<ShardId, Load>,
 }
 
 /// The last progress of a replica, and the time since.
@@ -53,17 +50,9 @@ struct NodeHistory {
     returns_ms: Vec<i64>,
 }
 
-#[derive(Default)]
-struct Load {
-    /// The leader, and its counter in the last round.
-    last: Option<(NodeId, u64)>,
-    per_second: f64,
-}
-
 impl Detector {
     /// Takes in the reports of a round that came `elapsed_ms` after the last, and writes its findings into `state`.
     pub(super) fn observe(&mut self, state: &mut ClusterState, survey: &Survey, elapsed_ms: i64) {
-        self.observe_loads(state, survey, elapsed_ms);
         let elapsed_ms = elapsed_ms.min(ROUND_MAX_MS);
         self.nodes.retain(|node, _| state.nodes.contains_key(node));
         let may_be_lost = !survey.too_many_are_silent(state);
@@ -127,27 +116,6 @@ impl Detector {
                 self.stalls.insert((shard, node), stall);
             }
         }
-    }
-
-    fn observe_loads(&mut self, state: &ClusterState, survey: &Survey, elapsed_ms: i64) {
-        let elapsed_ms = elapsed_ms.max(1) as f64;
-        let weight = 1.0 - 0.5f64.powf(elapsed_ms / LOAD_HALF_LIFE_MS);
-        self.loads.retain(|shard, _| state.shards.contains_key(shard));
-        for shard in state.shards.keys() {
-            let now = survey.reports.leader(*shard).zip(survey.reports.led(*shard).map(|led| led.operations));
-            let load = self.loads.entry(*shard).or_default();
-            if let Some((last, now)) = std::mem::replace(&mut load.last, now).zip(now)
-                && last.0 == now.0
-            {
-                let per_second = now.1.saturating_sub(last.1) as f64 * 1000.0 / elapsed_ms;
-                load.per_second += weight * (per_second - load.per_second);
-            }
-        }
-    }
-
-    /// Operations a second at a shard's leader, averaged over the last minutes.
-    pub(super) fn load(&self, shard: ShardId) -> u64 {
-        self.loads.get(&shard).map_or(0, |load| load.per_second as u64)
     }
 }
 

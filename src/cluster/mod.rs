@@ -10,6 +10,7 @@
 //! | [`ring`] | which shard owns which slot |
 //! | [`records`] | nodes, shards, moves and jobs as the metadata have them |
 //! | [`plan`] | where replicas and leaders should be; pure |
+//! | `evidence` | the averages of the load that the coordinator keeps |
 //! | [`metadata`] | the group that holds what is agreed on; [`state`], what it comes to; [`keyspace_records`], how it has the keyspaces |
 //! | [`router`] | where a command is executed; [`merge`], one reply out of several shards'; `errors`, those that clients are answered with |
 //! | [`subscriber`] | how the server of this node hears of changes |
@@ -40,6 +41,7 @@
 //! | `progress` | jobs and plans in words and figures |
 //! | [`orders`] | an operator adds, removes, replaces or drains a node |
 //! | `coordinator` | decides for all nodes; `detector` finds failures for it, `scheduler` begins and ends moves |
+//! | [`balancing`] | gathers the load, and evens it out |
 //! | [`status`] | what an operator is shown |
 //! | `controller` | makes this node what the metadata say, step by step; most steps have one of the files above |
 //! | [`start`] | begins all services and tasks |
@@ -48,6 +50,7 @@
 pub mod access;
 mod addresses;
 pub mod ask;
+pub mod balancing;
 mod catch_up;
 mod census;
 mod clocks;
@@ -58,6 +61,7 @@ mod coordinator;
 mod detector;
 pub mod errors;
 pub mod evictor;
+mod evidence;
 pub mod forward;
 mod founding;
 mod invalidations;

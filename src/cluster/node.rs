@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::closed::Closed;
+use super::evidence::Evidence;
 use super::records::MoveRecord;
 use super::router::{Heard, Target};
 use super::shard_factory::ShardFactory;
@@ -83,6 +84,8 @@ pub struct ClusterNode {
     pub(super) obeyed: Mutex<BTreeMap<String, String>>,
     /// The values that shared settings had here before a client first changed them.
     pub(super) configured: Mutex<BTreeMap<&'static str, String>>,
+    /// The load of the cluster, while this node coordinates.
+    pub(super) evidence: Mutex<Option<Evidence>>,
     /// Most bytes of the replies to a batch that another node sends.
     pub replies_max_bytes: AtomicUsize,
     /// Batches that were sent to other nodes.
@@ -148,6 +151,7 @@ impl ClusterNode {
             telling_founded: AtomicBool::new(false),
             obeyed: Mutex::default(),
             configured: Mutex::default(),
+            evidence: Mutex::default(),
             replies_max_bytes: AtomicUsize::new(0),
             forwarded: AtomicU64::new(0),
             troubles: Mutex::default(),

@@ -198,6 +198,8 @@ pub enum Reason {
     Count,
     /// Two nodes have very different amounts of data.
     Size,
+    /// The replica's node, or its partner in an exchange, has too much load. This needs feature level 4.
+    Load,
 }
 
 impl Reason {
@@ -212,6 +214,7 @@ impl Reason {
             Self::Zone => "to spread the replicas over zones",
             Self::Count => "to even out the number of replicas",
             Self::Size => "to even out the amount of data",
+            Self::Load => "to even out the load",
         }
     }
 }

@@ -59,7 +59,7 @@ pub(super) struct LedGroup {
     pub(super) voters: BTreeSet<NodeId>,
     /// The members that have not answered it lately.
     pub(super) unheard: BTreeSet<NodeId>,
-    /// A counter of the replica's work.
+    /// A counter of the replica's work. Only coordinators of older builds read it.
     pub(super) operations: u64,
     /// The snapshots that are on their way, by receiver.
     pub(super) copies: BTreeMap<NodeId, CopyProgress>,

@@ -44,6 +44,10 @@ pub(super) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;
 pub(super) const CORES: u8 = SERVICE_FIRST_FREE + 29;
 /// Retire these shards, and say which shards yours wait for; see `census`.
 pub(super) const RETIRE: u8 = SERVICE_FIRST_FREE + 30;
+/// What load have you had since I asked last? See `balancing`.
+pub(super) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
+/// A question about the load, to the coordinator.
+pub(super) const BALANCE: u8 = SERVICE_FIRST_FREE + 28;
 /// Answer when you have the newest metadata; see `catch_up`.
 pub(super) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
 /// A message of a migration of slots; see `migration`.

@@ -19,6 +19,9 @@ use crate::settings::Setting;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The settings that nodes share before [`Level::PROGRAMS`].
 const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
+/// The settings that need [`Level::SLOTS`].
+const WITH_SLOTS: [Setting; 3] =
+    [Setting::ClusterBalance, Setting::ClusterBalanceHalfLife, Setting::ClusterBalanceMinLoad];
 
 impl ClusterNode {
     /// Checks that all nodes can share a setting.
@@ -26,6 +29,9 @@ impl ClusterNode {
     /// # Errors
     /// The reason in words.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), String> {
+        if self.state().is_none_or(|state| state.level < Level::SLOTS) && WITH_SLOTS.contains(&setting) {
+            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::SLOTS));
+        }
         if self.state().is_none_or(|state| state.level < Level::PROGRAMS) && !BEFORE_PROGRAMS.contains(&setting) {
             return Err(format!("it needs feature level {}: upgrade all nodes first", Level::PROGRAMS));
         }

@@ -13,8 +13,8 @@ use super::node::ClusterNode;
 use super::shard_factory::ShardFactory;
 use super::subscriber::Subscriber;
 use super::{
-    addresses, ask, catch_up, clocks, controller, coordinator, evictor, forward, invalidations, join, membership,
-    observer, publishing, recovery, remote_wait, reports, scripts, subscriptions, surplus,
+    addresses, ask, balancing, catch_up, clocks, controller, coordinator, evictor, forward, invalidations, join,
+    membership, observer, publishing, recovery, remote_wait, reports, scripts, subscriptions, surplus,
 };
 use crate::bus::{Bus, BusOptions};
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
@@ -99,12 +99,14 @@ impl ClusterNode {
         membership::serve(self);
         super::migration::serve(self);
         reports::serve(self);
+        balancing::serve(self);
         super::census::serve(self);
         clocks::follow(self);
         observer::serve(self);
         self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));
         tokio::spawn(addresses::announce_forever(Arc::downgrade(self)));
         tokio::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));
+        tokio::spawn(balancing::balance_forever(Arc::downgrade(self)));
         tokio::spawn(controller::follow(server, Arc::clone(self)));
     }
 }

@@ -146,6 +146,15 @@ settings! {
         /// Whether an empty node that answers at the address of a suspect one takes its place by itself. Nodes with
         /// `requirepass` or users do so only if they have `cluster-secret` or `tls-cluster` too.
         ReplaceWipedNodes: "replace-wiped-nodes", Kind::Bool, "yes", CLUSTER_WIDE;
+        /// With `auto` a cluster evens out the load of its nodes by itself. With `plan` it measures the load, and acts only on
+        /// `kvorum cluster balance`. With `off` it measures nothing.
+        ClusterBalance: "cluster-balance", Kind::Enum(&["off", "plan", "auto"]), "auto", CLUSTER_WIDE;
+        /// Milliseconds in which the past loses half of its weight in the averages of the load. Leaders change when an
+        /// overload has lasted twice as long, and data move after five times.
+        ClusterBalanceHalfLife: "cluster-balance-half-life", Kind::Int { min: 500, max: INT_MAX }, "60000",
+            CLUSTER_WIDE;
+        /// Percent of a processor core. A node whose commands take less is never overloaded.
+        ClusterBalanceMinLoad: "cluster-balance-min-load", SMALL_COUNT, "5", CLUSTER_WIDE;
         /// The rack, room or availability zone of this node. The replicas of a shard are spread over zones.
         Zone: "zone", Kind::String, "", START;
         /// Host name or IP address at which others reach this node. Without it the node keeps the one by which it was

@@ -443,6 +443,7 @@ impl<'p> Execution<'_, 'p> {
         if !matches!(outcome, CommandOutcome::Nothing) || !spec.flags.has(Flags::BLOCKING) {
             let (spec, args) = as_sent(spec, args);
             self.tally.note(&self.shard.counters, (spec, args), nanos, &outcome, || batch.mailbox.origin());
+            self.shard.counters.load.observe(spec, args, nanos, || true);
             if let Some(start) = watched_from {
                 let reply_bytes = replies.len().saturating_sub(start);
                 self.shard.counters.traffic.note(spec, args, nanos, reply_bytes, || batch.mailbox.origin());

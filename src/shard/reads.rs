@@ -70,6 +70,7 @@ impl Shard {
         let ended = clock::instant();
         let nanos = ended.duration_since(begun).as_nanos() as u64;
         let (spec, args) = as_sent(spec, args);
+        self.counters.load.observe(spec, args, nanos, || self.is_leader());
         if self.counters.traffic.is_watched() {
             self.counters.traffic.note(spec, args, nanos, reply.len().saturating_sub(start), || mailbox.origin());
         }

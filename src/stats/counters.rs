@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use super::budget::Budget;
 use super::errors::ErrorStats;
 use super::import_hold::ImportHold;
+use super::load::LoadSampler;
 use super::migrations::MigrationStats;
 use super::slowlog::{Origin, SlowLog};
 use super::traffic::Traffic;
@@ -104,6 +105,8 @@ pub struct Counters {
     pub slowlog: SlowLog,
     /// Large commands, the load of slots, hot keys.
     pub traffic: Traffic,
+    /// Samples for the balance of a cluster.
+    pub load: LoadSampler,
     waits: [CommandStats; Wait::ALL.len()],
     /// Reads by how they made sure that they miss nothing; see [`Counters::reads_of`].
     reads: [AtomicU64; 4],
@@ -150,6 +153,7 @@ impl Default for Counters {
             scripts: Default::default(),
             slowlog: SlowLog::default(),
             traffic: Traffic::default(),
+            load: LoadSampler::default(),
             waits: Default::default(),
             reads: Default::default(),
             read_seed: AtomicU64::new(crate::clock::entropy()),

@@ -48,7 +48,7 @@ pub struct HotKeys {
     started_cpu_ms: [u64; 2],
     /// [`Self::elapsed_ms`] at the stop.
     stopped: Option<(i64, [u64; 2])>,
-    rankings: [Ranking; 2],
+    rankings: [Ranking<HOT_KEYS_TRACKED_MAX>; 2],
     rng: Rng,
 }
 
@@ -122,18 +122,18 @@ impl HotKeys {
 
 /// For each key, the weight that it has left, and all that it was given since it entered the table.
 #[derive(Default)]
-struct Ranking(HashMap<Box<[u8]>, (u64, u64)>);
+pub(super) struct Ranking<const KEYS_MAX: usize>(HashMap<Box<[u8]>, (u64, u64)>);
 
-impl Ranking {
-    fn add(&mut self, key: &[u8], amount: u64) {
+impl<const KEYS_MAX: usize> Ranking<KEYS_MAX> {
+    pub(super) fn add(&mut self, key: &[u8], amount: u64) {
         if let Some((weight, given)) = self.0.get_mut(key) {
             *weight += amount;
             *given += amount;
             return;
         }
-        if self.0.len() == HOT_KEYS_TRACKED_MAX {
+        if self.0.len() == KEYS_MAX {
             let mut weights: Vec<u64> = self.0.values().map(|&(weight, _)| weight).collect();
-            let median = *weights.select_nth_unstable(HOT_KEYS_TRACKED_MAX / 2).1;
+            let median = *weights.select_nth_unstable(KEYS_MAX / 2).1;
             self.0.retain(|_, (weight, _)| {
                 *weight = weight.saturating_sub(median);
                 *weight > 0
@@ -142,7 +142,7 @@ impl Ranking {
         self.0.insert(key.into(), (amount, amount));
     }
 
-    fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
+    pub(super) fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
         let mut all: Vec<_> = self.0.iter().map(|(key, &(_, given))| (&**key, given)).collect();
         all.sort_unstable_by_key(|&(key, given)| (std::cmp::Reverse(given), key));
         all.truncate(count);
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_key_that_gets_hot_late_is_found_among_many() {
-        let mut ranking = Ranking::default();
+        let mut ranking = Ranking::<HOT_KEYS_TRACKED_MAX>::default();
         for number in 0..40_000u32 {
             ranking.add(&number.to_le_bytes(), 10);
             if number >= 20_000 && number.is_multiple_of(100) {

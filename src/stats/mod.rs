@@ -11,6 +11,7 @@ pub mod errors;
 pub mod hot_keys;
 pub mod import_hold;
 pub mod latency;
+pub mod load;
 pub mod migrations;
 pub mod process;
 pub mod scripts;

@@ -10,9 +10,11 @@
 //! | `replicas` | which replicas move where |
 //! | `leaders` | which replica of each shard should lead |
 //! | `shards` | how many shards there should be, where new ones go, and which are retired |
+//! | [`balance`] | which leaders, replicas and slots move to even out the load |
 //! | `voters` | which nodes vote in the metadata group |
 //! | `members` | which step brings one raft group closer to its wanted voters |
 
+pub mod balance;
 mod leaders;
 mod members;
 mod paths;

@@ -249,6 +249,12 @@ impl<'a> Layout<'a> {
         self.held[from].iter().map(move |&shard| Shift { shard, from, to }).filter(|shift| self.allows(shift))
     }
 
+    /// The shifts that leave all leaders where they are, unless a shard has one replica. The balance has placed them.
+    fn followers(&self, from: usize, to: usize) -> impl Iterator<Item = Shift> {
+        self.shifts(from, to)
+            .filter(move |shift| !matches!(self.replicas[shift.shard][..], [first, _, ..] if first == from))
+    }
+
     /// The replica that a node gives to one with fewer. Its size evens the two out.
     fn best_shift(&self, from: usize, to: usize) -> Option<Shift> {
         let ideal =
@@ -274,12 +280,13 @@ impl<'a> Layout<'a> {
                 return;
             }
             let nothing = (self.held[small].len() < self.held[large].len()).then_some(None);
-            let returns: Vec<Option<Shift>> = nothing.into_iter().chain(self.shifts(small, large).map(Some)).collect();
+            let returns: Vec<Option<Shift>> =
+                nothing.into_iter().chain(self.followers(small, large).map(Some)).collect();
             let relief = |(there, back): &(Shift, Option<Shift>)| {
                 let moved = self.size(there.shard).saturating_sub(back.map_or(0, |back| self.size(back.shard)));
                 moved.min(gap.saturating_sub(moved))
             };
-            let pairs = self.shifts(large, small).flat_map(|there| returns.iter().map(move |back| (there, *back)));
+            let pairs = self.followers(large, small).flat_map(|there| returns.iter().map(move |back| (there, *back)));
             let best = pairs.min_by_key(|pair| Reverse(relief(pair))).filter(|pair| relief(pair) >= relief_min);
             if let Some((there, back)) = best {
                 for Shift { shard, from, to } in [there].into_iter().chain(back) {

@@ -161,24 +161,18 @@ fn a_lost_voter_of_three_stays_until_there_is_another() {
 }
 
 #[test]
-fn sizes_and_loads_are_evened_out_where_they_differ_much() {
+fn sizes_are_evened_out_where_they_differ_much() {
     let mut view = cluster(6, 12, 0);
-    let weigh = |view: &mut View, bytes, load| {
+    let weigh = |view: &mut View, bytes| {
         for shard in view.shards.values_mut() {
             shard.bytes = if shard.replicas.contains(&NodeId(0)) { bytes } else { 0 };
-            shard.load = if shard.replicas[0] == NodeId(0) { load } else { 0 };
         }
     };
-    weigh(&mut view, 50 << 20, 500);
+    weigh(&mut view, 50 << 20);
     assert!(plan_moves(&view).is_empty() && plan_leaders(&view).is_empty(), "small differences move nothing");
-    weigh(&mut view, 1 << 30, 0);
+    weigh(&mut view, 1 << 30);
     settle(&mut view, 2);
     assert_eq!(spread(&view, |shard, node| if shard.replicas.contains(&node) { shard.bytes } else { 0 }), 0);
-    assert_even(&view);
-    let mut view = cluster(3, 9, 0);
-    weigh(&mut view, 0, 10_000);
-    assert_eq!(settle(&mut view, 2), []);
-    assert_eq!(spread(&view, |shard, node| if shard.replicas[0] == node { shard.load } else { 0 }), 0);
     assert_even(&view);
 }
 

@@ -48,8 +48,6 @@ pub struct ShardView {
     pub healthy: usize,
     /// The size of one replica.
     pub bytes: u64,
-    /// Operations a second at its leader.
-    pub load: u64,
 }
 
 impl View {

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::detector::Detector;
 use super::metadata::METADATA_GROUP;
 use super::plan::{View, plan_leaders, plan_moves, plan_voters};
 use super::records::{Job, JobKind, JobState, Move, MoveRecord, Reason};
@@ -17,15 +16,14 @@ use crate::types::NodeId;
 mod tests;
 
 /// Makes `state` what the metadata should be after this round.
-pub(super) fn schedule(state: &mut ClusterState, survey: &Survey, detector: &Detector) {
+pub(super) fn schedule(state: &mut ClusterState, survey: &Survey) {
     end_moves(state, survey);
     abort_moves(state, survey);
-    let mut view = survey.view(state);
+    let view = survey.view(state);
     let plan = plan_moves(&view);
     if !state.is_paused {
         begin_moves(state, survey, &plan);
     }
-    view.shards.iter_mut().for_each(|(id, shard)| shard.load = detector.load(*id));
     choose_leaders(state, view);
     end_jobs(state, survey, &plan);
 }

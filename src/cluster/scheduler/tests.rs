@@ -3,6 +3,7 @@
 use super::*;
 use crate::cluster::ask::ReplicaStatus;
 use crate::cluster::census::Census;
+use crate::cluster::detector::Detector;
 use crate::cluster::orders::Order;
 use crate::cluster::records::NodeRecord;
 use crate::cluster::reports::{LedGroup, Report, Reports};
@@ -97,7 +98,7 @@ impl Cluster {
         let mut next = self.state.clone();
         self.detector.observe(&mut next, &survey, elapsed_ms);
         reshard(&mut next, &survey, &self.census);
-        schedule(&mut next, &survey, &self.detector);
+        schedule(&mut next, &survey);
         for id in next.nodes.keys() {
             assert!(next.moves.values().filter(|record| record.planned.to == Some(*id)).count() <= NODE_MOVES_MAX);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
+use crate::cluster::evidence::BusyKey;
 use crate::cluster::keyspaces;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
@@ -37,6 +38,7 @@ pub(super) struct Facts {
     pub(super) slots: BTreeMap<ShardId, u16>,
     /// By group, the metadata's too.
     pub(super) voters: BTreeMap<ShardId, BTreeSet<NodeId>>,
+    busy_keys: Vec<BusyKey>,
     /// The moves that have not begun.
     plan: Vec<Move>,
 }
@@ -46,7 +48,9 @@ impl Facts {
     pub(super) async fn gather(node: &ClusterNode) -> Option<Self> {
         let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
         let state = node.state().filter(|_| !node.is_removed())?;
-        let (mut reports, keyspaces) = tokio::join!(Reports::gather(node, &state), keyspaces::summary(node));
+        let busy_keys = tokio::time::timeout(METADATA_TIMEOUT, node.busy_keys());
+        let (mut reports, keyspaces, busy_keys) =
+            tokio::join!(Reports::gather(node, &state), keyspaces::summary(node), busy_keys);
         let mut voters: BTreeMap<ShardId, BTreeSet<NodeId>> =
             state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().collect())).collect();
         voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
@@ -74,6 +78,7 @@ impl Facts {
             jobs: JobProgress::all(&state, &survey, &plan),
             slots: slots,
             voters,
+            busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),
             plan,
             survey,
             state,
@@ -273,6 +278,16 @@ impl Facts {
                 notes.push(format!("the clock of {address} is {by} {way} the cluster's time, by which keys expire"));
             }
         }
+        // Whoever may see the status may not have the right to see keys.
+        notes.extend(self.busy_keys.iter().filter(|key| key.is_hot).map(|key| {
+            format!(
+                "a hot key in slot {} of shard {} has {:.0} % of all load; KEYSPACE HOT names it. No balance divides a key: \
+                 read it at followers, or use several keys",
+                key.slot,
+                key.shard.0,
+                key.share * 100.0
+            )
+        }));
         for (node, newest) in &self.held_back_by {
             let knows = newest.map_or_else(|| "does not answer".to_owned(), |it| format!("knows levels up to {it}"));
             notes.push(format!("feature level {} waits for {}, which {knows}", Level::newest(), state.address(*node)));

@@ -4,7 +4,8 @@ use super::facts::{Facts, name};
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::progress::describe_move;
 use crate::cluster::records::JobState;
-use crate::types::{NodeId, ShardId, human};
+use crate::types::human::{self, table};
+use crate::types::{NodeId, ShardId};
 
 /// Nodes that the first line names, at most.
 const NAMED_MAX: usize = 4;
@@ -119,15 +120,4 @@ fn shard_row(facts: &Facts, shard: ShardId) -> [String; 6] {
         leader.map_or_else(|| "NONE".to_owned(), |node| state.address(node)),
         state.holders(shard).into_iter().filter(|node| Some(*node) != leader).map(other).collect::<Vec<_>>().join(", "),
     ]
-}
-
-/// Lines whose columns are as wide as their longest cell.
-fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = [head.map(str::to_owned)].into_iter().chain(rows).collect();
-    let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    let line = |row: &[String; N]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.len() + 2));
-        cells.collect::<String>().trim_end().to_owned() + "\n"
-    };
-    rows.iter().map(line).collect()
 }

@@ -90,6 +90,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 &[Arg::integer("slot").multiple()],
             ),
             change("ADDSLOTSRANGE", "7.0.0", "Refuses: the cluster places slots itself.", &[]),
+            change("BALANCE", "7.0.0", "Shows the load of the nodes, and evens it out.", &[DRY_RUN]),
             change("BUMPEPOCH", "3.0.0", "Refuses: the metadata group counts epochs.", &[]),
             change("CANCEL", "7.0.0", "Gives a job up.", &[Arg::integer("job")]),
             change("CONVERT", "7.0.0", "Makes a standalone server a cluster; `kvorum cluster create` sends it.", &[]),

@@ -226,6 +226,16 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 ..Subcommand::BASE
             },
             Subcommand {
+                name: "HOT",
+                since: "0.1.0",
+                arity: Arity::exactly(2),
+                flags: Flags::ADMIN.or(Flags::STALE),
+                summary: "Lists the busiest keys of a cluster.",
+                complexity: "O(1)",
+                tips: &["nondeterministic_output"],
+                ..Subcommand::BASE
+            },
+            Subcommand {
                 name: "INFO",
                 since: "0.1.0",
                 arity: Arity::exactly(3),

@@ -111,6 +111,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
             call.integer(i64::try_from(count).unwrap_or(i64::MAX))
         }
         "GETKEYSINSLOT" => keys_of_slot(call),
+        "BALANCE" => super::balance::balance(call, node),
         "CREATE" => cluster_orders::create(call, node),
         "ADD-NODE" | "REMOVE-NODE" | "REPLACE-NODE" | "DRAIN" | "RESHARD" | "CANCEL" | "PAUSE" | "RESUME" => {
             cluster_orders::order(call, node)

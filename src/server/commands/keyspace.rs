@@ -62,6 +62,7 @@ fn keyspaces(rules: &KeyspaceRules, databases: u16) -> Vec<Keyspace> {
 pub(super) fn keyspace(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "HELP" => call.help("KEYSPACE"),
+        "HOT" => super::balance::busy_keys(call),
         "INFO" => info(call),
         "LIST" => list(call),
         _ => Err(call.wrong_subcommand()),

@@ -10,6 +10,7 @@
 //!   only through the log.
 
 mod acl;
+mod balance;
 mod call;
 mod client;
 mod client_kill;

@@ -1,0 +1,211 @@
+//! Evens out the load of the nodes: by leaders first, then by replicas, then by slots.
+//!
+//! The [`Balancer`] keeps a moving average of the load of each slot. The load of a node is computed from those and the
+//! layout. So a decision counts as carried out at once, and an average survives the change that it has caused.
+//!
+//! # Invariants
+//! - Every decision leaves the nodes that gain load below the former load of the node that it relieves. So under a
+//!   steady load no layout comes back.
+//! - No decision changes the numbers of leaders and replicas in a way that the other planners would undo.
+//! - The busiest slot of a shard stays there if it is hot. It would only heat the next node.
+//!
+//! | file | what it is |
+//! |---|---|
+//! | `model` | loads, the policy, decisions |
+//! | `layout` | nodes and shards with their loads while a plan is made |
+//! | `exchanges` | two nodes exchange leaders or replicas |
+//! | `slots` | slots go to other shards |
+
+mod exchanges;
+mod layout;
+mod model;
+mod slots;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::leaders::plan_leaders;
+use super::replicas::plan_moves;
+use super::view::View;
+use crate::cluster::records::Reason;
+use crate::types::{NodeId, SLOT_COUNT, ShardId};
+use layout::Layout;
+pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why};
+
+/// Half-lives for which a node is overloaded before leaders change.
+pub const LEADERS_AGE: u64 = 2;
+/// The same before data move.
+pub const DATA_AGE: u64 = 5;
+/// Half-lives for which a shard keeps a leader that it got for the balance.
+const LEADERS_REST: u64 = 5;
+/// Half-lives for which replicas and slots stay where they were put.
+const DATA_REST: u64 = 10;
+/// A load that has fallen below this part of its average is over, and is no reason to act.
+const FADED: f64 = 0.25;
+
+/// The evidence for decisions, and the memory of the last ones. Its time is the sum of the observed intervals.
+#[derive(Clone, Debug)]
+pub struct Balancer {
+    /// By slot, its last known size.
+    pub sizes: Vec<SlotSize>,
+    loads: Vec<SlotLoad>,
+    /// The sum of the weights in the averages. It approaches 1.
+    weight: f64,
+    now_ms: u64,
+    overloaded_since_ms: BTreeMap<NodeId, u64>,
+    leaders_rest_until_ms: BTreeMap<ShardId, u64>,
+    replicas_rest_until_ms: BTreeMap<ShardId, u64>,
+    slots_rest_until_ms: Vec<u64>,
+    /// No data move before this time.
+    next_budget_ms: u64,
+}
+
+impl Default for Balancer {
+    fn default() -> Self {
+        let slots = usize::from(SLOT_COUNT);
+        Self {
+            sizes: vec![SlotSize::default(); slots],
+            loads: vec![SlotLoad::default(); slots],
+            weight: 0.0,
+            now_ms: 0,
+            overloaded_since_ms: BTreeMap::new(),
+            leaders_rest_until_ms: BTreeMap::new(),
+            replicas_rest_until_ms: BTreeMap::new(),
+            slots_rest_until_ms: vec![0; slots],
+            next_budget_ms: 0,
+        }
+    }
+}
+
+impl Balancer {
+    /// By slot, its average load.
+    pub fn loads(&self) -> &[SlotLoad] {
+        &self.loads
+    }
+
+    /// The time that was observed.
+    pub fn observed_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The longest time for which a node has been overloaded, if one is.
+    pub fn overloaded_ms(&self) -> Option<u64> {
+        self.overloaded_since_ms.values().min().map(|since_ms| self.now_ms - since_ms)
+    }
+
+    /// Takes in the loads of the slots in an interval; `None` stands for one that was not measured. `owners` has the
+    /// shard of each slot. Answers the weight of the interval in the averages.
+    pub fn observe(
+        &mut self,
+        (view, owners): (&View, &[ShardId]),
+        policy: &Policy,
+        measured: &[Option<SlotLoad>],
+        interval_ms: u64,
+    ) -> f64 {
+        let fresh = 1.0 - 0.5f64.powf(interval_ms.max(1) as f64 / policy.half_life_ms as f64);
+        self.weight += fresh * (1.0 - self.weight);
+        self.now_ms += interval_ms;
+        let (weight, mut latest, mut usual) = (fresh / self.weight, 0.0, 0.0);
+        for (average, load) in self.loads.iter_mut().zip(measured).filter_map(|(it, load)| Some((it, (*load)?))) {
+            *average = *average * (1.0 - weight) + load * weight;
+            (latest, usual) = (latest + load.leader, usual + average.leader);
+        }
+        let before = std::mem::take(&mut self.overloaded_since_ms);
+        if latest >= FADED * usual {
+            let layout = Layout::new(view, owners, (&self.loads, &self.sizes), policy);
+            let since = |node| (node, before.get(&node).copied().unwrap_or(self.now_ms));
+            self.overloaded_since_ms = layout.overloaded().map(since).collect();
+        }
+        weight
+    }
+
+    /// Is true if [`Self::plan_due`] has a reason to decide anything.
+    pub fn is_due(&self, (view, owners): (&View, &[ShardId]), policy: &Policy) -> bool {
+        self.overloaded_ms().is_some_and(|ms| ms >= LEADERS_AGE * policy.half_life_ms)
+            || Layout::new(view, owners, (&self.loads, &self.sizes), policy).has_oversized_shard()
+    }
+
+    /// The decisions whose evidence is old enough.
+    pub fn plan_due(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
+        let overloaded_for = |half_lives: u64| {
+            let is_old = |since_ms: u64| self.now_ms - since_ms >= half_lives * policy.half_life_ms;
+            self.overloaded_since_ms.iter().filter(|(_, since_ms)| is_old(**since_ms)).map(|(node, _)| *node).collect()
+        };
+        let has_budget = self.now_ms >= self.next_budget_ms.max(DATA_AGE * policy.half_life_ms);
+        let for_data = has_budget.then(|| overloaded_for(DATA_AGE));
+        let layout = Layout::new(view, owners, (&self.loads, &self.sizes), policy);
+        self.plan(view, layout, &overloaded_for(LEADERS_AGE), for_data.as_ref())
+    }
+
+    /// The decisions for the load as it is known now, however young the evidence.
+    pub fn plan_now(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
+        let layout = Layout::new(view, owners, (&self.loads, &self.sizes), policy);
+        let overloaded = layout.overloaded().collect();
+        self.plan(view, layout, &overloaded, Some(&overloaded))
+    }
+
+    /// Only a plan that relieves one of the named nodes is carried out. It relieves all others above [`AIM`] too, so
+    /// that none is left at the threshold.
+    fn plan(
+        &self,
+        view: &View,
+        unchanged: Layout<'_>,
+        for_leaders: &BTreeSet<NodeId>,
+        for_data: Option<&BTreeSet<NodeId>>,
+    ) -> Plan {
+        let is_wanted = !for_leaders.is_empty() || (for_data.is_some() && unchanged.has_oversized_shard());
+        if !is_wanted || !is_settled(view) {
+            return unchanged.into_plan();
+        }
+        let is_free = |rests: &BTreeMap<ShardId, u64>, shard| rests.get(&shard).is_none_or(|ms| *ms <= self.now_ms);
+        let slot_is_free = |slot: usize| self.slots_rest_until_ms[slot] <= self.now_ms;
+        let mut layout = unchanged.clone();
+        layout.exchange_leaders(&|shard| is_free(&self.leaders_rest_until_ms, shard));
+        if !layout.relieves(for_leaders, &unchanged) {
+            layout = unchanged;
+        }
+        let Some(for_data) = for_data else { return layout.into_plan() };
+        // Leaders may have been enough.
+        let for_data = layout.overloaded().filter(|node| for_data.contains(node)).collect();
+        let mut with_data = layout.clone();
+        with_data.exchange_replicas(&|shard| is_free(&self.replicas_rest_until_ms, shard), &slot_is_free);
+        with_data.migrate_for_load(&slot_is_free);
+        if with_data.relieves(&for_data, &layout) {
+            return with_data.into_plan();
+        }
+        layout.migrate_for_size(&slot_is_free);
+        layout.into_plan()
+    }
+
+    /// Notes that a plan is being carried out.
+    pub fn note(&mut self, plan: &Plan, policy: &Policy) {
+        let now_ms = self.now_ms;
+        let after = |half_lives: u64| now_ms + half_lives * policy.half_life_ms;
+        self.leaders_rest_until_ms.retain(|_, until_ms| *until_ms > now_ms);
+        self.replicas_rest_until_ms.retain(|_, until_ms| *until_ms > now_ms);
+        for Decision { action, .. } in &plan.decisions {
+            match action {
+                Action::Lead { shard, .. } => {
+                    self.leaders_rest_until_ms.insert(*shard, after(LEADERS_REST));
+                    continue;
+                }
+                Action::Move(planned) => {
+                    self.replicas_rest_until_ms.insert(planned.shard, after(DATA_REST));
+                }
+                Action::Migrate { slots, .. } => {
+                    for slot in slots.iter().cloned().flatten() {
+                        self.slots_rest_until_ms[usize::from(slot)] = after(DATA_REST);
+                    }
+                }
+            }
+            self.next_budget_ms = after(1);
+        }
+    }
+}
+
+/// Is true if the other planners want nothing that comes before the balance. Exchanges for size may go on for hours in
+/// a large cluster, so they go on beside it.
+pub fn is_settled(view: &View) -> bool {
+    plan_moves(view).iter().all(|planned| planned.reason == Reason::Size) && plan_leaders(view).is_empty()
+}

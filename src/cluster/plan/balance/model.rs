@@ -1,0 +1,127 @@
+//! The balancer's terms: loads, the policy, and decisions. Loads are in cores: 0.5 is half of a processor core's time.
+
+use std::collections::BTreeMap;
+use std::ops::{Add, Mul, RangeInclusive};
+
+use crate::cluster::records::Move;
+use crate::types::{NodeId, ShardId};
+
+/// A node with more than this multiple of the mean load is overloaded.
+pub const OVERLOAD: f64 = 1.10;
+/// A plan relieves nodes down to this multiple of the mean load. The gap to [`OVERLOAD`] is the hysteresis.
+pub const AIM: f64 = 1.05;
+/// A key or a slot is hot with this part of the mean load of a node.
+pub const HOT: f64 = 0.25;
+
+/// The load of a slot, or of several.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct SlotLoad {
+    /// Commands a second.
+    pub operations: f64,
+    /// The load on the shard's leader.
+    pub leader: f64,
+    /// The load on each follower.
+    pub follower: f64,
+}
+
+impl Add for SlotLoad {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            operations: self.operations + other.operations,
+            leader: self.leader + other.leader,
+            follower: self.follower + other.follower,
+        }
+    }
+}
+
+impl Mul<f64> for SlotLoad {
+    type Output = Self;
+
+    fn mul(self, factor: f64) -> Self {
+        Self { operations: self.operations * factor, leader: self.leader * factor, follower: self.follower * factor }
+    }
+}
+
+/// The data of a slot in one replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SlotSize {
+    /// The number of keys.
+    pub keys: u64,
+    /// An estimate of their size.
+    pub bytes: u64,
+}
+
+/// The settings of the balance.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    /// The half-life of the averages, and the unit of all waiting times. It is not 0.
+    pub half_life_ms: u64,
+    /// A node with less load is never overloaded.
+    pub load_min: f64,
+    /// Most bytes that one plan sends to a node.
+    pub budget_bytes: u64,
+}
+
+/// A change of the layout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Another replica leads a shard.
+    Lead {
+        /// The shard.
+        shard: ShardId,
+        /// Its new leader.
+        to: NodeId,
+    },
+    /// A replica moves.
+    Move(Move),
+    /// Slots become virtual nodes of another shard.
+    Migrate {
+        /// The shard that owns them.
+        source: ShardId,
+        /// The shard that gets them.
+        target: ShardId,
+        /// The slots, ascending.
+        slots: Vec<RangeInclusive<u16>>,
+    },
+}
+
+/// The reason for an action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Why {
+    /// This node has too much load.
+    Load(NodeId),
+    /// The source shard has too much data.
+    Size,
+}
+
+/// An action with its reason and its price.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Decision {
+    /// The action.
+    pub action: Action,
+    /// Its reason.
+    pub why: Why,
+    /// The bytes that it copies, to all replicas together.
+    pub bytes: u64,
+}
+
+/// Decisions, and their effect.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Plan {
+    /// The decisions, in the order in which they are applied to the layout.
+    pub decisions: Vec<Decision>,
+    /// By node, its load before and after them.
+    pub loads: BTreeMap<NodeId, [f64; 2]>,
+    /// The mean load of the nodes that have replicas and may lead.
+    pub mean: f64,
+}
+
+impl Plan {
+    /// The load of the busiest node before and after, as multiples of the mean.
+    pub fn busiest(&self) -> [f64; 2] {
+        let most = |when: usize| self.loads.values().map(|loads| loads[when]).fold(0.0, f64::max);
+        [0, 1].map(|when| if self.mean > 0.0 { most(when) / self.mean } else { 1.0 })
+    }
+}
