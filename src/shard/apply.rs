@@ -32,7 +32,7 @@ use crate::clock;
 use crate::command::effects::Effects;
 use crate::command::events::{EventClass, EventFilter};
 use crate::command::{
-    CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared, WriteContext, table,
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, Shared, WriteContext, table,
 };
 use crate::level::Level;
 use crate::limits::EXPIRE_SWEEP_MAX_KEYS;
@@ -633,7 +633,7 @@ impl<'p> Execution<'_, 'p> {
             return Err(StorageError::Corrupt { what: "log entry", detail });
         };
         let (mut rng, part, start) = (Rng::new(seed), Part::Command(self.ordinal), reply.len());
-        if spec.keys.is_empty() {
+        if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
             self.shard.end_copies(self.store, "a command has changed all keys");
         }
         self.shard.invalidations.note_write(spec);
