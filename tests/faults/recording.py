@@ -26,6 +26,8 @@ SHORT_LIFETIMES_MS = (50, 1500)
 EARLY_MS = 30
 # Elements that clients move between lists in different engines.
 ELEMENTS = 60
+# The beginnings of the errors which promise that a command had no effect.
+NOT_EXECUTED = ("CLUSTERDOWN", "LOADING", "MISCONF", "MOVED", "TRYAGAIN", "ERR the server is shutting down")
 # Sightings of leaders that are closer than this have no order.
 SIGHTINGS_S = 3.0
 
@@ -212,7 +214,7 @@ class Recorder:
             self._count(text)
             if "unknown" in text:
                 return {"unknown": text}
-            if text.startswith(("CLUSTERDOWN", "LOADING", "MISCONF", "MOVED", "ERR the server is shutting down")):
+            if text.startswith(NOT_EXECUTED):
                 return {"not_executed": text}
             if text.startswith("WRONGTYPE"):
                 return {"replied": "wrong_type"}
