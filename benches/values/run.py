@@ -23,7 +23,7 @@ from harness import Client, ReplyError, Server, machine  # noqa: E402
 BATCH = 1000
 QUIET_S = 1.0
 # No snapshot begins by itself.
-SETTINGS = {"shards": 1, "snapshot-log-bytes": "64gb", "snapshot-log-entries": 0}
+SETTINGS = {"shards": 1, "snapshot-log-bytes": "64gb", "snapshot-log-entries": 0, "enable-debug-command": "yes"}
 # The command that adds, the one that counts, and how many arguments an element has. Each of them is its number.
 KINDS = {
     "hash": ("HSET", "HLEN", 2),
