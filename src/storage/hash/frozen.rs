@@ -66,6 +66,8 @@ pub(super) struct FrozenValue {
     len: usize,
     /// Number of those that were given out.
     given: usize,
+    /// Approximate bytes of the value in memory.
+    bytes: usize,
 }
 
 impl FrozenValue {
@@ -81,7 +83,7 @@ impl FrozenValue {
             Large::List(list) => Elements::List(list.freeze()),
             Large::Stream(stream) => Elements::Stream(stream.freeze()),
         };
-        Box::new(Self { elements, len: value.elements(), given: 0 })
+        Box::new(Self { elements, len: value.elements(), given: 0, bytes: value.bytes() })
     }
 
     /// The next chunk. `head` is the section and the record of the key.
@@ -94,6 +96,8 @@ impl FrozenValue {
         let is_list = matches!(self.elements, Elements::List(_));
         if whole_values && !is_list {
             let mut out = [&[VERSION], head].concat();
+            // Growing by doubling would copy a value of a gigabyte several times.
+            out.reserve(self.bytes);
             self.push_start(&mut out, left);
             self.take(&mut out, |_, _| true);
             return Some(out);
