@@ -11,6 +11,7 @@ use bincode::{Decode, Encode};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use super::migration::sync_majority;
 use super::node::ClusterNode;
 use super::plan::Capacity;
 use super::records::ShardCount;
@@ -20,10 +21,12 @@ use crate::level::Level;
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId};
 
-/// How long a node is waited for.
-const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node's cores are waited for.
+const CORES_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the standings of a node's shards are waited for.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node waits for one of its shards.
-const SHARD_TIMEOUT: Duration = Duration::from_millis(700);
+const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The answers of one moment.
 #[derive(Clone, Debug, Default)]
@@ -60,7 +63,7 @@ impl Census {
             if other == node.number {
                 return Some((other, cores(node)));
             }
-            Some((other, timeout(NODE_TIMEOUT, node.call(other, services::CORES, &())).await.ok()?.ok()?))
+            Some((other, timeout(CORES_TIMEOUT, node.call(other, services::CORES, &())).await.ok()?.ok()?))
         };
         let asked = state.nodes.keys().filter(|_| state.sharding.count == ShardCount::Automatic);
         let answers = join_all(asked.map(|other| cores_of(*other))).await;
@@ -118,7 +121,8 @@ async fn ask_leaders(
         timeout(NODE_TIMEOUT, node.call(other, services::RETIRE, retiring)).await.ok()?.ok()
     };
     let holders: BTreeSet<NodeId> = shards.flat_map(|id| state.holders(id)).collect();
-    join_all(holders.into_iter().map(ask)).await.into_iter().flatten().flatten().collect()
+    let is_there = |other: &NodeId| state.details(*other).suspect_since_ms.is_none();
+    join_all(holders.into_iter().filter(is_there).map(ask)).await.into_iter().flatten().flatten().collect()
 }
 
 /// The standings of the shards that this node leads, after an attempt to retire some of them.
@@ -126,13 +130,16 @@ async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standing
     let led: Vec<Arc<Shard>> = node.shards.read().values().filter(|shard| shard.is_leader()).cloned().collect();
     let asking = led.into_iter().map(|shard| {
         let is_to_retire = retiring.contains(&shard.id());
-        timeout(SHARD_TIMEOUT, standing(shard, is_to_retire))
+        timeout(SHARD_TIMEOUT, standing(node, shard, is_to_retire))
     });
     join_all(asking).await.into_iter().filter_map(|answer| answer.ok()?).collect()
 }
 
-async fn standing(shard: Arc<Shard>, is_to_retire: bool) -> Option<(ShardId, Standing)> {
-    let is_retired = is_to_retire && shard.retire().await;
+async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> Option<(ShardId, Standing)> {
+    // A loss of power must not undo it: the shard would take slots, and be deleted with them.
+    let is_retired = is_to_retire
+        && (shard.holdings().is_retired() || shard.retire().await)
+        && sync_majority(node, &shard).await.is_ok();
     let is_current = shard.read_barrier().await;
     is_current
         .then(|| (shard.id(), Standing { is_retired, waits_for: shard.holdings().given().keys().copied().collect() }))

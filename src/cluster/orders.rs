@@ -215,9 +215,9 @@ fn cancel(state: &mut ClusterState, number: u64) -> Result<(), String> {
             return Err(format!("the cluster would begin job {number} again: 'kvorum cluster pause' holds it back"));
         }
         (_, JobKind::Reshard) => {
-            return Err(
-                "'kvorum cluster shards N' asks for another number, and 'kvorum cluster pause' waits".to_owned()
-            );
+            return Err(format!(
+                "job {number} cannot be cancelled: ask for another number with 'kvorum cluster shards N'"
+            ));
         }
         (_, JobKind::AddNode) => job.node,
         (_, JobKind::Replace(new)) => Some(new),

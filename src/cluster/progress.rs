@@ -198,6 +198,7 @@ fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) 
     let copies = state.replication_factor.min(state.view().staying());
     Some(match state.shards_in_use().find(lacks_majority) {
         _ if state.is_paused => "it waits for 'kvorum cluster resume'".to_owned(),
+        _ if state.import.is_some() => "it waits for the end of the live import".to_owned(),
         Some(id) => format!("it waits for a majority of the replicas of shard {}", id.0),
         None if lacks_shards && takers < copies => format!("it waits for {copies} nodes that can take replicas"),
         None if !state.sharding.coming.is_empty() => "the new shards are being founded".to_owned(),

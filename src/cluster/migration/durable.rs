@@ -20,7 +20,7 @@ use crate::types::NodeId;
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Returns when all that this leader has applied is on the disks of a majority.
-pub(super) async fn sync_majority(node: &ClusterNode, shard: &Shard) -> Result<(), String> {
+pub(in crate::cluster) async fn sync_majority(node: &ClusterNode, shard: &Shard) -> Result<(), String> {
     // Under the store's lock, an entry is applied whole or not at all.
     let index = {
         let _store = shard.replica();

@@ -20,6 +20,7 @@ mod target;
 
 use std::sync::Arc;
 
+pub(super) use durable::sync_majority;
 pub(super) use target::serve;
 
 use self::leader::Leader;
