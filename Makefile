@@ -140,6 +140,7 @@ test-clusters:
 	$(step) "pub/sub and client-side caching" tests/pubsub/run
 	$(step) "cluster" tests/cluster/run
 	$(step) "balance of load" tests/cluster/balance
+	$(step) "all keys while slots migrate" tests/cluster/all_keys
 	$(step) "nodes without a replica" tests/cluster/outsiders
 	$(step) "rolling upgrade" tests/cluster/upgrade
 	$(step) "replicas that heal" tests/recovery/rebuild

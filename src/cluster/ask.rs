@@ -20,7 +20,8 @@ use crate::raft::rebuild::{self, Promise};
 use crate::raft::{GroupStatus, Role};
 use crate::shard::{REMOTE_WATCH_LASTS, SentTo, Shard, WatchId, Watched};
 use crate::storage::Address;
-use crate::types::{Db, NodeId, ShardId};
+use crate::storage::digest::digest_slots;
+use crate::types::{Db, NodeId, ShardId, SlotSet};
 
 /// How long an answer may take.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,6 +104,13 @@ pub enum Question {
         key: Vec<u8>,
         /// Elements of a collection to judge by.
         samples: u64,
+    },
+    /// What is the digest of these slots? To the shard's leader; since level 4.
+    DigestOfSlots {
+        /// The shard.
+        shard: u32,
+        /// The slots.
+        slots: SlotSet,
     },
 }
 
@@ -337,6 +345,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, String>
         }
         Question::Keys { shard, .. }
         | Question::Digest { shard, .. }
+        | Question::DigestOfSlots { shard, .. }
         | Question::Setting { shard, .. }
         | Question::Watch { shard, .. }
         | Question::Unwatch { shard, .. }
@@ -372,6 +381,21 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             let digest = tokio::task::spawn_blocking(move || {
                 let (applied, digest) = shard.replica_digest(Some(clock::now()));
                 digest.map(|digest| Reply::Digest(applied.0, digest))
+            });
+            digest.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        }
+        Question::DigestOfSlots { slots, .. } => {
+            if !shard.read_barrier().await {
+                return not_leader(shard.leader());
+            }
+            let (shard, slots) = (Arc::clone(shard), slots.clone());
+            let digest = tokio::task::spawn_blocking(move || {
+                let store = shard.replica();
+                if !slots.is_subset(store.owned()) {
+                    return Ok(Reply::Moved(SentTo(None)));
+                }
+                let digest = digest_slots(&store, &slots, shard.read_time(clock::now()));
+                digest.map(|digest| Reply::Digest(shard.applied_index().0, digest))
             });
             digest.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
         }

@@ -9,6 +9,7 @@
 //!          commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
 //!          length varint, records of the writes | length varint, records of the reads
 //!          with flag 128: the client's tracker u64
+//!          with flag 32, since level 4, the slots that commands about all keys concern: length varint, a `SlotSet`
 //! answer   version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
 //!          code 1 not leader  leader u64, 0 if unknown
@@ -65,6 +66,7 @@ const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
 const FLAG_WORK: u8 = 4;
+const FLAG_SCOPE: u8 = 32;
 const FLAG_TEXTS: u8 = 64;
 /// Where it has the texts.
 const TEXTS_AT: usize = 4;
@@ -154,6 +156,10 @@ pub(crate) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
         out[FLAGS_AT] |= FLAG_TRACKER;
         out.extend_from_slice(&batch.tracker.0.to_le_bytes());
     }
+    if let Some(scope) = &batch.scope {
+        out[FLAGS_AT] |= FLAG_SCOPE;
+        push_sized(&mut out, &crate::codec::encode(scope).expect("slots can be encoded"));
+    }
     out
 }
 
@@ -188,6 +194,9 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
     let mut batch = CommandBatch::decode(&mut reader)?;
     if flags & FLAG_TRACKER != 0 {
         batch.tracker = TrackerId(reader.u64()?);
+    }
+    if flags & FLAG_SCOPE != 0 {
+        batch.limit_to(crate::codec::decode(reader.sized()?).map_err(|_| reader.error("a damaged scope"))?);
     }
     reader.end()?;
     Ok((batch, ExecuteOptions { protocol, touch, policy, count }))

@@ -23,7 +23,7 @@ use crate::command::{CommandSpec, Shards, keys_of};
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::types::slot::slot_of;
-use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
+use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot, SlotSet};
 
 /// A shard, and where its commands are executed.
 #[derive(Clone)]
@@ -278,6 +278,11 @@ impl Router {
     #[inline]
     pub fn position_of(&self, slot: Slot) -> usize {
         usize::from(self.slots[usize::from(slot.0)])
+    }
+
+    /// The slots of the shard at a position.
+    pub fn slots_at(&self, position: usize) -> SlotSet {
+        (0..SLOT_COUNT).map(Slot).filter(|&slot| self.position_of(slot) == position).collect()
     }
 
     /// The position of a key's shard.

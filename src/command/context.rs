@@ -12,7 +12,8 @@ use crate::storage::{
     Address, Engine, Expiry, HashRead, KeyMeta, ListRead, SetRead, StorageResult, StringValue, ZsetRead,
 };
 use crate::types::rng::Rng;
-use crate::types::{Db, Slot, UnixMs};
+use crate::types::slot::slot_of;
+use crate::types::{Db, Slot, SlotSet, UnixMs};
 
 /// Settings that handlers obey. For writes they are the same on every replica: the log has the first two, and the third
 /// cannot be changed.
@@ -49,6 +50,8 @@ pub struct ReadContext<'a> {
     pub touch: bool,
     /// A command that may wait has found nothing to read.
     pub found_nothing: Cell<bool>,
+    /// The slots that a command about all keys concerns, if it names them. The shard owns them, and may own more.
+    pub scope: Option<&'a SlotSet>,
 }
 
 impl<'a> ReadContext<'a> {
@@ -64,7 +67,15 @@ impl<'a> ReadContext<'a> {
 
     /// Number of keys of the selected database, expired ones that are still there included.
     pub fn key_count(&self) -> usize {
-        self.store.engines_of(self.db).map(|(_, engine)| engine.len(self.db) as usize).sum()
+        match self.scope.filter(|&scope| scope != self.store.owned()) {
+            Some(scope) => self.store.keys_in_slots(self.db, scope) as usize,
+            None => self.store.engines_of(self.db).map(|(_, engine)| engine.len(self.db) as usize).sum(),
+        }
+    }
+
+    /// Is true if a command about all keys concerns this one.
+    pub fn is_in_scope(&self, key: &[u8]) -> bool {
+        self.scope.is_none_or(|scope| scope.contains(slot_of(key)))
     }
 
     fn count_only(&self, found: bool) {
@@ -176,6 +187,8 @@ pub struct WriteContext<'a> {
     pub notifications: Vec<Notification>,
     /// The effects that the handler has named; `None` unless a Redis replica needs them.
     pub effects: Option<Box<Effects>>,
+    /// The slots that a command about all keys concerns, if it names them. The shard owns them, and may own more.
+    pub scope: Option<&'a SlotSet>,
 }
 
 impl<'a> WriteContext<'a> {
@@ -197,6 +210,7 @@ impl<'a> WriteContext<'a> {
             found_nothing: false,
             notifications: Vec::new(),
             effects: None,
+            scope: None,
         }
     }
 

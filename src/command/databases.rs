@@ -89,7 +89,7 @@ fn swapped(_: Db, args: &[&[u8]]) -> SmallVec<[Db; 2]> {
 /// `FLUSHDB [ASYNC|SYNC]`
 fn flushdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     check_mode(args)?;
-    flush(ctx, ctx.db)?;
+    flush(ctx, Some(ctx.db))?;
     reply.ok();
     Ok(())
 }
@@ -97,10 +97,7 @@ fn flushdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
 /// `FLUSHALL [ASYNC|SYNC]`
 fn flushall(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     check_mode(args)?;
-    // Those too that the setting has made unreachable.
-    for number in 0..DATABASES_MAX {
-        flush(ctx, Db(number))?;
-    }
+    flush(ctx, None)?;
     reply.ok();
     Ok(())
 }
@@ -114,7 +111,22 @@ fn check_mode(args: &[&[u8]]) -> CommandResult {
     }
 }
 
-fn flush(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
+/// Removes the keys in scope from one database, or from all.
+fn flush(ctx: &mut WriteContext<'_>, db: Option<Db>) -> StorageResult<()> {
+    // Slots that are given away may come back, with their keys.
+    if ctx.store.has_given() || ctx.scope.is_some_and(|scope| scope != ctx.store.owned()) {
+        let slots = ctx.scope.unwrap_or(ctx.store.owned()).clone();
+        ctx.dirty += ctx.store.clear_slots(&slots, db, usize::MAX)? as u64;
+        return Ok(());
+    }
+    match db {
+        Some(db) => flush_whole(ctx, db),
+        // Those too that the setting has made unreachable.
+        None => (0..DATABASES_MAX).try_for_each(|number| flush_whole(ctx, Db(number))),
+    }
+}
+
+fn flush_whole(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
     let mut removed = 0;
     ctx.store.for_each_engine(|_, engine| {
         let keys = engine.len(db);

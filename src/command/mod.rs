@@ -51,7 +51,7 @@ pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
 pub use error::{CommandError, CommandOutcome};
 pub use key_positions::keys_of;
-pub use keys::{database, shard_walk};
+pub use keys::{database, shard_walk, slot_walk};
 pub use scripts::{SCRIPT_CALLS, split_keys};
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,

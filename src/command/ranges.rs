@@ -322,7 +322,8 @@ impl Range<'_> {
     ) -> StorageResult<()> {
         let Some((start, end)) = self.bounds() else { return Ok(()) };
         let engine = ctx.store.engine_of_kind(kind).expect("rules name only open engines");
-        engine.range(ctx.db, start, end, reverse, ctx.now, visit)?;
+        engine
+            .range(ctx.db, start, end, reverse, ctx.now, &mut |key, kind| !ctx.is_in_scope(key) || visit(key, kind))?;
         Ok(())
     }
 }

@@ -81,6 +81,12 @@ impl CommandSpec {
         self.flags.has(Flags::WRITE) || matches!(self.handler, Handler::Write(_))
     }
 
+    /// Whether it concerns all keys, and so every slot.
+    #[inline]
+    pub fn is_about_all_keys(&self) -> bool {
+        matches!(self.shards, Shards::All(_) | Shards::InTurn | Shards::AnyOne)
+    }
+
     /// Whether it takes about as long whatever its keys hold.
     #[inline]
     pub fn is_short(&self) -> bool {

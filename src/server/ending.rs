@@ -172,7 +172,9 @@ impl Server {
         };
         let force = match need {
             FileNeed::Always => false,
-            FileNeed::IfComplete => matches!(saved, Err(SaveError::Incomplete(_) | SaveError::NoShards)),
+            FileNeed::IfComplete => {
+                matches!(saved, Err(SaveError::Incomplete(_) | SaveError::Migrating | SaveError::NoShards))
+            }
             FileNeed::Never => true,
         };
         if !file.end(saved.is_ok(), force) {

@@ -17,14 +17,16 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use super::Server;
 use super::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::clock;
+use crate::cluster::router::{Router, Target};
 use crate::datadir::UNFINISHED_RDB_PREFIX;
-use crate::limits::FORWARD_TIMEOUT;
+use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::script::Libraries;
 use crate::settings::{SavePoint, Setting, Settings};
 use crate::shard::{Feed, Shard, ShardImage};
 use crate::storage::rdb::SaveOptions;
 use crate::storage::rdb::file::FileWriter;
+use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
 /// Why nothing was saved.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +45,12 @@ pub enum SaveError {
     /// This node has not all the data that the file is for. The file of before stays.
     #[error("this node's replica of shard {0} is not complete now; the file of before is kept")]
     Incomplete(u32),
+    /// Some slots were in none of the replicas, each time these were looked at.
+    #[error("some slots are between two shards now; the file of before is kept")]
+    Migrating,
+    /// A replica cannot be read.
+    #[error("{0}")]
+    Unreadable(#[source] io::Error),
     /// The node is in no cluster yet, or does not know its shards.
     #[error("this node does not know its shards yet; the file of before is kept")]
     NoShards,
@@ -175,8 +183,7 @@ impl Server {
 
     /// The replicas that this node should have, with all that was acknowledged before. Without that an old file would be
     /// replaced by one that lacks shards, or what was written last.
-    async fn complete_replicas(&self) -> Result<Vec<Arc<Shard>>, SaveError> {
-        let router = self.router();
+    async fn complete_replicas(&self, router: &Router) -> Result<Vec<Arc<Shard>>, SaveError> {
         let Some(node) = self.cluster.as_ref() else { return Ok(router.shards().cloned().collect()) };
         if router.is_empty() {
             return Err(SaveError::NoShards);
@@ -191,6 +198,39 @@ impl Server {
         futures_util::future::try_join_all(caught_up).await
     }
 
+    /// Takes an image of each replica, and answers the slots that these have. In a cluster no slot is in two images.
+    async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> io::Result<(Vec<ShardImage>, SlotSet)> {
+        let taking = move || shards.iter().map(|shard| shard.image(feed.as_ref())).collect::<Result<Vec<_>, _>>();
+        let mut images = tokio::task::spawn_blocking(taking).await?.map_err(io::Error::other)?;
+        if !self.may_migrate_slots() {
+            return Ok((images, SlotSet::all()));
+        }
+        let mut covered = SlotSet::new();
+        images.iter_mut().for_each(|image| image.cover(&mut covered));
+        Ok((images, covered))
+    }
+
+    /// Images of the complete replicas, with every slot that the table gives to their shards. During a hand-over a slot is
+    /// in no replica for a moment.
+    async fn complete_images(&self) -> Result<Vec<ShardImage>, SaveError> {
+        let deadline = clock::instant() + FORWARD_TIMEOUT;
+        loop {
+            let router = self.router();
+            let shards = self.complete_replicas(&router).await?;
+            let is_kept = |target: &Target| shards.iter().any(|shard| shard.id() == target.id());
+            let kept: Vec<bool> = router.targets().iter().map(is_kept).collect();
+            let (images, covered) = self.images(shards, None).await.map_err(SaveError::Unreadable)?;
+            if (0..SLOT_COUNT).map(Slot).all(|slot| covered.contains(slot) || !kept[router.position_of(slot)]) {
+                return Ok(images);
+            }
+            drop(images);
+            if clock::instant() >= deadline {
+                return Err(SaveError::Migrating);
+            }
+            tokio::time::sleep(FORWARD_RETRY).await;
+        }
+    }
+
     /// Writes all shards to a file without a name, for a live export. The feed gets every change that the file lacks.
     pub(super) async fn copy_for_replica(
         self: &Arc<Self>,
@@ -199,11 +239,18 @@ impl Server {
         feed: Option<Arc<Feed>>,
     ) -> io::Result<File> {
         let turn = Arc::clone(&self.saves.copying).lock_owned().await;
-        let shards = if only_functions {
+        let images = if only_functions {
             Vec::new()
         } else {
-            let all = self.complete_replicas().await.ok().filter(|shards| shards.len() == self.router().len());
-            all.ok_or_else(|| io::Error::other("this node lacks a complete replica of some shard"))?
+            let router = self.router();
+            let all = self.complete_replicas(&router).await.ok().filter(|shards| shards.len() == router.len());
+            let all = all.ok_or_else(|| io::Error::other("this node lacks a complete replica of some shard"))?;
+            let (images, covered) = self.images(all, feed).await?;
+            if !covered.is_all() {
+                // The feed has begun, so there is no second attempt. The Redis replica asks again.
+                return Err(io::Error::other("some slots are between two shards now"));
+            }
+            images
         };
         let server = Arc::clone(self);
         let writing = tokio::task::spawn_blocking(move || {
@@ -212,8 +259,7 @@ impl Server {
             let path = server.settings.dir().join(format!("{UNFINISHED_RDB_PREFIX}0.rdb"));
             let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
             fs::remove_file(path)?;
-            let images = shards.iter().map(|shard| shard.image(feed.as_ref())).collect::<Result<_, _>>();
-            let mut file = write_file(file, &libraries, images.map_err(io::Error::other)?, &server.settings)?;
+            let mut file = write_file(file, &libraries, images, &server.settings)?;
             file.rewind()?;
             Ok(file)
         });
@@ -221,9 +267,9 @@ impl Server {
     }
 
     async fn write_rdb(self: &Arc<Self>) -> Result<(), SaveError> {
-        let shards = self.complete_replicas().await?;
+        let images = self.complete_images().await?;
         let name = self.settings.string(Setting::Dbfilename).to_string();
-        self.write_shards(shards, &name).await
+        self.write_images(images, &name).await
     }
 
     /// Writes what the replicas here have, complete or not: a node without a majority may have the only copy. Answers the name
@@ -236,11 +282,12 @@ impl Server {
         // After a restart the replicas have applied less, so each process has a file of its own.
         let name = format!("incomplete-{}-{}", self.saves.started_ms, self.settings.string(Setting::Dbfilename));
         let shards = self.router().shards().cloned().collect();
-        self.write_shards(shards, &name).await?;
+        let (images, _) = self.images(shards, None).await.map_err(SaveError::Unreadable)?;
+        self.write_images(images, &name).await?;
         Ok(name)
     }
 
-    async fn write_shards(self: &Arc<Self>, shards: Vec<Arc<Shard>>, name: &str) -> Result<(), SaveError> {
+    async fn write_images(self: &Arc<Self>, images: Vec<ShardImage>, name: &str) -> Result<(), SaveError> {
         let dir = self.settings.dir();
         let path = dir.join(name);
         let part = dir.join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
@@ -249,10 +296,8 @@ impl Server {
         let written = tokio::task::spawn_blocking({
             let (part, path) = (part.clone(), path.clone());
             move || {
-                let images = shards.iter().map(|shard| shard.image(None)).collect::<Result<Vec<_>, _>>();
                 let libraries = server.known_scripts().libraries.clone();
-                write_file(File::create(&part)?, &libraries, images.map_err(io::Error::other)?, &server.settings)?
-                    .sync_all()?;
+                write_file(File::create(&part)?, &libraries, images, &server.settings)?.sync_all()?;
                 fs::rename(&part, &path)?;
                 File::open(&dir)?.sync_all()
             }

@@ -47,7 +47,7 @@ use crate::storage::hash::IgnoredAccesses;
 use crate::storage::store::Store;
 use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
 use crate::types::rng::Rng;
-use crate::types::{Db, LogIndex, UnixMs};
+use crate::types::{Db, LogIndex, SlotSet, UnixMs};
 
 /// What is kept of a reply that nobody reads.
 const UNREAD_REPLY_MAX_BYTES: usize = 64 * 1024;
@@ -202,6 +202,7 @@ fn execute(
         is_captured: shard.slots.begin_entry(&header, settings),
         answer: None,
         ordinal: 0,
+        scope: None,
         sweeps: 0,
         part: Part::Other,
         planted: settings.planted.clone(),
@@ -245,6 +246,9 @@ impl StateMachine for Machine {
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()> {
         let (busy, now) = (self.busy.take(), clock::instant());
         let applied = self.guarded("applying a log entry", |shard| apply(shard, index, term, payload, (busy, now)));
+        if self.shard.feeds.any() {
+            self.shard.feeds.end_unless_of(self.shard.store.read().owned());
+        }
         self.busy = Some(now..clock::instant());
         applied
     }
@@ -311,6 +315,8 @@ pub(super) struct Execution<'a, 'p> {
     /// Counts the commands of the entry: each has its own random numbers, so that skipping one
     /// (whose engine is ahead, when the log is replayed) does not change the others.
     ordinal: u64,
+    /// The scope that the last guard has named.
+    scope: Option<SlotSet>,
     /// Counts its sweeps of expired keys.
     sweeps: u64,
     /// What is executed now, outside of handlers: should it panic, this is remembered.
@@ -491,7 +497,9 @@ impl<'p> Execution<'_, 'p> {
     /// Answers whether the batch behind a guard is to be executed. If not, its writes are skipped.
     #[inline]
     fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
-        if guard::admits(self.store, guard) {
+        self.scope = guard.scope()?;
+        let store = &*self.store;
+        if self.scope.as_ref().map_or_else(|| guard::admits(store, guard), |scope| scope.is_subset(store.owned())) {
             return Ok(true);
         }
         for _ in 0..guard.writes {
@@ -640,7 +648,7 @@ impl<'p> Execution<'_, 'p> {
         let changed = || changed_keys(spec, db, self.shared.databases, args);
         let before = self.shard.before_write(self.store, self.header.now, changed);
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
-        context.first_argument = self.commands.first_argument();
+        (context.first_argument, context.scope) = (self.commands.first_argument(), self.scope.as_ref());
         context.store.begin_command();
         let absent = AbsentKeys::before(&context, spec, args);
         if let Some(effects) = &mut self.effects {

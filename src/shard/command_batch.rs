@@ -20,7 +20,7 @@ use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::script::{Invocation, Source};
 use crate::stats::slowlog::Origin;
 use crate::storage::Kind;
-use crate::types::Db;
+use crate::types::{Db, SlotSet};
 
 /// One command of a batch.
 #[derive(Clone, Copy)]
@@ -71,6 +71,8 @@ pub struct CommandBatch {
     pub(super) is_part: bool,
     /// The client's tracker, where the batch travels without the client's mailbox.
     pub(crate) tracker: TrackerId,
+    /// The slots that its commands concern. These are all about all keys then.
+    pub(crate) scope: Option<SlotSet>,
 }
 
 impl CommandBatch {
@@ -132,6 +134,11 @@ impl CommandBatch {
     /// Makes the batch, which is one transaction, depend on what was watched.
     pub fn require(&mut self, watch: WatchId) {
         self.condition = Some(watch);
+    }
+
+    /// Makes the batch, whose commands are all about all keys, concern some slots only. The shard must own them.
+    pub fn limit_to(&mut self, scope: SlotSet) {
+        self.scope = Some(scope);
     }
 
     /// Bytes of the commands.
@@ -400,7 +407,7 @@ impl CommandBatch {
             (self.sources, self.source_bytes) = Default::default();
         }
         (self.inner, self.heavy) = (0, 0);
-        self.condition = None;
+        (self.condition, self.scope) = (None, None);
         self.wants_ends = false;
         self.is_part = false;
         self.ops.shrink_to(KEPT_BYTES_MAX / size_of::<Op>());

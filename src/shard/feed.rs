@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::command::effects::{Effects, request, word};
-use crate::types::Db;
+use crate::types::{Db, SlotSet};
 
 /// The stream of one Redis replica. All shards append to it.
 pub struct Feed {
@@ -88,7 +88,8 @@ impl Feed {
 #[derive(Default)]
 pub(super) struct Feeds {
     any: AtomicBool,
-    list: Mutex<Vec<Weak<Feed>>>,
+    /// Each with the slots that the shard owned when it began.
+    list: Mutex<Vec<(Weak<Feed>, SlotSet)>>,
 }
 
 impl Feeds {
@@ -97,10 +98,10 @@ impl Feeds {
         self.any.load(Relaxed)
     }
 
-    pub(super) fn add(&self, feed: &Arc<Feed>) {
+    pub(super) fn add(&self, feed: &Arc<Feed>, owned: &SlotSet) {
         let mut list = self.list.lock();
-        list.retain(|feed| feed.strong_count() > 0);
-        list.push(Arc::downgrade(feed));
+        list.retain(|(feed, _)| feed.strong_count() > 0);
+        list.push((Arc::downgrade(feed), owned.clone()));
         self.any.store(true, Relaxed);
     }
 
@@ -131,9 +132,19 @@ impl Feeds {
         self.change(|state| state.end = Some(why));
     }
 
+    /// Ends the feeds that began with other slots. Nothing orders the writes of a slot's old and new owner, and the new one
+    /// may have no replica here.
+    #[cold]
+    pub(super) fn end_unless_of(&self, owned: &SlotSet) {
+        let list = self.list.lock();
+        for feed in list.iter().filter(|(_, slots)| slots != owned).filter_map(|(feed, _)| feed.upgrade()) {
+            feed.change(|state| state.end = Some("slots have changed their shard"));
+        }
+    }
+
     fn change(&self, change: impl Fn(&mut State)) {
         let mut list = self.list.lock();
-        list.retain(|feed| feed.upgrade().map(|feed| feed.change(&change)).is_some());
+        list.retain(|(feed, _)| feed.upgrade().map(|feed| feed.change(&change)).is_some());
         self.any.store(!list.is_empty(), Relaxed);
     }
 }

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use super::command_batch::Op;
 use super::log_entry::{Encoder, Guard, Records};
 use super::{CommandBatch, Shard};
-use crate::command::{CommandError, CommandSpec, KeySpec, Shards, keys_of};
+use crate::command::{CommandError, CommandSpec, KeySpec, keys_of};
 use crate::limits::TAKE_WAIT_MAX;
 use crate::storage::store::Store;
 use crate::types::slot::slot_of;
@@ -40,6 +40,8 @@ pub struct Needs {
     /// In the order of the keys; one may come again.
     slots: SmallVec<[Slot; 32]>,
     is_all: bool,
+    /// The slots that commands about all keys name. There are no others then.
+    scope: Option<SlotSet>,
 }
 
 impl Needs {
@@ -51,7 +53,7 @@ impl Needs {
             // What is wrong with the arguments any shard can say.
             _ => keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at]))),
         }
-        self.is_all |= is_inner && matches!(spec.shards, Shards::All(_) | Shards::InTurn | Shards::AnyOne);
+        self.is_all |= is_inner && spec.is_about_all_keys();
     }
 
     #[inline]
@@ -63,23 +65,36 @@ impl Needs {
 
     /// The slots, each once.
     pub fn to_set(&self) -> SlotSet {
-        if self.is_all { SlotSet::all() } else { self.slots.iter().copied().collect() }
+        match &self.scope {
+            Some(scope) => scope.clone(),
+            None if self.is_all => SlotSet::all(),
+            None => self.slots.iter().copied().collect(),
+        }
     }
 
     /// Whether a store's shard owns them all.
     pub(super) fn are_owned(&self, store: &Store) -> bool {
+        if let Some(scope) = &self.scope {
+            return scope.is_subset(store.owned());
+        }
         store.owns_all() || (!self.is_all && self.slots.iter().all(|&slot| store.owns(slot)))
     }
 
     /// Appends the guard of so many writes.
     pub(super) fn encode(&self, writes: usize, out: &mut Vec<u8>) {
-        Encoder(out).guard(writes, (!self.is_all).then_some(&self.slots[..]));
+        match &self.scope {
+            Some(scope) => Encoder(out).scope(writes, scope),
+            None => Encoder(out).guard(writes, (!self.is_all).then_some(&self.slots[..])),
+        }
     }
 }
 
 impl CommandBatch {
     /// The slots that a shard must own to execute the batch.
     pub fn needs(&self) -> Needs {
+        if self.scope.is_some() {
+            return Needs { scope: self.scope.clone(), ..Needs::default() };
+        }
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
         let (mut needs, mut args, mut inner) = (Needs::default(), Vec::new(), 0u32);
         for op in &self.ops {

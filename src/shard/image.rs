@@ -12,7 +12,8 @@ use super::feed::Feed;
 use crate::storage::hash::{HashEngine, HashSnapshot, SlotCursor};
 use crate::storage::rows::RowEngine;
 use crate::storage::{Address, EncodingSettings, Engine, Object, ScanCursor, StorageResult};
-use crate::types::{Db, UnixMs};
+use crate::types::slot::slot_of;
+use crate::types::{Db, SlotSet, UnixMs};
 
 /// Keys of a row engine that are looked up before their values are read.
 const STEP_KEYS: usize = 256;
@@ -28,6 +29,8 @@ pub struct ShardImage {
     encoding: EncodingSettings,
     databases: u16,
     now: UnixMs,
+    /// Keys of other slots are left out.
+    slots: SlotSet,
 }
 
 impl Shard {
@@ -39,7 +42,7 @@ impl Shard {
         let databases = self.shared().databases;
         let mut store = self.store.write();
         if let Some(feed) = feed {
-            self.feeds.add(feed);
+            self.feeds.add(feed, store.owned());
         }
         if self.stopped.load(Ordering::Relaxed) {
             // There may be half an entry.
@@ -50,6 +53,7 @@ impl Shard {
             rows: store.pin_rows()?,
             encoding: store.encoding().clone(),
             hash: store.hash_engine_mut().begin_visible_snapshot(),
+            slots: store.owned().clone(),
             databases,
             now: UnixMs(self.applied_now.load(Ordering::Relaxed)),
         })
@@ -62,12 +66,21 @@ impl ShardImage {
         &self.encoding
     }
 
+    /// Leaves out the slots that other images have `covered`, and adds its own to those.
+    pub fn cover(&mut self, covered: &mut SlotSet) {
+        self.slots.remove_all(covered);
+        covered.insert_all(&self.slots);
+    }
+
     /// Visits every value, each once. Slow; not to be called on a thread that serves.
     ///
     /// # Errors
     /// Those of `visit`, and when an engine's files cannot be read.
     pub fn for_each(self, visit: &mut VisitValue<'_>) -> io::Result<()> {
-        let Self { shard, hash, rows, encoding, databases, now } = self;
+        let Self { shard, hash, rows, encoding, databases, now, slots } = self;
+        let visit: &mut VisitValue<'_> = &mut |db, key, expires_at, object| {
+            if slots.contains(slot_of(key)) { visit(db, key, expires_at, object) } else { Ok(()) }
+        };
         let mut engine = HashEngine::new(encoding.clone());
         let mut loaded = |chunk: Vec<u8>| -> io::Result<()> {
             engine.load_chunk(&chunk).map_err(io::Error::other)?;

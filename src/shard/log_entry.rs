@@ -14,6 +14,8 @@
 //!         | 10 | db u16 | only_volatile u8 | key                           evict a key from memory; since level 3
 //!         | 11 | step | data                                               a step of a migration, see `slots`; since level 4
 //!         | 12 | writes varint | all u8 | slots                            a guard of the next commands; since level 4
+//!         | 13 | writes varint | scope                                     the same, and they concern these slots only
+//! scope   = length varint | a `SlotSet` as `codec::encode` has it
 //! slots   = length varint | length / 2 × slot u16
 //! key, object, name, value, list, step, data = length varint | bytes
 //! ```
@@ -34,7 +36,7 @@
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::level::Level;
 use crate::storage::{StorageError, StorageResult};
-use crate::types::{Db, SLOT_COUNT, Slot, UnixMs};
+use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
 /// The setting that says how many databases there are.
 pub const DATABASES: &[u8] = b"databases";
@@ -184,10 +186,24 @@ pub struct Guard<'a> {
     pub writes: u64,
     /// `None` for all.
     slots: Option<&'a [u8]>,
+    /// They are an encoded scope.
+    is_scope: bool,
 }
 
 impl Guard<'_> {
-    /// The slots that the shard must own; `None` for all.
+    /// The slots that the commands behind it concern, if they are about all keys and name some. The shard must own them.
+    ///
+    /// # Errors
+    /// When the bytes are not what [`Encoder`] writes.
+    #[inline]
+    pub fn scope(&self) -> StorageResult<Option<SlotSet>> {
+        let Some(bytes) = self.slots.filter(|_| self.is_scope) else { return Ok(None) };
+        crate::codec::decode(bytes)
+            .map(Some)
+            .map_err(|error| StorageError::Corrupt { what: ENTRY, detail: error.to_string() })
+    }
+
+    /// The slots that the shard must own if there is no scope; `None` for all.
     #[inline]
     pub fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
         Some(self.slots?.as_chunks().0.iter().map(|&bytes| Slot(u16::from_le_bytes(bytes) % SLOT_COUNT)))
@@ -202,6 +218,7 @@ const REACHED: u8 = 9;
 const EVICT: u8 = 10;
 const STEP: u8 = 11;
 const GUARD: u8 = 12;
+const SCOPE: u8 = 13;
 
 /// The fence of an entry, if it has one.
 pub fn fence_of(entry: &[u8]) -> Option<u64> {
@@ -311,8 +328,9 @@ impl<'a> Records<'a> {
             REACHED => Record::Reached { position: reader.u64()? },
             GUARD => {
                 let (writes, is_all) = (reader.varint()?, reader.u8()? != 0);
-                Record::Guard(Guard { writes, slots: Some(reader.sized()?).filter(|_| !is_all) })
+                Record::Guard(Guard { writes, slots: Some(reader.sized()?).filter(|_| !is_all), is_scope: false })
             }
+            SCOPE => Record::Guard(Guard { writes: reader.varint()?, slots: Some(reader.sized()?), is_scope: true }),
             other => return Err(too_new(format!("a record with tag {other}"))),
         }))
     }
@@ -345,6 +363,13 @@ impl Encoder<'_> {
         let slots = slots.unwrap_or_default();
         push_varint(self.0, 2 * slots.len() as u64);
         self.0.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
+    }
+
+    /// The guard of so many commands about all keys, which concern these slots only.
+    pub fn scope(&mut self, writes: usize, scope: &SlotSet) {
+        self.0.push(SCOPE);
+        push_varint(self.0, writes as u64);
+        push_sized(self.0, &crate::codec::encode(scope).expect("slots can be encoded"));
     }
 
     /// A sweep of expired keys.
@@ -516,6 +541,17 @@ mod tests {
         [&mut entry, &mut expected].into_iter().for_each(|entry| Encoder(entry).remove(Db(0), b"k"));
         remove_guards(&mut entry);
         assert_eq!(entry, expected);
+    }
+
+    #[test]
+    fn a_scope_has_the_bytes_of_level_4() {
+        let (mut bytes, scope) = (Vec::new(), [1, 2, 3, 9].map(Slot).into_iter().collect::<SlotSet>());
+        Encoder(&mut bytes).scope(1, &scope);
+        assert_eq!(bytes, b"\x0d\x01\x06\x01\x02\x01\x03\x09\x09");
+        let Some(Record::Guard(guard)) = Records::over(&bytes).next(&mut Vec::new()).unwrap() else {
+            panic!("a guard")
+        };
+        assert_eq!((guard.writes, guard.scope().unwrap()), (1, Some(scope)));
     }
 
     #[test]

@@ -48,6 +48,7 @@ impl Shard {
             misses: Cell::default(),
             touch: true,
             found_nothing: Cell::default(),
+            scope: None,
         }
     }
 

@@ -353,13 +353,14 @@ impl Shard {
                 if records.next(&mut args).is_err() {
                     return Executed::Refused("ERR a forwarded command was damaged");
                 }
-                if !owns_keys(&store, spec, &args, inner > 0) {
+                let scope = batch.scope.as_ref();
+                if !scope.map_or_else(|| owns_keys(&store, spec, &args, inner > 0), |it| it.is_subset(store.owned())) {
                     // Reads can be repeated, so the replies so far are dropped.
                     drop(store);
                     return self.not_executed(batch);
                 }
                 let mut context = self.read_context(&store, &shared, db, now);
-                (context.touch, context.now) = (options.touch, self.not_before_applied(now));
+                (context.touch, context.now, context.scope) = (options.touch, self.not_before_applied(now), scope);
                 let read = Read { spec, args: &args, begun, is_counted: options.count };
                 let reply = &mut replies.reply(options.protocol);
                 let (executed, ended) = self.serve_read(&read, &context, reply, &mut tally, mailbox);

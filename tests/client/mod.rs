@@ -81,6 +81,7 @@ impl Client {
                     misses: Cell::new(0),
                     touch: true,
                     found_nothing: Cell::new(false),
+                    scope: None,
                 };
                 handler(&context, args, &mut reply)
             }

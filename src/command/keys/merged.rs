@@ -8,6 +8,8 @@
 //! a slot with very many keys a step therefore answers more than it was asked for, or the walk would take the square of
 //! their number.
 
+use std::ops::Range;
+
 use crate::command::context::ReadContext;
 use crate::storage::placement::{Position, position, slot_at};
 use crate::storage::{Engine, EngineKind, Kind, StorageResult};
@@ -22,18 +24,18 @@ struct Met {
     kind: Kind,
 }
 
-/// Visits at least `count` keys from a position on, where there are as many; answers the position to go on at, if
+/// Visits at least `count` keys of a span of positions, where there are as many; answers the position to go on at, if
 /// there is more.
 pub(super) fn step(
     ctx: &ReadContext<'_>,
-    from: Position,
+    span: Range<Position>,
     count: usize,
     visit: &mut dyn FnMut(&[u8], Kind),
 ) -> StorageResult<Option<Position>> {
     let (mut met, mut until, mut wanted) = (Vec::new(), None, count.max(1));
     // The hash engine is the first: what it had to gather says how much the others are asked for.
     for (kind, engine) in ctx.store.engines_of(ctx.db) {
-        let end = gather(ctx, kind, engine, from, wanted, &mut met)?;
+        let end = gather(ctx, kind, engine, &span, wanted, &mut met)?;
         wanted = wanted.max(met.len() / GATHERED_SHARE);
         until = [until, end].into_iter().flatten().min();
     }
@@ -56,7 +58,7 @@ fn gather(
     ctx: &ReadContext<'_>,
     kind: EngineKind,
     engine: &dyn Engine,
-    from: Position,
+    &Range { start: from, end }: &Range<Position>,
     count: usize,
     met: &mut Vec<Met>,
 ) -> StorageResult<Option<Position>> {
@@ -67,6 +69,9 @@ fn gather(
     };
     engine.scan(ctx.db, begin, usize::MAX, ctx.now, &mut |key, value_kind| {
         let position = position(key);
+        if position >= end {
+            return false;
+        }
         // Within this the engine's order is not that of positions.
         let unit = if kind == EngineKind::Hash { position >> 32 << 32 } else { position };
         if met.len() - before >= count && last != Some(unit) {

@@ -8,6 +8,7 @@ mod expire;
 mod merged;
 mod object;
 pub mod shard_walk;
+pub mod slot_walk;
 mod transfer;
 mod walk;
 

@@ -1,4 +1,5 @@
-//! Cursors of a SCAN over shards that have different slots of a database.
+//! Cursors of a SCAN over shards that have different slots of a database, for ever. Where slots can migrate, `slot_walk`
+//! takes its place.
 //!
 //! The shards are walked one after the other, in the order of their first slots. Every engine's cursor holds a
 //! slot, so a cursor says by its slot which shard is being walked, and stays as short as it is with one

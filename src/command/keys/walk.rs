@@ -3,8 +3,10 @@
 //! A cursor of SCAN has 46 bits of its own, and says in two more what they are: a cursor of one of the engines, by its
 //! number in [`EngineKind::ALL`], or a position (`merged`), by which all engines are walked where a database has keys in
 //! several. A cursor of 0 begins and ends. One of an engine that does not have all keys of the database any more begins anew.
+//! A step that names its slots always walks by positions, as `slot_walk` says.
 
 use super::merged;
+use super::slot_walk::{END, span_of};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandResult;
 use crate::command::scan::{Options, parse_cursor};
@@ -29,7 +31,7 @@ pub(super) fn keys(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     let mut found = Found::new(reply);
     for (_, engine) in ctx.store.engines_of(ctx.db) {
         engine.for_each_key(ctx.db, &prefix, ctx.now, &mut |key, _kind| {
-            if wanted.matches(key) {
+            if wanted.matches(key) && ctx.is_in_scope(key) {
                 found.push(key);
             }
             true
@@ -68,7 +70,7 @@ pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     let mut found = Found::new(reply);
     let mut engines = ctx.store.engines_of(ctx.db);
     let next = match (engines.next(), engines.next()) {
-        (Some((kind, engine)), None) if walk != POSITIONS => {
+        (Some((kind, engine)), None) if walk != POSITIONS && ctx.scope.is_none() => {
             let inner = if walk == index(kind) as u64 { inner } else { 0 };
             match step(ctx, engine, ScanCursor(inner), &options, &mut found)? {
                 ScanCursor::START => ScanCursor::START,
@@ -78,8 +80,9 @@ pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
         _ if walk != POSITIONS && all_by_prefix(ctx, &options, &mut found)? => ScanCursor::START,
         _ => {
             let from = if walk == POSITIONS { inner } else { 0 };
-            let next = merged::step(ctx, from, options.count, &mut |key, kind| {
-                if options.passes(key, kind) {
+            let span = ctx.scope.map_or(0..END, span_of);
+            let next = merged::step(ctx, from.max(span.start)..span.end, options.count, &mut |key, kind| {
+                if options.passes(key, kind) && ctx.is_in_scope(key) {
                     found.push(key);
                 }
             })?;
@@ -160,7 +163,7 @@ fn by_prefix(
         }
         visited += 1;
         complete = visited <= limit;
-        if complete && options.passes(key, kind) {
+        if complete && options.passes(key, kind) && ctx.is_in_scope(key) {
             found.push(key);
         }
         complete

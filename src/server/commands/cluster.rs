@@ -12,6 +12,7 @@ use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::cluster_orders;
 use super::slot_stats::{slot_at, slot_stats};
 use crate::clock;
+use crate::cluster::errors::STILL_MIGRATING;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::records::NodeRecord;
 use crate::cluster::state::ClusterState;
@@ -161,8 +162,12 @@ fn keys_in_slot(
     const STEP_KEYS: usize = 1000;
     let router = server.router();
     let target = (!router.is_empty()).then(|| router.target(router.position_of(slot)));
-    let Some(shard) = target.and_then(|target| target.local()) else { return Ok(0) };
-    let store = shard.replica();
+    // The table may be behind the replicas, or ahead of them.
+    let owner = router.shards().filter(|shard| shard.owns(slot)).map(|shard| (shard, shard.replica())).next();
+    let Some((shard, store)) = owner.filter(|(_, store)| store.owns(slot)) else {
+        let is_expected = target.is_some_and(|target| target.local().is_some() && !target.heard().is_in_transit());
+        return if is_expected { Err(CommandError::Static(STILL_MIGRATING)) } else { Ok(0) };
+    };
     let now = shard.read_time(clock::now());
     let mut count = 0;
     for (kind, engine) in store.engines_of(db) {

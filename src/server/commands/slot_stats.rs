@@ -18,7 +18,7 @@ use crate::shard::Shard;
 use crate::storage::{ScanCursor, StorageResult};
 use crate::types::number::parse_i64;
 use crate::types::slot::slot_of;
-use crate::types::{Db, SLOT_COUNT, Slot};
+use crate::types::{Db, SLOT_COUNT, Slot, SlotSet};
 
 /// All but the first need `cluster-slot-stats-enabled`.
 const METRICS: &[&str] = &["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
@@ -140,23 +140,27 @@ fn rows(server: &Server, db: Db, choice: &Choice) -> StorageResult<Vec<Row>> {
         choose(&mut rows);
     }
     let position = |row: &Row| router.position_of(Slot(row.0));
+    let mut gone = SlotSet::new();
     for run in rows.chunk_by_mut(|one, next| one.0 + 1 == next.0 && position(one) == position(next)) {
         if let Some(shard) = router.target(position(&run[0])).local() {
-            count_keys(shard, db, run)?;
+            count_keys(shard, db, run, &mut gone)?;
         }
     }
+    rows.retain(|row| !gone.contains(Slot(row.0)));
     choose(&mut rows);
     Ok(rows)
 }
 
-/// Counts the keys of neighbouring slots.
-fn count_keys(shard: &Shard, db: Db, run: &mut [Row]) -> StorageResult<()> {
+/// Counts the keys of neighbouring slots. Those that the shard does not own meanwhile are added to `gone`.
+fn count_keys(shard: &Shard, db: Db, run: &mut [Row], gone: &mut SlotSet) -> StorageResult<()> {
     let (first, last) = (run[0].0, run[run.len() - 1].0);
+    let slots = SlotSet::range(Slot(first), Slot(last));
     let kinds: Vec<_> = shard.replica().engines_of(db).map(|(kind, _)| kind).collect();
     for kind in kinds {
         let mut cursor = kind.cursor_at(Slot(first));
         loop {
             let store = shard.replica();
+            gone.insert_all(&slots.difference(store.owned()));
             let Some((_, engine)) = store.engines_of(db).find(|&(other, _)| other == kind) else { break };
             let mut is_past = false;
             cursor = engine.scan(db, cursor, STEP_KEYS, shard.read_time(clock::now()), &mut |key, _| {

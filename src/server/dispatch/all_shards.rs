@@ -12,9 +12,9 @@ use crate::command::Shared;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::server::Server;
-use crate::shard::{SentTo, Shard};
+use crate::shard::{Moved, SentTo, Shard};
 use crate::storage::EngineKind;
-use crate::types::{Db, NodeId, ShardId};
+use crate::types::{Db, NodeId, ShardId, SlotSet};
 
 /// How often a snapshot under way is looked after by who waits to take the next.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
@@ -270,12 +270,27 @@ impl Server {
     /// # Errors
     /// When an engine or a shard cannot be read.
     pub async fn digest(&self) -> Result<[u8; 20], CannotRead> {
-        let mut all = [0; 20];
-        for target in self.router().targets() {
-            let question = ask::Question::Digest { shard: target.id().0, of_leader: true };
-            let ask::Reply::Digest(_, digest) = self.ask_leader(target, &question).await? else {
-                return Err(CannotRead);
+        let mut answers = Vec::new();
+        if self.may_migrate_slots() && !self.router().is_empty() {
+            let part = |target: Target, slots| async move {
+                let question = ask::Question::DigestOfSlots { shard: target.id().0, slots };
+                match self.ask_leader(&target, &question).await {
+                    Ok(ask::Reply::Moved(_)) => Err(Moved { shard: target.id(), slots: Vec::new() }),
+                    answer => Ok(answer),
+                }
             };
+            for (_, answer) in self.each_slot_once(SlotSet::all(), part).await {
+                answers.push(answer.ok_or(CannotRead)??);
+            }
+        } else {
+            for target in self.router().targets() {
+                let question = ask::Question::Digest { shard: target.id().0, of_leader: true };
+                answers.push(self.ask_leader(target, &question).await?);
+            }
+        }
+        let mut all = [0; 20];
+        for answer in answers {
+            let ask::Reply::Digest(_, digest) = answer else { return Err(CannotRead) };
             all.iter_mut().zip(digest).for_each(|(byte, other)| *byte ^= other);
         }
         Ok(all)

@@ -308,6 +308,9 @@ impl<'s> Dispatcher<'s> {
         if self.server.counters.budget.refuses(spec, session.db, args) {
             return self.reject_write(session, batches, spec, &CommandError::Static(OUT_OF_MEMORY), out);
         }
+        if self.needs_scopes(spec) {
+            return self.execute_in_scopes(session, batches, spec, args, out);
+        }
         let mut slot = None;
         // Clients that are redirected ask every node about all keys, also where one shard has them.
         let route = if redirects && !writes && spec.keys.is_empty() && self.router.len() == 1 {
@@ -642,6 +645,7 @@ impl<'s> Dispatcher<'s> {
             misses: Cell::default(),
             touch: session.touch(),
             found_nothing: Cell::default(),
+            scope: None,
         };
         let read = Read { spec, args, begun, is_counted: true };
         let reply = &mut out.reply(session.protocol);

@@ -2,7 +2,9 @@
 //!
 //! The [`dispatcher`] executes reads at once, hands commands about the session or the process to [`commands`](super::commands), and
 //! gathers writes in [`pending`]. Reads of several shards are in [`gather`], MULTI and EXEC in [`transact`], BLPOP and its like in [`blocking`].
+//! Where slots can migrate, commands about all keys are in [`all_keys`].
 
+pub mod all_keys;
 pub mod all_shards;
 mod authorize;
 pub mod blocking;
@@ -11,6 +13,8 @@ pub mod gather;
 mod owner;
 pub mod pending;
 mod redirect;
+mod scoped;
 mod scripts;
+mod slot_scan;
 pub mod transact;
 pub mod transaction;

@@ -13,14 +13,15 @@ use super::source::{Chunk, Fault};
 use super::status::Phase;
 use crate::cluster::errors::{NO_LEADER, OUT_OF_MEMORY};
 use crate::cluster::router::{Args, NO_SHARDS, Route, Router, Target};
-use crate::command::{CommandSpec, Flags, Handler, find};
+use crate::command::{Combine, CommandSpec, Flags, Handler, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
+use crate::server::dispatch::all_keys::{AllKeys, is_indivisible};
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
-use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
-use crate::types::{Db, ReadPolicy};
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
+use crate::types::{Db, ReadPolicy, SlotSet};
 
 /// How often a batch is sent to a shard that has no leader, and the pause between.
 const ATTEMPTS_MAX: usize = 20;
@@ -36,6 +37,9 @@ const OPTIONS: ExecuteOptions =
 type Write<'c> = (&'static CommandSpec, Db, Args<'c>);
 /// The writes for one shard.
 type Part<'c> = Vec<Write<'c>>;
+
+/// A shard, and the scope of a write about all keys.
+type Destination<'t> = (&'t Target, Option<SlotSet>);
 
 /// The receiving end of an import.
 pub(super) struct Sink<'s> {
@@ -70,12 +74,21 @@ impl<'s> Sink<'s> {
     /// Fails if a database has a key.
     pub(super) async fn check_empty(&self) -> Result<(), String> {
         let (router, dbsize) = (self.server.router(), find(b"DBSIZE").expect("it is in the table"));
+        let check = |replies: &[u8]| match ReplyReader::new(replies).find(|it| *it != b":0\r\n") {
+            Some(reply) => Err(ReplyReader::new(reply).error().map_or(HAS_KEYS.into(), lossy).into_owned()),
+            None => Ok(()),
+        };
+        if self.server.may_migrate_slots() && !router.is_empty() {
+            for db in self.server.databases() {
+                let command = AllKeys::new(self.server, Mailbox::new(), db, OPTIONS);
+                check(&command.combined((dbsize, Combine::Sum), &[b"DBSIZE"], SlotSet::all()).await.bytes)?;
+            }
+            return Ok(());
+        }
         for target in router.targets() {
             let mut batch = CommandBatch::default();
             self.server.databases().for_each(|db| batch.push_read(dbsize, db, &[b"DBSIZE"]));
-            if let Some(reply) = ReplyReader::new(&self.execute(target, batch).await).find(|it| *it != b":0\r\n") {
-                return Err(ReplyReader::new(reply).error().map_or(HAS_KEYS.into(), lossy).into_owned());
-            }
+            check(&self.execute(target, batch).await)?;
         }
         if router.is_empty() { Err(NO_SHARDS.to_owned()) } else { Ok(()) }
     }
@@ -112,6 +125,10 @@ impl<'s> Sink<'s> {
             if goes_alone {
                 self.submit(&router, &mut parts, is_copy).await?;
             }
+            if spec.is_about_all_keys() && server.may_migrate_slots() {
+                self.submit_to_all_slots((spec, *db, args), is_copy).await?;
+                continue;
+            }
             place(&router, &mut parts, (spec, *db, args))?;
             if goes_alone {
                 self.submit(&router, &mut parts, is_copy).await?;
@@ -144,7 +161,8 @@ impl<'s> Sink<'s> {
         let (mut router, mut parts) = (Arc::clone(router), parts.iter_mut().map(std::mem::take).collect::<Vec<_>>());
         for _ in 0..ATTEMPTS_MAX {
             let open: Vec<_> = router.targets().iter().zip(parts).filter(|(_, part)| !part.is_empty()).collect();
-            let done = join_all(open.iter().map(|(target, part)| self.execute_part(target, part, is_copy))).await;
+            let done =
+                join_all(open.iter().map(|(target, part)| self.execute_part((target, None), part, is_copy))).await;
             let done = done.into_iter().collect::<Result<Vec<bool>, Fault>>()?;
             if done.iter().all(|&is_done| is_done) {
                 return Ok(());
@@ -168,12 +186,28 @@ impl<'s> Sink<'s> {
         Err(Fault::CopyAgain(NO_LEADER.to_owned()))
     }
 
+    /// Executes a write about all keys, once for each slot.
+    async fn submit_to_all_slots(&self, write: Write<'_>, is_copy: bool) -> Result<(), Fault> {
+        let part = &vec![write];
+        let execute = |target: Target, scope: SlotSet| async move {
+            if is_indivisible(part[0].0) && !scope.is_all() {
+                return Ok(Err(Fault::CopyAgain("the source has swapped databases".to_owned())));
+            }
+            match self.execute_part((&target, Some(scope)), part, is_copy).await {
+                Ok(false) => Err(Moved { shard: target.id(), slots: Vec::new() }),
+                done => Ok(done.map(drop)),
+            }
+        };
+        let mut done = self.server.each_slot_once(SlotSet::all(), execute).await.into_iter();
+        done.try_for_each(|(_, done)| done.unwrap_or_else(|| Err(Fault::CopyAgain(NO_LEADER.to_owned()))))
+    }
+
     /// Answers `false` if the part is to be sent again.
-    async fn execute_part(&self, target: &Target, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
+    async fn execute_part(&self, to: Destination<'_>, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
         if self.server.import_status().is_none_or(|status| status.phase == Phase::Elsewhere) {
             return Err(Fault::Stop("an operator has ended it on another node".to_owned()));
         }
-        let Some(replies) = self.attempt(target, part).await? else { return Ok(false) };
+        let Some(replies) = self.attempt(to, part).await? else { return Ok(false) };
         let failed = ReplyReader::new(&replies)
             .zip(part)
             .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
@@ -184,7 +218,7 @@ impl<'s> Sink<'s> {
     }
 
     /// The replies to a part, or one error for all; `None` if it was not executed. It will not be executed later.
-    async fn attempt(&self, target: &Target, part: &Part<'_>) -> Result<Option<Vec<u8>>, Fault> {
+    async fn attempt(&self, (target, scope): Destination<'_>, part: &Part<'_>) -> Result<Option<Vec<u8>>, Fault> {
         let mut batch = CommandBatch::default();
         let fill =
             |batch: &mut CommandBatch| part.iter().for_each(|(spec, db, args)| batch.push_write(spec, *db, args));
@@ -195,6 +229,7 @@ impl<'s> Sink<'s> {
         let Some(token) = FencingToken::acquire(self.server, target).await else { return Ok(None) };
         batch.push_transaction(part.len());
         batch.require(token.watch);
+        batch.scope = scope;
         fill(&mut batch);
         let replies = self.execute(target, batch).await;
         let mut reader = ReplyReader::new(&replies);

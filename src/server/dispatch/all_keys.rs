@@ -1,0 +1,222 @@
+//! Commands about all keys, where slots can migrate.
+//!
+//! Each part names its slots, its *scope*. A shard executes a part only if it owns the whole scope, and then only for the
+//! scope. The slots of a part that was not executed are divided anew. So every slot counts exactly once, each at a moment of
+//! its own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use crate::cluster::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING};
+use crate::cluster::forward;
+use crate::cluster::merge::{Merge, Part, error_of_write, merge};
+use crate::cluster::reroute::Hints;
+use crate::cluster::router::{Args, Target};
+use crate::command::{Combine, CommandSpec, find};
+use crate::level::Level;
+use crate::limits::FORWARD_TIMEOUT;
+use crate::resp::{Reply, ReplyReader};
+use crate::server::Server;
+use crate::server::replies::LateReply;
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
+use crate::types::rng::Rng;
+use crate::types::{Db, SlotSet};
+
+/// The answer to SWAPDB. A slot that migrates between its parts would be swapped twice, or not at all.
+const NO_SWAPDB: &str = "ERR SWAPDB is not allowed in a cluster of several shards";
+
+/// Is true if one shard must execute the command for all slots at once.
+pub(in crate::server) fn is_indivisible(spec: &CommandSpec) -> bool {
+    spec.name == "SWAPDB"
+}
+
+impl Server {
+    /// Whether slots may change their shard.
+    pub(in crate::server) fn may_migrate_slots(&self) -> bool {
+        self.cluster.is_some() && Level::SLOTS.is_in_force()
+    }
+
+    /// Runs `part` for the owners of some slots, side by side, and answers each scope with its result.
+    ///
+    /// `part` gets a shard and its scope. It answers `Moved` if the shard has done nothing. In the answer `None` stands for the
+    /// slots that have found no owner in time.
+    pub(in crate::server) async fn each_slot_once<T, F: Future<Output = Result<T, Moved>>>(
+        &self,
+        mut left: SlotSet,
+        part: impl Fn(Target, SlotSet) -> F,
+    ) -> Vec<(SlotSet, Option<T>)> {
+        let (mut done, mut deadline, mut hints) = (Vec::new(), None, Hints::default());
+        loop {
+            let scopes = self.divide(&left, &hints).into_iter();
+            let (parts, scopes): (Vec<F>, Vec<SlotSet>) =
+                scopes.map(|(target, scope)| (part(target, scope.clone()), scope)).unzip();
+            for (scope, result) in scopes.into_iter().zip(join_all(parts).await) {
+                match result {
+                    Ok(result) => {
+                        left.remove_all(&scope);
+                        done.push((scope, Some(result)));
+                    }
+                    Err(moved) => hints.learn(&moved),
+                }
+            }
+            if left.is_empty() {
+                return done;
+            }
+            // The parts that were executed may have taken any time.
+            if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + FORWARD_TIMEOUT) {
+                done.push((left, None));
+                return done;
+            }
+            hints.next_round().await;
+        }
+    }
+
+    /// Divides slots by the shards that are to be asked for them next. Those without a known shard are left out.
+    fn divide(&self, slots: &SlotSet, hints: &Hints) -> Vec<(Target, SlotSet)> {
+        let Some(node) = self.cluster.as_ref() else { return Vec::new() };
+        let (state, mut scopes) = (node.state().unwrap_or_default(), BTreeMap::<_, SlotSet>::new());
+        let mut owners = slots.iter().map(|slot| (hints.shard_of(&state, slot), slot)).peekable();
+        while let Some(&(shard, _)) = owners.peek() {
+            let range = std::iter::from_fn(|| owners.next_if(|&(other, _)| other == shard));
+            scopes.entry(shard).or_default().extend(range.map(|(_, slot)| slot));
+        }
+        scopes.into_iter().filter_map(|(shard, scope)| Some((node.newest_target(shard?)?, scope))).collect()
+    }
+}
+
+/// A command about all keys that is under way.
+pub(in crate::server) struct AllKeys {
+    pub(super) server: Arc<Server>,
+    mailbox: Arc<Mailbox>,
+    db: Db,
+    pub(super) options: ExecuteOptions,
+    /// The bytes that the replies of further parts may have.
+    bytes_left: AtomicUsize,
+    /// Held by a part that needs more than its share of them.
+    large_part: tokio::sync::Mutex<()>,
+}
+
+impl AllKeys {
+    /// A command of the client that has this mailbox.
+    pub(in crate::server) fn new(server: &Arc<Server>, mailbox: Arc<Mailbox>, db: Db, options: ExecuteOptions) -> Self {
+        let bytes_left = match server.limits.replies_max_bytes.load(Ordering::Relaxed) {
+            0 => usize::MAX,
+            bytes => bytes,
+        };
+        // Parts of a read are not counted: the whole is.
+        let options = ExecuteOptions { count: false, ..options };
+        let (server, large_part) = (Arc::clone(server), tokio::sync::Mutex::default());
+        Self { server, mailbox, db, options, bytes_left: bytes_left.into(), large_part }
+    }
+
+    /// Executes a command for some slots, and puts the replies together.
+    pub(in crate::server) async fn combined(
+        &self,
+        (spec, combine): (&'static CommandSpec, Combine),
+        args: &[&[u8]],
+        slots: SlotSet,
+    ) -> LateReply {
+        let replies = self.parts(spec, args, slots).await;
+        let parts: Vec<Part<'_>> = replies.iter().map(|(_, reply)| (0, reply.as_slice())).collect();
+        if let Some(error) = spec.is_write().then(|| error_of_write(&parts)).flatten() {
+            return LateReply::error(&error, self.options.protocol);
+        }
+        let mut bytes = Vec::new();
+        let is_error = merge(Merge::of(combine, args), &[], &parts, self.options.protocol, &mut bytes);
+        LateReply { bytes, is_error }
+    }
+
+    /// `RANDOMKEY`: a part is chosen by its share of the keys, then one of its keys.
+    pub(super) async fn random_key(&self, spec: &'static CommandSpec, args: &[&[u8]], slots: SlotSet) -> LateReply {
+        let dbsize = find(b"DBSIZE").expect("it is in the table");
+        let (mut counted, mut failure) = (Vec::new(), None);
+        for (scope, reply) in self.parts(dbsize, &[b"DBSIZE"], slots).await {
+            if ReplyReader::new(&reply).error().is_some() {
+                failure = Some(reply);
+            } else if let count @ 1.. = ReplyReader::new(&reply).integer().unsigned_abs() {
+                counted.push((scope, count));
+            }
+        }
+        let total: u64 = counted.iter().map(|(_, count)| count).sum();
+        let mut chosen = Rng::new(self.server.counters.next_read_seed()).below(total.max(1));
+        let first = counted.iter().position(|&(_, count)| {
+            let is_here = chosen < count;
+            chosen = chosen.saturating_sub(count);
+            is_here
+        });
+        // If all keys of the chosen part have expired, another may have some left.
+        counted.rotate_left(first.unwrap_or(0));
+        for (scope, _) in counted {
+            for (_, reply) in self.parts(spec, args, scope).await {
+                if ReplyReader::new(&reply).error().is_some() {
+                    failure = Some(reply);
+                } else if !ReplyReader::new(&reply).is_nil() {
+                    return reply.into();
+                }
+            }
+        }
+        // A shard that could not be read may have keys.
+        let is_error = failure.is_some();
+        let mut bytes = failure.unwrap_or_default();
+        if !is_error {
+            Reply::new(&mut bytes, self.options.protocol).null();
+        }
+        LateReply { bytes, is_error }
+    }
+
+    /// The scopes and replies of the parts of a command. The scopes have each of the slots once.
+    pub(super) async fn parts(
+        &self,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+        slots: SlotSet,
+    ) -> Vec<(SlotSet, Vec<u8>)> {
+        let part = |target, scope| self.part(target, scope, spec, Args::from_slice(args));
+        let parts = self.server.each_slot_once(slots, part).await.into_iter();
+        parts.map(|(scope, reply)| (scope, reply.unwrap_or_else(|| self.error(STILL_MIGRATING)))).collect()
+    }
+
+    /// The reply of one shard, unless it lacks a slot of the scope.
+    async fn part(
+        &self,
+        target: Target,
+        scope: SlotSet,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<Vec<u8>, Moved> {
+        if is_indivisible(spec) && !scope.is_all() {
+            return Ok(self.error(NO_SWAPDB));
+        }
+        let node = self.server.cluster.as_ref().expect("only a cluster has parts");
+        let (mut batch, mailbox, shards) =
+            (CommandBatch::default(), self.mailbox.sibling(), self.server.router().len());
+        batch.push(spec, self.db, &args);
+        batch.limit_to(scope);
+        // All parts at once have a share each. Those that need more are read again, one after the other.
+        let mut turn = None;
+        let replies = loop {
+            let share = self.bytes_left.load(Ordering::Relaxed) / if turn.is_some() { 1 } else { shards.max(1) };
+            mailbox.limit_replies(if spec.is_write() { 0 } else { share.max(1) });
+            let replies = forward::execute_at(node, &target, &mut batch, &mailbox, self.options).await?;
+            if !replies.bytes.is_cut() {
+                break replies.bytes.into_vec();
+            }
+            if turn.is_some() {
+                return Ok(self.error(REPLIES_OVER_LIMIT));
+            }
+            turn = Some(self.large_part.lock().await);
+        };
+        // Other nodes answer what they may send to a client, whatever the part may have here.
+        let take = |left: usize| left.checked_sub(replies.len());
+        let fits = spec.is_write() || self.bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        Ok(if fits { replies } else { self.error(REPLIES_OVER_LIMIT) })
+    }
+
+    fn error(&self, text: &str) -> Vec<u8> {
+        LateReply::error(text, self.options.protocol).bytes
+    }
+}

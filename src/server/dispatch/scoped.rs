@@ -1,0 +1,77 @@
+//! The dispatcher's way into [`all_keys`](super::all_keys).
+
+use std::sync::atomic::Ordering;
+
+use super::all_keys::AllKeys;
+use super::dispatcher::{Dispatcher, Outcome, Timed};
+use super::pending::PendingBatches;
+use crate::clock;
+use crate::cluster::router::Args;
+use crate::command::{CommandSpec, Shards};
+use crate::resp::ReplyBuffer;
+use crate::server::connection::session::Session;
+use crate::server::replies::LateReply;
+use crate::shard::ExecuteOptions;
+use crate::types::{SLOT_COUNT, Slot, SlotSet};
+
+const CUT_OFF: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
+
+impl Dispatcher<'_> {
+    /// Is true if a command is about all keys, and its parts have to name their slots.
+    #[inline]
+    pub(super) fn needs_scopes(&self, spec: &CommandSpec) -> bool {
+        spec.is_about_all_keys() && self.server.may_migrate_slots() && !self.router.is_empty()
+    }
+
+    /// Executes such a command, behind all that came before it.
+    #[cold]
+    pub(super) fn execute_in_scopes(
+        &mut self,
+        session: &Session,
+        batches: &PendingBatches,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+        out: &mut ReplyBuffer,
+    ) -> Outcome {
+        if !batches.is_empty() {
+            return Outcome::FlushFirst;
+        }
+        let refusal = || self.router.targets().iter().find_map(|target| self.server.write_refusal(spec, Some(target)));
+        if let Some(error) = spec.is_write().then(refusal).flatten() {
+            return self.refuse_in_turn(session, batches, args, &error, out);
+        }
+        self.begin(session, spec, args);
+        self.release();
+        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
+        let options = ExecuteOptions { policy: self.policy(session, spec, args), ..session.options() };
+        let command = AllKeys::new(self.server, session.client.mailbox.sibling(), session.db, options);
+        let slots = self.slots_concerned(spec);
+        let kept: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
+        let executing = Box::pin(async move {
+            let args: Args<'_> = kept.iter().map(Vec::as_slice).collect();
+            match spec.shards {
+                Shards::All(combine) => command.combined((spec, combine), &args, slots).await,
+                Shards::InTurn => command.scan(spec, &args, slots).await,
+                _ => command.random_key(spec, &args, slots).await,
+            }
+        });
+        if !spec.is_write() {
+            return timed.until_the_end(args, executing);
+        }
+        // A write goes on if its client leaves. The shards count its parts.
+        let executing = tokio::spawn(executing);
+        Outcome::Wait(Box::pin(async move {
+            executing.await.unwrap_or_else(|_| LateReply::error(CUT_OFF, options.protocol))
+        }))
+    }
+
+    /// All slots; for a read of a client that asks every node, those that this node leads.
+    fn slots_concerned(&self, spec: &CommandSpec) -> SlotSet {
+        if spec.is_write() || !self.server.limits.redirects.load(Ordering::Relaxed) {
+            return SlotSet::all();
+        }
+        let targets = self.router.targets().iter();
+        let leads: Vec<bool> = targets.map(|target| target.local().is_some_and(|shard| shard.is_leader())).collect();
+        (0..SLOT_COUNT).map(Slot).filter(|&slot| leads[self.router.position_of(slot)]).collect()
+    }
+}
