@@ -150,6 +150,7 @@ test-clusters:
 	$(step) "a standalone server becomes a cluster" tests/cluster/from_standalone
 	$(step) "nodes come and go" tests/cluster/membership
 	$(step) "shards come and go" tests/cluster/resharding
+	$(step) "migrations of slots" tests/cluster/migration
 	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
 	$(step) "faults" tests/faults/run --rounds 16
 	$(step) "clocks that jump" tests/faults/clocks
