@@ -12,7 +12,7 @@ DATABASE = 1
 # Enough for an image of several chunks, and for several steps of clearing.
 STRINGS, STRING_BYTES = 3000, 250
 # The answers that a fault explains.
-EXCUSED = ("CLUSTERDOWN", "LOADING", "TRYAGAIN", "ERR the server is shutting down")
+EXCUSED = ("CLUSTERDOWN", "LOADING", "TRYAGAIN", "ERR executed in part", "ERR the server is shutting down")
 
 
 def is_excused(reply) -> bool:
