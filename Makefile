@@ -152,6 +152,7 @@ test-clusters:
 	$(step) "shards come and go" tests/cluster/resharding
 	$(step) "migrations of slots" tests/cluster/migration
 	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
+	$(step) "faults while slots migrate" tests/faults/slots --rounds 6
 	$(step) "faults" tests/faults/run --rounds 16
 	$(step) "clocks that jump" tests/faults/clocks
 	$(step) "planted defects" $(MAKE) faults-planted
