@@ -160,5 +160,7 @@ fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router
     let targets =
         order.iter().map(|id| Target::replicated(*id, node.shard(*id), state.holders(*id), node.heard_of(*id)));
     let slots = owners.iter().map(|owner| positions[owner] as u16).collect();
-    Some(Router::new(epoch, targets.collect(), slots))
+    let router = Router::new(epoch, targets.collect(), slots);
+    // No slot migrates during an import, whose source may have one shard.
+    Some(if state.ring.shards().count() > 1 && state.import.is_none() { router.divided() } else { router })
 }

@@ -38,7 +38,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::errors::{
-    LOST_READ, NO_LEADER, OUT_OF_MEMORY, PANICKED, REPLIES_OVER_LIMIT, REPLY_TOO_LONG, TOO_LARGE, UNKNOWN,
+    LOST_READ, NO_LEADER, OUT_OF_MEMORY, PANICKED, REPLIES_OVER_LIMIT, REPLY_TOO_LONG, STILL_MIGRATING, TOO_LARGE,
+    UNKNOWN,
 };
 use super::node::ClusterNode;
 use super::reroute::{Hints, Rerouting};
@@ -132,8 +133,12 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     );
 }
 
-/// Why a batch of another node is not executed here, if it is not: that node knows its own memory only.
+/// Why a batch of another node is not executed here, if it is not: that node knows its own memory only, and its
+/// metadata may be old.
 pub(super) fn refusal(node: &ClusterNode, shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
+    if shard.lacks_scope(batch) {
+        return Some(STILL_MIGRATING);
+    }
     let is_over = node.factory.counters.budget.is_full() || shard.writes_to_full_keyspace(batch);
     (is_over && batch.takes_memory() && shard.is_leader()).then_some(OUT_OF_MEMORY)
 }

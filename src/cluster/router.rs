@@ -173,6 +173,8 @@ pub struct Router {
     slots: Box<[u16]>,
     /// By shard, its first slot and how many it has; the shards are in the order of their first slots.
     extents: Vec<(Slot, usize)>,
+    /// One shard has all slots and is to keep them.
+    is_undivided: bool,
 }
 
 /// Where a command is executed.
@@ -213,7 +215,7 @@ pub fn equal_ranges(shards: usize) -> Box<[u16]> {
 impl Router {
     /// The table of a node that is in no cluster yet.
     pub fn empty() -> Self {
-        Self { epoch: 0, targets: Vec::new(), slots: Box::default(), extents: Vec::new() }
+        Self { epoch: 0, targets: Vec::new(), slots: Box::default(), extents: Vec::new(), is_undivided: false }
     }
 
     /// A table of `targets`, of which each has the slots that `slots` gives its position to.
@@ -229,7 +231,20 @@ impl Router {
         let extents: Vec<(Slot, usize)> =
             extents.into_iter().map(|extent| extent.expect("every shard has slots")).collect();
         assert!(extents.is_sorted(), "shards are in the order of their first slots");
-        Self { epoch, targets, slots, extents }
+        Self { epoch, is_undivided: targets.len() == 1, targets, slots, extents }
+    }
+
+    /// The same table with the rules of several shards, which there are about to be. A command over several slots would end
+    /// every copy of some of them.
+    #[must_use]
+    pub fn divided(self) -> Self {
+        Self { is_undivided: false, ..self }
+    }
+
+    /// Whether one shard has all slots and is to keep them. Only then may a command use keys of several slots at once.
+    #[inline]
+    pub fn is_undivided(&self) -> bool {
+        self.is_undivided
     }
 
     /// Grows with every change of the table.
@@ -310,7 +325,7 @@ impl Router {
         args: &[&'a [u8]],
         only: &mut Option<Slot>,
     ) -> Route<'a> {
-        if self.targets.len() == 1 {
+        if self.is_undivided {
             return Route::One(0);
         }
         if self.targets.is_empty() {

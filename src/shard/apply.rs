@@ -24,7 +24,7 @@ use super::panics::Part;
 use super::queue::{Proposal, Settings};
 use super::script_growth::ScriptGrowth;
 use super::scripts::{Occasion, OneEngine};
-use super::slots::{Answer, Capture, MigrationId};
+use super::slots::{Answer, Capture, MigrationId, Write};
 use super::store_lock::takes_long;
 use super::waits::Moments;
 use super::{Replies, Shard, guard, propagation, proposer, snapshot};
@@ -284,10 +284,9 @@ impl StateMachine for Machine {
             // Nobody reads what is half there.
             shard.out_of_service.store(true, Ordering::Relaxed);
             shard.feeds.end("a snapshot has replaced a replica of this node");
-            let owned_before = shard.owned();
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
-            // The entries that it stands for may have given slots away.
-            if shard.owned() != owned_before {
+            // The entries that it stands for may have been steps of migrations.
+            if !shard.has_first_holdings() {
                 shard.queue.knows_slots.store(true, Ordering::Relaxed);
             }
             shard.note_service();
@@ -679,8 +678,9 @@ impl<'p> Execution<'_, 'p> {
         }
         let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
         let only = context.only_changed.take();
-        if self.store.may_have_changed() {
-            self.capture(|capture| capture.command(spec, db, args, seed));
+        if self.is_captured && self.store.may_have_changed() {
+            let write = Write { spec, db, args, seed, has_failed: result.is_err() };
+            self.shard.slots.with_capture(|capture| capture.write(&write, self.store)).transpose()?;
         }
         self.tally.hits += hits;
         self.tally.misses += misses;

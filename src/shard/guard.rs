@@ -12,8 +12,9 @@ use smallvec::SmallVec;
 use super::command_batch::Op;
 use super::log_entry::{Encoder, Guard, Records};
 use super::{CommandBatch, Shard};
-use crate::command::{CommandError, CommandSpec, KeySpec, keys_of};
+use crate::command::{CommandError, CommandSpec, Flags, KeySpec, keys_of};
 use crate::limits::TAKE_WAIT_MAX;
+use crate::script::Invocation;
 use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
@@ -53,7 +54,9 @@ impl Needs {
             // What is wrong with the arguments any shard can say.
             _ => keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at]))),
         }
-        self.is_all |= is_inner && spec.is_about_all_keys();
+        // Such a script would stop half way at a key that it has not declared.
+        let may_cross_slots = || Invocation::split(args).is_some_and(|(invocation, _)| invocation.may_cross_slots);
+        self.is_all |= (is_inner && spec.is_about_all_keys()) || (spec.flags.has(Flags::SCRIPT) && may_cross_slots());
     }
 
     #[inline]
@@ -142,6 +145,17 @@ impl Shard {
         let lacking = batch.needs().to_set().difference(&self.owned());
         (self.is_leader() && !lacking.is_empty())
             .then(|| Moved { shard: self.id, slots: lacking.iter().map(|slot| (slot, self.sent_to(slot))).collect() })
+    }
+
+    /// Whether a batch has a command about all keys that names no slots, although some have migrated. Only a node that has not
+    /// heard of migrations yet sends one.
+    pub fn lacks_scope(&self, batch: &CommandBatch) -> bool {
+        let is_about_all =
+            |op: &Op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if spec.is_about_all_keys());
+        batch.scope.is_none()
+            && batch.ops.iter().any(is_about_all)
+            && !self.has_first_holdings()
+            && !self.owned().is_all()
     }
 
     /// Waits a while as long as the hand-over of one of the slots to this shard is under way. Answers whether it owns

@@ -14,6 +14,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::router::Target;
 use crate::cluster::services;
 use crate::fail_point::FailPoint;
+use crate::level::Level;
 use crate::limits::FORWARD_RETRY;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
@@ -90,6 +91,10 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
         Step::Settle { .. } => FailPoint::Settled,
         _ => return Err("that step is not a target's".to_owned()),
     };
+    if !Level::SLOTS.is_in_force() {
+        // Its entries would have no guards.
+        return Err("the target's leader has not heard yet that slots migrate".to_owned());
+    }
     if matches!(reached, FailPoint::Expected | FailPoint::LoadApplied)
         && (node.factory.counters.budget.is_full() || shard.is_full())
     {

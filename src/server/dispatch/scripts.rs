@@ -154,7 +154,7 @@ impl Server {
             is_over_memory,
             may_debug: self.scripts.may_debug.load(Relaxed),
             // Clients that are redirected expect the rules of Redis Cluster.
-            may_cross_slots: router.len() == 1 && !(self.cluster.is_some() && self.limits.redirects.load(Relaxed)),
+            may_cross_slots: router.is_undivided() && !(self.cluster.is_some() && self.limits.redirects.load(Relaxed)),
             source: program.source.id,
             function: program.function,
             budget: self.scripts.budget(),

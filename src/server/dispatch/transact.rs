@@ -237,7 +237,7 @@ impl Dispatcher<'_> {
         let error = if self.router.is_empty() {
             session.watches.lock().lost = true;
             Some(CommandError::Static(NO_SHARDS))
-        } else if self.router.len() > 1 && args[2..].iter().any(|key| slot_of(key) != slot) {
+        } else if !self.router.is_undivided() && args[2..].iter().any(|key| slot_of(key) != slot) {
             Some(CommandError::Static(CROSS_SLOT))
         } else if self.server.limits.redirects.load(Ordering::Relaxed) {
             // Only the leader knows what changes a key.
@@ -324,7 +324,7 @@ impl Dispatcher<'_> {
                 Handler::Read(_) => {}
             }
             databases.push(db);
-            if self.router.len() > 1 {
+            if !self.router.is_undivided() && !self.router.is_empty() {
                 let args = queued.borrowed();
                 for (index, _) in keys_of(spec, &args).unwrap_or_default() {
                     if *slot.get_or_insert_with(|| slot_of(args[index])) != slot_of(args[index]) {
@@ -336,7 +336,7 @@ impl Dispatcher<'_> {
         let list = session.watches.lock();
         let mut watch = None;
         for of in &list.shards {
-            if self.router.len() > 1 && *slot.get_or_insert(of.slot) != of.slot {
+            if !self.router.is_undivided() && *slot.get_or_insert(of.slot) != of.slot {
                 return Err(WATCHED_ELSEWHERE);
             }
             watch = Some((of.shard, of.watch));

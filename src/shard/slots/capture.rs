@@ -6,7 +6,7 @@
 //! ```text
 //! part = item*                                    the first is a context
 //! item = 0 | entry                                a context: a log entry with a header and settings only
-//!      | 1 | seed u64 | record                    a command, a whole value or a removal, as in a log entry
+//!      | 1 | seed u64 | failed u8 | record        a command, a whole value or a removal, as in a log entry
 //!      | 2 | db u16 | key | field                 a field has expired
 //! entry, record, key, field = length varint | bytes
 //! ```
@@ -16,10 +16,12 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 
 use crate::codec::push_sized;
-use crate::command::{CommandSpec, Shards, keys_of};
+use crate::command::{Access, CommandSpec, Flags, Shards, keys_of};
 use crate::limits::{MIGRATION_PART_BYTES, MIGRATION_SLOT_TAIL_MAX_BYTES, MIGRATION_TAIL_MAX_BYTES};
 use crate::shard::log_entry::{Encoder, HEADER_BYTES, Header};
 use crate::shard::queue::Settings;
+use crate::storage::store::Store;
+use crate::storage::{Address, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet, UnixMs};
 
@@ -36,6 +38,16 @@ pub enum CopyEnded {
     /// Something has happened to the slots that no captured write expresses.
     #[error("{0}")]
     Overtaken(&'static str),
+}
+
+/// A command that the machine has executed.
+pub(in crate::shard) struct Write<'a> {
+    pub(in crate::shard) spec: &'a CommandSpec,
+    pub(in crate::shard) db: Db,
+    pub(in crate::shard) args: &'a [&'a [u8]],
+    pub(in crate::shard) seed: u64,
+    /// It has answered an error.
+    pub(in crate::shard) has_failed: bool,
 }
 
 /// The captured writes of one migration.
@@ -81,34 +93,57 @@ impl Capture {
     }
 
     /// Captures a command that may have changed something.
-    pub(in crate::shard) fn command(&mut self, spec: &CommandSpec, db: Db, args: &[&[u8]], seed: u64) {
+    pub(in crate::shard) fn write(&mut self, write: &Write<'_>, store: &Store) -> StorageResult<()> {
+        let &Write { spec, db, args, seed, has_failed } = write;
         let keys = keys_of(spec, args).unwrap_or_default();
+        if spec.flags.has(Flags::READS_BY_PATTERN) {
+            // The target lacks the keys of other slots that it may have read.
+            let mut stored = keys.iter().filter(|(_, access)| !matches!(access, Access::Read | Access::ReadMeta));
+            return stored.try_for_each(|&(index, _)| self.value(store, Address::new(db, args[index])));
+        }
         let inside: SmallVec<[usize; 4]> =
             keys.iter().map(|&(index, _)| index).filter(|&index| self.slots.contains(slot_of(args[index]))).collect();
         match spec.shards {
             _ if keys.is_empty() => self.overtake("a command has changed all keys"),
             _ if inside.is_empty() => {}
-            _ if inside.len() == keys.len() => self.record(seed, |encoder| encoder.command(db, args)),
+            _ if inside.len() == keys.len() => self.record((seed, has_failed), |encoder| encoder.command(db, args)),
             Shards::ByKey { width, .. } => {
                 let narrowed = inside.iter().flat_map(|&index| args[index..].iter().take(width));
                 let narrowed: Vec<&[u8]> = args[..1].iter().chain(narrowed).copied().collect();
-                self.record(seed, |encoder| encoder.command(db, &narrowed));
+                self.record((seed, has_failed), |encoder| encoder.command(db, &narrowed));
             }
             _ => self.overtake("a command has used keys in these slots and in others"),
         }
+        Ok(())
+    }
+
+    /// Captures a key as it is now.
+    fn value(&mut self, store: &Store, at: Address<'_>) -> StorageResult<()> {
+        if !self.slots.contains(at.slot) {
+            return Ok(());
+        }
+        match store.engine(at.db, at.key).object(at, self.now)? {
+            Some((value, expires_at)) => {
+                let mut object = Vec::new();
+                value.encode(&mut object);
+                self.put(at.db, at.key, expires_at, &object);
+            }
+            None => self.remove(at.db, at.key),
+        }
+        Ok(())
     }
 
     /// Captures a whole value.
     pub(in crate::shard) fn put(&mut self, db: Db, key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
         if self.slots.contains(slot_of(key)) {
-            self.record(0, |encoder| encoder.put(db, key, expires_at, object));
+            self.record((0, false), |encoder| encoder.put(db, key, expires_at, object));
         }
     }
 
     /// Captures the removal of a key.
     pub(in crate::shard) fn remove(&mut self, db: Db, key: &[u8]) {
         if self.slots.contains(slot_of(key)) {
-            self.record(0, |encoder| encoder.remove(db, key));
+            self.record((0, false), |encoder| encoder.remove(db, key));
         }
     }
 
@@ -161,13 +196,14 @@ impl Capture {
         }
     }
 
-    fn record(&mut self, seed: u64, encode: impl FnOnce(&mut Encoder<'_>)) {
+    fn record(&mut self, (seed, has_failed): (u64, bool), encode: impl FnOnce(&mut Encoder<'_>)) {
         let mut record = std::mem::take(&mut self.scratch);
         record.clear();
         encode(&mut Encoder(&mut record));
         self.push(|part| {
             part.push(RECORD);
             part.extend_from_slice(&seed.to_le_bytes());
+            part.push(has_failed.into());
             push_sized(part, &record);
         });
         self.scratch = record;

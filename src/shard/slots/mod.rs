@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-pub(super) use capture::Capture;
 pub use capture::CopyEnded;
+pub(super) use capture::{Capture, Write};
 pub use copy::SlotCopy;
 pub use holdings::{Answer, Claim, Holdings, Migration, MigrationId, Step};
 pub use steps::is_of_image;
@@ -69,21 +69,21 @@ impl Slots {
         self.capture.lock().as_mut().map(act)
     }
 
-    /// The holdings for a snapshot; `None` while they are the first ones.
+    /// The holdings and the spoilt arrivals, for a snapshot; `None` while they are the first ones.
     pub(super) fn encode(&self) -> std::io::Result<Option<Vec<u8>>> {
         let holdings = self.holdings.read();
-        (*holdings != *self.first.read()).then(|| crate::codec::encode(&*holdings)).transpose()
+        (*holdings != *self.first.read()).then(|| crate::codec::encode(&(&*holdings, &*self.spoilt.lock()))).transpose()
     }
 }
 
 impl Shard {
     /// Takes over the holdings of a snapshot.
-    pub(super) fn restore_holdings(&self, store: &mut Store, holdings: Option<Holdings>) {
+    pub(super) fn restore_holdings(&self, store: &mut Store, read: Option<(Holdings, Vec<MigrationId>)>) {
         self.slots.with_capture(|capture| capture.overtake("a snapshot has replaced the keys"));
-        let holdings = holdings.unwrap_or_else(|| self.slots.first.read().clone());
+        let (holdings, spoilt) = read.unwrap_or_else(|| (self.slots.first.read().clone(), Vec::new()));
         let lost = store.owned().difference(holdings.owned());
         *self.slots.holdings.write() = holdings;
-        self.slots.spoilt.lock().clear();
+        *self.slots.spoilt.lock() = spoilt;
         self.show_holdings(store);
         if !lost.is_empty() {
             self.tell(super::key_events::KeyEvent::Given(&lost));

@@ -40,11 +40,11 @@ pub(super) fn redo(store: &mut Store, slots: &SlotSet, part: &[u8]) -> StorageRe
                     Some((header, Shared { databases, bulk_max_bytes, one_shard: false, events: EventFilter::OFF }));
             }
             (RECORD, Some((header, shared))) => {
-                let mut rng = Rng::new(reader.u64()?);
+                let (mut rng, has_failed) = (Rng::new(reader.u64()?), reader.u8()? != 0);
                 match Records::over(reader.sized()?).next(&mut args)? {
                     Some(Record::Command { db }) => {
                         let context = WriteContext::new(store, db, header.now, header.level, shared, &mut rng);
-                        execute(context, slots, &args)?;
+                        execute(context, slots, &args, has_failed)?;
                     }
                     Some(Record::Put { db, key, expires_at, object }) => {
                         let at = within(slots, db, key)?;
@@ -70,7 +70,8 @@ fn within<'k>(slots: &SlotSet, db: Db, key: &'k [u8]) -> StorageResult<Address<'
     Some(Address::new(db, key)).filter(|at| slots.contains(at.slot)).ok_or_else(|| corrupt("a key of another slot"))
 }
 
-fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]]) -> StorageResult<()> {
+/// Executes a command, which has to fail if and only if it has failed at the source.
+fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_failed: bool) -> StorageResult<()> {
     let spec = args.first().and_then(|name| find(name)).filter(|spec| spec.arity.accepts(args.len()));
     let spec = spec.ok_or_else(|| corrupt("an unknown command"))?;
     let Handler::Write(handler) = spec.handler else { return Err(corrupt("a command that is no write")) };
@@ -82,7 +83,7 @@ fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]]) -> St
     replies.limit(REPLY_MAX_BYTES);
     match handler(&mut context, args, &mut replies.reply(Protocol::Resp2)) {
         Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(error),
-        // The source has met the same error.
-        _ => Ok(()),
+        result if result.is_err() == has_failed => Ok(()),
+        _ => Err(corrupt(&format!("{} has another outcome than at the source", spec.name))),
     }
 }
