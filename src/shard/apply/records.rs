@@ -1,0 +1,144 @@
+//! The records of an entry that are no client's command: sweeps, whole values, evictions and steps.
+
+use std::sync::atomic::Ordering;
+
+use super::Execution;
+use crate::clock;
+use crate::command::events::EventClass;
+use crate::level::Level;
+use crate::limits::EXPIRE_SWEEP_MAX_KEYS;
+use crate::shard::key_events::KeyEvent;
+use crate::shard::log_entry::Record;
+use crate::shard::panics::Part;
+use crate::shard::slots::{Capture, MigrationId};
+use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
+use crate::types::{Db, UnixMs};
+
+impl Execution<'_, '_> {
+    /// Executes a record that is not a client's command.
+    pub(super) fn internal(&mut self, record: Record<'_>) -> StorageResult<()> {
+        match record {
+            Record::Command { .. } => unreachable!("commands are executed where their arguments are"),
+            Record::Guard(_) => {
+                Err(StorageError::Corrupt { what: "log entry", detail: "a guard inside of a batch".to_owned() })
+            }
+            Record::Expire { until, limit } => {
+                self.sweeps += 1;
+                let part = Part::Sweep(self.sweeps);
+                if self.shard.panics.leave_out(self.index, part) {
+                    self.shard.note_left_out(self.index);
+                    return Ok(());
+                }
+                self.part = part;
+                let begun = clock::instant();
+                let swept = self.expire(until, limit as usize);
+                self.shard.counters.slowlog.monitor("expire-cycle", begun.elapsed().as_nanos() as u64);
+                self.part = Part::Other;
+                swept
+            }
+            Record::Put { db, key, expires_at, object } => {
+                let at = Address::new(db, key);
+                self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
+                self.shard.tell(KeyEvent::Changed(db, key));
+                self.store.engine_mut(db, key).put_object(at, Object::decode(object)?, expires_at)?;
+                self.capture(|capture| capture.put(db, key, expires_at, object));
+                self.propagate_value(at)
+            }
+            Record::Remove { db, key } => {
+                let at = Address::new(db, key);
+                self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
+                self.shard.tell(KeyEvent::Changed(db, key));
+                self.store.engine_mut(db, key).remove(at, UnixMs(i64::MIN))?;
+                self.capture(|capture| capture.remove(db, key));
+                self.propagate_value(at)
+            }
+            Record::Evict { db, only_volatile, key } => {
+                let at = Address::new(db, key);
+                if !self.shard.apply_eviction(self.store, at, only_volatile, self.header.now, self.shared.events)? {
+                    return Ok(());
+                }
+                self.capture(|capture| capture.remove(db, key));
+                self.propagate_value(at)
+            }
+            Record::Step { step, data } => {
+                let (place, is_own) = (MigrationId(self.term, self.index.0), self.shard.queue.is_own(&self.header));
+                self.answer = Some(self.shard.apply_step(self.store, (step, data), place, is_own)?);
+                Ok(())
+            }
+            Record::Keyspaces { list } => self.begin_change(list),
+            Record::Transfer { db, engines, key, expires_at, object } => {
+                self.shard.invalidations.note_expired(self.store, self.header.now, db, key);
+                self.transfer(Address::new(db, key), engines, expires_at, object)
+            }
+            Record::Reached { position } => {
+                self.reach(position);
+                Ok(())
+            }
+            // They were looked at before anything else.
+            Record::Setting { .. } | Record::Fence { .. } => Ok(()),
+        }
+    }
+
+    fn expire(&mut self, until: UnixMs, limit: usize) -> StorageResult<()> {
+        let (mut expired, mut expired_fields) = (0, 0);
+        let (shard, planted) = (self.shard, self.planted.as_ref());
+        let (level, filter, is_captured) = (self.header.level, self.shared.events, self.is_captured);
+        let mut propagate = |db, args: &[&[u8]]| {
+            if let Some(effects) = &mut self.effects {
+                effects.push(db, args);
+                shard.feeds.send(effects);
+            }
+        };
+        self.store.for_each_engine(|kind, engine| {
+            // Keys in memory do not wait for others that are on a disk.
+            let is_memory = kind == EngineKind::Hash && level >= Level::VALUE_CONDITIONS;
+            let limit = if is_memory && limit > 0 { limit.max(EXPIRE_SWEEP_MAX_KEYS as usize) } else { limit };
+            let begun = (kind != EngineKind::Hash).then(clock::instant);
+            let keys = engine.expire_due(until, limit, &mut |db, key| {
+                if let Some(planted) = planted {
+                    planted.panic_if_expiry_is_meant(key);
+                }
+                shard.tell(KeyEvent::Expired(db, key));
+                propagate(db, &[b"DEL", key]);
+                if is_captured {
+                    shard.slots.with_capture(|capture| capture.remove(db, key));
+                }
+                shard.notify(filter, EventClass::Expired, "expired", db, key);
+            })?;
+            let mut hashes: Vec<(Db, Vec<u8>)> = Vec::new();
+            let fields = engine.expire_fields_due(until, limit, &mut |db, key, field| {
+                propagate(db, &[b"HDEL", key, field]);
+                if is_captured {
+                    shard.slots.with_capture(|capture| capture.remove_field(db, key, field));
+                }
+                shard.tell(KeyEvent::Changed(db, key));
+                if filter.is_on() && hashes.last().is_none_or(|last| last.0 != db || last.1 != key) {
+                    hashes.push((db, key.to_vec()));
+                }
+            })?;
+            shard.notify_expired_fields(filter, engine, &hashes);
+            if let Some(begun) = begun {
+                shard.queue.note_sweep(keys.max(fields), begun.elapsed());
+            }
+            expired += keys;
+            expired_fields += fields;
+            Ok(())
+        })?;
+        self.shard.counters.expired.fetch_add(expired as u64, Ordering::Relaxed);
+        self.shard.counters.expired_fields.fetch_add(expired_fields as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Tells the copy of slots of a change, if there is one.
+    #[inline]
+    fn capture(&self, tell: impl FnOnce(&mut Capture)) {
+        if self.is_captured {
+            self.shard.slots.with_capture(tell);
+        }
+    }
+
+    /// Notes the effect of a record that has replaced or removed a key.
+    fn propagate_value(&mut self, at: Address<'_>) -> StorageResult<()> {
+        self.effects.as_mut().map_or(Ok(()), |effects| effects.push_value(self.store, at, self.header.now))
+    }
+}
