@@ -148,6 +148,7 @@ test-clusters:
 	$(step) "length of a cluster's log" tests/cluster/log_length
 	$(step) "strangers on the bus" tests/bus/strangers
 	$(step) "a standalone server becomes a cluster" tests/cluster/from_standalone
+	$(step) "clients while slots migrate" tests/cluster/slots
 	$(step) "nodes come and go" tests/cluster/membership
 	$(step) "shards come and go" tests/cluster/resharding
 	$(step) "migrations of slots" tests/cluster/migration
@@ -196,6 +197,7 @@ crash: setup build ## the long crash loop (CRASH_ROUNDS=50), losses of power (PO
 cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=hash|lsm|btree|all)
 	tests/cluster/run --engines $(if $(filter all,$(ENGINE)),hash lsm btree,$(ENGINE)) $(ARGS)
 	tests/cluster/membership
+	tests/cluster/slots
 	redis-tests/run --cluster proxy
 	redis-tests/run --cluster redirect
 

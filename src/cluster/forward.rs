@@ -371,6 +371,7 @@ pub async fn reroute(
     mailbox: &Arc<Mailbox>,
     options: ExecuteOptions,
 ) -> Replies {
+    node.rerouted.fetch_add(1, Ordering::Relaxed);
     let mut bytes = mailbox.take_buffer();
     if batch.condition.is_some() {
         // No other shard knows its watch.

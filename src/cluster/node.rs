@@ -90,6 +90,8 @@ pub struct ClusterNode {
     pub replies_max_bytes: AtomicUsize,
     /// Batches that were sent to other nodes.
     pub forwarded: AtomicU64,
+    /// Batches that were routed anew, because their slots had migrated.
+    pub rerouted: AtomicU64,
     /// What the controller could not do in its last round.
     pub(crate) troubles: Mutex<Vec<String>>,
 }
@@ -154,6 +156,7 @@ impl ClusterNode {
             evidence: Mutex::default(),
             replies_max_bytes: AtomicUsize::new(0),
             forwarded: AtomicU64::new(0),
+            rerouted: AtomicU64::new(0),
             troubles: Mutex::default(),
         }
     }

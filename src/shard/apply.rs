@@ -1,6 +1,7 @@
 //! The state machine: executes committed entries on the store.
 
 mod records;
+mod skipping;
 
 use std::io;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use super::commands::Commands;
 use super::cross_engine::may_span_engines;
 use super::fault_injection::PlantedPanic;
 use super::key_events::{KeyEvent, changed_keys};
-use super::log_entry::{Guard, Header, Record, Records, fence_of};
+use super::log_entry::{Header, Record, Records, fence_of};
 use super::moving::KEYS_ARE_MOVING;
 use super::notifications::AbsentKeys;
 use super::outcome::{LEFT_OUT, conclude, fail};
@@ -474,39 +475,6 @@ impl<'p> Execution<'_, 'p> {
                 }
             }
         }
-    }
-
-    /// Executes records up to the next guard, and [passes](Self::pass) it.
-    #[inline]
-    fn pass_next_guard(&mut self, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
-        loop {
-            match self.commands.next(self.store, args)? {
-                Some(Record::Guard(guard)) => return self.pass(guard, args),
-                Some(Record::Command { .. }) | None => {
-                    let detail = "it lacks a guard that was put into it".to_owned();
-                    return Err(StorageError::Corrupt { what: "log entry", detail });
-                }
-                Some(other) => {
-                    self.internal(other)?;
-                    self.shard.invalidations.report(TrackerId::NONE);
-                }
-            }
-        }
-    }
-
-    /// Answers whether the batch behind a guard is to be executed. If not, its writes are skipped.
-    #[inline]
-    fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
-        self.scope = guard.scope()?;
-        let store = &*self.store;
-        if self.scope.as_ref().map_or_else(|| guard::admits(store, guard), |scope| scope.is_subset(store.owned())) {
-            return Ok(true);
-        }
-        for _ in 0..guard.writes {
-            self.next_command(args)?;
-            self.ordinal += 1;
-        }
-        Ok(false)
     }
 
     /// Executes the records that are left, with nobody to answer to.

@@ -157,6 +157,7 @@ pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.field("cluster_feature_level_held_back_by", old.join(","));
     out.field("cluster_shards_led", server.sum(|shard| u64::from(shard.leads())));
     out.field("cluster_forwarded_runs", node.forwarded.load(Relaxed));
+    out.field("cluster_rerouted_batches", node.rerouted.load(Relaxed));
     for policy in ReadPolicy::ALL {
         let name = policy.name().replace('-', "_");
         out.field(format_args!("cluster_reads_{name}"), server.counters.reads_of(policy).load(Relaxed));

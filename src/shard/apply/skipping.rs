@@ -1,0 +1,42 @@
+//! The state machine skips a batch whose [guard](crate::shard::guard) does not hold.
+
+use super::Execution;
+use crate::pubsub::TrackerId;
+use crate::shard::guard;
+use crate::shard::log_entry::{Guard, Record};
+use crate::storage::{StorageError, StorageResult};
+
+impl<'p> Execution<'_, 'p> {
+    /// Executes records up to the next guard, and [passes](Self::pass) it.
+    #[inline]
+    pub(super) fn pass_next_guard(&mut self, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
+        loop {
+            match self.commands.next(self.store, args)? {
+                Some(Record::Guard(guard)) => return self.pass(guard, args),
+                Some(Record::Command { .. }) | None => {
+                    let detail = "it lacks a guard that was put into it".to_owned();
+                    return Err(StorageError::Corrupt { what: "log entry", detail });
+                }
+                Some(other) => {
+                    self.internal(other)?;
+                    self.shard.invalidations.report(TrackerId::NONE);
+                }
+            }
+        }
+    }
+
+    /// Answers whether the batch behind a guard is to be executed. If not, its writes are skipped.
+    #[inline]
+    pub(super) fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
+        self.scope = guard.scope()?;
+        let store = &*self.store;
+        if self.scope.as_ref().map_or_else(|| guard::admits(store, guard), |scope| scope.is_subset(store.owned())) {
+            return Ok(true);
+        }
+        for _ in 0..guard.writes {
+            self.next_command(args)?;
+            self.ordinal += 1;
+        }
+        Ok(false)
+    }
+}
