@@ -212,7 +212,7 @@ faults-members: setup build ## faults and fail points while nodes come and go (M
 
 .PHONY: faults-slots
 faults-slots: setup build ## fail points while slots migrate (SLOT_ROUNDS=300), and three planted defects
-	tests/faults/slots --rounds $(SLOT_ROUNDS) $(ARGS)
+	tests/faults/slots --rounds $(SLOT_ROUNDS) --jobs 5 $(ARGS)
 	for defect in take-early take-back-on-timeout take-back-on-no; do tests/faults/slots --planted $$defect --rounds 20; done
 
 .PHONY: faults-planted
