@@ -9,13 +9,14 @@
 //! | `cluster-id` is written | the only node of a complete cluster |
 //! | the groups get the bus | the same |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 
 use super::join::fresh_id;
 use super::keyspace_records::wanted_value;
-use super::metadata::{Metadata, Transaction};
+use super::metadata::{Metadata, MetadataError, Transaction};
 use super::node::ClusterNode;
 use super::records::NodeRecord;
 use super::ring::Ring;
@@ -55,7 +56,8 @@ impl ClusterNode {
     ) -> anyhow::Result<Arc<Self>> {
         let name = server.data_dir.first_node_id();
         ensure!(record.name == name, "this server is not node {}", record.name);
-        let id = fresh_id();
+        // An attempt that has failed may have written it.
+        let id = server.data_dir.cluster_id()?.unwrap_or_else(fresh_id);
         let node = Self::with_bus(options, name, Some(id))?;
         node.take_over(server, id, record, replicas).await.inspect_err(|_| node.bus.shutdown())?;
         tracing::warn!(cluster = format!("{id:032x}"), "this server is the first node of a cluster now");
@@ -104,10 +106,36 @@ impl ClusterNode {
         let values = [level_value(Level::in_force()), wanted_value(&self.factory.rules)];
         changes.extend(values.map(|(name, value)| (name, Some(value))));
         changes.push(users::first_list(server.users).map_err(anyhow::Error::msg)?);
-        changes.extend(server.metadata.state().settings.keys().map(|name| (setting_name(name), None)));
-        let settings = self.factory.settings.changed_cluster_wide().into_iter();
-        changes.extend(settings.map(|(setting, value)| (setting_name(setting.spec().name), Some(value.into_bytes()))));
+        changes.extend(self.changed_settings(&server.metadata));
         Ok(changes)
+    }
+
+    /// The changes that give the metadata the shared settings of this server.
+    fn changed_settings(&self, metadata: &Metadata) -> Changes {
+        let (state, own) = (metadata.state(), self.factory.settings.changed_cluster_wide());
+        let own: BTreeMap<&str, String> =
+            own.into_iter().map(|(setting, value)| (setting.spec().name, value)).collect();
+        let gone = state.settings.keys().filter(|name| !own.contains_key(name.as_str()));
+        let mut changes: Changes = gone.map(|name| (setting_name(name), None)).collect();
+        let new = own.into_iter().filter(|(name, value)| state.settings.get(*name) != Some(value));
+        changes.extend(new.map(|(name, value)| (setting_name(name), Some(value.into_bytes()))));
+        changes
+    }
+
+    /// Gives the metadata the shared settings that clients have changed during the conversion. To be called once CONFIG SET
+    /// knows this node, and before the node obeys the metadata.
+    ///
+    /// # Errors
+    /// When the metadata cannot be written.
+    pub async fn adopt_settings(&self) -> anyhow::Result<()> {
+        let metadata = self.metadata().context("the metadata are not open")?;
+        loop {
+            let epoch = metadata.epoch();
+            match metadata.transact(Transaction::new(Some(epoch), self.changed_settings(metadata))).await {
+                Err(MetadataError::Conflict) => {}
+                other => return Ok(other?),
+            }
+        }
     }
 
     /// Prepares the shards of a converted server for other replicas. From then on a read may need this node, so the server

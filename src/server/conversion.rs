@@ -20,6 +20,8 @@ use crate::level::Level;
 use crate::runtime::{RAFT_THREADS, start_threads};
 use crate::settings::{Setting, Settings};
 
+const NEEDS_RESTART: &str = "the server is a node now, and has to be restarted to act as one";
+
 /// The threads of the bus, which a standalone server has not started. They last as long as the process.
 fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
     static THREADS: OnceLock<Runtime> = OnceLock::new();
@@ -38,6 +40,8 @@ impl Server {
         let _users_turn = self.acl.changing.lock().await;
         if let Some(node) = self.cluster.as_ref() {
             ensure!(node.name == record.name && node.state().is_some(), "this node is no standalone server");
+            // The last step that can fail.
+            ensure!(self.acl.shared.get().is_some(), NEEDS_RESTART);
             return Ok(());
         }
         let settings = &self.settings;
@@ -65,13 +69,14 @@ impl Server {
         let shards = self.router().shards().cloned().collect();
         let standalone = Standalone { data_dir: &self.data_dir, metadata, shards, users };
         let node = ClusterNode::convert(options, standalone, record, replicas).await?;
-        self.serve_as(node).await.context("the server is a node now, and has to be restarted to act as one")
+        self.serve_as(node).await.context(NEEDS_RESTART)
     }
 
     async fn serve_as(self: &Arc<Self>, node: Arc<ClusterNode>) -> anyhow::Result<()> {
         self.cluster.set(Arc::clone(&node));
         self.settings.enable_cluster();
         self.apply_settings();
+        node.adopt_settings().await?;
         node.adopt_shards().await?;
         self.share_users().map_err(anyhow::Error::msg)?;
         let subscriber: Arc<dyn Subscriber> = Arc::clone(self) as _;

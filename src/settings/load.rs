@@ -72,6 +72,7 @@ impl Settings {
 
     /// Gives settings that nobody has `configured` the default that the others imply.
     fn store_dependent_defaults(&self, configured: impl Fn(Setting) -> bool) {
+        self.is_fsync_configured.store(configured(Setting::Appendfsync), std::sync::atomic::Ordering::Relaxed);
         for spec in SETTINGS {
             if !configured(spec.setting) {
                 self.store(spec.setting, self.default_of(spec));

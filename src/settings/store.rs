@@ -40,6 +40,8 @@ pub struct Settings {
     generation: AtomicU64,
     /// The cluster was a standalone server with one shard.
     was_one_shard: AtomicBool,
+    /// The configuration names `appendfsync`.
+    pub(super) is_fsync_configured: AtomicBool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
     pub(super) config_file: Option<PathBuf>,
     /// What a file says that takes the place of the table's defaults.
@@ -55,6 +57,7 @@ impl Default for Settings {
             change: Mutex::new(()),
             generation: AtomicU64::new(0),
             was_one_shard: AtomicBool::new(false),
+            is_fsync_configured: AtomicBool::new(false),
             keyspaces: Vec::new(),
             config_file: None,
             defaults: Vec::new(),
@@ -320,9 +323,17 @@ impl Settings {
         self.store_all(vec![(Setting::Users, Value::Text(lines))]);
     }
 
-    /// Turns `cluster-enabled` on, in a server that was configured without it and has become a node.
+    /// Turns `cluster-enabled` on, in a server that was configured without it and has become a node. `appendfsync` gets a
+    /// cluster's default, unless somebody has chosen it.
     pub fn enable_cluster(&self) {
+        let _changing = self.change.lock();
+        let fsync = Setting::Appendfsync;
+        let is_chosen =
+            self.is_fsync_configured.load(Ordering::Relaxed) || self.value(fsync) != self.default_of(fsync.spec());
         self.store_all(vec![(Setting::ClusterEnabled, Value::Number(1))]);
+        if !is_chosen {
+            self.store_all(vec![(fsync, self.default_of(fsync.spec()))]);
+        }
     }
 
     /// Notes that the cluster of this node was a standalone server with one shard.
