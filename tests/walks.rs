@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use client::Client;
 use kvorum::resp::Protocol;
 use kvorum::storage::{EngineKind, KeyspaceRule};
-use kvorum::types::Db;
+use kvorum::types::slot::slot_of;
+use kvorum::types::{Db, Slot, SlotSet};
 
 /// Keys and fields of a test: more than any compact encoding holds.
 const COUNT: usize = 3000;
@@ -257,5 +258,57 @@ fn values_that_are_not_asked_for_take_no_room() {
         let fields = client.request(&words("HRANDFIELD hash -100"));
         assert_eq!(bulks(&fields).len(), 100, "{engine:?}");
         assert!(client.request(&words("HRANDFIELD hash -100 WITHVALUES")).starts_with(b"-ERR reply exceeds"));
+    }
+}
+
+/// Writes keys; answers some ranges of slots, and the keys in them and outside.
+fn keys_around_a_scope(client: &mut Client) -> (SlotSet, Vec<String>, Vec<String>) {
+    let mut keys: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
+    keys.sort();
+    for key in &keys {
+        client.request(&words(&format!("SET {key} v")));
+    }
+    let scope: SlotSet = (1000..5000).chain(9000..12000).map(Slot).collect();
+    let (inside, outside) = keys.into_iter().partition(|key| scope.contains(slot_of(key.as_bytes())));
+    (scope, inside, outside)
+}
+
+fn sorted(mut keys: Vec<String>) -> Vec<String> {
+    keys.sort();
+    keys
+}
+
+#[test]
+fn reads_of_all_keys_keep_to_their_scope() {
+    for (number, mut client) in clients().into_iter().enumerate() {
+        let (scope, inside, _) = keys_around_a_scope(&mut client);
+        client.scope = Some(scope);
+        let count = format!(":{}\r\n", inside.len()).into_bytes();
+        assert_eq!(client.request(&words("DBSIZE")), count);
+        assert_eq!(sorted(bulks(&client.request(&words("KEYS *")))), inside);
+        for options in ["COUNT 7", "MATCH key:*"] {
+            assert_eq!(sorted(walk(&mut client, |cursor| format!("SCAN {cursor} {options}"), 300)), inside);
+        }
+        if EngineKind::ALL.get(number) == Some(&EngineKind::BTree) {
+            assert_eq!(client.request(&words("KEYCOUNT - +")), count);
+            assert_eq!(bulks(&client.request(&words("KEYRANGE - + LIMIT 20"))), inside[..20]);
+        }
+    }
+}
+
+#[test]
+fn a_flush_spares_other_slots_also_those_that_are_given_away() {
+    for (flush, has_given) in [("FLUSHDB", false), ("FLUSHALL", true)] {
+        for mut client in clients() {
+            let (scope, _, outside) = keys_around_a_scope(&mut client);
+            if has_given {
+                client.store.set_slots(scope.clone(), SlotSet::all().difference(&scope), true);
+            }
+            client.scope = Some(scope);
+            assert_eq!(client.request(&words(flush)), b"+OK\r\n");
+            client.store.set_slots(SlotSet::all(), SlotSet::new(), false);
+            client.scope = None;
+            assert_eq!(sorted(bulks(&client.request(&words("KEYS *")))), outside, "{flush}");
+        }
     }
 }

@@ -12,14 +12,16 @@ use kvorum::resp::{Protocol, Reply};
 use kvorum::storage::store::Store;
 use kvorum::storage::{EncodingSettings, EngineKind, KeyspaceRule, KeyspaceRules};
 use kvorum::types::rng::Rng;
-use kvorum::types::{Db, UnixMs};
+use kvorum::types::{Db, SlotSet, UnixMs};
 
 /// Where the clock stands at first: some day in 2023.
 const START: UnixMs = UnixMs(1_700_000_000_000);
 
 /// One client with a store of its own.
 pub(crate) struct Client {
-    store: Store,
+    pub(crate) store: Store,
+    /// The slots that commands about all keys concern.
+    pub(crate) scope: Option<SlotSet>,
     pub(crate) shared: Shared,
     /// That of the log entries.
     pub(crate) level: Level,
@@ -39,6 +41,7 @@ impl Client {
         let shared = Shared { databases: 16, bulk_max_bytes: 512 << 20, one_shard: true, events: Default::default() };
         Self {
             store,
+            scope: None,
             shared,
             level: Level::newest(),
             db: Db(0),
@@ -81,7 +84,7 @@ impl Client {
                     misses: Cell::new(0),
                     touch: true,
                     found_nothing: Cell::new(false),
-                    scope: None,
+                    scope: self.scope.as_ref(),
                 };
                 handler(&context, args, &mut reply)
             }
@@ -90,6 +93,7 @@ impl Client {
                 let mut rng = Rng::new(self.entry);
                 let mut context =
                     WriteContext::new(&mut self.store, self.db, self.now, self.level, &self.shared, &mut rng);
+                context.scope = self.scope.as_ref();
                 let result = handler(&mut context, args, &mut reply);
                 assert!(result.is_ok() || context.dirty == 0, "a command that fails changes nothing");
                 self.store.commit(self.entry).expect("the engines commit");
