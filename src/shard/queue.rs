@@ -741,6 +741,21 @@ mod tests {
     }
 
     #[test]
+    fn a_batch_has_its_guard_if_slots_may_migrate_when_its_entry_is_closed() {
+        for (fences, knows_slots) in [(true, true), (true, false), (false, true)] {
+            let queue = Queue::new(7, fences);
+            queue.submit(&set(), &Mailbox::new(), Protocol::Resp2, true).expect("there is room");
+            queue.knows_slots.store(knows_slots, Ordering::Relaxed);
+            let entry = queue.take(|| (1, UnixMs(77), 0), 5).expect("an entry");
+            let (header, mut records) = Header::read(&entry).unwrap();
+            let mut all = std::iter::from_fn(|| records.next(&mut Vec::new()).unwrap());
+            let has_guard = all.any(|record| matches!(record, Record::Guard(_)));
+            assert_eq!(has_guard, fences && (knows_slots || header.level >= Level::SLOTS));
+            assert_eq!(queue.claim(&header).expect("it is under way").batches[0].is_guarded, has_guard);
+        }
+    }
+
+    #[test]
     fn a_sweep_goes_by_the_time_of_its_entry_and_comes_last() {
         for fences in [false, true] {
             let (entry, _mailbox) = gathered(&Queue::new(7, fences));
