@@ -5,7 +5,7 @@ import time
 from dataclasses import dataclass
 from itertools import combinations
 
-from harness import Disconnected, ReplyError, Server, info
+from harness import Disconnected, ReplyError, Server, info, wait_until
 
 SLOTS = 16384
 # A replica that lags or replays its log may claim slots that its shard has given away, but not all of them for so long.
@@ -80,7 +80,7 @@ class Owners:
     def wish(self, first: int, last: int, target: int):
         """Has slots migrate to a shard."""
         self.note(first, last, target)
-        self.cluster.contact().call("DEBUG", "RING", first, last, target)
+        wait_until("the wish is committed", lambda: self.cluster.contact().call("DEBUG", "RING", first, last, target))
 
     def note(self, first: int, last: int, target: int):
         """Expects slots at a shard."""

@@ -4,7 +4,7 @@ import random
 import threading
 import time
 
-from harness import Client, Disconnected, ReplyError
+from harness import Client, Disconnected, ReplyError, wait_until
 from recording import PATIENCE_S
 
 # The recording clients use database 0.
@@ -41,14 +41,19 @@ class Population:
                 writes.append(write)
                 self.reads.append(read)
         self.keys = {name.encode() for name in (*strings, *(read[1] for read in self.reads))}
-        self._ask(node, writes)
+        self._ask(node, [["FLUSHDB"], *writes])
         self.contents = self._ask(node, self.reads)
 
     @staticmethod
     def _ask(node, commands: list) -> list:
-        with node.client(60) as client:
-            client.call("SELECT", DATABASE)
-            return [client.call(*command) for command in commands]
+        """Begins again after an error: on a loaded machine leaders change without a fault."""
+
+        def replies():
+            with node.client(60) as client:
+                client.call("SELECT", DATABASE)
+                return [client.call(*command) for command in commands]
+
+        return wait_until("the population is written or read", replies)
 
     def check(self, node):
         """Every key has its value."""

@@ -9,7 +9,7 @@ import time
 from datetime import datetime, timezone
 from pathlib import Path
 
-from harness import ENGINES, HOST, ROOT, Client, Cluster, Disconnected, ReplyError, info
+from harness import ENGINES, HOST, ROOT, Client, Cluster, Disconnected, ReplyError, info, wait_until
 from network import bus_number
 
 POLICIES = ("lease", "read-index", "follower")
@@ -60,7 +60,8 @@ class Recorder:
 
     def start(self):
         """Begins."""
-        self.nodes[0].call("RPUSH", "{move}", *range(ELEMENTS))
+        fill = (["DEL", "{move}"], ["RPUSH", "{move}", *range(ELEMENTS)])
+        wait_until("the list is filled", lambda: [self.nodes[0].call(*command) for command in fill])
         for thread in self.threads:
             thread.start()
         for index in range(len(self.nodes)):
