@@ -121,6 +121,10 @@ pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
         let cause = cause.strip_prefix("ERR outcome unknown: ").unwrap_or(cause);
         return Some(format!("ERR outcome unknown: some shards may have executed the command, others not: {cause}"));
     }
+    // A part that was rerouted may itself have been divided.
+    if let Some(in_part) = errors().find(|error| error.starts_with(IN_PART)) {
+        return Some(in_part.trim_end().to_owned());
+    }
     let Some(refused) = errors().find(|error| !says_executed(error)) else {
         // All have executed it, and some replies are too long.
         return Some(first.trim_end().to_owned());
@@ -128,13 +132,16 @@ pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
     if errors().filter(|error| !says_executed(error)).count() == parts.len() {
         return Some(refused.trim_end().to_owned());
     }
-    Some(format!("ERR executed in part: some shards have executed the command, others have not: {}", cause(&refused)))
+    Some(format!("{IN_PART}: some shards have executed the command, others have not: {}", cause(&refused)))
 }
 
 /// An error's code and cause, without what it says behind them of the command, which was a part of one only.
 fn cause(error: &str) -> &str {
     error.split(';').next().unwrap_or_default()
 }
+
+/// Begins the error of a write that some shards have executed and others have not.
+const IN_PART: &str = "ERR executed in part";
 
 /// Stands in the errors of commands that may or may not have been executed, and in no others.
 const OUTCOME: &str = "outcome";
@@ -176,6 +183,8 @@ mod tests {
         let (down, full, unknown) = (error(errors::NO_LEADER), error(DISK_FULL), error(errors::UNKNOWN));
         assert_eq!(of(&["+OK\r\n", ":1\r\n"]), None);
         assert_eq!(of(&[&down, &full]).as_deref(), Some(errors::NO_LEADER), "nothing was executed");
+        let in_part = of(&["+OK\r\n", &down]).unwrap();
+        assert_eq!(of(&[&full, &error(&in_part)]), Some(in_part), "a part of a part was executed");
         for executed in [errors::REPLY_TOO_LONG, errors::REPLIES_OVER_LIMIT] {
             let cut = error(executed);
             assert_eq!(of(&[":1\r\n", &cut]).as_deref(), Some(executed), "both have executed it");

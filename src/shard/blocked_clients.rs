@@ -582,11 +582,14 @@ impl Shard {
         let mut is_prepared = true;
         // No entry is applied between the look at the keys and the entering.
         let store = self.replica();
-        match keys.iter().position(|(_, key)| !store.owns_all() && !store.owns(slot_of(key))) {
-            Some(0) => return Err(Blocked::Unserved(self.moved_away(&keys, false))),
-            // Keys of several slots were let in while one shard had all.
-            Some(_) => return Err(Blocked::Refused(CROSS_SLOT)),
-            None => {}
+        if !store.owns_all() {
+            if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
+                return Err(Blocked::Unserved(self.moved_away(&keys, false)));
+            }
+            // Keys of several slots were let in while one shard had all. It may not wait for all of them, as BLMOVE.
+            if !batch.needs().are_owned(&store) {
+                return Err(Blocked::Refused(CROSS_SLOT));
+            }
         }
         let (mut stage, mut first, mut later, mut reads) = (Stage::New, None, None, None);
         if waiting.kind == Kind::Stream {
