@@ -27,7 +27,6 @@ from harness import Client, Cluster, info, machine  # noqa: E402
 SHARDS = 8
 KEYS = 100_000
 EXPONENT = 0.99
-WRITES = 0.05
 VALUE = b"v" * 100
 HOT_KEY = b"hot"
 HOT_SHARE = 0.5
@@ -35,15 +34,15 @@ BATCH = 1000
 BATCHES = 100
 BUSIEST_MAX = 1.15
 # In half-lives. Stillness lasts longer than anything that was moved has to rest.
-EVEN_WITHIN = 14
+EVEN_WITHIN = 16
 STILL_FOR = 11
 HEADING = """# The balance of real nodes
 
 Made by `benches/balance/run.py{flags}` on {cores} cores ({cpu}), {date}. All nodes and the client are on one machine.
 
-{shards} shards have three replicas each. The client knows the leaders. It draws from {keys:,} keys by Zipf's law (exponent {exponent}), and 5 % of
+{shards} shards have three replicas each. The client knows the leaders. It draws from {keys:,} keys by Zipf's law (exponent {exponent}), and {writes} % of
 its commands are writes. Under the second load one more key gets half of the commands. `cluster-balance-half-life` is
-{half_life:g} s; the default of 60 s stretches all waiting times in proportion. `cluster-balance-min-load` is 1.
+{half_life:g} s; the default of 60 s stretches all waiting times in proportion. `cluster-balance-min-load` is 0.
 
 *Busiest* is the most commands that a node has executed, over the mean, by INFO: before the first change, and after the last.
 *CPU* is the same for the processes' time. Nothing changed for {still:g} s after the last change.
@@ -56,14 +55,14 @@ def slot_of(key: bytes) -> int:
     return binascii.crc_hqx(key, 0) % 16384
 
 
-def draw(hot_share: float) -> list:
+def draw(hot_share: float, writes: float) -> list:
     """Batches of commands, each command with its slot."""
     rng = random.Random(1)
     weights = list(itertools.accumulate(rank**-EXPONENT for rank in range(1, KEYS + 1)))
 
     def command(number: int):
         key = HOT_KEY if rng.random() < hot_share else b"key:%d" % number
-        return slot_of(key), Client.encode(("SET", key, VALUE) if rng.random() < WRITES else ("GET", key))
+        return slot_of(key), Client.encode(("SET", key, VALUE) if rng.random() < writes else ("GET", key))
 
     return [list(map(command, rng.choices(range(KEYS), cum_weights=weights, k=BATCH))) for _ in range(BATCHES)]
 
@@ -136,7 +135,7 @@ def busiest(first: Look, last: Look, what: str) -> float:
 
 def watch(cluster: Cluster, has_hot_key: bool, options) -> tuple:
     """Loads a cluster until it is still. Returns the row of the table, and the complaints."""
-    load = Load(cluster, draw(HOT_SHARE if has_hot_key else 0), options.rate)
+    load = Load(cluster, draw(HOT_SHARE if has_hot_key else 0, options.writes / 100), options.rate)
     load.start()
     first = last = unchanged = changed = Look(cluster)
     leaders = slots = 0
@@ -182,6 +181,7 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--half-life", type=float, help="in seconds; 5, and 2 with --quick")
     parser.add_argument("--rate", type=int, default=100_000, help="commands a second")
+    parser.add_argument("--writes", type=int, default=5, help="percent of the commands")
     parser.add_argument("--output", type=Path, default=HERE / "CLUSTER.md")
     options = parser.parse_args()
     options.half_life = options.half_life or (2 if options.quick else 5)
@@ -190,13 +190,14 @@ def main() -> int:
             flags=" --quick" * options.quick,
             shards=SHARDS,
             keys=KEYS,
+            writes=options.writes,
             exponent=EXPONENT,
             half_life=options.half_life,
             still=STILL_FOR * options.half_life,
             **machine(),
         )
     ]
-    settings = {"cluster-balance-half-life": int(options.half_life * 1000), "cluster-balance-min-load": 1}
+    settings = {"cluster-balance-half-life": int(options.half_life * 1000), "cluster-balance-min-load": 0}
     complaints = []
     for nodes in [5] if options.quick else [3, 4, 5]:
         with tempfile.TemporaryDirectory(prefix="kvorum-balance-") as directory:

@@ -20,10 +20,12 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 
 /// One of so many commands is sampled when a window opens.
-const PERIOD_MIN: u32 = 8;
+const PERIOD_MIN: u32 = 1;
 /// The period doubles after so many samples, up to [`PERIOD_MAX`].
 const SAMPLES_PER_PERIOD: u32 = 2048;
 const PERIOD_MAX: u32 = 512;
+/// So many keys of a command stand for all.
+const KEYS_MAX: usize = 8;
 /// A command that takes so long is always noted. Left to chance, a few would decide the result.
 const SLOW_NANOS: u64 = 50_000;
 /// The time that a request is taken to cost besides its execution: for its socket, parsing and reply.
@@ -110,8 +112,7 @@ impl LoadSampler {
         }
         let is_constant = spec.complexity == "O(1)";
         let nanos = if is_constant { nanos.min(CONSTANT_MAX_NANOS) } else { nanos };
-        // Of many keys a few stand for all.
-        let stride = positions.len().div_ceil(PERIOD_MIN as usize).max(1);
+        let stride = positions.len().div_ceil(KEYS_MAX).max(1);
         let chosen = positions.iter().skip(window.rng.below(stride as u64) as usize).step_by(stride);
         let weight = weight * stride as u64;
         let share = |overhead_nanos: u64| weight * (nanos + overhead_nanos) / positions.len().max(1) as u64;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::evidence::Evidence;
-use crate::cluster::plan::balance::{Action, DATA_AGE, Decision, LEADERS_AGE, Plan, Policy, SlotLoad, SlotSize, Why};
+use crate::cluster::plan::balance::{
+    Action, DATA_AGE, Decision, LEADERS_AGE, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why,
+};
 use crate::cluster::progress::describe_move;
 use crate::cluster::state::ClusterState;
 use crate::shard::Claim;
@@ -124,6 +126,9 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
         Some(_) => format!("The busiest node has {before:.2} of the mean. Nothing that may move now would relieve it."),
         None if before * plan.mean <= policy.load_min => {
             "No node has more load than cluster-balance-min-load: there is nothing to do.".to_owned()
+        }
+        None if before > OVERLOAD => {
+            format!("The busiest node has {before:.2} of the mean. Nearly all of that is one slot's.")
         }
         None => format!("The busiest node has {before:.2} of the mean. No node is overloaded: there is nothing to do."),
     });
