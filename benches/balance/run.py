@@ -14,6 +14,7 @@ import binascii
 import itertools
 import json
 import random
+import re
 import sys
 import tempfile
 import threading
@@ -45,10 +46,11 @@ its commands are writes. Under the second load one more key gets half of the com
 {half_life:g} s; the default of 60 s stretches all waiting times in proportion. `cluster-balance-min-load` is 0.
 
 *Busiest* is the most commands that a node has executed, over the mean, by INFO: before the first change, and after the last.
-*CPU* is the same for the processes' time. Nothing changed for {still:g} s after the last change.
+*CPU* is the same for the processes' time. *Own measure* is the busiest node's load at the end, by `kvorum cluster balance`.
+Nothing changed for {still:g} s after the last change.
 
-| nodes | load | commands/s | busiest | CPU | last change, s | leaders changed | slots moved | errors | hot keys |
-|---|---|---|---|---|---|---|---|---|---|"""
+| nodes | load | commands/s | busiest | CPU | own measure | last change, s | leaders changed | slots moved | errors | hot keys |
+|---|---|---|---|---|---|---|---|---|---|---|"""
 
 
 def slot_of(key: bytes) -> int:
@@ -151,7 +153,9 @@ def watch(cluster: Cluster, has_hot_key: bool, options) -> tuple:
         if changed is first or unchanged is first:
             unchanged = last
     hot = [it[b"key"] for it in map(fields, cluster.nodes[0].call("KEYSPACE", "HOT")) if it[b"hot"]]
-    print(cluster.cli("balance", "--dry-run", "--node", cluster.nodes[0].address), file=sys.stderr)
+    dry_run = cluster.cli("balance", "--dry-run", "--node", cluster.nodes[0].address)
+    print(dry_run, file=sys.stderr)
+    measured = re.search(r"The busiest node (?:has|goes from) ([\d.]+)", dry_run)
     assert load.is_alive(), "the client has failed"
     load.ended.set()
     load.join()
@@ -167,6 +171,7 @@ def watch(cluster: Cluster, has_hot_key: bool, options) -> tuple:
         "with a hot key" if has_hot_key else "Zipf",
         f"{(sum(last.commands) - sum(first.commands)) / (last.at - first.at):,.0f}",
         *(f"{busiest(first, unchanged, what):.2f} → {busiest(since, last, what):.2f}" for what in ("commands", "cpu")),
+        measured[1] if measured else "-",
         f"{changed.at - first.at:.0f}",
         leaders,
         slots,
