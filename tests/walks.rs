@@ -297,6 +297,15 @@ fn reads_of_all_keys_keep_to_their_scope() {
 }
 
 #[test]
+fn a_step_in_a_scope_keeps_to_its_count_in_a_large_slot() {
+    for mut client in EngineKind::ALL.map(|engine| Client::new(engine, Vec::new())) {
+        (0..400).for_each(|number| drop(client.request(&words(&format!("SET {{tag}}{number} v")))));
+        client.scope = Some(SlotSet::all());
+        assert_eq!(walk(&mut client, |cursor| format!("SCAN {cursor} COUNT 10"), 11).len(), 400);
+    }
+}
+
+#[test]
 fn a_flush_spares_other_slots_also_those_that_are_given_away() {
     for (flush, has_given) in [("FLUSHDB", false), ("FLUSHALL", true)] {
         for mut client in clients() {

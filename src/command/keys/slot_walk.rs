@@ -1,47 +1,112 @@
 //! Cursors of a SCAN over shards whose slots can migrate.
 //!
-//! The walk goes through all keys in the order of their positions: slot, then hash. A position belongs to the key alone, so a
-//! cursor means the same on every shard and in every engine. The hash engine's own cursor does not: source and target may
-//! remove expired keys in different orders, which leaves the others in different places.
+//! The walk goes through the slots in order, so a cursor names a slot and a place in it. The place is a position (`merged`),
+//! which belongs to the key alone. Where the hash engine has all keys it is that engine's own, which costs less. A migration
+//! keeps both: the target loads a slot in the source's order, and then redoes the same changes.
+//!
+//! A shard that cannot use a cursor's kind of place begins the slot anew.
 
-use std::ops::Range;
-
+use super::merged;
 use super::walk::{ENGINE_CURSOR_BITS, POSITIONS};
+use crate::command::context::ReadContext;
 use crate::command::error::CommandError;
 use crate::command::scan::{Options, parse_cursor};
-use crate::storage::placement::Position;
+use crate::storage::placement::{Position, slot_at};
+use crate::storage::{EngineKind, Kind, ScanCursor, StorageResult};
+use crate::types::slot::slot_of;
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
 /// The position behind all keys.
-pub const END: Position = beginning_of(Slot(SLOT_COUNT - 1)) + SLOT_POSITIONS;
-const SLOT_POSITIONS: Position = 1 << 32;
+pub(super) const END: Position = 1 << ENGINE_CURSOR_BITS;
+const SLOT_POSITIONS: Position = END / SLOT_COUNT as Position;
+/// What the upper bits of a cursor say where the lower ones are a cursor of the hash engine, in a walk by slots.
+const IN_HASH_ENGINE: u64 = POSITIONS + 1;
 
-/// The first position of a slot.
-pub const fn beginning_of(slot: Slot) -> Position {
-    slot.0 as Position * SLOT_POSITIONS
+/// The point at which a walk goes on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// At a position.
+    Position(Position),
+    /// At a cursor of the hash engine.
+    Hash(ScanCursor),
 }
 
-/// The positions from the first of some slots to the last.
-pub fn span_of(slots: &SlotSet) -> Range<Position> {
-    let (first, last) = (slots.iter().next(), slots.iter().last());
-    first.map_or(0, beginning_of)..last.map_or(0, |slot| beginning_of(slot) + SLOT_POSITIONS)
+impl Place {
+    /// The beginning of a slot.
+    pub fn before(slot: Slot) -> Self {
+        Self::Position(beginning_of(slot))
+    }
+
+    /// The place that a cursor names, unless it is of another kind of walk.
+    pub fn of(cursor: u64) -> Option<Self> {
+        match cursor >> ENGINE_CURSOR_BITS {
+            POSITIONS => Some(Self::Position(cursor % END)),
+            IN_HASH_ENGINE => Some(Self::Hash(ScanCursor(cursor % END))),
+            _ => None,
+        }
+    }
+
+    /// Its cursor, which is never 0.
+    pub fn cursor(self) -> u64 {
+        match self {
+            Self::Position(position) => POSITIONS << ENGINE_CURSOR_BITS | position,
+            Self::Hash(cursor) => IN_HASH_ENGINE << ENGINE_CURSOR_BITS | cursor.0,
+        }
+    }
+
+    /// Its slot.
+    pub fn slot(self) -> Slot {
+        match self {
+            Self::Position(position) => slot_at(position),
+            Self::Hash(cursor) => EngineKind::Hash.slot_of_cursor(cursor),
+        }
+    }
+
+    /// The first place from this one on that is in one of the slots.
+    pub fn within(self, slots: &SlotSet) -> Option<Self> {
+        let slot = (self.slot().0..SLOT_COUNT).map(Slot).find(|&slot| slots.contains(slot))?;
+        Some(if slot == self.slot() { self } else { Self::before(slot) })
+    }
 }
 
-/// The cursor that goes on at a position.
-pub fn cursor_at(position: Position) -> u64 {
-    if position < END { POSITIONS << ENGINE_CURSOR_BITS | position } else { 0 }
+fn beginning_of(slot: Slot) -> Position {
+    Position::from(slot.0) * SLOT_POSITIONS
 }
 
-/// The position at which a shard's answer says to go on.
-pub fn next_position(cursor: u64) -> Position {
-    if cursor == 0 { END } else { cursor % END }
+/// Visits the keys of a scope from a cursor on, about `count` of them. Answers the place to go on at, if the scope has more.
+pub(super) fn step(
+    ctx: &ReadContext<'_>,
+    scope: &SlotSet,
+    (cursor, count): (u64, usize),
+    visit: &mut dyn FnMut(&[u8], Kind),
+) -> StorageResult<Option<Place>> {
+    let from = Place::of(cursor).unwrap_or(Place::Position(0)).within(scope);
+    let (Some(from), Some(last)) = (from, scope.iter().last()) else { return Ok(None) };
+    let mut visit = |key: &[u8], kind| {
+        let slot = slot_of(key);
+        if scope.contains(slot) {
+            visit(key, kind);
+        }
+        slot <= last
+    };
+    let mut engines = ctx.store.engines_of(ctx.db);
+    let next = if let (Some((EngineKind::Hash, engine)), None) = (engines.next(), engines.next()) {
+        let cursor = if let Place::Hash(cursor) = from { cursor } else { EngineKind::Hash.cursor_at(from.slot()) };
+        let next = engine.scan(ctx.db, cursor, count, ctx.now, &mut visit)?;
+        (next != ScanCursor::START).then_some(Place::Hash(next))
+    } else {
+        let start = if let Place::Position(position) = from { position } else { beginning_of(from.slot()) };
+        let span = start..beginning_of(last) + SLOT_POSITIONS;
+        merged::step(ctx, span, count, &mut |key, kind| _ = visit(key, kind))?.map(Place::Position)
+    };
+    Ok(next.and_then(|next| next.within(scope)))
 }
 
 /// A client's request for a step.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The position at which it begins.
-    pub from: Position,
+    /// The place at which it begins; `None` for what is no cursor.
+    pub from: Option<Place>,
     /// About how many keys it visits.
     pub count: usize,
     /// It is the first step, and its pattern has a prefix. An engine that is ordered by key may answer the whole walk at once.
@@ -56,35 +121,29 @@ impl Step {
     pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1])?.0;
         let options = Options::of_scan(args)?;
-        let from = match cursor >> ENGINE_CURSOR_BITS {
-            ..POSITIONS => 0,
-            POSITIONS => cursor % END,
-            _ => END,
-        };
+        let from = if cursor >> ENGINE_CURSOR_BITS < POSITIONS { Some(Place::Position(0)) } else { Place::of(cursor) };
         Ok(Self { from, count: options.count, may_use_prefix: cursor == 0 && !options.prefix.is_empty() })
     }
 }
-
-const _: () = assert!(END == 1 << ENGINE_CURSOR_BITS);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn from(cursor: u64) -> Position {
+    fn from(cursor: u64) -> Option<Place> {
         Step::parse(&[b"SCAN", cursor.to_string().as_bytes()]).unwrap().from
     }
 
     #[test]
-    fn a_cursor_keeps_its_position() {
-        for position in [0, 1, beginning_of(Slot(5000)) + 78, END - 1] {
-            assert_eq!((from(cursor_at(position)), next_position(cursor_at(position))), (position, position));
+    fn a_cursor_keeps_its_place() {
+        for place in [Place::Position((5000 << 32) + 78), Place::Hash(ScanCursor(7 << 14 | 5000))] {
+            assert_eq!((from(place.cursor()), place.slot()), (Some(place), Slot(5000)));
         }
-        assert_eq!((cursor_at(END), next_position(0)), (0, END));
     }
 
     #[test]
     fn a_cursor_of_one_engine_begins_anew_and_what_is_no_cursor_ends() {
-        assert_eq!([0, 7 << 14 | 5000, END + 9, 4 * END, u64::MAX].map(from), [0, 0, 0, END, END]);
+        assert_eq!([0, 7 << 14 | 5000, END + 9].map(from), [Some(Place::Position(0)); 3]);
+        assert_eq!([5 * END, u64::MAX].map(from), [None; 2]);
     }
 }

@@ -3,10 +3,10 @@
 //! A cursor of SCAN has 46 bits of its own, and says in two more what they are: a cursor of one of the engines, by its
 //! number in [`EngineKind::ALL`], or a position (`merged`), by which all engines are walked where a database has keys in
 //! several. A cursor of 0 begins and ends. One of an engine that does not have all keys of the database any more begins anew.
-//! A step that names its slots always walks by positions, as `slot_walk` says.
+//! A step that names its slots has the cursors of `slot_walk`.
 
 use super::merged;
-use super::slot_walk::{END, span_of};
+use super::slot_walk::{self, END, Place};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandResult;
 use crate::command::scan::{Options, parse_cursor};
@@ -77,12 +77,19 @@ pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
                 next => joined(kind, next),
             }
         }
-        _ if walk != POSITIONS && all_by_prefix(ctx, &options, &mut found)? => ScanCursor::START,
+        _ if walk < POSITIONS && all_by_prefix(ctx, &options, &mut found)? => ScanCursor::START,
+        _ if let Some(scope) = ctx.scope => {
+            let next = slot_walk::step(ctx, scope, (cursor, options.count), &mut |key, kind| {
+                if options.passes(key, kind) {
+                    found.push(key);
+                }
+            })?;
+            ScanCursor(next.map_or(0, Place::cursor))
+        }
         _ => {
             let from = if walk == POSITIONS { inner } else { 0 };
-            let span = ctx.scope.map_or(0..END, span_of);
-            let next = merged::step(ctx, from.max(span.start)..span.end, options.count, &mut |key, kind| {
-                if options.passes(key, kind) && ctx.is_in_scope(key) {
+            let next = merged::step(ctx, from..END, options.count, &mut |key, kind| {
+                if options.passes(key, kind) {
                     found.push(key);
                 }
             })?;
