@@ -184,8 +184,8 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
     }
     let is_unwell = |node: &&NodeId| {
         let details = state.details(**node);
-        !details.is_lost
-            && !(survey.reports.has(**node) && state.may_lead(**node) && details.broken_since_ms.is_empty())
+        let is_well = survey.reports.has(**node) && state.may_lead(**node) && details.broken_since_ms.is_empty();
+        !details.is_lost && !is_well
     };
     if let Some(node) = state.nodes.keys().find(is_unwell) {
         return Some(format!("{} is not well, or was not a moment ago", state.address(*node)));

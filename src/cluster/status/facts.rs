@@ -76,7 +76,7 @@ impl Facts {
             // The answers have made sure that there are connections.
             held_back_by: node.held_back_by(&state),
             jobs: JobProgress::all(&state, &survey, &plan),
-            slots: slots,
+            slots,
             voters,
             busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),
             plan,
