@@ -11,7 +11,8 @@
 //! 10 in the allocation, which is made in steps of four bytes here (`slab`).
 //!
 //! A clone copies a short blob and shares a longer one, as an `Arc` would. So the time to copy a page of records for a
-//! snapshot does not grow with their lengths.
+//! snapshot does not grow with their lengths. `owners` has their number in its low byte. Its high byte says how many of them
+//! stand in pages that only snapshots have. While that is all of them, the blob counts as the snapshots' (`sharing`).
 //!
 //! This module does not know what the bytes mean. It and `slab` are the only ones of the engine with unsafe code.
 
@@ -19,6 +20,7 @@ use std::ptr::{self, NonNull};
 use std::slice;
 use std::sync::atomic::{self, AtomicU16, AtomicU32, Ordering};
 
+use super::sharing::{self, Keep};
 use super::slab;
 
 /// Where the length stands, behind the clock.
@@ -32,6 +34,10 @@ const LONG_HEADER_BYTES: usize = SHARED_HEADER_BYTES + size_of::<u64>();
 const SHARED_MIN_BYTES: usize = 1024;
 /// Says that the length stands behind.
 const LONG: u16 = u16::MAX;
+/// The bits of `owners` that have their number.
+const OWNERS_MASK: u16 = 0xff;
+/// What an owner that only snapshots have adds to `owners` besides.
+const KEPT: u16 = 0x100;
 
 /// Owned bytes and the time of their last access.
 pub(super) struct Blob {
@@ -83,7 +89,7 @@ impl Blob {
             return false;
         }
         // Acquire: the reads of a clone that is gone come before this write.
-        if self.owners().is_some_and(|owners| owners.load(Ordering::Acquire) > 1) {
+        if self.owners().is_some_and(|owners| owners.load(Ordering::Acquire) & OWNERS_MASK > 1) {
             return false;
         }
         // SAFETY: `parts` are together as long as the blob's bytes. Nothing else reads them and no part overlaps them,
@@ -184,7 +190,7 @@ impl Clone for Blob {
     fn clone(&self) -> Self {
         if let Some(owners) = self.owners() {
             let mut count = owners.load(Ordering::Relaxed);
-            while count < u16::MAX {
+            while count & OWNERS_MASK < OWNERS_MASK {
                 match owners.compare_exchange_weak(count, count + 1, Ordering::Relaxed, Ordering::Relaxed) {
                     Ok(_) => return Self { memory: self.memory },
                     Err(other) => count = other,
@@ -195,12 +201,37 @@ impl Clone for Blob {
     }
 }
 
+/// Whether only snapshots have a blob with these `owners`.
+fn is_all_kept(owners: u16) -> bool {
+    owners / KEPT == owners & OWNERS_MASK
+}
+
+impl Keep for Blob {
+    fn keep(&self) -> usize {
+        let Some(owners) = self.owners() else { return self.taken_bytes() };
+        if is_all_kept(owners.fetch_add(KEPT, Ordering::Relaxed) + KEPT) {
+            sharing::count(self.taken_bytes() as isize);
+        }
+        0
+    }
+
+    fn release(&self) {
+        if self.owners().is_some_and(|owners| is_all_kept(owners.fetch_sub(KEPT, Ordering::Relaxed))) {
+            sharing::count(-(self.taken_bytes() as isize));
+        }
+    }
+}
+
 impl Drop for Blob {
     fn drop(&mut self) {
         let bytes = whole_bytes(self.len());
         if let Some(owners) = self.owners() {
             // As in `Arc`: what the other owners did comes before the memory is freed.
-            if owners.fetch_sub(1, Ordering::Release) > 1 {
+            let before = owners.fetch_sub(1, Ordering::Release);
+            if before & OWNERS_MASK > 1 {
+                if is_all_kept(before - 1) {
+                    sharing::count(slab::taken_bytes(bytes) as isize);
+                }
                 return;
             }
             atomic::fence(Ordering::Acquire);
@@ -261,7 +292,7 @@ mod tests {
     #[test]
     fn a_clone_is_a_copy_when_the_count_is_full() {
         let blob = Blob::concat(&[&[7; SHARED_MIN_BYTES]], 0);
-        blob.owners().unwrap().store(u16::MAX, Ordering::Relaxed);
+        blob.owners().unwrap().store(OWNERS_MASK, Ordering::Relaxed);
         assert_ne!(blob.clone().address(), blob.address());
         blob.owners().unwrap().store(1, Ordering::Relaxed);
     }

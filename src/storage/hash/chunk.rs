@@ -26,8 +26,6 @@
 //! (`frozen`). A part is laid out as a value that has only the elements of the part: bytes of a string, nodes of a stream, fields or
 //! members. Builds before feature level 4 do not read versions 4 and 5.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use super::blob::Blob;
 use super::compact;
 use super::compact_zset;
@@ -41,6 +39,7 @@ use super::parts::Position;
 use super::record::{
     FORM_BYTES, FORM_COMPACT, FORM_INT, FORM_LARGE, FORM_LIST, FORM_MASK, FORM_SET, FORM_ZSET, Payload, Record,
 };
+use super::sharing::Counted;
 use super::slot_table::{Large, SlotTable};
 use super::{Databases, database_mut, list_view, small_set};
 use crate::codec::{Reader, push_sized};
@@ -55,7 +54,7 @@ const FROZEN_BYTES: usize = CHUNK_FULL_BYTES;
 /// Something to be written.
 pub(super) enum Piece {
     /// A chunk.
-    Chunk(Vec<u8>),
+    Chunk(Vec<u8>, Counted),
     /// A large value or a crowded slot, in chunks to come.
     Frozen(Box<dyn Iterator<Item = Vec<u8>> + Send>),
 }
@@ -64,7 +63,7 @@ impl Piece {
     /// The chunks, each made when it is asked for.
     pub(super) fn into_chunks(self) -> impl Iterator<Item = Vec<u8>> {
         let (chunk, frozen) = match self {
-            Self::Chunk(chunk) => (Some(chunk), None),
+            Self::Chunk(chunk, _counted) => (Some(chunk), None),
             Self::Frozen(frozen) => (None, Some(frozen)),
         };
         chunk.into_iter().chain(frozen.into_iter().flatten())
@@ -76,29 +75,13 @@ pub(super) fn is_unfinished(chunk: &[u8]) -> bool {
     Position::read(&mut Reader::new(chunk, "snapshot chunk")).is_ok_and(Position::is_unfinished)
 }
 
-/// Bytes of chunks that wait to be written to files, of all engines in the process.
-static WAITING_BYTES: AtomicUsize = AtomicUsize::new(0);
-
-/// Bytes of memory that snapshots take until they are written: they come and go, and are no part of the data.
-pub fn snapshot_bytes() -> usize {
-    WAITING_BYTES.load(Ordering::Relaxed)
-}
-
 /// Writes slots into chunks.
 #[derive(Default)]
 pub(super) struct ChunkWriter {
     full: Vec<Piece>,
-    /// Of these, as far as they are not frozen, and so shared.
-    full_bytes: usize,
     open: Vec<u8>,
     /// Only versions 1 to 3 are written: a value other than a list stands in one chunk, however large.
     pub(super) whole_values: bool,
-}
-
-impl Drop for ChunkWriter {
-    fn drop(&mut self) {
-        self.take_full();
-    }
 }
 
 impl ChunkWriter {
@@ -147,9 +130,8 @@ impl ChunkWriter {
     fn close(&mut self) {
         if !self.open.is_empty() {
             let chunk = std::mem::take(&mut self.open);
-            self.full_bytes += chunk.capacity();
-            WAITING_BYTES.fetch_add(chunk.capacity(), Ordering::Relaxed);
-            self.full.push(Piece::Chunk(chunk));
+            let counted = Counted::new(chunk.capacity());
+            self.full.push(Piece::Chunk(chunk, counted));
         }
     }
 
@@ -161,7 +143,6 @@ impl ChunkWriter {
 
     /// Gives out what is complete.
     pub(super) fn take_full(&mut self) -> Vec<Piece> {
-        WAITING_BYTES.fetch_sub(std::mem::take(&mut self.full_bytes), Ordering::Relaxed);
         std::mem::take(&mut self.full)
     }
 }

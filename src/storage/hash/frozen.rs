@@ -23,6 +23,7 @@ use super::paged::FrozenPages;
 use super::quicklist::FrozenChunk;
 use super::record::{Payload, Record};
 use super::shared_bytes::SharedBytes;
+use super::sharing::{Counted, Frozen};
 use super::slot_table::{FROZEN_MIN_BYTES, Large, SlotTable};
 use super::stream::FrozenStream;
 use crate::codec::{push_sized, push_varint};
@@ -68,13 +69,15 @@ pub(super) struct FrozenValue {
     given: usize,
     /// Approximate bytes of the value in memory.
     bytes: usize,
+    /// The chunk with the whole value. Its taker has it until it asks for the next.
+    whole: Option<Counted>,
 }
 
 impl FrozenValue {
     /// Freezes a value that [`is_to_freeze`].
     pub(super) fn of(value: &Large) -> Box<Self> {
         let elements = match value {
-            Large::String(bytes) => Elements::String(bytes.clone()),
+            Large::String(bytes) => Elements::String(bytes.freeze()),
             Large::Hash(hash) => Elements::Records { kind: kind_of_hash(hash), records: hash.records().freeze() },
             Large::Set(set) => Elements::Records { kind: LARGE_SET, records: set.records().freeze() },
             Large::Zset(zset) => {
@@ -83,13 +86,14 @@ impl FrozenValue {
             Large::List(list) => Elements::List(list.freeze()),
             Large::Stream(stream) => Elements::Stream(stream.freeze()),
         };
-        Box::new(Self { elements, len: value.elements(), given: 0, bytes: value.bytes() })
+        Box::new(Self { elements, len: value.elements(), given: 0, bytes: value.bytes(), whole: None })
     }
 
     /// The next chunk. `head` is the section and the record of the key.
     fn next_chunk(&mut self, head: &[u8], whole_values: bool) -> Option<Vec<u8>> {
         let (before, left) = (self.given, self.len - self.given);
         if left == 0 {
+            drop(self.whole.take());
             return None;
         }
         // Every build reads lists in parts.
@@ -98,6 +102,7 @@ impl FrozenValue {
             let mut out = [&[VERSION], head].concat();
             // Growing by doubling would copy a value of a gigabyte several times.
             out.reserve(self.bytes);
+            self.whole = Some(Counted::new(out.capacity()));
             self.push_start(&mut out, left);
             self.take(&mut out, |_, _| true);
             return Some(out);
@@ -223,7 +228,7 @@ impl Iterator for FrozenKey {
 
 /// A value that stood beside its record in a frozen slot.
 enum Kept {
-    Written(Vec<u8>),
+    Written(Frozen<Vec<u8>>),
     Frozen(Box<FrozenValue>),
 }
 
@@ -250,7 +255,7 @@ impl FrozenSlot {
             }
             let mut written = Vec::new();
             write_large(&mut written, value);
-            Kept::Written(written)
+            Kept::Written(Frozen::alone(written))
         };
         Self {
             place,

@@ -75,6 +75,7 @@ mod sampling;
 mod set_members;
 mod sets;
 mod shared_bytes;
+mod sharing;
 #[allow(unsafe_code, reason = "hands out memory; see the module")]
 mod slab;
 mod slot_table;
@@ -93,11 +94,11 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 pub use access::{IgnoredAccesses, Tracking, counts_accesses, track_accesses};
-pub use chunk::snapshot_bytes;
 pub use fields::HashFields;
 pub use list_view::ListElements;
 pub use sampling::{KeyClass, Sample};
 pub use set_members::SetMembers;
+pub use sharing::snapshot_bytes;
 pub use slab::idle_bytes;
 pub use snapshot::{HashSnapshot, SlotCursor};
 pub use sorted::SortedSet;

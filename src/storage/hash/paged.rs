@@ -12,51 +12,51 @@
 
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
-use std::sync::Arc;
 
 use super::dense::grown;
+use super::sharing::{Frozen, Keep, Live};
 
-/// Items in a page. With the counts of its `Arc`, a page of words fills an allocation of 4 KiB.
-pub(super) const PAGE_ITEMS: usize = 510;
+/// Items in a page. With the three counts of a shared piece, a page of words fills an allocation of 4 KiB.
+pub(super) const PAGE_ITEMS: usize = 509;
 /// Most items without pages. The slots of a hundred million keys stay below.
 pub(super) const FLAT_MAX: usize = 16 * PAGE_ITEMS;
 /// Room for items below which nothing is shrunk.
 pub(super) const SHRINK_MIN: usize = 32;
 
 /// Items by position.
-pub(super) struct Paged<T>(Form<T>);
+pub(super) struct Paged<T: Keep>(Form<T>);
 
-enum Form<T> {
+enum Form<T: Keep> {
     Flat(Vec<T>),
     Pages(Box<Pages<T>>),
 }
 
 const _: () = assert!(size_of::<Paged<f64>>() == size_of::<Vec<f64>>());
 
-struct Pages<T> {
-    full: Vec<Arc<[T; PAGE_ITEMS]>>,
+struct Pages<T: Keep> {
+    full: Vec<Live<[T; PAGE_ITEMS]>>,
     /// Up to a page of items.
     tail: Vec<T>,
 }
 
-impl<T: Clone> Pages<T> {
+impl<T: Keep> Pages<T> {
     fn push(&mut self, item: T) {
         if self.tail.len() == PAGE_ITEMS {
-            let page: Arc<[T]> = self.tail.drain(..).collect();
-            self.full.push(page.try_into().ok().expect("the tail was as long as a page"));
+            let page: Vec<T> = self.tail.drain(..).collect();
+            self.full.push(Live::new(page.try_into().ok().expect("the tail was as long as a page")));
         }
         self.tail.push(item);
     }
 
     fn pop(&mut self) -> Option<T> {
         if self.tail.is_empty() {
-            self.tail.extend(Arc::unwrap_or_clone(self.full.pop()?));
+            self.tail.extend(self.full.pop()?.into_inner());
         }
         self.tail.pop()
     }
 }
 
-impl<T: Clone> Paged<T> {
+impl<T: Keep> Paged<T> {
     /// An empty vector that is about to get so many items.
     pub(super) fn with_capacity(items: usize) -> Self {
         Self(Form::Flat(Vec::with_capacity(items.min(FLAT_MAX))))
@@ -86,7 +86,7 @@ impl<T: Clone> Paged<T> {
     }
 
     /// The full pages, and the items behind them.
-    fn split(&self) -> (&[Arc<[T; PAGE_ITEMS]>], &[T]) {
+    fn split(&self) -> (&[Live<[T; PAGE_ITEMS]>], &[T]) {
         match &self.0 {
             Form::Flat(items) => (&[], items),
             Form::Pages(pages) => (&pages.full, &pages.tail),
@@ -141,7 +141,7 @@ impl<T: Clone> Paged<T> {
             && let Form::Pages(pages) = &mut self.0
         {
             let mut items = Vec::with_capacity(grown::<T>(len));
-            pages.full.drain(..).for_each(|page| items.extend(Arc::unwrap_or_clone(page)));
+            pages.full.drain(..).for_each(|page| items.extend(page.into_inner()));
             items.append(&mut pages.tail);
             self.0 = Form::Flat(items);
         }
@@ -151,12 +151,11 @@ impl<T: Clone> Paged<T> {
     /// The items as they are now. Those outside of full pages are cloned.
     pub(super) fn freeze(&self) -> FrozenPages<T> {
         let (full, tail) = self.split();
-        let full = full.iter().map(|page| Arc::clone(page) as Arc<[T]>);
-        FrozenPages { pages: full.chain([Arc::from(tail)]).collect(), taken: 0 }
+        FrozenPages { full: full.iter().map(Live::freeze).collect(), tail: Some(Frozen::alone(tail.into())), taken: 0 }
     }
 }
 
-impl<T> Index<usize> for Paged<T> {
+impl<T: Keep> Index<usize> for Paged<T> {
     type Output = T;
 
     #[inline]
@@ -171,7 +170,7 @@ impl<T> Index<usize> for Paged<T> {
     }
 }
 
-impl<T: Clone> IndexMut<usize> for Paged<T> {
+impl<T: Keep> IndexMut<usize> for Paged<T> {
     #[inline]
     fn index_mut(&mut self, position: usize) -> &mut T {
         match &mut self.0 {
@@ -180,7 +179,7 @@ impl<T: Clone> IndexMut<usize> for Paged<T> {
                 let Pages { full, tail } = &mut **pages;
                 let in_pages = full.len() * PAGE_ITEMS;
                 match full.get_mut(position / PAGE_ITEMS) {
-                    Some(page) => &mut Arc::make_mut(page)[position % PAGE_ITEMS],
+                    Some(page) => &mut page.make_mut()[position % PAGE_ITEMS],
                     None => &mut tail[position - in_pages],
                 }
             }
@@ -189,24 +188,31 @@ impl<T: Clone> IndexMut<usize> for Paged<T> {
 }
 
 /// The items of a vector as they were. They are taken from the front, and each page is let go behind its last item.
-pub(super) struct FrozenPages<T> {
-    /// Only the last can be empty.
-    pages: VecDeque<Arc<[T]>>,
+pub(super) struct FrozenPages<T: Keep> {
+    full: VecDeque<Frozen<[T; PAGE_ITEMS]>>,
+    /// The last page, which can be empty.
+    tail: Option<Frozen<Box<[T]>>>,
     /// Items of the first page that were taken.
     taken: usize,
 }
 
-impl<T> FrozenPages<T> {
+impl<T: Keep> FrozenPages<T> {
     /// The next items that lie together; none at the end.
     pub(super) fn front(&self) -> &[T] {
-        self.pages.front().map_or(&[], |page| &page[self.taken..])
+        match (self.full.front(), &self.tail) {
+            (Some(page), _) => &page[self.taken..],
+            (None, Some(tail)) => &tail[self.taken..],
+            (None, None) => &[],
+        }
     }
 
     /// Takes so many of the items that [`front`](Self::front) gives.
     pub(super) fn advance(&mut self, items: usize) {
         self.taken += items;
         if self.front().is_empty() {
-            self.pages.pop_front();
+            if self.full.pop_front().is_none() {
+                self.tail = None;
+            }
             self.taken = 0;
         }
     }
@@ -216,6 +222,8 @@ impl<T> FrozenPages<T> {
 mod tests {
     use super::*;
     use crate::types::rng::Rng;
+
+    impl Keep for u64 {}
 
     fn thawed(mut frozen: FrozenPages<u64>) -> Vec<u64> {
         let mut items = Vec::new();

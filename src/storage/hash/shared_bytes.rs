@@ -1,29 +1,38 @@
 //! A run of bytes that snapshots can share: a long string, or a node of a stream.
 
 use std::ops::Deref;
-use std::sync::Arc;
 
 use super::dense::allocated_bytes;
+use super::sharing::{Frozen, Live};
 
-/// Bytes that sharing takes: the counts of the `Arc`, and the vector.
+/// Bytes that sharing takes: the counts, and the vector.
 const SHARING_BYTES: usize = 48;
 
-/// Bytes. A clone copies them unless they are shared.
-#[derive(Clone)]
+/// Bytes.
 pub(super) enum SharedBytes {
     /// They cost what a vector costs.
     Own(Vec<u8>),
     /// A change copies them first if a snapshot has them.
-    Shared(Arc<Vec<u8>>),
+    Shared(Live<Vec<u8>>),
+    /// A snapshot's. They do not change.
+    Frozen(Frozen<Vec<u8>>),
 }
 
 impl SharedBytes {
-    /// Lets clones share the bytes, if they are at least so many.
+    /// The bytes as they are now. They are copied unless they are shared.
+    pub(super) fn freeze(&self) -> Self {
+        Self::Frozen(match self {
+            Self::Shared(bytes) => bytes.freeze(),
+            _ => Frozen::alone(self.to_vec()),
+        })
+    }
+
+    /// Lets snapshots share the bytes, if they are at least so many.
     pub(super) fn share_from(&mut self, min_bytes: usize) {
         if let Self::Own(bytes) = self
             && bytes.len() >= min_bytes
         {
-            *self = Self::Shared(Arc::new(std::mem::take(bytes)));
+            *self = Self::Shared(Live::new(std::mem::take(bytes)));
         }
     }
 
@@ -32,15 +41,16 @@ impl SharedBytes {
     pub(super) fn make_mut(&mut self) -> &mut Vec<u8> {
         match self {
             Self::Own(bytes) => bytes,
-            Self::Shared(bytes) => Arc::make_mut(bytes),
+            Self::Shared(bytes) => bytes.make_mut(),
+            Self::Frozen(_) => unreachable!("a snapshot only reads"),
         }
     }
 
-    /// The bytes, to change them. Clones no longer share them.
+    /// The bytes, to change them. Snapshots no longer share them.
     #[inline]
     pub(super) fn make_own(&mut self) -> &mut Vec<u8> {
         if let Self::Shared(bytes) = self {
-            *self = Self::Own(std::mem::take(Arc::make_mut(bytes)));
+            *self = Self::Own(std::mem::take(bytes.make_mut()));
         }
         self.make_mut()
     }
@@ -51,6 +61,7 @@ impl SharedBytes {
         match self {
             Self::Own(bytes) => allocated_bytes(bytes.capacity()),
             Self::Shared(bytes) => allocated_bytes(bytes.capacity()) + SHARING_BYTES,
+            Self::Frozen(bytes) => allocated_bytes(bytes.capacity()) + SHARING_BYTES,
         }
     }
 }
@@ -63,6 +74,7 @@ impl Deref for SharedBytes {
         match self {
             Self::Own(bytes) => bytes,
             Self::Shared(bytes) => bytes,
+            Self::Frozen(bytes) => bytes,
         }
     }
 }

@@ -1,10 +1,10 @@
 //! A chunk of a list: packed elements with room before and behind them.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use super::super::dense::allocated_bytes;
 use super::super::packed::{self, Elements};
+use super::super::sharing::{Frozen, Live};
 use crate::storage::lists::ListEnd;
 
 /// What a chunk may hold.
@@ -35,7 +35,7 @@ impl ChunkLimits {
     }
 }
 
-/// Bytes that a chunk takes besides its elements: the counts of its `Arc`, and the vector.
+/// Bytes that a chunk takes besides its elements: the counts of a shared piece, and the vector.
 const SHARED_BYTES: usize = 48;
 
 /// A run of elements with room before and behind them.
@@ -43,7 +43,7 @@ const SHARED_BYTES: usize = 48;
 pub(in crate::storage::hash) struct Chunk {
     /// Room, then the elements; behind them is the room that the vector has. Shared with snapshots: what changes it makes
     /// a copy first if one has it.
-    bytes: Arc<Vec<u8>>,
+    bytes: Live<Vec<u8>>,
     /// Bytes of the room before them.
     room: u32,
     count: u32,
@@ -66,17 +66,17 @@ impl Chunk {
 
     /// The elements that stand in `bytes` behind some room.
     pub(in crate::storage::hash) fn behind(bytes: Vec<u8>, room: usize, count: usize) -> Self {
-        Self { bytes: Arc::new(bytes), room: room as u32, count: count as u32 }
+        Self { bytes: Live::new(bytes), room: room as u32, count: count as u32 }
     }
 
     /// The chunk as it is now.
     pub(super) fn freeze(&self) -> FrozenChunk {
-        FrozenChunk { bytes: Arc::clone(&self.bytes), room: self.room }
+        FrozenChunk { bytes: self.bytes.freeze(), room: self.room }
     }
 
     /// Room and elements.
     pub(in crate::storage::hash) fn into_bytes(self) -> (Vec<u8>, usize) {
-        (Arc::unwrap_or_clone(self.bytes), self.room as usize)
+        (self.bytes.into_inner(), self.room as usize)
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -88,7 +88,7 @@ impl Chunk {
         match end {
             ListEnd::Tail => {
                 let needed = packed::element_bytes(element.len());
-                let bytes = Arc::make_mut(&mut self.bytes);
+                let bytes = self.bytes.make_mut();
                 if bytes.len() + needed > bytes.capacity() && self.room as usize >= bytes.len() / 4 {
                     // Pops at the head have left enough room to be worth moving the rest.
                     bytes.drain(..self.room as usize);
@@ -108,11 +108,11 @@ impl Chunk {
                     let mut bytes = vec![0; room];
                     bytes.reserve_exact(used);
                     bytes.extend_from_slice(self.packed());
-                    self.bytes = Arc::new(bytes);
+                    self.bytes = Live::new(bytes);
                     self.room = room as u32;
                 }
                 let start = self.room as usize - needed;
-                packed::write(&mut Arc::make_mut(&mut self.bytes)[start..start + needed], element);
+                packed::write(&mut self.bytes.make_mut()[start..start + needed], element);
                 self.room = start as u32;
             }
         }
@@ -129,14 +129,14 @@ impl Chunk {
         let left = elements.remaining();
         match end {
             ListEnd::Head => self.room = (self.bytes.len() - left) as u32,
-            ListEnd::Tail => Arc::make_mut(&mut self.bytes).truncate(self.room as usize + left),
+            ListEnd::Tail => self.bytes.make_mut().truncate(self.room as usize + left),
         }
         self.count -= count as u32;
     }
 
     /// Gives back all room.
     pub(super) fn shrink(&mut self) {
-        let bytes = Arc::make_mut(&mut self.bytes);
+        let bytes = self.bytes.make_mut();
         bytes.drain(..self.room as usize);
         self.room = 0;
         bytes.shrink_to_fit();
@@ -146,7 +146,7 @@ impl Chunk {
     pub(in crate::storage::hash) fn splice(&mut self, range: Range<usize>, packed: &[u8], count: usize) {
         let offsets = packed::offsets_of(self.packed(), &range, self.len());
         let room = self.room as usize;
-        Arc::make_mut(&mut self.bytes).splice(room + offsets.start..room + offsets.end, packed.iter().copied());
+        self.bytes.make_mut().splice(room + offsets.start..room + offsets.end, packed.iter().copied());
         self.count = self.count - range.len() as u32 + count as u32;
     }
 
@@ -166,7 +166,7 @@ impl Chunk {
         let mut kept = offset_of(first.start);
         let cuts: Vec<Range<usize>> = ranges.iter().map(|range| offset_of(range.start)..offset_of(range.end)).collect();
         let (room, end) = (self.room as usize, packed.len());
-        let bytes = Arc::make_mut(&mut self.bytes);
+        let bytes = self.bytes.make_mut();
         for (number, cut) in cuts.iter().enumerate() {
             let next = cuts.get(number + 1).map_or(end, |next| next.start);
             bytes.copy_within(room + cut.end..room + next, room + kept);
@@ -178,14 +178,14 @@ impl Chunk {
 
     /// Adds the elements of another chunk behind its own.
     pub(super) fn append(&mut self, other: &Self) {
-        Arc::make_mut(&mut self.bytes).extend_from_slice(other.packed());
+        self.bytes.make_mut().extend_from_slice(other.packed());
         self.count += other.count;
     }
 
     /// Takes the elements from an index on off.
     pub(super) fn split_off(&mut self, index: usize) -> Self {
         let offset = packed::offset_of(self.packed(), index, self.len());
-        let tail = Arc::make_mut(&mut self.bytes).split_off(self.room as usize + offset);
+        let tail = self.bytes.make_mut().split_off(self.room as usize + offset);
         let count = self.len() - index;
         self.count = index as u32;
         Self::of(tail, count)
@@ -194,7 +194,7 @@ impl Chunk {
 
 /// A chunk that stays as it was when it was frozen.
 pub(in crate::storage::hash) struct FrozenChunk {
-    bytes: Arc<Vec<u8>>,
+    bytes: Frozen<Vec<u8>>,
     room: u32,
 }
 

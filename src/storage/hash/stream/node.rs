@@ -28,7 +28,6 @@ const GROWTH_MIN_BYTES: usize = 64;
 const SHARED_MIN_BYTES: usize = 512;
 
 /// Entries of a stream that lie together.
-#[derive(Clone)]
 pub(super) struct Node {
     /// While they are shared they have no room to spare, so a copy takes the same memory.
     bytes: SharedBytes,
@@ -90,6 +89,11 @@ impl Node {
         let weight = weight::kept(weight::empty_node(fields()));
         let entries_at = u32::try_from(bytes.len()).expect("the fields of an entry are far below 4 GiB");
         Self { bytes: SharedBytes::Own(bytes), entries_at, live: 0, total: 0, weight, last: StreamId::MIN }
+    }
+
+    /// The node as it is now, for a snapshot.
+    pub(super) fn freeze(&self) -> Self {
+        Self { bytes: self.bytes.freeze(), ..*self }
     }
 
     /// What stands in the node.

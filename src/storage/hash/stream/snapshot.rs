@@ -14,6 +14,7 @@ use super::MemoryStream;
 use super::node::{Node, Packed};
 use crate::codec::{Reader, push_varint};
 use crate::storage::StorageResult;
+use crate::storage::hash::sharing::Counted;
 use crate::storage::object_codec::corrupt;
 use crate::storage::streams::{StreamGroup, StreamObject};
 use crate::types::StreamId;
@@ -27,6 +28,8 @@ pub(in crate::storage::hash) struct FrozenStream {
     /// Those that are not yet written.
     nodes: VecDeque<(StreamId, Node)>,
     groups: Vec<u8>,
+    /// The room for the nodes, and the groups.
+    _counted: [Counted; 2],
 }
 
 impl FrozenStream {
@@ -55,8 +58,9 @@ impl MemoryStream {
         let (mut counters, mut groups) = (Vec::new(), Vec::new());
         self.write_counters(&mut counters);
         self.write_groups(&mut groups);
-        let nodes = self.nodes.iter().map(|(master, node)| (*master, node.clone())).collect();
-        FrozenStream { counters, nodes, groups }
+        let nodes: VecDeque<_> = self.nodes.iter().map(|(master, node)| (*master, node.freeze())).collect();
+        let counted = [nodes.capacity() * size_of::<(StreamId, Node)>(), groups.capacity()].map(Counted::new);
+        FrozenStream { counters, nodes, groups, _counted: counted }
     }
 
     /// Adds the next part of the stream. Answers false, and changes nothing, when the part cannot follow.

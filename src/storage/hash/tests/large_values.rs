@@ -5,6 +5,7 @@ use crate::storage::digest::digest_engine;
 use crate::storage::hash::dense::DenseTable;
 use crate::storage::hash::paged::{FLAT_MAX, PAGE_ITEMS};
 use crate::storage::hash::record::Payload;
+use crate::storage::hash::sharing::COUNTED_HERE;
 use crate::storage::hash::slot_table::Large;
 use crate::storage::streams::{Pending, StreamEdit, StreamEngine};
 use crate::storage::{ScoreRule, SetEngine, ZsetEngine};
@@ -233,6 +234,58 @@ fn a_copied_page_shares_long_records() {
     assert_eq!(address(&engine), before);
     engine.hash_set(at(KEY), &[(b"{slot}0", &[b'b'; 5000])], NOW).unwrap();
     assert!(contents(&load(&walk(snapshot, &engine).collect::<Vec<_>>())) == expected);
+}
+
+/// Bytes that count as those of this thread's snapshots.
+fn counted() -> usize {
+    usize::try_from(COUNTED_HERE.get()).unwrap()
+}
+
+#[test]
+fn what_only_snapshots_keep_counts_as_theirs_once() {
+    for shape in SHAPES {
+        let mut engine = shape.filled();
+        let data = engine.database(DB).unwrap().amount().bytes as usize;
+        let (first, second) = (walk(engine.begin_snapshot(), &engine), walk(engine.begin_snapshot(), &engine));
+        let frozen = counted();
+        if shape == Shape::Slot {
+            // Each snapshot has serialised the strings of 20,000 bytes.
+            assert!(frozen > 2 * 160 * 20_000, "{frozen}");
+        } else {
+            assert!(frozen < data / 10, "{shape:?}: {frozen} of {data}, which are shared");
+        }
+        shape.remove(&mut engine, 1);
+        assert!(counted() > frozen, "{shape:?}: a piece was copied");
+        drop(engine);
+        let kept = counted() - frozen;
+        assert!((data / 5..=data).contains(&kept), "{shape:?}: {kept} of {data}");
+        drop(first);
+        assert!(counted() >= kept, "{shape:?}");
+        second.for_each(drop);
+        assert_eq!(counted(), 0, "{shape:?}");
+    }
+}
+
+#[test]
+fn records_of_a_table_without_pages_count_when_only_the_snapshot_has_them() {
+    for (fields, length, is_shared) in [(5000, 200, false), (500, 2000, true)] {
+        let mut engine = engine();
+        let fill = |engine: &mut HashEngine, byte: u8| {
+            for field in 0..fields {
+                engine.hash_set(at(KEY), &[(field.to_string().as_bytes(), &vec![byte; length])], NOW).unwrap();
+            }
+        };
+        fill(&mut engine, b'a');
+        let all = fields * length..fields * length * 5 / 4;
+        let mut chunks = walk(engine.begin_snapshot().with_whole_values(true), &engine);
+        assert!(if is_shared { counted() < all.start / 100 } else { all.contains(&counted()) }, "{}", counted());
+        fill(&mut engine, b'b');
+        assert!(all.contains(&counted()), "{}", counted());
+        let chunk = chunks.next().unwrap();
+        assert!((chunk.capacity()..2 * all.start).contains(&counted()), "{}", counted());
+        assert!(chunks.next().is_none());
+        assert_eq!(counted(), 0);
+    }
 }
 
 #[test]

@@ -1,0 +1,195 @@
+//! Memory that the data shares with snapshots, and the count of what only snapshots have.
+//!
+//! `maxmemory` does not count what only snapshots keep alive: to evict keys would not free it. What they share with the data
+//! is data. So a piece is counted from the moment in which the data lets go of it, by a copy on write or by a removal, until
+//! the last snapshot does.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
+
+use super::dense::allocated_bytes;
+
+/// Bytes of the counts of an `Arc`.
+const ARC_BYTES: usize = 2 * size_of::<usize>();
+
+/// Bytes that only snapshots have, of all engines in the process. One thread may subtract just before another adds.
+static SNAPSHOT_BYTES: AtomicIsize = AtomicIsize::new(0);
+
+#[cfg(test)]
+thread_local! {
+    /// What this thread has added to the count. Other tests take snapshots meanwhile.
+    pub(super) static COUNTED_HERE: std::cell::Cell<isize> = const { std::cell::Cell::new(0) };
+}
+
+/// Bytes of memory that only snapshots keep alive: they come and go, and are no part of the data.
+pub fn snapshot_bytes() -> usize {
+    usize::try_from(SNAPSHOT_BYTES.load(Ordering::Relaxed)).unwrap_or(0)
+}
+
+/// Changes [`snapshot_bytes`].
+pub(super) fn count(bytes: isize) {
+    SNAPSHOT_BYTES.fetch_add(bytes, Ordering::Relaxed);
+    #[cfg(test)]
+    COUNTED_HERE.set(COUNTED_HERE.get() + bytes);
+}
+
+/// An allocation that counts as a snapshot's until this is dropped.
+pub(super) struct Counted(isize);
+
+impl Counted {
+    /// Counts an allocation of so many bytes.
+    pub(super) fn new(bytes: usize) -> Self {
+        let bytes = allocated_bytes(bytes) as isize;
+        count(bytes);
+        Self(bytes)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        count(-self.0);
+    }
+}
+
+/// What snapshots can keep after the data has let go of it.
+pub(super) trait Keep: Clone {
+    /// Notes that only snapshots have it now. Answers the bytes that it points to, except those that count themselves.
+    fn keep(&self) -> usize {
+        0
+    }
+
+    /// Undoes [`keep`](Self::keep), just before it is dropped.
+    fn release(&self) {}
+}
+
+impl Keep for f64 {}
+
+impl Keep for Vec<u8> {
+    fn keep(&self) -> usize {
+        allocated_bytes(self.capacity())
+    }
+}
+
+impl<T: Keep, const N: usize> Keep for [T; N] {
+    fn keep(&self) -> usize {
+        self.iter().map(T::keep).sum()
+    }
+
+    fn release(&self) {
+        self.iter().for_each(T::release);
+    }
+}
+
+impl<T: Keep> Keep for Box<[T]> {
+    fn keep(&self) -> usize {
+        allocated_bytes(size_of_val::<[T]>(self)) + self.iter().map(T::keep).sum::<usize>()
+    }
+
+    fn release(&self) {
+        self.iter().for_each(T::release);
+    }
+}
+
+struct Inner<T> {
+    value: T,
+    /// Bytes that are counted for it; none while the data has it.
+    counted: AtomicUsize,
+}
+
+/// A snapshot's reference to a piece. It is empty only while it is dropped.
+pub(super) struct Frozen<T: Keep>(Option<Arc<Inner<T>>>);
+
+impl<T: Keep> Frozen<T> {
+    /// A piece that the data does not have.
+    pub(super) fn alone(value: T) -> Self {
+        Live::new(value).freeze()
+    }
+}
+
+impl<T: Keep> Deref for Frozen<T> {
+    type Target = T;
+
+    #[inline]
+    fn deref(&self) -> &T {
+        &self.0.as_ref().expect("it is not being dropped").value
+    }
+}
+
+impl<T: Keep> Drop for Frozen<T> {
+    fn drop(&mut self) {
+        if let Some(Inner { value, counted }) = self.0.take().and_then(Arc::into_inner)
+            && let bytes @ 1.. = counted.into_inner()
+        {
+            value.release();
+            count(-(bytes as isize));
+        }
+    }
+}
+
+/// The data's reference to a piece. A piece has one at most.
+pub(super) struct Live<T: Keep>(Frozen<T>);
+
+impl<T: Keep> Live<T> {
+    /// A piece that no snapshot has yet.
+    pub(super) fn new(value: T) -> Self {
+        Self(Frozen(Some(Arc::new(Inner { value, counted: AtomicUsize::new(0) }))))
+    }
+
+    /// The piece as it is now.
+    pub(super) fn freeze(&self) -> Frozen<T> {
+        Frozen(self.0.0.clone())
+    }
+
+    /// What the piece is, if a snapshot has it too.
+    #[inline]
+    fn shared(&self) -> Option<&Inner<T>> {
+        self.0.0.as_ref().filter(|inner| Arc::strong_count(inner) > 1).map(Arc::as_ref)
+    }
+
+    /// The piece, to change it. It is copied first if a snapshot has it.
+    #[inline]
+    pub(super) fn make_mut(&mut self) -> &mut T {
+        if self.shared().is_some() {
+            self.leave_to_snapshots();
+        }
+        &mut self.0.0.as_mut().and_then(Arc::get_mut).expect("no snapshot has it").value
+    }
+
+    #[cold]
+    fn leave_to_snapshots(&mut self) {
+        *self = Self::new(T::clone(self));
+    }
+
+    /// The piece, or a copy if a snapshot has it.
+    pub(super) fn into_inner(mut self) -> T {
+        self.make_mut();
+        self.0.0.take().and_then(Arc::into_inner).expect("no snapshot has it").value
+    }
+}
+
+impl<T: Keep + Default> Default for Live<T> {
+    fn default() -> Self {
+        Self::new(T::default())
+    }
+}
+
+impl<T: Keep> Deref for Live<T> {
+    type Target = T;
+
+    #[inline]
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T: Keep> Drop for Live<T> {
+    fn drop(&mut self) {
+        // If the snapshot lets go meanwhile, the reference in here is the last, and takes the bytes off again.
+        if let Some(inner) = self.shared() {
+            let bytes = allocated_bytes(ARC_BYTES + size_of::<Inner<T>>()) + inner.value.keep();
+            inner.counted.store(bytes, Ordering::Relaxed);
+            count(bytes as isize);
+        }
+    }
+}
