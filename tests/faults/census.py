@@ -122,7 +122,7 @@ class Census:
     def _churn(self, client):
         """The digests at a hand-over show whether the target has redone these alike."""
         name, member = f"{random.choice(['', 'other:'])}churn:{{{random.randrange(16)}}}", random.random()
-        script = "return redis.call('SET', KEYS[1], redis.call('TIME')[2] .. math.random(1000), 'PX', 60000)"
+        script = "return redis.call('SET', KEYS[1], redis.call('TIME')[2] .. math.random(1000), 'EX', 86400)"
         replies = client.pipeline([
             ["SADD", f"{name}:set", f"a{member}", f"b{member}"], ["SPOP", f"{name}:set"],
             ["XADD", f"{name}:stream", "MAXLEN", 10, "*", "field", member], ["EVAL", script, 1, f"{name}:script"],
