@@ -116,6 +116,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build knows levels up to 3");
+        assert_eq!(why, "needs feature level 99, and this build knows levels up to 4");
     }
 }

@@ -22,6 +22,7 @@ use std::hint::black_box;
 
 use hashbrown::HashTable;
 
+use super::allocation::allocated_bytes;
 use super::blob::Blob;
 use super::paged::{Paged, SHRINK_MIN};
 use super::record::Record;
@@ -37,15 +38,6 @@ const TAGS_MAX: usize = 256;
 const TAGS_AT_ONCE: usize = 16;
 /// Average bytes of the index that one record takes: its pointer, its position, and room to grow.
 const INDEX_BYTES: usize = 12;
-
-/// Bytes the allocator sets aside for a request, after jemalloc's size classes: steps of 16 up to
-/// 128, then four classes to each doubling.
-pub(super) fn allocated_bytes(bytes: usize) -> usize {
-    if bytes <= 128 {
-        return bytes.next_multiple_of(16);
-    }
-    bytes.next_multiple_of(1 << ((bytes - 1).ilog2() - 2))
-}
 
 /// Approximate bytes that a record takes with its share of the index.
 #[inline]

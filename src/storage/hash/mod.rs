@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `blob` | bytes behind one thin pointer; with `slab` the only unsafe code |
 //! | `slab` | memory for blobs, in steps of four bytes |
+//! | `allocation` | the allocator's size classes |
 //! | `record` | the bytes of a key with its value |
 //! | `compact` | a small hash inside its key's record |
 //! | `dense` | records in order, found by key |
@@ -46,6 +47,7 @@
 //! millisecond goes in the order of `expiry::Turn` and of the names.
 
 mod access;
+mod allocation;
 #[allow(unsafe_code, reason = "a header and bytes behind one thin pointer; see the module")]
 mod blob;
 mod census;

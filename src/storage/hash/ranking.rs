@@ -20,7 +20,8 @@
 
 use std::ops::Range;
 
-use super::dense::{DenseTable, allocated_bytes};
+use super::allocation::allocated_bytes;
+use super::dense::DenseTable;
 use super::paged::Paged;
 use crate::storage::zsets::compare;
 

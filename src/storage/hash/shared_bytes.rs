@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use super::dense::allocated_bytes;
+use super::allocation::allocated_bytes;
 use super::sharing::{Frozen, Live};
 
 /// Bytes that sharing takes: the counts, and the vector.

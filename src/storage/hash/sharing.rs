@@ -8,7 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 
-use super::dense::allocated_bytes;
+use super::allocation::allocated_bytes;
 
 /// Bytes of the counts of an `Arc`.
 const ARC_BYTES: usize = 2 * size_of::<usize>();

@@ -206,7 +206,7 @@ pub fn idle_bytes() -> usize {
 /// Bytes that memory for `bytes` takes.
 pub(super) fn taken_bytes(bytes: usize) -> usize {
     if bytes > BLOCK_MAX_BYTES {
-        return super::dense::allocated_bytes(bytes);
+        return super::allocation::allocated_bytes(bytes);
     }
     bytes.next_multiple_of(STEP_BYTES)
 }

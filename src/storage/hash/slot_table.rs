@@ -1,7 +1,8 @@
 //! The keys of one slot.
 
+use super::allocation::allocated_bytes;
 use super::blob::Blob;
-use super::dense::{DenseTable, allocated_bytes, record_bytes};
+use super::dense::{DenseTable, record_bytes};
 use super::fields::LargeHash;
 use super::quicklist::Quicklist;
 use super::record::{Payload, Record};

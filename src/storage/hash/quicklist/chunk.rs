@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::super::dense::allocated_bytes;
+use super::super::allocation::allocated_bytes;
 use super::super::packed::{self, Elements};
 use super::super::sharing::{Frozen, Live};
 use crate::storage::lists::ListEnd;

@@ -17,7 +17,7 @@ use std::ops::Range;
 
 pub(super) use chunk::{Chunk, ChunkLimits, FrozenChunk};
 
-use super::dense::allocated_bytes;
+use super::allocation::allocated_bytes;
 use super::packed::{self, Elements};
 use crate::storage::lists::{ListEnd, VisitElement};
 

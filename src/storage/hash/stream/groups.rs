@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::storage::hash::dense::allocated_bytes;
+use crate::storage::hash::allocation::allocated_bytes;
 use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, Pending, VisitPending};
 use crate::types::{StreamId, UnixMs};
 

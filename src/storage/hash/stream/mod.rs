@@ -14,7 +14,7 @@ use node::{Node, Packed};
 pub(super) use snapshot::FrozenStream;
 pub(super) use view::MemoryView;
 
-use super::dense::allocated_bytes;
+use super::allocation::allocated_bytes;
 use crate::storage::streams::trim::{self, TrimSteps};
 use crate::storage::streams::{
     ConsumerId, GroupId, NodeMark, Pending, StreamEdit, StreamHead, StreamObject, Threshold, Trim, weight,
