@@ -23,6 +23,8 @@ pub(super) struct LoadReport {
     pub(super) sizes: BTreeMap<ShardId, Vec<(u16, u64, u64)>>,
     /// The processor time of its process since the start.
     pub(super) cpu_ms: u64,
+    /// By so much it is below its `maxmemory`.
+    pub(super) free_bytes: u64,
 }
 
 /// One of the busiest keys of a cluster.
@@ -46,6 +48,8 @@ pub struct BusyKey {
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) balancer: Balancer,
+    /// The least free memory of any node at the last reports.
+    pub(super) free_bytes: u64,
     /// By slot and key, the load.
     keys: BTreeMap<(u16, Vec<u8>), f64>,
     /// By node, its last processor time, and the average in cores.
@@ -81,6 +85,7 @@ impl Evidence {
             }
         }
         self.observe_sizes(owners, reports);
+        self.free_bytes = reports.values().map(|report| report.free_bytes).min().unwrap_or(0);
         self.cpus.retain(|node, _| view.nodes.contains_key(node));
         let has_samples = !followers.is_empty();
         let weight =

@@ -62,7 +62,9 @@ impl Survey {
         }
         // The replicas of a shard that is about to go are copied only to repair it.
         view.shards.retain(|id, shard| {
-            let has_failed = |node: &NodeId| state.details(*node).is_lost || shard.broken.contains(node);
+            let is_dead =
+                |node: NodeId| state.details(node).is_lost || (state.is_leaving(node) && !self.reports.has(node));
+            let has_failed = |node: &NodeId| is_dead(*node) || shard.broken.contains(node);
             !state.sharding.going.contains(id) || shard.replicas.iter().any(has_failed)
         });
         view

@@ -80,6 +80,8 @@ pub struct Budget {
     has_full_keyspace: AtomicBool,
     /// Commands that may need memory are refused.
     is_full: AtomicBool,
+    /// By so much the process was below `maxmemory` at the last sample.
+    free_bytes: AtomicU64,
     room: Notify,
     /// Signalled when there may be a [`Demand`].
     pub demanded: Notify,
@@ -137,6 +139,7 @@ impl Budget {
             holds_writers: AtomicBool::new(false),
             has_full_keyspace: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            free_bytes: AtomicU64::new(u64::MAX),
             room: Notify::new(),
             demanded: Notify::new(),
             evicted_keys: AtomicU64::new(0),
@@ -203,12 +206,18 @@ impl Budget {
         written.any(|&(index, _)| self.state.lock().scopes[self.keyspace_of(db, args[index])].is_exhausted)
     }
 
+    /// By so much the process is below `maxmemory`; [`u64::MAX`] without a limit.
+    pub fn free_bytes(&self) -> u64 {
+        self.free_bytes.load(Relaxed)
+    }
+
     /// Takes in a sample of the process's memory. `settings` answers `maxmemory` and `maxmemory-policy`; without a policy no
     /// keyspace evicts either. It is asked under the lock, so that an old value never replaces a new one.
     pub fn note_memory(&self, used_bytes: u64, settings: impl FnOnce() -> (u64, Option<Policy>)) {
         let state = &mut *self.state.lock();
         let (max_bytes, policy) = settings();
         state.max_bytes = max_bytes;
+        self.free_bytes.store(if max_bytes == 0 { u64::MAX } else { max_bytes.saturating_sub(used_bytes) }, Relaxed);
         let own = self.keyspaces.iter().map(|keyspace| keyspace.limit.policy).chain([None]);
         state.policies = own.map(|own| policy.map_or(Policy::NoEviction, |policy| own.unwrap_or(policy))).collect();
         let node = self.keyspaces.len();

@@ -89,6 +89,7 @@ fn report(node: &ClusterNode) -> LoadReport {
     let mut report = LoadReport {
         samples: node.factory.counters.load.turn(),
         cpu_ms: CpuTimes::of_process_ms().iter().sum(),
+        free_bytes: node.factory.counters.budget.free_bytes(),
         ..LoadReport::default()
     };
     let led: Vec<_> = node.shards.read().values().filter(|shard| shard.is_leader()).cloned().collect();
@@ -179,6 +180,9 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
     if state.is_paused {
         return Some("the cluster is paused".to_owned());
     }
+    if state.import.is_some() {
+        return Some("an import runs".to_owned());
+    }
     if let Some((number, job)) = state.running_jobs().find(|(_, job)| job.kind != JobKind::Balance) {
         return Some(format!("job {number} runs: {}", job.kind.name()));
     }
@@ -210,6 +214,8 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, String> {
         let evidence = node.evidence.lock();
         let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);
         let evidence = evidence.ok_or("the load is not known yet; try again in ten seconds")?;
+        // A node keeps what it gives away until the other has it. Nobody's writes are to be refused for the balance.
+        let policy = Policy { budget_bytes: policy.budget_bytes.min(evidence.free_bytes / 2), ..policy };
         let plan = match urge {
             Urge::Due => evidence.balancer.plan_due(&view, &owners, &policy),
             Urge::Ordered | Urge::DryRun => evidence.balancer.plan_now(&view, &owners, &policy),
