@@ -148,17 +148,18 @@ async fn propose(group: &Group, payload: Bytes) -> Result<LogIndex, ProposeError
     result
 }
 
-fn copy_tree(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a directory");
-    for file in fs::read_dir(from).expect("a directory") {
-        let file = file.expect("a file");
+fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(to)?;
+    for file in fs::read_dir(from)? {
+        let file = file?;
         let target = to.join(file.file_name());
-        if file.file_type().expect("a type").is_dir() {
-            copy_tree(&file.path(), &target);
+        if file.file_type()?.is_dir() {
+            copy_tree(&file.path(), &target)?;
         } else {
-            fs::copy(file.path(), target).expect("a copy");
+            fs::copy(file.path(), target)?;
         }
     }
+    Ok(())
 }
 
 fn snapshots(dir: &Path) -> Vec<PathBuf> {
@@ -216,7 +217,11 @@ async fn everything_acknowledged_survives_a_crash() {
             }
         }
         let expected = acknowledged.lock().clone();
-        copy_tree(&live, &copy);
+        // The log deletes its purged segments meanwhile. A copy that has met that is of no one moment.
+        while let Err(error) = copy_tree(&live, &copy) {
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
+            fs::remove_dir_all(&copy).expect("the copy is removed");
+        }
         drop(node);
         let node = start(&copy, policy).await;
         let numbers = node.numbers();
