@@ -152,8 +152,13 @@ def fill_hash(node, key: str, fields: int):
     with node.client(WITHIN_S) as client:
         for first in range(0, fields // 1000, 20):
             highs = range(first, min(first + 20, fields // 1000))
-            client.send(b"".join(template.replace(b"#####", b"%05d" % high) for high in highs))
-            assert [client.read() for _ in highs] == [1000] * len(highs)
+
+            def is_written():
+                client.send(b"".join(template.replace(b"#####", b"%05d" % high) for high in highs))
+                return all([isinstance(client.read(), int) for _ in highs])
+
+            # When the hash doubles its table, its shard stands still, and may lose its leader.
+            wait_until("the fields are written", is_written, WITHIN_S)
 
 
 def large(options) -> list:
