@@ -17,6 +17,7 @@
 //! costs no look at the one that takes its place.
 //!
 //! The entries of a large table stand in pages that snapshots share (`paged`). A snapshot has no need of the positions.
+//! These stand in segments then, so that no write hashes all keys again (`segmented`).
 
 use std::hint::black_box;
 
@@ -26,6 +27,7 @@ use super::allocation::allocated_bytes;
 use super::blob::Blob;
 use super::paged::{Paged, SHRINK_MIN};
 use super::record::Record;
+use super::segmented::Segmented;
 pub(super) use crate::storage::keyed_hash::keyed_hash as hash_of;
 
 /// Fewest entries that room is made for.
@@ -34,6 +36,8 @@ const ENTRIES_MIN: usize = 4;
 const FEW_MAX: usize = 8;
 /// Most records of which two bytes of each hash are kept. To compare 256 takes as long as a read of memory.
 const TAGS_MAX: usize = 256;
+/// Most records whose positions are in one hashbrown table.
+const MEDIUM_MAX: usize = 1 << 16;
 /// Tags that are compared at once.
 const TAGS_AT_ONCE: usize = 16;
 /// Average bytes of the index that one record takes: its pointer, its position, and room to grow.
@@ -53,7 +57,7 @@ enum Positions {
     /// The [`tag`] of each record, by position.
     Tags(Vec<u16>),
     Medium(HashTable<u16>),
-    Wide(HashTable<u32>),
+    Wide(Segmented),
 }
 
 /// What tells most records apart. hashbrown and the slots take other bits of the hash.
@@ -100,10 +104,10 @@ impl Positions {
             Self::Few([0; FEW_MAX])
         } else if records <= TAGS_MAX {
             Self::Tags(Vec::with_capacity(records))
-        } else if records <= 1 << 16 {
+        } else if records <= MEDIUM_MAX {
             Self::Medium(HashTable::with_capacity(records))
         } else {
-            Self::Wide(HashTable::with_capacity(records))
+            Self::Wide(Segmented::with_capacity(records))
         }
     }
 
@@ -112,7 +116,7 @@ impl Positions {
         match self {
             Self::Few(_) => FEW_MAX,
             Self::Tags(_) => TAGS_MAX,
-            Self::Medium(_) => 1 << 16,
+            Self::Medium(_) => MEDIUM_MAX,
             Self::Wide(_) => 1 << 32,
         }
     }
@@ -253,10 +257,12 @@ impl DenseTable {
         });
     }
 
-    /// Makes room among the positions for so many more records, so that adding them hashes no others again.
+    /// Makes room among the positions for so many more records, so that adding them hashes few others again.
     pub(super) fn reserve(&mut self, more: usize) {
         let records = self.entries.len() + more;
-        if records > self.positions.capacity().min(self.positions.limit()).max(TAGS_MAX) {
+        // Segments grow by themselves, which holds nobody up.
+        let is_segmented = self.entries.len() > MEDIUM_MAX;
+        if !is_segmented && records > self.positions.capacity().min(self.positions.limit()).max(TAGS_MAX) {
             self.index_anew(records);
         }
     }
@@ -281,7 +287,7 @@ impl DenseTable {
     pub(super) fn swap_remove(&mut self, hash: u64, position: usize) -> Blob {
         self.positions.swap_remove(hash, position, &self.entries);
         let removed = self.entries.swap_remove(position);
-        self.shrink();
+        self.shrink(hash);
         removed
     }
 
@@ -295,16 +301,25 @@ impl DenseTable {
         }
     }
 
-    /// Gives the memory of the positions back when three quarters of it have become free.
-    fn shrink(&mut self) {
-        let len = self.entries.len();
-        if len <= FEW_MAX / 2 && self.positions.limit() > FEW_MAX {
-            self.index_anew(len);
-        } else if self.positions.capacity() > SHRINK_MIN && len < self.positions.capacity() / 4 {
-            let entries = &self.entries;
-            with_table!(&mut self.positions, _few => (), tags => tags.shrink_to(len * 2), table => {
+    /// Gives the memory of the positions back when three quarters of it have become free. `hash` is that of a removed record.
+    fn shrink(&mut self, hash: u64) {
+        let (entries, len) = (&self.entries, self.entries.len());
+        let is_sparse = |len: usize, capacity: usize| capacity > SHRINK_MIN && len < capacity / 4;
+        match &mut self.positions {
+            Positions::Few(_) => {}
+            _ if len <= FEW_MAX / 2 => self.index_anew(len),
+            Positions::Tags(tags) if is_sparse(len, tags.capacity()) => tags.shrink_to(len * 2),
+            Positions::Medium(table) if is_sparse(len, table.capacity()) => {
                 table.shrink_to(len * 2, |&position| hash_at(entries, position as usize));
-            });
+            }
+            Positions::Tags(_) | Positions::Medium(_) => {}
+            Positions::Wide(_) if len < MEDIUM_MAX / 4 => self.index_anew(len * 2),
+            Positions::Wide(table) => {
+                let segment = table.segment_mut(hash);
+                if is_sparse(segment.len(), segment.capacity()) {
+                    segment.shrink_to(segment.len() * 2, |&position| hash_at(entries, position as usize));
+                }
+            }
         }
     }
 
@@ -371,7 +386,7 @@ mod tests {
         let mut table = DenseTable::with_capacity(0);
         let mut list: Vec<Vec<u8>> = Vec::new();
         // Grows past both widths' limits, then shrinks to nothing.
-        for (steps, growing) in [(70_000, 95), (200_000, 10)] {
+        for (steps, growing) in [(80_000, 95), (200_000, 10)] {
             for _ in 0..steps {
                 if rng.below(100) < growing {
                     let key = rng.next_u64().to_le_bytes().to_vec();

@@ -74,6 +74,7 @@ mod quicklist;
 mod ranking;
 mod record;
 mod sampling;
+mod segmented;
 mod set_members;
 mod sets;
 mod shared_bytes;
