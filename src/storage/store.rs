@@ -154,6 +154,11 @@ impl Store {
         self.ahead[kind as usize]
     }
 
+    /// The same for the engine that keeps a key.
+    pub fn is_ahead_for(&self, db: Db, key: &[u8]) -> bool {
+        self.is_ahead(self.placement.engine_for(db, key))
+    }
+
     /// Notes that a command begins; see [`Self::may_have_changed`].
     #[inline]
     pub fn begin_command(&mut self) {

@@ -79,11 +79,13 @@ fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_f
     if keys.is_empty() || !keys.iter().all(|&(index, _)| slots.contains(slot_of(args[index]))) {
         return Err(corrupt("a command on keys of other slots"));
     }
+    // In a replay, an engine whose files hold the part already shows no keys. Other engines may still need the command.
+    let is_replayed = keys.iter().any(|&(index, _)| context.store.is_ahead_for(context.db, args[index]));
     let mut replies = ReplyBuffer::default();
     replies.limit(REPLY_MAX_BYTES);
     match handler(&mut context, args, &mut replies.reply(Protocol::Resp2)) {
         Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(error),
-        result if result.is_err() == has_failed => Ok(()),
+        result if is_replayed || result.is_err() == has_failed => Ok(()),
         _ => Err(corrupt(&format!("{} has another outcome than at the source", spec.name))),
     }
 }
