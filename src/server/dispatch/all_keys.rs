@@ -37,7 +37,9 @@ pub(in crate::server) fn is_indivisible(spec: &CommandSpec) -> bool {
 impl Server {
     /// Whether slots may change their shard.
     pub(in crate::server) fn may_migrate_slots(&self) -> bool {
-        self.cluster.is_some() && Level::SLOTS.is_in_force()
+        // A replica can learn of the level from its log before the node does from the metadata.
+        self.cluster.is_some()
+            && (Level::SLOTS.is_in_force() || self.router().shards().any(|shard| shard.knows_migrations()))
     }
 
     /// Runs `part` for the owners of some slots, side by side, and answers each scope with its result.

@@ -110,6 +110,11 @@ impl Shard {
         Answer::Done
     }
 
+    /// Whether this replica has seen in its log that slots may migrate.
+    pub fn knows_migrations(&self) -> bool {
+        self.queue.knows_slots.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Whether no step has changed the holdings yet.
     pub fn has_first_holdings(&self) -> bool {
         *self.slots.holdings.read() == *self.slots.first.read()
