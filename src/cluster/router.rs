@@ -18,8 +18,7 @@ use smallvec::SmallVec;
 use super::merge::Merge;
 pub use crate::command::error::CROSS_SLOT;
 use crate::command::key_positions::KeyPositions;
-use crate::command::spec::KeySpec;
-use crate::command::{CommandSpec, Shards, keys_of};
+use crate::command::{CommandSpec, Shards, keys_of, slot_of_only_key};
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::types::slot::slot_of;
@@ -331,9 +330,9 @@ impl Router {
         if self.targets.is_empty() {
             return Route::NoShards;
         }
-        match spec.keys {
-            [KeySpec::Range { first: 1, last: 1, .. }] => Route::One(self.position_of(*only.insert(slot_of(args[1])))),
-            _ => self.route_several(spec, args, only),
+        match slot_of_only_key(spec, args) {
+            Some(slot) => Route::One(self.position_of(*only.insert(slot))),
+            None => self.route_several(spec, args, only),
         }
     }
 

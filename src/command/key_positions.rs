@@ -4,6 +4,8 @@ use smallvec::SmallVec;
 
 use super::error::CommandError;
 use super::spec::{Access, CommandSpec, KeySpec, find_subcommand};
+use crate::types::Slot;
+use crate::types::slot::slot_of;
 
 /// Indexes of keys among arguments, with what is done with each.
 pub type KeyPositions = SmallVec<[(usize, Access); 4]>;
@@ -22,6 +24,12 @@ pub fn keys_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<KeyPositions, Comma
         add_positions(spec, args, &mut positions)?;
     }
     Ok(positions)
+}
+
+/// The slot of a request whose command takes one key, as its first argument. Most do.
+#[inline]
+pub fn slot_of_only_key(spec: &CommandSpec, args: &[&[u8]]) -> Option<Slot> {
+    matches!(spec.keys, [KeySpec::Range { first: 1, last: 1, .. }]).then(|| slot_of(args[1]))
 }
 
 fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -> Result<(), CommandError> {

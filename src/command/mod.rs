@@ -50,7 +50,7 @@ pub use blocking::Waiting;
 pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
 pub use error::{CommandError, CommandOutcome};
-pub use key_positions::keys_of;
+pub use key_positions::{keys_of, slot_of_only_key};
 pub use keys::{database, shard_walk, slot_walk};
 pub use scripts::{SCRIPT_CALLS, split_keys};
 pub use spec::{

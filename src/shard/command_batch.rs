@@ -13,14 +13,14 @@ use super::script_texts::Sources;
 use super::watch::WatchId;
 use crate::codec::{DecodeError, Reader, push_sized, push_varint};
 use crate::command::{
-    Access, CommandError, CommandOutcome, CommandSpec, Flags, Group, Handler, KeySpec, find, keys_of,
+    Access, CommandError, CommandOutcome, CommandSpec, Flags, Group, Handler, KeySpec, find, keys_of, slot_of_only_key,
 };
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::script::{Invocation, Source};
 use crate::stats::slowlog::Origin;
 use crate::storage::Kind;
-use crate::types::{Db, SlotSet};
+use crate::types::{Db, Slot, SlotSet};
 
 /// One command of a batch.
 #[derive(Clone, Copy)]
@@ -55,6 +55,8 @@ pub struct CommandBatch {
     /// Encoded command records of the reads.
     pub(crate) local: Vec<u8>,
     pub(crate) ops: Vec<Op>,
+    /// The one slot of each operation, as far as all from the first on have one and it was [noted](Self::note_slot).
+    pub(super) slots: Vec<Slot>,
     /// The texts of its scripts.
     pub(crate) sources: Sources,
     source_bytes: usize,
@@ -176,6 +178,18 @@ impl CommandBatch {
         self.heavy += 1;
     }
 
+    /// Notes that all keys of the last command are in one slot. If that is noted of all, the guard hashes no key again.
+    #[inline]
+    pub fn note_slot(&mut self, slot: Slot) {
+        // A script may need more slots than those of its keys.
+        if self.slots.len() + 1 == self.ops.len()
+            && let Some(Op::Write { spec } | Op::Read { spec, .. }) = self.ops.last()
+            && !spec.flags.has(Flags::SCRIPT)
+        {
+            self.slots.push(slot);
+        }
+    }
+
     /// Adds a read or a write.
     pub fn push(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         match spec.handler {
@@ -275,6 +289,11 @@ impl CommandBatch {
                     (Some(db), Handler::Read(_)) => Op::Read { spec, db },
                     _ => return Err(reader.error("a command that is not of its kind")),
                 });
+                if !log.is_empty()
+                    && let Some(slot) = slot_of_only_key(spec, &args)
+                {
+                    batch.note_slot(slot);
+                }
                 batch.hold_source(spec, &args);
                 batch.heavy += usize::from(db.is_some() || is_heavy(spec, args.len()));
             }
@@ -403,6 +422,7 @@ impl CommandBatch {
             buffer.shrink_to(KEPT_BYTES_MAX);
         }
         self.ops.clear();
+        self.slots.clear();
         if !self.sources.is_empty() {
             (self.sources, self.source_bytes) = Default::default();
         }
@@ -411,6 +431,7 @@ impl CommandBatch {
         self.wants_ends = false;
         self.is_part = false;
         self.ops.shrink_to(KEPT_BYTES_MAX / size_of::<Op>());
+        self.slots.shrink_to(KEPT_BYTES_MAX / size_of::<Op>());
     }
 }
 

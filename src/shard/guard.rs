@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use super::command_batch::Op;
 use super::log_entry::{Encoder, Guard, Records};
 use super::{CommandBatch, Shard};
-use crate::command::{CommandError, CommandSpec, Flags, KeySpec, keys_of};
+use crate::command::{CommandError, CommandSpec, Flags, keys_of, slot_of_only_key};
 use crate::limits::TAKE_WAIT_MAX;
 use crate::script::Invocation;
 use crate::storage::store::Store;
@@ -36,7 +36,7 @@ pub struct Moved {
 pub struct SentTo(pub Option<ShardId>);
 
 /// The slots that a shard must own to execute some commands.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Needs {
     /// In the order of the keys; one may come again.
     slots: SmallVec<[Slot; 32]>,
@@ -49,10 +49,12 @@ impl Needs {
     /// Adds a command. One about all keys needs all slots if it `is_inner`: in a transaction or a script.
     #[inline]
     pub fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
-        match spec.keys {
-            [KeySpec::Range { first: 1, last: 1, .. }] => self.add_slot(slot_of(args[1])),
+        match slot_of_only_key(spec, args) {
+            Some(slot) => self.add_slot(slot),
             // What is wrong with the arguments any shard can say.
-            _ => keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at]))),
+            None => {
+                keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at])))
+            }
         }
         // Such a script would stop half way at a key that it has not declared.
         let may_cross_slots = || Invocation::split(args).is_some_and(|(invocation, _)| invocation.may_cross_slots);
@@ -98,6 +100,16 @@ impl CommandBatch {
         if self.scope.is_some() {
             return Needs { scope: self.scope.clone(), ..Needs::default() };
         }
+        if self.slots.len() < self.ops.len() {
+            return self.needs_of_keys();
+        }
+        let mut needs = Needs::default();
+        self.slots.iter().for_each(|&slot| needs.add_slot(slot));
+        debug_assert_eq!(needs, self.needs_of_keys());
+        needs
+    }
+
+    fn needs_of_keys(&self) -> Needs {
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
         let (mut needs, mut args, mut inner) = (Needs::default(), Vec::new(), 0u32);
         for op in &self.ops {
@@ -126,11 +138,15 @@ pub(super) fn admits(store: &Store, guard: Guard<'_>) -> bool {
 /// Whether a store's shard may execute a command; see [`Needs::add`].
 #[inline]
 pub fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
-    store.owns_all() || {
-        let mut needs = Needs::default();
-        needs.add(spec, args, is_inner);
-        needs.are_owned(store)
+    if store.owns_all() {
+        return true;
     }
+    if let Some(slot) = slot_of_only_key(spec, args) {
+        return store.owns(slot);
+    }
+    let mut needs = Needs::default();
+    needs.add(spec, args, is_inner);
+    needs.are_owned(store)
 }
 
 /// The error for a command of a script, if the shard may not execute it.

@@ -60,12 +60,8 @@ pub fn crc16(bytes: &[u8]) -> u16 {
 /// The part of a key that decides its slot: what is between the first `{` and the first `}` after
 /// it, or the whole key if there is no such pair or nothing between them.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    // `contains` is vectorised for bytes, and most keys have no tag.
-    if !key.contains(&b'{') {
-        return key;
-    }
-    let mut parts = key.splitn(2, |byte| *byte == b'{').skip(1);
-    let Some(after) = parts.next() else { return key };
+    let Some(open) = memchr::memchr(b'{', key) else { return key };
+    let after = &key[open + 1..];
     match after.iter().position(|byte| *byte == b'}') {
         None | Some(0) => key,
         Some(length) => &after[..length],

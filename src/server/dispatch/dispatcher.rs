@@ -14,7 +14,7 @@ use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
 use super::gather::{MultiShardRead, Parts, execute_batch};
-use super::pending::PendingBatches;
+use super::pending::{PendingBatches, Routed};
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock;
@@ -329,13 +329,13 @@ impl<'s> Dispatcher<'s> {
             return self.wait(session, (spec, waiting), args);
         }
         match route {
-            Route::One(position) if writes => self.write(session, batches, position, spec, args, out),
+            Route::One(position) if writes => self.write(session, batches, Routed { position, slot }, spec, args, out),
             Route::One(position) if batches.concern(position) => {
                 if batches.heavy() >= session.batch_heavy_max {
                     return Outcome::FlushFirst;
                 }
                 self.begin(session, spec, args);
-                batches.push(position, spec, session.db, args);
+                batches.push(Routed { position, slot }, spec, session.db, args);
                 batches.demand(position, policy);
                 full(batches)
             }
@@ -343,7 +343,7 @@ impl<'s> Dispatcher<'s> {
                 // It goes to a replica that may, or waits until this one may.
                 self.begin(session, spec, args);
                 self.release();
-                batches.push(position, spec, session.db, args);
+                batches.push(Routed { position, slot }, spec, session.db, args);
                 batches.demand(position, policy);
                 full(batches)
             }
@@ -475,7 +475,7 @@ impl<'s> Dispatcher<'s> {
         &mut self,
         session: &mut Session,
         batches: &mut PendingBatches,
-        position: usize,
+        routed @ Routed { position, .. }: Routed,
         spec: &'static CommandSpec,
         args: &[&[u8]],
         out: &mut ReplyBuffer,
@@ -493,7 +493,7 @@ impl<'s> Dispatcher<'s> {
                 None => {
                     self.begin(session, spec, args);
                     self.release();
-                    batches.push(position, spec, session.db, args);
+                    batches.push(routed, spec, session.db, args);
                     return Outcome::Submit;
                 }
             }
@@ -503,7 +503,7 @@ impl<'s> Dispatcher<'s> {
         }
         self.begin(session, spec, args);
         self.release();
-        batches.push(position, spec, session.db, args);
+        batches.push(routed, spec, session.db, args);
         if spec.growth != Growth::Arguments && self.may_use_up_memory(batches, spec, args) {
             return Outcome::Submit;
         }

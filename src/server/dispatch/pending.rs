@@ -23,7 +23,16 @@ use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Mailbox, Refusal, wait_done};
 use crate::stats::Counters;
-use crate::types::{Db, ReadPolicy};
+use crate::types::{Db, ReadPolicy, Slot};
+
+/// What the router has found out about a command.
+#[derive(Clone, Copy)]
+pub struct Routed {
+    /// The position of its shard.
+    pub position: usize,
+    /// The slot of all its keys, if the router has computed it.
+    pub slot: Option<Slot>,
+}
 
 /// What the execution of batches needs.
 pub struct How<'a> {
@@ -242,7 +251,7 @@ impl PendingBatches {
 
     /// Adds a command.
     #[inline]
-    pub fn push(&mut self, position: usize, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
+    pub fn push(&mut self, Routed { position, slot }: Routed, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         let index = match self.find(position) {
             Some(index) => index,
             None => {
@@ -251,6 +260,9 @@ impl PendingBatches {
             }
         };
         self.add(index, spec, db, args);
+        if let Some(slot) = slot {
+            self.parts[index].batch.note_slot(slot);
+        }
         if self.active > 1 || !self.order.is_empty() {
             self.order.push(Item::ShardBatch(index));
         }

@@ -10,7 +10,7 @@ use crate::limits::BATCH_TARGET_BYTES;
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::call::{Call, Executed, late_error, late_ok};
-use crate::server::dispatch::pending::{How, PendingBatches};
+use crate::server::dispatch::pending::{How, PendingBatches, Routed};
 use crate::shard::{ExecuteOptions, Mailbox};
 use crate::types::number::parse_i64;
 use crate::types::{Db, ReadPolicy};
@@ -79,7 +79,8 @@ struct Writer<'s> {
 
 impl Writer<'_> {
     async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
-        self.batches.push(self.router.position_of_key(key), self.spec, self.db, &[b"SETNX", key, value]);
+        let routed = Routed { position: self.router.position_of_key(key), slot: None };
+        self.batches.push(routed, self.spec, self.db, &[b"SETNX", key, value]);
         if self.batches.len() >= BATCH_COMMANDS_MAX || self.batches.bytes() >= BATCH_TARGET_BYTES {
             self.submit().await?;
         }
