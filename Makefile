@@ -106,6 +106,7 @@ test-servers:
 	$(step) "logs that lost their end" tests/crash/lost_log
 	$(step) "commands that panic" tests/crash/panics
 	$(step) "losses of power" tests/power/losses
+	$(step) "losses of power at a hand-over" tests/power/hand_overs
 	$(step) "crash loop, four shards" tests/crash/run --rounds 2 --shards 4 --engine hash
 	$(step) "users" tests/acl/run
 	$(step) "redis's own tests of users" redis-tests/acl
@@ -189,6 +190,8 @@ programs: setup build ## BullMQ, Celery, RQ, Sidekiq, Django and others on clust
 crash: setup build ## the long crash loop (CRASH_ROUNDS=50), losses of power (POWER_ROUNDS=100, as root) and the full disk
 	tests/crash/run --rounds $(CRASH_ROUNDS) --verbose $(ARGS)
 	tests/power/losses --rounds $(POWER_ROUNDS)
+	tests/power/hand_overs --all
+	tests/power/hand_overs --all --replicas 3
 	tests/crash/disk_full --fsync everysec
 	tests/crash/disk_full --fsync always
 	tests/robustness/run --connections 10000 --load-seconds 60
