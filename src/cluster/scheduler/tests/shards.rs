@@ -149,3 +149,15 @@ fn the_shards_that_a_removal_retires_are_not_copied() {
     cluster.finish();
     assert_eq!((cluster.state.shards.len(), cluster.state.nodes.len()), (5, 5));
 }
+
+#[test]
+fn a_dead_node_is_removed_before_the_shards_that_go_are_retired() {
+    let mut cluster = Cluster::elastic(6);
+    cluster.automate(2);
+    cluster.finish();
+    cluster.silent.insert(node(5));
+    cluster.order(&Order::Remove { nodes: vec!["n5:1".to_owned()], are_dead: true, is_forced: false });
+    cluster.run(TIMEOUT_S - 1);
+    assert!(!cluster.state.sharding.going.is_empty() && !cluster.state.details(node(5)).is_lost);
+    assert_eq!(cluster.held(5), 0);
+}
