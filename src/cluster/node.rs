@@ -222,6 +222,13 @@ impl ClusterNode {
         state.holders(shard).contains(&self.number) && !self.heard_of_removal.load(Relaxed)
     }
 
+    /// Whether a replica with files here is still to be opened, or has not replayed its log. One that has failed does not count.
+    pub fn is_starting(&self) -> bool {
+        let (state, failed) = (self.state(), self.closed.reasons());
+        let is_due = |id| !failed.contains_key(&id) && state.as_ref().is_none_or(|state| self.keeps(state, id));
+        self.closed.known().into_iter().any(|id| self.shard(id).map_or_else(|| is_due(id), |it| !it.has_replayed()))
+    }
+
     /// A replica that this node has open.
     pub fn shard(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.shards.read().get(&shard).cloned()

@@ -155,6 +155,8 @@ pub struct Shard {
     /// Which engine keeps which key, for those without a hold of the store.
     keyspaces: moving::Keyspaces,
     slots: slots::Slots,
+    /// The last entry that the log had when the replica was opened.
+    log_end_at_start: LogIndex,
     store: RwLock<Store>,
     shared: RwLock<Arc<Shared>>,
     queue: Queue,
@@ -233,6 +235,7 @@ impl Shard {
         let log_end = options.log.view(options.id).last_index().unwrap_or_default();
         let panics = Panics::open(&options.dir, options.cluster.is_some(), log_end)?;
         let slow_scripts = SlowScripts::open(&options.dir, log_end)?;
+        let failed_parts = slots::FailedParts::open(&options.dir)?;
         let history = History::open(&options.dir, options.cluster.is_some())?;
         let keyspaces = moving::Keyspaces::new(Arc::clone(&options.rules));
         let log = Arc::clone(&options.log);
@@ -251,7 +254,8 @@ impl Shard {
             node: options.node,
             replicated: AtomicBool::new(options.cluster.is_some()),
             keyspaces,
-            slots: slots::Slots::new(Holdings::new(options.id, options.first_slots)),
+            slots: slots::Slots::new(Holdings::new(options.id, options.first_slots), failed_parts),
+            log_end_at_start: log_end,
             reported: eviction::Reported::new(&options.counters, &mut store),
             store: RwLock::new(store),
             shared: RwLock::new(Arc::new(options.shared)),
@@ -557,6 +561,12 @@ impl Shard {
     /// Index of the last applied log entry.
     pub fn applied_index(&self) -> LogIndex {
         LogIndex(self.applied_index.load(Ordering::Relaxed))
+    }
+
+    /// Whether the entries are applied that the log had at the start. Only a leader can tell that the last ones are committed.
+    pub fn has_replayed(&self) -> bool {
+        let log_end = self.log.view(self.id).last_index().unwrap_or_default();
+        self.applied_index() >= log_end.min(self.log_end_at_start)
     }
 
     /// Whether a snapshot is being taken.

@@ -12,9 +12,13 @@ use crate::storage::{EngineKind, KeyspaceRules};
 use crate::types::eviction::{Order, Policy};
 
 async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
+    open_with_slots(dir, engine, SlotSet::all()).await
+}
+
+pub(super) async fn open_with_slots(dir: &Path, engine: EngineKind, first_slots: SlotSet) -> Arc<Shard> {
     let log = SharedLog::open(&dir.join("log"), LogOptions::new(FsyncPolicy::EverySec)).expect("the log opens");
     let options = ShardOptions {
-        first_slots: crate::types::SlotSet::all(),
+        first_slots,
         id: ShardId(1),
         node: NodeId(1),
         dir: dir.join("shard-1"),
@@ -36,6 +40,13 @@ async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
 fn set(shard: &Shard) -> Result<Arc<Mailbox>, Refusal> {
     let mailbox = Mailbox::new();
     shard.submit(&write(&[b"SET", b"k", b"v"]), &mailbox, Protocol::Resp2, true).map(|()| mailbox)
+}
+
+/// Executes a write, and answers its reply.
+pub(super) async fn run(shard: &Shard, args: &[&[u8]]) -> String {
+    let mailbox = Mailbox::new();
+    shard.submit(&write(args), &mailbox, Protocol::Resp2, true).expect("the shard takes writes");
+    reply(&mailbox).await
 }
 
 async fn reply(mailbox: &Mailbox) -> String {

@@ -18,6 +18,8 @@ use crate::types::{Db, NodeId, ShardId, SlotSet};
 
 /// How often a snapshot under way is looked after by who waits to take the next.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
+/// For so long a snapshot waits for the replicas of a node that starts.
+const SNAPSHOT_WAITS_FOR_START: Duration = Duration::from_secs(60);
 
 /// Keys, and those among them that expire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -224,12 +226,22 @@ impl Server {
         self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshot_running())
     }
 
-    /// Takes a snapshot of every shard, one after the other.
+    /// Takes a snapshot of every shard, one after the other. After a start it waits until the replicas have replayed their logs.
     ///
     /// # Errors
     /// When one is being taken already, or a file cannot be written.
     pub async fn snapshot(&self) -> Result<(), SnapshotError> {
         let _rewriting = begin(&self.rewriting)?;
+        let deadline = clock::instant() + SNAPSHOT_WAITS_FOR_START;
+        while self.cluster.as_ref().is_some_and(|node| node.is_starting()) {
+            if clock::instant() >= deadline {
+                tracing::warn!(
+                    "replicas are not open yet, or wait for a leader: the snapshot lacks the end of their logs"
+                );
+                break;
+            }
+            tokio::time::sleep(SNAPSHOT_POLL).await;
+        }
         self.snapshot_shards().await
     }
 

@@ -2,11 +2,14 @@
 
 mod capture;
 mod copy;
+mod failed_parts;
 mod holdings;
 #[cfg(test)]
 mod model;
 mod redo;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +20,7 @@ use tokio::sync::watch;
 pub use capture::CopyEnded;
 pub(super) use capture::{Capture, Write};
 pub use copy::SlotCopy;
+pub(super) use failed_parts::FailedParts;
 pub use holdings::{Answer, Claim, Holdings, Migration, MigrationId, Step};
 pub use steps::is_of_image;
 
@@ -37,6 +41,8 @@ pub(super) struct Slots {
     announced: Mutex<Vec<MigrationId>>,
     /// The arrivals of which this replica could not execute a part.
     spoilt: Mutex<Vec<MigrationId>>,
+    /// The parts that have spoilt them, for a replay.
+    failed_parts: Mutex<FailedParts>,
     /// To be locked after the store.
     capture: Mutex<Option<Capture>>,
     /// There is a capture. It becomes true only under the store's write lock.
@@ -44,13 +50,14 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    pub(super) fn new(first: Holdings) -> Self {
+    pub(super) fn new(first: Holdings, failed_parts: FailedParts) -> Self {
         Self {
             holdings: RwLock::new(first.clone()),
             first: RwLock::new(first),
             changed: watch::Sender::new(()),
             announced: Mutex::default(),
             spoilt: Mutex::default(),
+            failed_parts: Mutex::new(failed_parts),
             capture: Mutex::default(),
             is_copying: AtomicBool::new(false),
         }

@@ -9,7 +9,7 @@
 //!
 //! Bytes from another shard never stop this one. A part that cannot be executed is counted like any other, because a replay may not
 //! meet the same failure. Only its answer tells of it, and the source then gives the migration up. A follower that has failed
-//! alone stops when the slots are taken.
+//! alone stops when the slots are taken. It remembers the failure across a restart (`failed_parts`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -71,7 +71,7 @@ impl Shard {
         let answer = self.slots.holdings.write().apply(&step, place);
         match step {
             Step::Part { source, id, .. } if answer == Answer::Done => {
-                return self.apply_part(store, (source, id), data);
+                return self.apply_part(store, (source, id), place, data);
             }
             Step::Take { id, .. } if answer == Answer::Taken && self.slots.spoilt.lock().contains(&id) => {
                 let detail = "this replica could not execute a part of a migration that its leader could".to_owned();
@@ -101,6 +101,7 @@ impl Shard {
         &self,
         store: &mut Store,
         (source, id): (ShardId, MigrationId),
+        place: MigrationId,
         data: &[u8],
     ) -> StorageResult<Answer> {
         let slots: SlotSet = {
@@ -116,6 +117,7 @@ impl Shard {
         }));
         store.set_encoding(&encoding);
         let why = match executed {
+            Ok(Ok(())) if self.slots.failed_parts.lock().contains(source, place) => "it has failed before".to_owned(),
             Ok(Ok(())) => return Ok(Answer::Done),
             Ok(Err(error @ (StorageError::Corrupt { .. } | StorageError::TooNew { .. }))) => error.to_string(),
             Ok(Err(error)) if error.is_deterministic() => error.to_string(),
@@ -123,7 +125,14 @@ impl Shard {
             Err(_) => "it has panicked, which is a defect of the server".to_owned(),
         };
         tracing::error!(shard = self.id.0, source = source.0, %why, "a part of a migration cannot be executed");
-        self.slots.spoilt.lock().push(id);
+        let mut spoilt = self.slots.spoilt.lock();
+        if !spoilt.contains(&id) {
+            // The hash engine has no files that could be ahead.
+            if store.row_engine_bits() != 0 {
+                self.slots.failed_parts.lock().note(source, place)?;
+            }
+            spoilt.push(id);
+        }
         Ok(Answer::Refused)
     }
 

@@ -1,0 +1,60 @@
+//! The parts of migrations that this replica could not execute, in the file `failed-parts` of its directory.
+//!
+//! A replay leaves an engine alone whose files hold the entry, so it would not meet the failure again. The replica would then
+//! take the slots without some of their data. So a failure is on disk before the engine's files hold its entry.
+//!
+//! ```text
+//! line = source ' ' term ' ' index        the first part that has failed of the last such arrival from that source
+//! ```
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::holdings::MigrationId;
+use crate::shard::panics::replace_file;
+use crate::storage::{StorageError, StorageResult};
+use crate::types::ShardId;
+
+const FILE_NAME: &str = "failed-parts";
+
+/// The contents of the file.
+pub(in crate::shard) struct FailedParts {
+    path: PathBuf,
+    /// By source, the place of the part in the log.
+    places: BTreeMap<ShardId, MigrationId>,
+}
+
+impl FailedParts {
+    /// Reads the file of a replica, if it has one.
+    pub(in crate::shard) fn open(dir: &Path) -> StorageResult<Self> {
+        let path = dir.join(FILE_NAME);
+        let text = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read?,
+        };
+        let place = |line: &str| {
+            let [source, term, index] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+            Some((ShardId(source.parse().ok()?), MigrationId(term.parse().ok()?, index.parse().ok()?)))
+        };
+        let damaged = || StorageError::Corrupt { what: "list of failed parts", detail: path.display().to_string() };
+        let places = text.lines().map(place).collect::<Option<_>>().ok_or_else(damaged)?;
+        Ok(Self { path, places })
+    }
+
+    /// Whether the part at a place in the log has failed before.
+    pub(super) fn contains(&self, source: ShardId, place: MigrationId) -> bool {
+        self.places.get(&source) == Some(&place)
+    }
+
+    /// Notes a failure durably. One that a replay meets does not replace a later one.
+    pub(super) fn note(&mut self, source: ShardId, place: MigrationId) -> io::Result<()> {
+        if self.places.get(&source) >= Some(&place) {
+            return Ok(());
+        }
+        self.places.insert(source, place);
+        let lines =
+            self.places.iter().map(|(source, MigrationId(term, index))| format!("{} {term} {index}\n", source.0));
+        replace_file(&self.path, &lines.collect::<String>())
+    }
+}

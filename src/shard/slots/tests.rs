@@ -1,0 +1,132 @@
+//! Arrivals across restarts, and holdings in snapshots. The tests play the source's driver.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::*;
+use crate::raft::StateMachine;
+use crate::shard::apply::Machine;
+use crate::shard::tests::{open_with_slots, run};
+use crate::storage::EngineKind;
+use crate::types::slot::slot_of;
+use crate::types::{LogIndex, UnixMs};
+
+const SOURCE: ShardId = ShardId(2);
+
+/// The slot of all keys here.
+fn slots() -> SlotSet {
+    [slot_of(b"t")].into_iter().collect()
+}
+
+async fn open_target(dir: &Path, engine: EngineKind) -> Arc<Shard> {
+    open_with_slots(&dir.join("target"), engine, SlotSet::all().difference(&slots())).await
+}
+
+async fn close(shard: Arc<Shard>) {
+    shard.close().await;
+    shard.log.close().unwrap();
+}
+
+async fn step(shard: &Shard, step: Step, data: &[u8]) -> Option<Answer> {
+    shard.take_step(shard.status().term, &step, data).await
+}
+
+/// The parts of a copy: an image with a list, and a write that fails without that list. Then the digest of the slot.
+async fn copy(dir: &Path, engine: EngineKind) -> (Vec<Vec<u8>>, crate::storage::digest::Digest) {
+    let source = open_with_slots(&dir.join("source"), engine, SlotSet::all()).await;
+    assert_eq!(run(&source, &[b"RPUSH", b"{t}list", b"old"]).await, ":1\r\n");
+    let mut copy = source.begin_copy(&slots()).unwrap().unwrap();
+    let mut parts: Vec<_> = std::iter::from_fn(|| copy.next_of_image().unwrap()).collect();
+    assert_eq!(run(&source, &[b"LSET", b"{t}list", b"0", b"new"]).await, "+OK\r\n");
+    parts.extend(copy.take_captured().unwrap());
+    let digest = source.digest_slots(&slots(), UnixMs(0)).unwrap();
+    drop(copy);
+    close(source).await;
+    (parts, digest)
+}
+
+/// Begins an arrival and sends parts. Answers the step that takes it, and the answer to the last part.
+async fn send(target: &Shard, parts: &[Vec<u8>]) -> (Step, Option<Answer>) {
+    let expect = Step::Expect { source: SOURCE, slots: slots(), generation: 1 };
+    let expected = step(target, expect, &target.settled_keyspaces().unwrap()).await;
+    let Some(Answer::Expected(id)) = expected else { panic!("{expected:?}") };
+    let mut answer = None;
+    for (number, data) in (0..).zip(parts) {
+        answer = step(target, Step::Part { source: SOURCE, id, number }, data).await;
+    }
+    (Step::Take { source: SOURCE, id, parts: parts.len() as u64 }, answer)
+}
+
+/// Opens a target again whose row engine has its whole log.
+async fn restart(target: Arc<Shard>, dir: &Path, engine: EngineKind) -> Arc<Shard> {
+    drop(Machine::new(Arc::clone(&target)).begin_whole_snapshot(None).unwrap());
+    close(target).await;
+    open_target(dir, engine).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_finds_no_fault_with_writes_that_the_rows_have_already() {
+    for engine in EngineKind::ALL {
+        let dir = tempfile::tempdir().unwrap();
+        let ((parts, digest), target) = (copy(dir.path(), engine).await, open_target(dir.path(), engine).await);
+        let (take, answer) = send(&target, &parts).await;
+        assert_eq!(answer, Some(Answer::Done), "{engine}");
+        let target = restart(target, dir.path(), engine).await;
+        assert_eq!(step(&target, take, &[]).await, Some(Answer::Taken), "{engine}");
+        assert_eq!(target.digest_slots(&slots(), UnixMs(0)).unwrap(), digest, "{engine}");
+        close(target).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_that_has_failed_is_not_forgotten_in_a_replay() {
+    for engine in EngineKind::ALL {
+        let dir = tempfile::tempdir().unwrap();
+        let ((parts, _), target) = (copy(dir.path(), engine).await, open_target(dir.path(), engine).await);
+        // The write comes without its list.
+        let (take, answer) = send(&target, &parts[parts.len() - 1..]).await;
+        assert_eq!(answer, Some(Answer::Refused), "{engine}");
+        let target = restart(target, dir.path(), engine).await;
+        assert_eq!(step(&target, take, &[]).await, None, "{engine}: the slot is taken without its data");
+        close(target).await;
+    }
+}
+
+/// The format is on disks. To make fixtures of the present versions, name their directory in `KEEP_FIXTURE`.
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_with_holdings_are_readable() {
+    for (version, engine) in [(7, EngineKind::Hash), (8, EngineKind::Lsm)] {
+        let (dir, name) = (tempfile::tempdir().unwrap(), format!("snapshot-body-v{version}.bin"));
+        let target = open_target(dir.path(), engine).await;
+        let mut machine = Machine::new(Arc::clone(&target));
+        let [given, arriving] = [0, 1].map(|slot| SlotSet::range(Slot(slot), Slot(slot)));
+        let migration = Migration { id: MigrationId(5, 6), slots: given, generation: 1 };
+        if let Some(kept) = std::env::var_os("KEEP_FIXTURE") {
+            let (take, _) = send(&target, &copy(dir.path(), engine).await.0).await;
+            step(&target, take, &[]).await;
+            step(&target, Step::Give { target: ShardId(3), migration: migration.clone() }, &[]).await;
+            let claim = Claim { generation: 4, owner: SOURCE };
+            step(&target, Step::Learn { slots: arriving.clone(), claim }, &[]).await;
+            step(&target, Step::Cleared { slots: arriving.clone() }, &[]).await;
+            let expect = Step::Expect { source: SOURCE, slots: arriving.clone(), generation: 5 };
+            let expected = step(&target, expect, &target.settled_keyspaces().unwrap()).await;
+            let Some(Answer::Expected(id)) = expected else { panic!("{expected:?}") };
+            step(&target, Step::Part { source: SOURCE, id, number: 0 }, b"damaged").await;
+            let job = machine.begin_whole_snapshot(None).unwrap().unwrap_or_else(|| machine.begin_snapshot().unwrap());
+            job.write(&mut std::fs::File::create(Path::new(&kept).join(name)).unwrap()).unwrap();
+            continue;
+        }
+        let fixture = Path::new("tests/fixtures").join(name);
+        assert_eq!(std::fs::read(&fixture).unwrap()[0], version);
+        target.end_tasks().await;
+        machine.restore(LogIndex(100), 1, &fixture, 0).unwrap();
+        let holdings = target.holdings();
+        assert_eq!(*holdings.owned(), SlotSet::range(Slot(2), Slot(16_383)));
+        assert_eq!(holdings.claim(slot_of(b"t")), Some(Claim { generation: 1, owner: target.id() }));
+        assert_eq!(*holdings.given(), [(ShardId(3), migration)].into());
+        let (source, arrival, parts) = holdings.arrivals().next().unwrap();
+        assert_eq!((source, &arrival.slots, arrival.generation, parts), (SOURCE, &arriving, 5, 1));
+        assert_eq!(*target.slots.spoilt.lock(), [arrival.id]);
+        assert_eq!(target.digest_slots(&slots(), UnixMs(0)).unwrap(), copy(dir.path(), engine).await.1);
+    }
+}
