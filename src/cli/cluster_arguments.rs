@@ -98,7 +98,7 @@ pub(super) fn cluster_command() -> Command {
             )
             .arg(flag("dry-run", "Say what would move and why, and change nothing")),
             asking("jobs", "Shows the jobs with their progress and the time left").args([json, watch]),
-            asking("cancel", "Gives a job up; replicas that have moved stay where they are")
+            asking("cancel", "Gives a job up; replicas and slots that have moved stay where they are")
                 .arg(operand("JOB", "Its number").value_parser(clap::value_parser!(u64))),
             asking("pause", "Lets no further moves begin, not even repairs"),
             asking("resume", "Lets moves begin again"),

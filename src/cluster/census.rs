@@ -128,8 +128,10 @@ async fn ask_leaders(
 /// The standings of the shards that this node leads, after an attempt to retire some of them.
 async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standings {
     let led: Vec<Arc<Shard>> = node.shards.read().values().filter(|shard| shard.is_leader()).cloned().collect();
+    // The job may have been cancelled since the question was asked.
+    let is_going = |id| node.state().is_some_and(|state| state.sharding.going.contains(&id));
     let asking = led.into_iter().map(|shard| {
-        let is_to_retire = retiring.contains(&shard.id());
+        let is_to_retire = retiring.contains(&shard.id()) && is_going(shard.id());
         timeout(SHARD_TIMEOUT, standing(node, shard, is_to_retire))
     });
     join_all(asking).await.into_iter().filter_map(|answer| answer.ok()?).collect()
@@ -145,7 +147,7 @@ async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> 
         .then(|| (shard.id(), Standing { is_retired, waits_for: shard.holdings().given().keys().copied().collect() }))
 }
 
-/// Answers the coordinator. A shard that was to go once is to go for ever, so a late question does no harm.
+/// Answers the coordinator.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::CORES, node.handler(|node, _, ()| async move { Ok(cores(&node)) }));
     let retire = |node: Arc<ClusterNode>, _, retiring| async move { Ok(standings(&node, &retiring).await) };

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use super::closed::Closed;
 use super::evidence::Evidence;
+use super::migration::Failures;
 use super::records::MoveRecord;
 use super::router::{Heard, Target};
 use super::shard_factory::ShardFactory;
@@ -76,6 +77,8 @@ pub struct ClusterNode {
     pub(super) finished: Mutex<BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>>,
     /// The shards for which a task of this node does a leader's part in migrations.
     pub(super) migrating: Mutex<BTreeSet<ShardId>>,
+    /// The migrations from those shards that are held up.
+    pub(super) failures: Mutex<Failures>,
     /// Held while claims of a shard are written to the metadata.
     pub(super) claiming: tokio::sync::Mutex<()>,
     /// The metadata are being told which shards were founded.
@@ -149,6 +152,7 @@ impl ClusterNode {
             changing: Mutex::default(),
             finished: Mutex::default(),
             migrating: Mutex::default(),
+            failures: Mutex::default(),
             claiming: tokio::sync::Mutex::default(),
             telling_founded: AtomicBool::new(false),
             obeyed: Mutex::default(),

@@ -12,6 +12,7 @@ use super::node::ClusterNode;
 use super::progress;
 use super::records::{JobKind, JobState, NodeRecord, ShardCount};
 use super::reports::Reports;
+use super::resharding;
 use super::state::{ClusterState, node_number};
 use super::survey::Survey;
 use crate::fail_point::FailPoint;
@@ -202,7 +203,7 @@ fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, String> {
         return Err(format!("the number of shards must be between 1 and {SHARDS_MAX}"));
     }
     state.set_shard_count(count);
-    Ok(state.resharding_job().unwrap_or_else(|| state.begin_job(JobKind::Reshard, None)))
+    Ok(state.resharding_job().unwrap_or_else(|| resharding::begin_job(state)))
 }
 
 fn cancel(state: &mut ClusterState, number: u64) -> Result<(), String> {
@@ -215,9 +216,9 @@ fn cancel(state: &mut ClusterState, number: u64) -> Result<(), String> {
             return Err(format!("the cluster would begin job {number} again: 'kvorum cluster pause' holds it back"));
         }
         (_, JobKind::Reshard) => {
-            return Err(format!(
-                "job {number} cannot be cancelled: ask for another number with 'kvorum cluster shards N'"
-            ));
+            job.state = JobState::Cancelled;
+            resharding::cancel(state);
+            return Ok(());
         }
         (_, JobKind::AddNode) => job.node,
         (_, JobKind::Replace(new)) => Some(new),

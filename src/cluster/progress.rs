@@ -111,8 +111,8 @@ pub(super) struct JobProgress {
 }
 
 impl JobProgress {
-    /// All jobs, the oldest first. `plan` has the moves that have not begun.
-    pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move]) -> Vec<Self> {
+    /// All jobs, the oldest first. `plan` has the moves that have not begun, `delays` the migrations that are held up.
+    pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move], delays: &[String]) -> Vec<Self> {
         let mut moves = BTreeMap::<u64, Vec<Move>>::new();
         for planned in state.moves.values().filter(|record| !record.is_aborted).map(|it| &it.planned).chain(plan) {
             job_of(state, planned).into_iter().for_each(|job| moves.entry(job).or_default().push(*planned));
@@ -142,8 +142,9 @@ impl JobProgress {
                     JobKind::Replace(new) => format!("{} by {}", job.address, state.address(new)),
                     _ => job.address.clone(),
                 },
-                obstacle: obstacle(state, survey, job, &moves)
-                    .or_else(|| waits.then(|| resharding_obstacle(state, survey, misplaced))?),
+                obstacle: obstacle(state, survey, job, &moves).or_else(|| {
+                    waits.then(|| resharding_obstacle(state, survey, misplaced).or_else(|| delays.first().cloned()))?
+                }),
             }
         };
         state.jobs.iter().map(progress).collect()

@@ -94,7 +94,7 @@ pub struct Sharding {
     pub last: u32,
     /// New shards that are not in the ring yet.
     pub coming: BTreeSet<ShardId>,
-    /// Shards that have left the ring for good.
+    /// Shards that have left the ring.
     pub going: BTreeSet<ShardId>,
 }
 

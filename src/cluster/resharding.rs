@@ -8,16 +8,17 @@
 //! # Invariants
 //! - A shard's number is never used again. So any copy of the metadata that has lost a shard's record is right about that.
 //! - A shard that is coming was never in the ring. No slot was ever sent to it, and it can be dropped at any time.
-//! - A shard that is going never comes back: its log may say already that it is retired.
+//! - A shard that is going and has no slots never comes back: its log may say already that it is retired.
 
 use super::census::Census;
 use super::plan::{choose_retiring, place_shards, wanted_shards};
 use super::records::{JobKind, JobState, ShardCount, ShardRecord};
-use super::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT};
+use super::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, moves};
 use super::state::{ClusterState, shard_hex};
 use super::survey::Survey;
 use crate::level::Level;
-use crate::types::{NodeId, ShardId};
+use crate::shard::Claim;
+use crate::types::{NodeId, ShardId, Slot};
 
 /// Takes the steps towards the wanted number of shards that are due.
 pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census) {
@@ -40,12 +41,36 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
         || !state.sharding.going.is_empty()
         || (insists && state.staying_shards() != wanted);
     match state.resharding_job() {
-        None if has_work => _ = state.begin_job(JobKind::Reshard, None),
+        None if has_work => _ = begin_job(state),
         Some(job) if !has_work && state.owners.misplaced(&state.ring).is_empty() => {
             state.jobs.entry(job).and_modify(|job| job.state = JobState::Done);
         }
         _ => {}
     }
+}
+
+/// Begins the job, and answers its number. The balancer's wishes are withdrawn: the job would have to wait for them.
+pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
+    let kept = |(slot, claim): (Slot, Claim)| match state.ring.owner(slot) {
+        Some(wanted) if state.ring.weight(claim.owner).is_none() => wanted,
+        _ => claim.owner,
+    };
+    let ring = state.ring.with_owners(state.owners.iter().map(kept));
+    if ring.shards().eq(state.ring.shards()) && !moves(&state.ring, &ring).is_empty() {
+        state.ring = ring;
+    }
+    state.begin_job(JobKind::Reshard, None)
+}
+
+/// Leaves the slots where they are, and pins the number of the shards that have any. The others go.
+///
+/// A hand-over that the claims do not show yet is undone by another migration.
+pub(super) fn cancel(state: &mut ClusterState) {
+    state.sharding.coming.clone().into_iter().for_each(|id| drop_shard(state, id));
+    state.ring = state.ring.with_owners(state.owners.iter().map(|(_, claim)| claim.owner));
+    state.sharding.going = state.shards.keys().copied().filter(|id| state.ring.weight(*id).is_none()).collect();
+    let count = state.staying_shards().try_into().expect("there are fewer shards than slots");
+    state.set_shard_count(ShardCount::Pinned(count));
 }
 
 /// The number of shards that the cluster should have.
@@ -115,4 +140,43 @@ fn drop_shard(state: &mut ClusterState, id: ShardId) {
     state.claims.remove(&id);
     state.sharding.coming.remove(&id);
     state.sharding.going.remove(&id);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::owners::Owners;
+    use crate::cluster::records::NodeRecord;
+    use crate::cluster::state::lay_out;
+    use crate::types::SlotSet;
+
+    /// Four shards, each with a quarter of the slots.
+    fn four_shards() -> ClusterState {
+        let record = NodeRecord { name: String::new(), host: String::new(), port: 1, bus_port: 2 };
+        let mut state = lay_out(1, vec![record], 4, 1).unwrap();
+        state.first_ring = state.ring.clone();
+        state.owners = Owners::new(&state.first_ring, &state.claims);
+        state
+    }
+
+    #[test]
+    fn a_job_waits_for_its_own_migrations_only() {
+        let mut state = four_shards();
+        state.ring.assign(&SlotSet::range(Slot(0), Slot(9)), ShardId(2)).unwrap();
+        state.ring.dissolve(&[ShardId(4)].into());
+        begin_job(&mut state);
+        assert_eq!(state.owners.misplaced(&state.ring), state.owners.slots_of(ShardId(4)));
+    }
+
+    #[test]
+    fn a_cancelled_job_keeps_the_shards_that_have_slots() {
+        let mut state = four_shards();
+        state.sharding.going = [ShardId(3), ShardId(4)].into();
+        state.ring.dissolve(&state.sharding.going);
+        state.claims.insert(ShardId(1), vec![(12_000, 16_383, 1)]);
+        state.owners = Owners::new(&state.first_ring, &state.claims);
+        cancel(&mut state);
+        assert!(state.owners.misplaced(&state.ring).is_empty() && state.ring.shards().eq([1, 2, 3].map(ShardId)));
+        assert_eq!((state.sharding.count, state.sharding.going), (ShardCount::Pinned(3), [ShardId(4)].into()));
+    }
 }

@@ -50,5 +50,7 @@ pub(super) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
 pub(super) const BALANCE: u8 = SERVICE_FIRST_FREE + 28;
 /// Answer when you have the newest metadata; see `catch_up`.
 pub(super) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
+/// Which migrations are held up? See `migration`.
+pub(super) const DELAYS: u8 = SERVICE_FIRST_FREE + 24;
 /// A message of a migration of slots; see `migration`.
 pub(super) const MIGRATION: u8 = SERVICE_FIRST_FREE + 23;

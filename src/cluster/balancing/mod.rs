@@ -150,6 +150,7 @@ pub(super) async fn balance_forever(node: Weak<ClusterNode>) {
         }
         let interval = last_round.replace(Instant::now()).map(|last| last.elapsed());
         let reports = gather(&node, &state).await;
+        note_withdrawal(&node, &policy);
         let is_due = {
             let (view, owners, mut evidence) = (state.view(), wanted_owners(&state), node.evidence.lock());
             let evidence = evidence.get_or_insert_default();
@@ -164,6 +165,15 @@ pub(super) async fn balance_forever(node: Weak<ClusterNode>) {
         {
             tracing::debug!(why, "the load was not balanced; the next round decides anew");
         }
+    }
+}
+
+/// Has the balancer look whether its last plan was withdrawn.
+fn note_withdrawal(node: &ClusterNode, policy: &Policy) {
+    // The metadata are read under the lock: older ones may be of the time before that plan.
+    let mut evidence = node.evidence.lock();
+    if let Some((evidence, state)) = evidence.as_mut().zip(node.state()) {
+        evidence.balancer.note_withdrawal(&wanted_owners(&state), policy);
     }
 }
 
@@ -210,6 +220,7 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, String> {
     if let Some(why) = obstacle.as_ref().filter(|_| urge != Urge::DryRun) {
         return Err(format!("the balance has to wait: {why}"));
     }
+    note_withdrawal(node, &policy);
     let (plan, mut description) = {
         let evidence = node.evidence.lock();
         let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);

@@ -115,6 +115,9 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
         format!("hot key \"{}\" in slot {}: {} of all load", key.key.escape_ascii(), key.slot, percent(key.share))
     }));
     lines.extend(plan.decisions.iter().map(|one| decision(state, plan, one)));
+    lines.extend(evidence.balancer.pause_left_ms().map(|left_ms| {
+        format!("A migration was withdrawn: no slots migrate for another {}.", human::duration(left_ms as f64 / 1e3))
+    }));
     let ([before, after], bytes) = (plan.busiest(), plan.decisions.iter().map(|it| it.bytes).sum());
     lines.push(match evidence.balancer.overloaded_ms() {
         _ if !plan.decisions.is_empty() => {

@@ -30,6 +30,7 @@ impl Leader {
 
 impl Drop for Leader {
     fn drop(&mut self) {
+        self.forget_failures(|_| false);
         self.node.migrating.lock().remove(&self.shard.id());
         // It may lead again already.
         self.node.closed.changed.notify_one();

@@ -9,9 +9,11 @@
 //! | `cleanup` | declines arrivals that stand still, and removes the keys of leftover slots |
 //!
 //! `leader` has what they share. `target` answers the `messages` of sources. `durable` has a majority sync a step.
+//! `delays` tells why a migration is held up, and withdraws it.
 
 mod claims;
 mod cleanup;
+mod delays;
 mod durable;
 mod leader;
 mod messages;
@@ -20,8 +22,8 @@ mod target;
 
 use std::sync::Arc;
 
+pub(super) use delays::{Failures, describe_delays};
 pub(super) use durable::sync_majority;
-pub(super) use target::serve;
 
 use self::leader::Leader;
 use super::metadata::Transaction;
@@ -33,7 +35,7 @@ use crate::shard::Shard;
 use crate::types::{ShardId, SlotSet};
 
 impl ClusterNode {
-    /// Has the ring want slots with a shard. They migrate afterwards.
+    /// Has the ring want slots with a shard. They migrate afterwards, or are withdrawn as the balancer's wishes are.
     ///
     /// # Errors
     /// In words.
@@ -53,6 +55,12 @@ impl ClusterNode {
         }
         Err("the metadata keep changing".to_owned())
     }
+}
+
+/// Answers the other nodes.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    target::serve(node);
+    delays::serve(node);
 }
 
 /// Starts the work of the leader for each shard that this node has begun to lead.

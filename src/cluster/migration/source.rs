@@ -34,7 +34,11 @@ pub(super) async fn migrate_forever(leader: &Leader) {
     let mut rounds = Rounds::new(leader, "a migration of slots");
     loop {
         let state = rounds.begin().await;
-        rounds.end(driver.work(&state).await).await;
+        let outcome = driver.work(&state).await;
+        if let Err(why) = leader.withdraw_overdue().await {
+            tracing::debug!(shard = leader.shard.id().0, %why, "a migration could not be withdrawn");
+        }
+        rounds.end(outcome).await;
     }
 }
 
@@ -52,17 +56,30 @@ impl Driver<'_> {
         let Leader { node, shard, .. } = self.leader;
         let mut settled = Ok(());
         for (&target, migration) in shard.holdings().given() {
-            settled = settled.and(settle(self.leader, target, migration).await);
+            let outcome = settle(self.leader, target, migration).await;
+            if outcome.is_err() {
+                self.leader.note_outcome(target, &outcome);
+            }
+            settled = settled.and(outcome);
         }
-        if self.choose(state).is_none() {
-            return settled.map(|()| true);
-        }
-        let Some(keyspaces) = shard.settled_keyspaces() else { return Ok(false) };
+        let holdings = shard.holdings();
+        self.leader.forget_failures(|target| {
+            holdings.given().contains_key(&target)
+                || (!is_halted(state) && !self.leader.wanted_at(state, target).is_empty())
+        });
+        let Some((target, _)) = self.choose(state) else { return settled.map(|()| true) };
+        let Some(keyspaces) = shard.settled_keyspaces() else {
+            self.last_target = target;
+            self.leader.note_outcome(target, &Err("the source changes its keyspaces".to_owned()));
+            return Ok(false);
+        };
         // An old ring would send slots back to where they have come from.
         let Some((target, slots)) = self.choose(&*node.current_state().await?) else { return Ok(false) };
         self.last_target = target;
         let (count, stats) = (slots.len(), &node.factory.counters.migrations);
-        match migrate(self.leader, target, slots, keyspaces).await {
+        let outcome = migrate(self.leader, target, slots, keyspaces).await;
+        self.leader.note_outcome(target, &outcome.as_ref().copied().map_err(Failure::to_string));
+        match outcome {
             Ok(()) => {
                 stats.done.fetch_add(1, Relaxed);
                 self.slots_max = usize::from(SLOT_COUNT).min(self.slots_max * 2);
@@ -81,8 +98,7 @@ impl Driver<'_> {
     /// The next target, and some of the slots that the ring wants there.
     fn choose(&self, state: &ClusterState) -> Option<(ShardId, SlotSet)> {
         let shard = &self.leader.shard;
-        // An import holds the time of all shards.
-        if state.is_paused || state.import.is_some() {
+        if is_halted(state) {
             return None;
         }
         let holdings = shard.holdings();
@@ -99,6 +115,11 @@ impl Driver<'_> {
         });
         Some((target, slots.collect()))
     }
+}
+
+/// Whether no migration may begin. An import holds the time of all shards.
+fn is_halted(state: &ClusterState) -> bool {
+    state.is_paused || state.import.is_some()
 }
 
 /// The reason why an attempt has failed.

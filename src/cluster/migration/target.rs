@@ -27,7 +27,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const TIME_AHEAD_MAX_MS: i64 = 100;
 
 /// Answers the other nodes.
-pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+pub(super) fn serve(node: &Arc<ClusterNode>) {
     let weak = Arc::downgrade(node);
     node.bus.serve(
         services::MIGRATION,

@@ -265,6 +265,15 @@ impl Ring {
         Ok(())
     }
 
+    /// The ring in which the slots have these owners, in ascending order. Only those are its members.
+    pub fn with_owners(&self, owners: impl Iterator<Item = ShardId>) -> Self {
+        let mut tokens: Vec<Token> = owners.zip(0..SLOT_COUNT).map(|(shard, slot)| Token { slot, shard }).collect();
+        tokens.dedup_by_key(|token| token.shard);
+        let returning = Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 };
+        let member = |token: &Token| (token.shard, self.members.get(&token.shard).copied().unwrap_or(returning));
+        Self::from_parts(tokens.iter().map(member).collect(), tokens)
+    }
+
     /// The slots of a shard.
     pub fn slots_of(&self, shard: ShardId) -> SlotSet {
         arcs(&self.tokens).filter(|arc| arc.shard == shard).flat_map(|arc| arc.start..arc.end).map(Slot).collect()

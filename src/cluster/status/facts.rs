@@ -8,6 +8,7 @@ use crate::clock;
 use crate::cluster::evidence::BusyKey;
 use crate::cluster::keyspaces;
 use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::migration::describe_delays;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::{plan_moves, plan_voters};
 use crate::cluster::progress::JobProgress;
@@ -25,6 +26,8 @@ const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 const HAND_OVER_MAX: Duration = Duration::from_millis(400);
 /// Pause before they are.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The most migrations of which the notes say why they are held up.
+const DELAYS_SHOWN_MAX: usize = 8;
 
 pub(super) struct Facts {
     pub(super) state: Arc<ClusterState>,
@@ -39,6 +42,8 @@ pub(super) struct Facts {
     /// By group, the metadata's too.
     pub(super) voters: BTreeMap<ShardId, BTreeSet<NodeId>>,
     busy_keys: Vec<BusyKey>,
+    /// The migrations that are held up, in words.
+    delays: Vec<String>,
     /// The moves that have not begun.
     plan: Vec<Move>,
 }
@@ -66,6 +71,7 @@ impl Facts {
         for (group, voters) in &mut voters {
             reports.led(*group).inspect(|led| voters.clone_from(&led.voters));
         }
+        let delays = describe_delays(node, &state, &reports).await;
         let survey = Survey::new(reports, &node.factory.settings);
         let plan = plan_moves(&survey.view(&state));
         let mut slots = BTreeMap::new();
@@ -75,10 +81,11 @@ impl Facts {
             keyspaces,
             // The answers have made sure that there are connections.
             held_back_by: node.held_back_by(&state),
-            jobs: JobProgress::all(&state, &survey, &plan),
+            jobs: JobProgress::all(&state, &survey, &plan, &delays),
             slots,
             voters,
             busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),
+            delays,
             plan,
             survey,
             state,
@@ -250,7 +257,16 @@ impl Facts {
             notes.push(format!("each shard has {nodes} of {wanted} replicas: 'kvorum cluster add-node' adds more"));
         }
         if let (slots @ 1.., false) = (self.slots_to_migrate(), state.is_resharding()) {
-            notes.push(format!("{slots} slots are still to migrate to other shards"));
+            let when = match state.import {
+                _ if state.is_paused => " after 'kvorum cluster resume'",
+                Some(_) => " after the live import",
+                None => "",
+            };
+            notes.push(format!("{slots} slots are still to migrate to other shards{when}"));
+        }
+        notes.extend(self.delays.iter().take(DELAYS_SHOWN_MAX).cloned());
+        if let more @ 1.. = self.delays.len().saturating_sub(DELAYS_SHOWN_MAX) {
+            notes.push(format!("{more} more migrations are held up"));
         }
         let shares_a_zone = |shard: &&ShardRecord| {
             let mut seen = BTreeSet::new();

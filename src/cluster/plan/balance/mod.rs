@@ -37,9 +37,11 @@ pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, Sl
 pub const LEADERS_AGE: u64 = 2;
 /// The same before data move.
 pub const DATA_AGE: u64 = 5;
+/// Half-lives for which a migration fails before its source withdraws it.
+pub const WITHDRAWAL_AGE: u32 = 5;
 /// Half-lives for which a shard keeps a leader that it got for the balance.
 const LEADERS_REST: u64 = 5;
-/// Half-lives for which replicas and slots stay where they were put.
+/// Half-lives for which replicas and slots stay where they were put. After a withdrawal all slots stay for so long.
 const DATA_REST: u64 = 10;
 /// A load that has fallen below this part of its average is over, and is no reason to act.
 const FADED: f64 = 0.25;
@@ -57,6 +59,10 @@ pub struct Balancer {
     leaders_rest_until_ms: BTreeMap<ShardId, u64>,
     replicas_rest_until_ms: BTreeMap<ShardId, u64>,
     slots_rest_until_ms: Vec<u64>,
+    /// The slots that the last plan migrates, each with its source.
+    migrating: Vec<(u16, ShardId)>,
+    /// No slots migrate before this time, because a migration was withdrawn.
+    pause_until_ms: u64,
     /// No data move before this time.
     next_budget_ms: u64,
 }
@@ -73,6 +79,8 @@ impl Default for Balancer {
             leaders_rest_until_ms: BTreeMap::new(),
             replicas_rest_until_ms: BTreeMap::new(),
             slots_rest_until_ms: vec![0; slots],
+            migrating: Vec::new(),
+            pause_until_ms: 0,
             next_budget_ms: 0,
         }
     }
@@ -159,7 +167,7 @@ impl Balancer {
             return unchanged.into_plan();
         }
         let is_free = |rests: &BTreeMap<ShardId, u64>, shard| rests.get(&shard).is_none_or(|ms| *ms <= self.now_ms);
-        let slot_is_free = |slot: usize| self.slots_rest_until_ms[slot] <= self.now_ms;
+        let slot_is_free = |slot: usize| self.slots_rest_until_ms[slot].max(self.pause_until_ms) <= self.now_ms;
         let mut layout = unchanged.clone();
         layout.exchange_leaders(&|shard| is_free(&self.leaders_rest_until_ms, shard));
         if !layout.relieves(for_leaders, &unchanged) {
@@ -178,12 +186,26 @@ impl Balancer {
         layout.into_plan()
     }
 
+    /// Begins a pause if slots of the last plan are wanted at their source again. Other slots would fail as these have.
+    pub fn note_withdrawal(&mut self, owners: &[ShardId], policy: &Policy) {
+        if self.migrating.iter().any(|(slot, source)| owners.get(usize::from(*slot)) == Some(source)) {
+            self.migrating.clear();
+            self.pause_until_ms = self.now_ms + DATA_REST * policy.half_life_ms;
+        }
+    }
+
+    /// The rest of the pause after a withdrawal, if there is one.
+    pub fn pause_left_ms(&self) -> Option<u64> {
+        self.pause_until_ms.checked_sub(self.now_ms).filter(|left_ms| *left_ms > 0)
+    }
+
     /// Notes that a plan is being carried out.
     pub fn note(&mut self, plan: &Plan, policy: &Policy) {
         let now_ms = self.now_ms;
         let after = |half_lives: u64| now_ms + half_lives * policy.half_life_ms;
         self.leaders_rest_until_ms.retain(|_, until_ms| *until_ms > now_ms);
         self.replicas_rest_until_ms.retain(|_, until_ms| *until_ms > now_ms);
+        self.migrating.clear();
         for Decision { action, .. } in &plan.decisions {
             match action {
                 Action::Lead { shard, .. } => {
@@ -193,9 +215,10 @@ impl Balancer {
                 Action::Move(planned) => {
                     self.replicas_rest_until_ms.insert(planned.shard, after(DATA_REST));
                 }
-                Action::Migrate { slots, .. } => {
+                Action::Migrate { source, slots, .. } => {
                     for slot in slots.iter().cloned().flatten() {
                         self.slots_rest_until_ms[usize::from(slot)] = after(DATA_REST);
+                        self.migrating.push((slot, *source));
                     }
                 }
             }

@@ -138,6 +138,22 @@ fn slots_even_out_what_whole_shards_cannot_within_the_budget() {
 }
 
 #[test]
+fn no_slots_migrate_for_a_while_after_a_withdrawal() {
+    let migrates = |decisions: Vec<Decision>| decisions.iter().any(|it| matches!(it.action, Action::Migrate { .. }));
+    let mut cluster = Cluster::new(5, 8, 3, 100 << 10);
+    cluster.load_shards(|_| (0.1, 0.0));
+    let before = cluster.owners.clone();
+    assert!(migrates(cluster.run(DATA_AGE + 1)));
+    cluster.balancer.note_withdrawal(&cluster.owners, &POLICY);
+    assert_eq!(cluster.balancer.pause_left_ms(), None);
+    cluster.owners = before;
+    cluster.balancer.note_withdrawal(&cluster.owners, &POLICY);
+    assert_eq!(cluster.balancer.pause_left_ms(), Some(DATA_REST * POLICY.half_life_ms));
+    assert!(!migrates(cluster.run(DATA_REST - 1)));
+    assert!(migrates(cluster.run(2)));
+}
+
+#[test]
 fn a_hot_slot_stays_and_a_second_one_leaves_it() {
     let mut cluster = Cluster::new(3, 3, 3, 1 << 10);
     cluster.load_shards(|_| (0.1, 0.0));

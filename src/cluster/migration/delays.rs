@@ -1,0 +1,134 @@
+//! Migrations that are held up: their sources say why, and withdraw the balancer's wishes that keep failing.
+//!
+//! A withdrawal only changes the ring, on which no safety rests. It concerns slots that the source owns, and the source
+//! makes it between two attempts. Slots that are given stay wanted at their target until the migration is settled.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
+
+use super::leader::Leader;
+use super::messages::TIMEOUT;
+use crate::cluster::metadata::Transaction;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::plan::balance::WITHDRAWAL_AGE;
+use crate::cluster::reports::Reports;
+use crate::cluster::services;
+use crate::cluster::state::ClusterState;
+use crate::level::Level;
+use crate::settings::Setting;
+use crate::types::{ShardId, SlotSet, human};
+
+/// How long a node's delays are waited for.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// By source and target, the migrations whose last attempt has failed: the time of the first failure in a row, and the
+/// reason of the last.
+pub(in crate::cluster) type Failures = BTreeMap<(ShardId, ShardId), (Instant, String)>;
+
+/// A source's word on a migration that is held up.
+#[derive(Encode, Decode)]
+struct Delay {
+    source: ShardId,
+    target: ShardId,
+    lasted_ms: u64,
+    why: String,
+}
+
+impl Leader {
+    /// Notes the outcome of an attempt to migrate slots to a target, or to settle a migration.
+    pub(super) fn note_outcome(&self, target: ShardId, outcome: &Result<(), String>) {
+        let (mut failures, pair) = (self.node.failures.lock(), (self.shard.id(), target));
+        let since = failures.remove(&pair).map_or_else(Instant::now, |(since, _)| since);
+        failures.extend(outcome.clone().err().map(|why| (pair, (since, why))));
+    }
+
+    /// Forgets the failures of this shard, except with the targets to which it still has to migrate slots.
+    pub(super) fn forget_failures(&self, is_pending: impl Fn(ShardId) -> bool) {
+        self.node.failures.lock().retain(|&(source, target), _| source != self.shard.id() || is_pending(target));
+    }
+
+    /// Has the ring want those slots here again whose migration has failed for too long, unless a job waits for them.
+    pub(super) async fn withdraw_overdue(&self) -> Result<(), String> {
+        let (node, source) = (&self.node, self.shard.id());
+        let Some(state) = node.state().filter(|state| !state.is_resharding()) else { return Ok(()) };
+        let half_life = Duration::from_millis(node.factory.settings.unsigned(Setting::ClusterBalanceHalfLife));
+        let overdue = node.failures.lock().iter().find_map(|(&(from, target), (since, why))| {
+            let is_overdue = from == source && since.elapsed() / WITHDRAWAL_AGE >= half_life;
+            let slots = is_overdue.then(|| self.wanted_at(&state, target)).filter(|slots| !slots.is_empty())?;
+            Some((target, slots, why.clone()))
+        });
+        let Some((target, slots, why)) = overdue else { return Ok(()) };
+        let mut next = (*state).clone();
+        next.ring.assign(&slots, source).map_err(|error| error.to_string())?;
+        let changes = next.changes_since(&state).map_err(|error| error.to_string())?;
+        if node.commit(Transaction::new(Some(state.epoch), changes), Instant::now() + TIMEOUT).await? {
+            self.note_outcome(target, &Ok(()));
+            let (shard, target, slots) = (source.0, target.0, slots.len());
+            tracing::warn!(shard, target, slots, %why, "a migration for the balance keeps failing, and is withdrawn");
+        }
+        Ok(())
+    }
+
+    /// The slots that this shard owns and that the ring wants at a target.
+    pub(super) fn wanted_at(&self, state: &ClusterState, target: ShardId) -> SlotSet {
+        self.shard.owned().iter().filter(|slot| state.ring.owner(*slot) == Some(target)).collect()
+    }
+}
+
+fn delays(node: &ClusterNode) -> Vec<Delay> {
+    let failures = node.failures.lock();
+    let delays = failures.iter().map(|(&(source, target), (since, why))| Delay {
+        source,
+        target,
+        lasted_ms: since.elapsed().as_millis() as u64,
+        why: why.clone(),
+    });
+    delays.collect()
+}
+
+/// Answers the nodes that show a status.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(services::DELAYS, node.handler(|node, _, ()| async move { Ok(delays(&node)) }));
+}
+
+/// One line for each migration that is held up, with the reason. It asks the leaders of the sources.
+pub(in crate::cluster) async fn describe_delays(
+    node: &ClusterNode,
+    state: &ClusterState,
+    reports: &Reports,
+) -> Vec<String> {
+    if state.level < Level::SLOTS {
+        return Vec::new();
+    }
+    let mut pending = BTreeMap::<(ShardId, ShardId), usize>::new();
+    for (slot, claim) in state.owners.iter() {
+        if let Some(target) = state.ring.owner(slot).filter(|target| *target != claim.owner) {
+            *pending.entry((claim.owner, target)).or_default() += 1;
+        }
+    }
+    let leaders = reports.nodes.keys().filter(|it| pending.keys().any(|(from, _)| reports.leader(*from) == Some(**it)));
+    let answers = join_all(leaders.map(|&leader| async move {
+        if leader == node.number {
+            return Some(delays(node));
+        }
+        timeout(ASK_TIMEOUT, node.call(leader, services::DELAYS, &())).await.ok()?.ok()
+    }));
+    let told = answers.await.into_iter().flatten().flatten();
+    let told: BTreeMap<_, _> = told.map(|delay| ((delay.source, delay.target), delay)).collect();
+    let lines = pending.into_iter().filter_map(|((source, target), slots)| {
+        let reason = match told.get(&(source, target)) {
+            Some(Delay { lasted_ms, why, .. }) => {
+                format!("has been held up for {}: {why}", human::duration(*lasted_ms as f64 / 1e3))
+            }
+            None if reports.leader(source).is_none() => format!("is held up: shard {} has no leader", source.0),
+            None => return None,
+        };
+        Some(format!("the migration of {slots} slots from shard {} to shard {} {reason}", source.0, target.0))
+    });
+    lines.collect()
+}
