@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::node::ClusterNode;
 use super::services;
-use crate::bus::{Class, Handler, Target};
+use crate::bus::{Answer, Class, Handler, Incoming, Target};
 use crate::clock;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError, Transaction};
 use crate::level::Level;
@@ -269,17 +269,26 @@ impl ClusterNode {
         A: Encode,
         F: Future<Output = Result<A, String>> + Send + 'static,
     {
+        self.frame_handler(move |node, incoming| async move {
+            let question = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            let answering = answer(Arc::clone(&node), incoming.node, question);
+            let encoding = async { Ok(crate::codec::encode(&answering.await?).map_err(|it| it.to_string())?.into()) };
+            node.on_workers(encoding).await
+        })
+    }
+
+    /// Makes a service of a function that is given this node and a frame. It runs on the bus, and does not keep the node alive.
+    pub(super) fn frame_handler<F>(
+        self: &Arc<Self>,
+        answer: impl Fn(Arc<Self>, Incoming) -> F + Send + Sync + 'static,
+    ) -> Handler
+    where
+        F: Future<Output = Answer> + Send + 'static,
+    {
         let weak = Arc::downgrade(self);
         Arc::new(move |incoming| {
-            let weak = weak.clone();
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
-                let question = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-                let answering = answer(Arc::clone(&node), incoming.node, question);
-                let encoding =
-                    async { Ok(crate::codec::encode(&answering.await?).map_err(|it| it.to_string())?.into()) };
-                node.on_workers(encoding).await
-            })
+            let answering = weak.upgrade().map(|node| answer(node, incoming));
+            Box::pin(async move { answering.ok_or("the node is going down")?.await })
         })
     }
 

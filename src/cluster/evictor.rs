@@ -77,29 +77,24 @@ fn fingerprint(budget: &Budget) -> u64 {
 
 /// Answers the evictors of other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    let weak = Arc::downgrade(node);
     node.bus.serve(
         services::EVICTION,
-        Arc::new(move |incoming| {
-            let weak = weak.clone();
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
-                let shard = node.shard(ShardId(incoming.group)).ok_or("it has no replica of the shard")?;
-                let (theirs, request): (u64, Request) =
-                    codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-                if theirs != fingerprint(&shard.counters.budget) {
-                    return Err("its maxmemory-policy or its keyspaces are different".to_owned());
-                }
-                if let Request::Evict { is_behind, .. } = request {
-                    shard.counters.budget.hold_for_follower(incoming.node, is_behind);
-                }
-                let rules = Arc::clone(&node.factory.rules);
-                node.on_workers(async move {
-                    let response = respond(&shard, &rules, request).await;
-                    codec::encode(&response).map(Body::from).map_err(|error| error.to_string())
-                })
-                .await
+        node.frame_handler(|node, incoming| async move {
+            let shard = node.shard(ShardId(incoming.group)).ok_or("it has no replica of the shard")?;
+            let (theirs, request): (u64, Request) =
+                codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            if theirs != fingerprint(&shard.counters.budget) {
+                return Err("its maxmemory-policy or its keyspaces are different".to_owned());
+            }
+            if let Request::Evict { is_behind, .. } = request {
+                shard.counters.budget.hold_for_follower(incoming.node, is_behind);
+            }
+            let rules = Arc::clone(&node.factory.rules);
+            node.on_workers(async move {
+                let response = respond(&shard, &rules, request).await;
+                codec::encode(&response).map(Body::from).map_err(|error| error.to_string())
             })
+            .await
         }),
     );
 }

@@ -66,31 +66,25 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
         is_willing.then(|| node.name.clone()).ok_or_else(|| "this node takes the place of no other".to_owned())
     };
     node.bus.serve_guests(services::IDENTIFY, node.handler(identify));
-    let weak = Arc::downgrade(node);
     node.bus.serve_guests(
         services::JOIN,
-        Arc::new(move |incoming| {
-            let weak = weak.clone();
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
-                let invitation: Invitation =
-                    crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-                // Joining makes all connections anew, this one too: the answer goes out before.
-                if node.bus.cluster() == invitation.cluster && node.metadata().is_some() {
-                    return Answer::Ok(Vec::new().into());
+        node.frame_handler(|node, incoming| async move {
+            let invitation: Invitation = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            // Joining makes all connections anew, this one too: the answer goes out before.
+            if node.bus.cluster() == invitation.cluster && node.metadata().is_some() {
+                return Answer::Ok(Vec::new().into());
+            }
+            node.check_invitation(&invitation)?;
+            if node.bus.cluster() == invitation.cluster {
+                // It has lost its metadata, and opens them when the others have told its votes.
+                return Err(COMING.to_owned());
+            }
+            tokio::spawn(async move {
+                if let Err(error) = node.enter(invitation.cluster).await {
+                    tracing::error!(%error, "joining a cluster failed");
                 }
-                node.check_invitation(&invitation)?;
-                if node.bus.cluster() == invitation.cluster {
-                    // It has lost its metadata, and opens them when the others have told its votes.
-                    return Err(COMING.to_owned());
-                }
-                tokio::spawn(async move {
-                    if let Err(error) = node.enter(invitation.cluster).await {
-                        tracing::error!(%error, "joining a cluster failed");
-                    }
-                });
-                Err(COMING.to_owned())
-            })
+            });
+            Err(COMING.to_owned())
         }),
     );
 }

@@ -35,21 +35,15 @@ type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
 
 /// Delivers the messages of other nodes, and sends them this node's.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    let (weak, delivered) = (Arc::downgrade(node), Arc::<Delivered>::default());
-    node.bus.serve(
-        services::PUBLISH,
-        Arc::new(move |incoming| {
-            let (weak, delivered) = (weak.clone(), Arc::clone(&delivered));
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
-                let pubsub = Arc::clone(&node.factory.pubsub);
-                let delivering = async move {
-                    deliver(&pubsub, &delivered, &incoming).map(|()| Body::default()).map_err(|error| error.to_string())
-                };
-                node.on_workers(delivering).await
-            })
-        }),
-    );
+    let delivered = Arc::<Delivered>::default();
+    let handler = node.frame_handler(move |node, incoming| {
+        let (pubsub, delivered) = (Arc::clone(&node.factory.pubsub), Arc::clone(&delivered));
+        let delivering = async move {
+            deliver(&pubsub, &delivered, &incoming).map(|()| Body::default()).map_err(|error| error.to_string())
+        };
+        async move { node.on_workers(delivering).await }
+    });
+    node.bus.serve(services::PUBLISH, handler);
     tokio::spawn(follow_peers(Arc::clone(node)));
 }
 

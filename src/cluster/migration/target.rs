@@ -28,21 +28,16 @@ const TIME_AHEAD_MAX_MS: i64 = 100;
 
 /// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    let weak = Arc::downgrade(node);
     node.bus.serve(
         services::MIGRATION,
-        Arc::new(move |incoming| {
-            let weak = weak.clone();
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
-                let own = Arc::clone(&node);
-                let answering = async move {
-                    let (message, data) = Message::read(&incoming.payload)?;
-                    let reply = answer(&own, ShardId(incoming.group), message, data).await?;
-                    Ok(crate::codec::encode(&reply).map_err(|error| error.to_string())?.into())
-                };
-                node.on_workers(answering).await
-            })
+        node.frame_handler(|node, incoming| async move {
+            let own = Arc::clone(&node);
+            let answering = async move {
+                let (message, data) = Message::read(&incoming.payload)?;
+                let reply = answer(&own, ShardId(incoming.group), message, data).await?;
+                Ok(crate::codec::encode(&reply).map_err(|error| error.to_string())?.into())
+            };
+            node.on_workers(answering).await
         }),
     );
 }
