@@ -16,7 +16,6 @@ use tokio::sync::Notify;
 
 use super::closed::Closed;
 use super::evidence::Evidence;
-use super::migration::Failures;
 use super::records::MoveRecord;
 use super::router::{Heard, Target};
 use super::shard_factory::ShardFactory;
@@ -28,6 +27,10 @@ use crate::level::Level;
 use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId, Slot};
+
+/// By source and target, the migrations whose last attempt has failed: the time of the first failure in a row, and the
+/// reason of the last.
+type Failures = BTreeMap<(ShardId, ShardId), (Instant, String)>;
 
 /// What a node needs to be one of a cluster.
 pub struct ClusterNode {

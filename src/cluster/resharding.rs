@@ -62,7 +62,7 @@ pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
     state.begin_job(JobKind::Reshard, None)
 }
 
-/// Leaves the slots where they are, and pins the number of the shards that have any. The others go.
+/// Leaves the slots where they are, and pins the number of the shards that have any. Another job retires the others.
 ///
 /// A hand-over that the claims do not show yet is undone by another migration.
 pub(super) fn cancel(state: &mut ClusterState) {
@@ -71,6 +71,9 @@ pub(super) fn cancel(state: &mut ClusterState) {
     state.sharding.going = state.shards.keys().copied().filter(|id| state.ring.weight(*id).is_none()).collect();
     let count = state.staying_shards().try_into().expect("there are fewer shards than slots");
     state.set_shard_count(ShardCount::Pinned(count));
+    if !state.sharding.going.is_empty() {
+        begin_job(state);
+    }
 }
 
 /// The number of shards that the cluster should have.
@@ -177,6 +180,7 @@ mod tests {
         state.owners = Owners::new(&state.first_ring, &state.claims);
         cancel(&mut state);
         assert!(state.owners.misplaced(&state.ring).is_empty() && state.ring.shards().eq([1, 2, 3].map(ShardId)));
+        assert!(state.is_resharding());
         assert_eq!((state.sharding.count, state.sharding.going), (ShardCount::Pinned(3), [ShardId(4)].into()));
     }
 }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::leader::Leader;
 use super::messages::TIMEOUT;
+use crate::clock;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::balance::WITHDRAWAL_AGE;
@@ -25,10 +26,6 @@ use crate::types::{ShardId, SlotSet, human};
 
 /// How long a node's delays are waited for.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// By source and target, the migrations whose last attempt has failed: the time of the first failure in a row, and the
-/// reason of the last.
-pub(in crate::cluster) type Failures = BTreeMap<(ShardId, ShardId), (Instant, String)>;
 
 /// A source's word on a migration that is held up.
 #[derive(Encode, Decode)]
@@ -43,7 +40,7 @@ impl Leader {
     /// Notes the outcome of an attempt to migrate slots to a target, or to settle a migration.
     pub(super) fn note_outcome(&self, target: ShardId, outcome: &Result<(), String>) {
         let (mut failures, pair) = (self.node.failures.lock(), (self.shard.id(), target));
-        let since = failures.remove(&pair).map_or_else(Instant::now, |(since, _)| since);
+        let since = failures.remove(&pair).map_or_else(clock::instant, |(since, _)| since);
         failures.extend(outcome.clone().err().map(|why| (pair, (since, why))));
     }
 

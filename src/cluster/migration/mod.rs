@@ -22,7 +22,7 @@ mod target;
 
 use std::sync::Arc;
 
-pub(super) use delays::{Failures, describe_delays};
+pub(super) use delays::describe_delays;
 pub(super) use durable::sync_majority;
 
 use self::leader::Leader;
