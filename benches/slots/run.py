@@ -29,7 +29,7 @@ from harness import ENGINES, Client, info, machine, require, start_process, wait
 from membership.run import CONNECTIONS, MB, SteadyLoad, running, table, write_section  # noqa: E402
 from ownership import SLOTS, Owners, migration_figures, slot_of  # noqa: E402
 
-WITHIN_S = 120.0
+WITHIN_S = 600.0
 # The writers send so many pipelines a second together, whatever the rate of writes.
 PIPELINES_PER_SECOND = 1000
 KEYS = 100_000
@@ -146,31 +146,30 @@ def load(options) -> list:
     ]
 
 
-def fill_hash(node, key: str, fields: int):
-    """Writes the fields `0:0` and so on, a thousand at a time."""
+def fill_hash(node, key: str, fields: int) -> float:
+    """Writes the fields `0:0` and so on, in pipelines of 20,000. Returns the seconds of the slowest pipeline."""
+    longest = 0.0
     template = Client.encode(["HSET", key, *(word for low in range(1000) for word in (f"#####:{low}", low))])
     with node.client(WITHIN_S) as client:
         for first in range(0, fields // 1000, 20):
             highs = range(first, min(first + 20, fields // 1000))
-
-            def is_written():
-                client.send(b"".join(template.replace(b"#####", b"%05d" % high) for high in highs))
-                return all([isinstance(client.read(), int) for _ in highs])
-
-            # When the hash doubles its table, its shard stands still, and may lose its leader.
-            wait_until("the fields are written", is_written, WITHIN_S)
+            sent = time.monotonic()
+            client.send(b"".join(template.replace(b"#####", b"%05d" % high) for high in highs))
+            assert [client.read() for _ in highs] == [1000] * len(highs)
+            longest = max(longest, time.monotonic() - sent)
+    return longest
 
 
-def large(options) -> list:
-    """A slot with a large hash and waiting clients"""
+def large_with(engine: str, options) -> tuple:
+    """The row about the migration, and those about clients."""
     key, queue, slot, thousands = f"{{{TAG}}}:hash", f"{{{TAG}}}:list", slot_of(TAG), options.fields // 1000
 
     def write():
         return ["HSET", key, f"{random.randrange(thousands):05}:{random.randrange(1000)}", "new"]
 
-    with running(options, shards=2, engine=options.engines[0]) as cluster, ExitStack() as stack:
+    with running(options, shards=2, engine=engine) as cluster, ExitStack() as stack:
         node = cluster.nodes[0]
-        fill_hash(node, key, options.fields)
+        filling_ms = 1000 * fill_hash(node, key, options.fields)
         waiting = [stack.enter_context(cluster.nodes[number % 3].client()) for number in range(WAITING_CLIENTS)]
         for client in waiting:
             client.send(Client.encode(["BLPOP", queue, 0]))
@@ -186,17 +185,28 @@ def large(options) -> list:
         assert served == list(range(WAITING_CLIENTS)), f"the waiting clients got {served}"
         assert node.call("HLEN", key) == 1000 * thousands, "the hash has lost or gained fields"
         freeze_ms = max(of_sources(cluster, "migration_longest_freeze_us")) / 1000
-    rows = [
-        [f"HSET in the hash, {writers.rate(*times[1:]):,.0f} a second", *latency(writers, *times)],
-        ["GET and SET in other slots, 500 a second", *latency(others, *times)],
+        failed = sum(of_sources(cluster, "migrations_failed"))
+    seconds = (times[2] - times[1]) / count
+    rows = [engine, f"{filling_ms:.0f}", f"{seconds:.1f}", failed, f"{freeze_ms:.1f}", f"{served_ms:.0f}"], [
+        [engine, f"HSET in the hash, {writers.rate(*times[1:]):,.0f} a second", *latency(writers, *times)],
+        [engine, "GET and SET in other slots, 500 a second", *latency(others, *times)],
     ]
+    print(f"  {rows}", flush=True)
+    return rows
+
+
+def large(options) -> list:
+    """A slot with a large hash and waiting clients"""
+    migrations, clients = zip(*(large_with(engine, options) for engine in options.engines))
+    heading = ["engine", "slowest filling ms", "seconds", "attempts given up", "longest freeze ms", "waiters served in ms"]
     return [
-        *table(["clients", *LATENCY], rows),
+        *table(heading, migrations),
         "",
-        f"The hash has {options.fields:,} fields, in the engine `{options.engines[0]}`. Three nodes have two shards.",
-        f"A migration of its slot took {(times[2] - times[1]) / count:.1f} s, and froze it for {freeze_ms:.1f} ms at most.",
-        f"{WAITING_CLIENTS} clients waited in BLPOP for a list in the slot meanwhile.",
-        f"Afterwards one RPUSH gave each of them one element, within {served_ms:.0f} ms.",
+        *table(["engine", "clients", *LATENCY], [row for rows in clients for row in rows]),
+        "",
+        f"The hash has {options.fields:,} fields. It is filled by pipelines of 20,000. Three nodes have two shards.",
+        f"{WAITING_CLIENTS} clients wait in BLPOP for a list in the slot while it migrates.",
+        "Afterwards one RPUSH gives each of them one element.",
     ]
 
 
@@ -307,7 +317,7 @@ PARTS = {"load": load, "large": large, "nodes": nodes, "check": check}
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--only", help=", ".join(PARTS))
-    parser.add_argument("--engines", type=lambda text: text.split(","), default=ENGINES, help="`large` takes the first")
+    parser.add_argument("--engines", type=lambda text: text.split(","), default=ENGINES)
     parser.add_argument("--rates", type=lambda text: list(map(int, text.split(","))), default=[30_000, 100_000],
                         help="writes a second; `large` and the engines on disk take the first")  # fmt: skip
     parser.add_argument("--megabytes", type=int, default=50, help="of data that migrate")
