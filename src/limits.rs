@@ -365,5 +365,7 @@ pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
 pub const HANDOVER_LAG_BYTES: usize = 256 << 10;
 /// The same when the target has not caught up that far for some seconds.
 pub const HANDOVER_LAG_MAX_BYTES: usize = 8 << 20;
+/// Keys that a flush beside a hand-over may remove one by one from engines on disk. With more it waits for the hand-over.
+pub const FLUSH_BY_KEY_MAX_KEYS: u64 = 100_000;
 /// Keys of leftover slots that one log entry removes from each engine.
 pub const MIGRATION_CLEAR_STEP_KEYS: u32 = 1000;

@@ -10,12 +10,13 @@ use super::errors::STILL_MIGRATING;
 use super::merge::{Merge, Part, error_of_write, merge};
 use super::router::{Args, CROSS_SLOT};
 use super::state::ClusterState;
-use crate::command::{CommandOutcome, Shards};
+use crate::command::{CommandOutcome, Flags, Shards, keys_of};
 use crate::limits::FORWARD_RETRY;
 use crate::resp::{Protocol, ReplyBuffer};
-use crate::shard::{CommandBatch, Moved, Needs, Replies, Request};
+use crate::script::Invocation;
+use crate::shard::{CommandBatch, Moved, Needs, Replies, Request, Step};
 use crate::types::slot::slot_of;
-use crate::types::{ShardId, Slot};
+use crate::types::{ShardId, Slot, SlotSet};
 
 /// So many rounds follow each other at once: to the target, and to whom that has given the slot.
 const ROUNDS_WITHOUT_PAUSE: u32 = 2;
@@ -75,7 +76,8 @@ struct Routed {
 }
 
 impl Routed {
-    fn new(request: Request) -> Self {
+    fn new(mut request: Request) -> Self {
+        keep_scripts_in_their_slot(&mut request);
         let divided = match &request.steps[..] {
             [step] if !request.is_transaction => match step.spec.shards {
                 Shards::ByKey { width, combine } if (step.args.len() - 1).is_multiple_of(width) => {
@@ -119,6 +121,27 @@ impl Routed {
         let (routes, mut reply): (Vec<u16>, _) = (self.routes.iter().flatten().copied().collect(), Vec::new());
         merge(how, &routes, &parts, protocol, &mut reply);
         reply
+    }
+}
+
+/// Scripts that were let in while one shard had all slots would need them all. If their request names one slot at most, they
+/// get the rules of several shards instead.
+fn keep_scripts_in_their_slot(request: &mut Request) {
+    let slots_of = |step: &Step| {
+        let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
+        keys.iter().map(|&(at, _)| slot_of(&step.args[at])).collect::<Vec<_>>()
+    };
+    let is_script = |step: &Step| step.spec.flags.has(Flags::SCRIPT);
+    if !request.steps.iter().any(is_script) || request.steps.iter().flat_map(slots_of).collect::<SlotSet>().len() > 1 {
+        return;
+    }
+    for step in request.steps.iter_mut().filter(|step| is_script(step)) {
+        let args = step.borrowed();
+        let kept = Invocation::split(&args).map(|(old, _)| Invocation { may_cross_slots: false, ..old }.encode());
+        drop(args);
+        if let (Some(kept), Some(last)) = (kept, step.args.last_mut()) {
+            *last = kept;
+        }
     }
 }
 
@@ -173,8 +196,9 @@ impl Rerouting {
             let is_any = steps.iter().all(|step| matches!(step.spec.shards, Shards::One | Shards::ByKey { .. }));
             let shard = owners.next().unwrap_or_else(|| if is_any { owner(Slot(0)) } else { self.first });
             if owners.any(|other| other != shard) {
-                // It was let in while one shard had all slots.
-                routed.refuse(CROSS_SLOT);
+                // It was let in while one shard had all slots, or by a node that had not heard of migrations.
+                let lacks_scope = !is_transaction && steps[0].spec.is_about_all_keys();
+                routed.refuse(if lacks_scope { STILL_MIGRATING } else { CROSS_SLOT });
                 continue;
             }
             let share = shares.entry(shard).or_default();
@@ -288,6 +312,15 @@ mod tests {
         assert_eq!((shares.len(), commands(&shares[&SOURCE])), (1, vec!["RENAME b c".to_owned()]));
         all.answer(&shares[&SOURCE], replies(&["+OK\r\n"]));
         assert_eq!(finished(all), format!("-{CROSS_SLOT}\r\n-{CROSS_SLOT}\r\n+OK\r\n"));
+    }
+
+    #[test]
+    fn a_flush_without_a_scope_is_tried_again_and_a_malformed_command_goes_anywhere() {
+        let mut all = rerouting(&["FLUSHALL", "MSET a 1 b"]);
+        let shares = all.divide(owner("a"));
+        assert_eq!((shares.len(), commands(&shares[&SOURCE])), (1, vec!["MSET a 1 b".to_owned()]));
+        all.answer(&shares[&SOURCE], replies(&["-ERR\r\n"]));
+        assert_eq!(finished(all), format!("-{STILL_MIGRATING}\r\n-ERR\r\n"));
     }
 
     #[test]

@@ -113,9 +113,8 @@ fn check_mode(args: &[&[u8]]) -> CommandResult {
 
 /// Removes the keys in scope from one database, or from all.
 fn flush(ctx: &mut WriteContext<'_>, db: Option<Db>) -> StorageResult<()> {
-    // Slots that are given away may come back, with their keys.
-    if ctx.store.has_given() || ctx.scope.is_some_and(|scope| scope != ctx.store.owned()) {
-        let slots = ctx.scope.unwrap_or(ctx.store.owned()).clone();
+    let slots = ctx.scope.unwrap_or(ctx.store.owned()).clone();
+    if !ctx.store.is_whole(&slots) {
         ctx.dirty += ctx.store.clear_slots(&slots, db, usize::MAX)? as u64;
         return Ok(());
     }

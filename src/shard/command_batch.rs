@@ -75,6 +75,8 @@ pub struct CommandBatch {
     pub(crate) tracker: TrackerId,
     /// The slots that its commands concern. These are all about all keys then.
     pub(crate) scope: Option<SlotSet>,
+    /// Its scope has too many keys to be flushed one by one.
+    pub(super) only_whole: bool,
 }
 
 impl CommandBatch {
@@ -427,7 +429,7 @@ impl CommandBatch {
             (self.sources, self.source_bytes) = Default::default();
         }
         (self.inner, self.heavy) = (0, 0);
-        (self.condition, self.scope) = (None, None);
+        (self.condition, self.scope, self.only_whole) = (None, None, false);
         self.wants_ends = false;
         self.is_part = false;
         self.ops.shrink_to(KEPT_BYTES_MAX / size_of::<Op>());

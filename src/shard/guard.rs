@@ -12,8 +12,8 @@ use smallvec::SmallVec;
 use super::command_batch::Op;
 use super::log_entry::{Encoder, Guard, Records};
 use super::{CommandBatch, Shard};
-use crate::command::{CommandError, CommandSpec, Flags, keys_of, slot_of_only_key};
-use crate::limits::TAKE_WAIT_MAX;
+use crate::command::{CommandError, CommandSpec, Flags, Shards, keys_of, slot_of_only_key};
+use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, TAKE_WAIT_MAX};
 use crate::script::Invocation;
 use crate::storage::store::Store;
 use crate::types::slot::slot_of;
@@ -43,22 +43,25 @@ pub struct Needs {
     is_all: bool,
     /// The slots that commands about all keys name. There are no others then.
     scope: Option<SlotSet>,
+    only_whole: bool,
 }
 
 impl Needs {
-    /// Adds a command. One about all keys needs all slots if it `is_inner`: in a transaction or a script.
+    /// Adds a command. One about all keys needs all slots if it writes, or `is_inner`: in a transaction or a script.
     #[inline]
     pub fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
         match slot_of_only_key(spec, args) {
             Some(slot) => self.add_slot(slot),
             // What is wrong with the arguments any shard can say.
+            None if matches!(spec.shards, Shards::ByKey { width, .. } if !(args.len() - 1).is_multiple_of(width)) => {}
             None => {
                 keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at])))
             }
         }
         // Such a script would stop half way at a key that it has not declared.
         let may_cross_slots = || Invocation::split(args).is_some_and(|(invocation, _)| invocation.may_cross_slots);
-        self.is_all |= (is_inner && spec.is_about_all_keys()) || (spec.flags.has(Flags::SCRIPT) && may_cross_slots());
+        self.is_all |= (spec.is_about_all_keys() && (is_inner || spec.is_write()))
+            || (spec.flags.has(Flags::SCRIPT) && may_cross_slots());
     }
 
     #[inline]
@@ -88,7 +91,7 @@ impl Needs {
     /// Appends the guard of so many writes.
     pub(super) fn encode(&self, writes: usize, out: &mut Vec<u8>) {
         match &self.scope {
-            Some(scope) => Encoder(out).scope(writes, scope),
+            Some(scope) => Encoder(out).scope(writes, scope, self.only_whole),
             None => Encoder(out).guard(writes, (!self.is_all).then_some(&self.slots[..])),
         }
     }
@@ -98,7 +101,7 @@ impl CommandBatch {
     /// The slots that a shard must own to execute the batch.
     pub fn needs(&self) -> Needs {
         if self.scope.is_some() {
-            return Needs { scope: self.scope.clone(), ..Needs::default() };
+            return Needs { scope: self.scope.clone(), only_whole: self.only_whole, ..Needs::default() };
         }
         if self.slots.len() < self.ops.len() {
             return self.needs_of_keys();
@@ -161,6 +164,15 @@ impl Shard {
         let lacking = batch.needs().to_set().difference(&self.owned());
         (self.is_leader() && !lacking.is_empty())
             .then(|| Moved { shard: self.id, slots: lacking.iter().map(|slot| (slot, self.sent_to(slot))).collect() })
+    }
+
+    /// Whether a scope has so many keys that engines on disk may only drop them together. To remove them one by one they would
+    /// hold them all in memory. The leader decides it for all replicas: one that replays cannot count.
+    pub(super) fn is_too_large_for_keys(&self, scope: &SlotSet) -> bool {
+        self.has_row_engines() && {
+            let store = self.replica();
+            scope.iter().map(|slot| store.slot_usage(slot).keys).sum::<u64>() > FLUSH_BY_KEY_MAX_KEYS
+        }
     }
 
     /// Whether a batch has a command about all keys that names no slots, although some have migrated. Only a node that has not

@@ -14,7 +14,7 @@
 //!         | 10 | db u16 | only_volatile u8 | key                           evict a key from memory; since level 3
 //!         | 11 | step | data                                               a step of a migration, see `slots`; since level 4
 //!         | 12 | writes varint | all u8 | slots                            a guard of the next commands; since level 4
-//!         | 13 | writes varint | scope                                     the same, and they concern these slots only
+//!         | 13 | writes varint | only_whole u8 | scope                     the same, and they concern these slots only
 //! scope   = length varint | a `SlotSet` as `codec::encode` has it
 //! slots   = length varint | length / 2 × slot u16
 //! key, object, name, value, list, step, data = length varint | bytes
@@ -188,6 +188,8 @@ pub struct Guard<'a> {
     slots: Option<&'a [u8]>,
     /// They are an encoded scope.
     is_scope: bool,
+    /// The scope has to be all that the shard owns or may own again.
+    pub only_whole: bool,
 }
 
 impl Guard<'_> {
@@ -328,9 +330,17 @@ impl<'a> Records<'a> {
             REACHED => Record::Reached { position: reader.u64()? },
             GUARD => {
                 let (writes, is_all) = (reader.varint()?, reader.u8()? != 0);
-                Record::Guard(Guard { writes, slots: Some(reader.sized()?).filter(|_| !is_all), is_scope: false })
+                Record::Guard(Guard {
+                    writes,
+                    slots: Some(reader.sized()?).filter(|_| !is_all),
+                    is_scope: false,
+                    only_whole: false,
+                })
             }
-            SCOPE => Record::Guard(Guard { writes: reader.varint()?, slots: Some(reader.sized()?), is_scope: true }),
+            SCOPE => {
+                let (writes, only_whole) = (reader.varint()?, reader.u8()? != 0);
+                Record::Guard(Guard { writes, slots: Some(reader.sized()?), is_scope: true, only_whole })
+            }
             other => return Err(too_new(format!("a record with tag {other}"))),
         }))
     }
@@ -366,9 +376,10 @@ impl Encoder<'_> {
     }
 
     /// The guard of so many commands about all keys, which concern these slots only.
-    pub fn scope(&mut self, writes: usize, scope: &SlotSet) {
+    pub fn scope(&mut self, writes: usize, scope: &SlotSet, only_whole: bool) {
         self.0.push(SCOPE);
         push_varint(self.0, writes as u64);
+        self.0.push(only_whole.into());
         push_sized(self.0, &crate::codec::encode(scope).expect("slots can be encoded"));
     }
 
@@ -546,12 +557,12 @@ mod tests {
     #[test]
     fn a_scope_has_the_bytes_of_level_4() {
         let (mut bytes, scope) = (Vec::new(), [1, 2, 3, 9].map(Slot).into_iter().collect::<SlotSet>());
-        Encoder(&mut bytes).scope(1, &scope);
+        Encoder(&mut bytes).scope(1, &scope, true);
         assert_eq!(bytes, b"\x0d\x01\x06\x01\x02\x01\x03\x09\x09");
         let Some(Record::Guard(guard)) = Records::over(&bytes).next(&mut Vec::new()).unwrap() else {
             panic!("a guard")
         };
-        assert_eq!((guard.writes, guard.scope().unwrap()), (1, Some(scope)));
+        assert_eq!((guard.writes, guard.only_whole, guard.scope().unwrap()), (1, true, Some(scope)));
     }
 
     #[test]

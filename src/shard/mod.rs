@@ -62,6 +62,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 pub use blocked_clients::{Blocked, CallOff, Unserved};
+pub(crate) use command_batch::Step;
 pub use command_batch::{CommandBatch, Mailbox, Replies, Request, is_heavy};
 pub use cross_engine::spans_engines;
 pub use eviction::{Candidate, Inquiry, Offer};

@@ -214,7 +214,7 @@ impl Shard {
             let executed = self.execute_once(batch, mailbox, options).await;
             let Executed::Moved(moved) = &executed else { return executed };
             let slots: Vec<_> = moved.slots.iter().map(|&(slot, _)| slot).collect();
-            if !Box::pin(self.wait_for_take(&slots)).await {
+            if slots.is_empty() || !Box::pin(self.wait_for_take(&slots)).await {
                 return executed;
             }
             // Clients that have come with the slots take their places first.
@@ -224,8 +224,14 @@ impl Shard {
 
     /// The answer to a batch that was not executed, for lack of leadership or of a slot.
     fn not_executed(&self, batch: &CommandBatch) -> Executed {
-        let other_leads = || Executed::NotLeader(self.leader().filter(|_| !self.is_leader()));
-        self.moved(batch).map_or_else(other_leads, Executed::Moved)
+        match self.moved(batch) {
+            Some(moved) => Executed::Moved(moved),
+            // Its scope may have become a part of the shard, and is to be made anew.
+            None if batch.only_whole && self.is_leader() => {
+                Executed::Moved(Moved { shard: self.id, slots: Vec::new() })
+            }
+            None => Executed::NotLeader(self.leader().filter(|_| !self.is_leader())),
+        }
     }
 
     async fn execute_once(
@@ -273,6 +279,7 @@ impl Shard {
             }
         }
         batch.want_ends();
+        batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(scope));
         loop {
             let submitted = if self.is_full() {
                 Err(Refusal::DiskFull)

@@ -30,7 +30,12 @@ impl<'p> Execution<'_, 'p> {
     pub(super) fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
         self.scope = guard.scope()?;
         let store = &*self.store;
-        if self.scope.as_ref().map_or_else(|| guard::admits(store, guard), |scope| scope.is_subset(store.owned())) {
+        let is_admitted = match &self.scope {
+            Some(scope) if guard.only_whole => store.is_whole(scope),
+            Some(scope) => scope.is_subset(store.owned()),
+            None => guard::admits(store, guard),
+        };
+        if is_admitted {
             return Ok(true);
         }
         for _ in 0..guard.writes {

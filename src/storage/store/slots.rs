@@ -66,6 +66,11 @@ impl Store {
         self.slots.owns_all
     }
 
+    /// Whether these are all slots that the shard owns, and none may come back with its keys.
+    pub fn is_whole(&self, slots: &SlotSet) -> bool {
+        !self.has_given() && slots == self.owned()
+    }
+
     /// Whether hidden keys must be kept, because their slots may be owned again.
     pub fn has_given(&self) -> bool {
         self.slots.has_given
