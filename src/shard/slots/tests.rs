@@ -4,12 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
+use crate::limits::FLUSH_BY_KEY_MAX_KEYS;
 use crate::raft::StateMachine;
+use crate::resp::Protocol;
 use crate::shard::apply::Machine;
 use crate::shard::tests::{open_with_slots, run};
+use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox};
 use crate::storage::EngineKind;
 use crate::types::slot::slot_of;
-use crate::types::{LogIndex, UnixMs};
+use crate::types::{Db, LogIndex, ReadPolicy, UnixMs};
 
 const SOURCE: ShardId = ShardId(2);
 
@@ -90,6 +93,46 @@ async fn a_part_that_has_failed_is_not_forgotten_in_a_replay() {
         assert_eq!(step(&target, take, &[]).await, None, "{engine}: the slot is taken without its data");
         close(target).await;
     }
+}
+
+/// Whether a FLUSHALL is executed.
+async fn flushes(shard: &Arc<Shard>, scope: Option<&SlotSet>) -> bool {
+    let mut batch = CommandBatch::default();
+    batch.push(crate::command::find(b"FLUSHALL").unwrap(), Db(0), &[b"FLUSHALL"]);
+    batch.scope = scope.cloned();
+    let options = ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
+    match shard.execute(&mut batch, &Mailbox::new(), options).await {
+        Executed::Done(_) => true,
+        Executed::Moved(_) => false,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_beside_a_hand_over_needs_a_scope_and_few_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open_with_slots(dir.path(), EngineKind::Lsm, SlotSet::all()).await;
+    shard.queue.fence_entries();
+    let (target, id) = (ShardId(3), MigrationId(5, 6));
+    let migration = Migration { id, slots: SlotSet::range(Slot(0), Slot(0)), generation: 1 };
+    assert_eq!(step(&shard, Step::Give { target, migration }, &[]).await, Some(Answer::Done));
+    let scope = shard.owned();
+    assert!(!flushes(&shard, None).await);
+    assert!(flushes(&shard, Some(&scope)).await);
+
+    let keys: Vec<_> = (0..=FLUSH_BY_KEY_MAX_KEYS).map(|number| format!("{{t}}{number}")).collect();
+    for keys in keys.chunks(2000) {
+        let args: Vec<&[u8]> =
+            ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key, ""])).map(str::as_bytes).collect();
+        assert_eq!(run(&shard, &args).await, "+OK\r\n");
+    }
+    assert!(!flushes(&shard, Some(&scope)).await);
+    step(&shard, Step::Close { target, id, is_taken: true }, &[]).await;
+    assert!(!flushes(&shard, Some(&slots())).await, "a part of the shard");
+    assert_eq!(shard.replica().keys_in_slots(Db(0), &scope), keys.len() as u64);
+    assert!(flushes(&shard, Some(&scope)).await);
+    assert_eq!(shard.replica().keys_in_slots(Db(0), &scope), 0);
+    close(shard).await;
 }
 
 /// The format is on disks. To make fixtures of the present versions, name their directory in `KEEP_FIXTURE`.
