@@ -19,8 +19,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LogLevel, Options, ReadOptions, WriteBatch,
-    WriteBufferManager, WriteOptions, properties, properties::PropName,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LogLevel, Options, ReadOptions,
+    WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
 };
 
 use super::format::RowRange;
@@ -79,6 +79,10 @@ fn database_options(shared: &Shared, files_max: i32) -> Options {
     table.set_optimize_filters_for_memory(true);
     // In the cache, so that the cache's size bounds them too.
     table.set_cache_index_and_filter_blocks(true);
+    // In small blocks. The filter of a file with millions of rows fits no shard of the cache, and each look-up would read it anew.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_pin_top_level_index_and_filter(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(5);
 
