@@ -340,13 +340,14 @@ impl Router {
         // What is wrong with the arguments any shard can say.
         let Ok(keys) = keys_of(spec, args) else { return Route::One(0) };
         let Some(&(first, _)) = keys.first() else { return self.route_without_keys(spec, args) };
+        if matches!(spec.shards, Shards::ByKey { width, .. } if !(args.len() - 1).is_multiple_of(width)) {
+            return Route::One(0);
+        }
         let slot = slot_of(args[first]);
         if keys[1..].iter().all(|&(index, _)| slot_of(args[index]) == slot) {
             return Route::One(self.position_of(*only.insert(slot)));
         }
         match spec.shards {
-            // The shards say what is wrong with arguments that cannot be divided.
-            Shards::ByKey { width, .. } if !(args.len() - 1).is_multiple_of(width) => Route::One(0),
             Shards::ByKey { width, combine } => self.split(&keys, args, width, Merge::of(combine, args)),
             _ => Route::CrossSlot,
         }

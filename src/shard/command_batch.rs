@@ -231,9 +231,12 @@ impl CommandBatch {
     /// # Errors
     /// When it is not so.
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        const ROOM_AT_ONCE_MAX: u64 = 256;
         let commands = reader.varint()?;
         let mut batch = CommandBatch::default();
-        let mut databases = Vec::new();
+        let room = commands.min(ROOM_AT_ONCE_MAX) as usize;
+        let mut databases = Vec::with_capacity(room);
+        batch.ops.reserve(room);
         // Commands that the transaction lacks, and where each begins.
         let (mut lacking, mut transactions) = (0, Vec::new());
         for _ in 0..commands {

@@ -20,7 +20,7 @@ use super::{
 use crate::clock;
 use crate::command::CommandOutcome;
 use crate::command::error::OUT_OF_MEMORY;
-use crate::limits::TURN_MAX_NS;
+use crate::limits::{OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
 use crate::raft::{Leadership, MembershipError, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -32,6 +32,9 @@ use crate::types::{Db, LogIndex, NodeId, ReadPolicy, UnixMs};
 
 /// How long a batch of reads holds the store at a time.
 const READ_TURN_MAX: Duration = Duration::from_nanos(TURN_MAX_NS);
+
+/// The room that is made at once for the reply to a read.
+const TYPICAL_REPLY_BYTES: usize = 128;
 
 /// How the replies to a batch are made.
 #[derive(Clone, Copy, Debug)]
@@ -314,6 +317,7 @@ impl Shard {
         options: ExecuteOptions,
     ) -> Executed {
         let mut replies = mailbox.take_buffer();
+        replies.open().reserve(OUTPUT_CHUNK_BYTES.min(batch.len() * TYPICAL_REPLY_BYTES));
         let mut ends = Vec::with_capacity(batch.len());
         let mut outcome = CommandOutcome::Done;
         let mut records = Records::over(&batch.local);

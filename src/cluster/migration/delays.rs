@@ -57,11 +57,13 @@ impl Leader {
         let overdue = node.failures.lock().iter().find_map(|(&(from, target), (since, why))| {
             let is_overdue = from == source && since.elapsed() / WITHDRAWAL_AGE >= half_life;
             let slots = is_overdue.then(|| self.wanted_at(&state, target)).filter(|slots| !slots.is_empty())?;
-            Some((target, slots, why.clone()))
+            // The ring cannot lose a shard's last slots. That wish stays, and the status goes on naming it.
+            let mut ring = state.ring.clone();
+            ring.assign(&slots, source).ok()?;
+            Some((target, slots, ring, why.clone()))
         });
-        let Some((target, slots, why)) = overdue else { return Ok(()) };
-        let mut next = (*state).clone();
-        next.ring.assign(&slots, source).map_err(|error| error.to_string())?;
+        let Some((target, slots, ring, why)) = overdue else { return Ok(()) };
+        let next = ClusterState { ring, ..(*state).clone() };
         let changes = next.changes_since(&state).map_err(|error| error.to_string())?;
         if node.commit(Transaction::new(Some(state.epoch), changes), Instant::now() + TIMEOUT).await? {
             self.note_outcome(target, &Ok(()));
