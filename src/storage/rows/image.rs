@@ -37,6 +37,8 @@ const NEW_KEY: u8 = 0;
 const SAME_KEY: u8 = 1;
 const FIRST_TABLE: u8 = 2;
 const TABLES: u8 = 4;
+/// With this a chunk has 2,048 rows at most.
+const ROW_WEIGHT_BYTES: usize = SLOT_CHUNK_BYTES / 2048;
 
 /// The beginning of the rows of one of a value's tables, if it has that table.
 fn table_prefix(known: &Known, table: u8) -> Option<Vec<u8>> {
@@ -51,10 +53,29 @@ fn table_prefix(known: &Known, table: u8) -> Option<Vec<u8>> {
     }
 }
 
-fn push_key(chunk: &mut Vec<u8>, tag: u8, db: Db, key: &[u8]) {
-    chunk.push(tag);
-    chunk.extend_from_slice(&db.0.to_le_bytes());
-    push_sized(chunk, key);
+/// A chunk that is being written.
+#[derive(Default)]
+struct Chunk {
+    bytes: Vec<u8>,
+    rows: usize,
+}
+
+impl Chunk {
+    /// Its size, with rows counted as bytes. The loader's clients wait for a whole chunk, and its time goes by rows.
+    fn weight(&self) -> usize {
+        self.bytes.len() + self.rows * ROW_WEIGHT_BYTES
+    }
+
+    fn begin_row(&mut self, tag: u8) {
+        self.bytes.push(tag);
+        self.rows += 1;
+    }
+
+    fn push_key(&mut self, tag: u8, db: Db, key: &[u8]) {
+        self.begin_row(tag);
+        self.bytes.extend_from_slice(&db.0.to_le_bytes());
+        push_sized(&mut self.bytes, key);
+    }
 }
 
 /// A collection whose rows are being written.
@@ -67,15 +88,15 @@ struct Unfinished {
 }
 
 impl Unfinished {
-    /// Writes rows until the chunk has `full` bytes. Answers whether all are written.
-    fn write(&mut self, reads: &Merged<'_>, chunk: &mut Vec<u8>, full: usize) -> StorageResult<bool> {
+    /// Writes rows until the chunk weighs `full`. Answers whether all are written.
+    fn write(&mut self, reads: &Merged<'_>, chunk: &mut Chunk, full: usize) -> StorageResult<bool> {
         while self.table < TABLES {
             let next = std::mem::take(&mut self.next);
             if let Some(prefix) = table_prefix(&self.known, self.table) {
                 let rows = RowRange { end: after_prefix(&prefix), start: next.max(prefix.clone()) };
                 let mut live_group = None;
                 reads.walk(&rows, &mut |row, value| {
-                    if chunk.len() >= full {
+                    if chunk.weight() >= full {
                         self.next = row.to_vec();
                         return Ok(false);
                     }
@@ -87,15 +108,15 @@ impl Unfinished {
                         }
                         live_group = Some(group);
                     }
-                    chunk.push(FIRST_TABLE + self.table);
-                    push_sized(chunk, &row[prefix.len()..]);
-                    push_sized(chunk, value);
+                    chunk.begin_row(FIRST_TABLE + self.table);
+                    push_sized(&mut chunk.bytes, &row[prefix.len()..]);
+                    push_sized(&mut chunk.bytes, value);
                     Ok(true)
                 })?;
             }
             if self.next.is_empty() {
                 self.table += 1;
-            } else if chunk.len() >= full {
+            } else if chunk.weight() >= full {
                 return Ok(false);
             }
         }
@@ -128,7 +149,7 @@ pub(in crate::storage) struct RowImage {
 impl RowImage {
     /// The next chunk; `None` after the last.
     pub(in crate::storage) fn next(&mut self) -> StorageResult<Option<Vec<u8>>> {
-        let mut chunk = Vec::new();
+        let mut chunk = Chunk::default();
         while let Some(walk) = self.walks.front_mut() {
             if !walk.write(&self.pinned, &self.slots, &mut chunk)? {
                 break;
@@ -140,19 +161,19 @@ impl RowImage {
             drop(counts);
             self.walks.pop_front();
         }
-        Ok((!chunk.is_empty()).then_some(chunk))
+        Ok((chunk.rows > 0).then_some(chunk.bytes))
     }
 }
 
 impl Walk {
     /// Writes keys until the chunk is full. Answers whether all are written.
-    fn write(&mut self, engine: &RowEngine, slots: &SlotSet, chunk: &mut Vec<u8>) -> StorageResult<bool> {
+    fn write(&mut self, engine: &RowEngine, slots: &SlotSet, chunk: &mut Chunk) -> StorageResult<bool> {
         let reads = engine.reads();
         self.found.resize(SLOT_COUNT.into(), SlotCount::default());
         if let Some(unfinished) = &mut self.unfinished {
-            push_key(chunk, SAME_KEY, self.db, &unfinished.key);
+            chunk.push_key(SAME_KEY, self.db, &unfinished.key);
             // The key does not count: it may be longer than a chunk.
-            if !unfinished.write(&reads, chunk, chunk.len() + SLOT_CHUNK_BYTES)? {
+            if !unfinished.write(&reads, chunk, chunk.weight() + SLOT_CHUNK_BYTES)? {
                 return Ok(false);
             }
             self.unfinished = None;
@@ -162,7 +183,7 @@ impl Walk {
             rows.start = rows.start.max(self.next.1.clone());
             let mut is_full = false;
             reads.walk(&rows, &mut |row, value| {
-                if chunk.len() >= SLOT_CHUNK_BYTES {
+                if chunk.weight() >= SLOT_CHUNK_BYTES {
                     is_full = true;
                     return Ok(false);
                 }
@@ -170,8 +191,8 @@ impl Walk {
                     self.next = (position, after_row(row));
                     let count = &mut self.found[usize::from(slot_of_position(position).0)];
                     *count = *count + SlotCount::one(meta.expires_at.is_some());
-                    push_key(chunk, NEW_KEY, self.db, key);
-                    push_sized(chunk, &Meta { name: None, ..*meta }.encode());
+                    chunk.push_key(NEW_KEY, self.db, key);
+                    push_sized(&mut chunk.bytes, &Meta { name: None, ..*meta }.encode());
                     if meta.shape.is_collection() {
                         let known = Known::of(meta)?;
                         let mut rest = Unfinished { key: key.to_vec(), known, table: 0, next: Vec::new() };
