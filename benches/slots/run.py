@@ -264,7 +264,7 @@ def nodes(options) -> list:
             for clients, tags in (("know the leaders", own_tags(cluster)), ("plain", [""] * count)):
                 cells = []
                 for case in LOADS:
-                    rate = 1e6 / cpu_us(cluster, tags, *case, options.seconds / 3)
+                    rate = 1e6 / statistics.median(cpu_us(cluster, tags, *case, options.seconds / 4) for _ in range(3))
                     cells.append(f"{rate:,.0f} ({rate / first.setdefault((replicas, clients, case), rate):.2f})")
                 rows.append([replicas, clients, count, *cells])
     heading = ["replicas", "clients", "nodes", *(f"{command}, pipeline {pipeline}" for command, pipeline in LOADS)]
@@ -272,7 +272,7 @@ def nodes(options) -> list:
         *table(heading, sorted(rows)),
         "",
         "The CPU time is that of all nodes together. With a machine for each node, 1.00 in brackets is linear growth.",
-        "The brackets compare with the smallest cluster that keeps as many replicas.",
+        "The brackets compare with the smallest cluster that keeps as many replicas. Each figure is the median of three rounds.",
         f"Each node leads one shard and has {CLIENTS_OF_A_NODE} clients. Values have 100 bytes.",
         "Clients that know the leaders send each node the keys of one slot that it leads.",
         "Plain clients send any key to their node, which forwards it to the leader.",
