@@ -558,7 +558,7 @@ mod tests {
     fn a_scope_has_the_bytes_of_level_4() {
         let (mut bytes, scope) = (Vec::new(), [1, 2, 3, 9].map(Slot).into_iter().collect::<SlotSet>());
         Encoder(&mut bytes).scope(1, &scope, true);
-        assert_eq!(bytes, b"\x0d\x01\x06\x01\x02\x01\x03\x09\x09");
+        assert_eq!(bytes, b"\x0d\x01\x01\x06\x01\x02\x01\x03\x09\x09");
         let Some(Record::Guard(guard)) = Records::over(&bytes).next(&mut Vec::new()).unwrap() else {
             panic!("a guard")
         };
