@@ -5,13 +5,12 @@
 //! leader get their names on its task, and the newer wins. So a snapshot that took long to write never takes the
 //! place of one that arrived meanwhile, up to which the log is purged.
 
-use std::future::poll_fn;
 use std::io;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_core::Stream;
+use futures_util::StreamExt;
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
@@ -23,6 +22,7 @@ use super::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConf
 use super::{SnapshotJob, StateMachine};
 use crate::fail_point::FailPoint;
 use crate::limits::APPLY_TURN_ENTRIES;
+use crate::runtime::block_in_place;
 use crate::types::LogIndex;
 
 /// A snapshot as openraft knows it.
@@ -151,6 +151,28 @@ impl Adapter {
         Builder { work: Mutex::new(Some(Work::Write(meta, job, self.dir.clone()))), current: self.current.clone() }
     }
 
+    fn apply_entry(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> io::Result<()> {
+        let id = entry.log_id;
+        let index = LogIndex(id.index);
+        self.gate.note_given(id.index);
+        let applied = match &entry.payload {
+            EntryPayload::Normal(payload) => self.machine()?.apply(index, id.leader_id.term, &payload.0),
+            EntryPayload::Blank | EntryPayload::Membership(_) => self.machine()?.skip(index, id.leader_id.term),
+        };
+        applied.map_err(|error| self.failed(error))?;
+        if let EntryPayload::Membership(membership) = entry.payload {
+            if membership.get_joint_config().len() > 1 {
+                FailPoint::Joint.reach();
+            }
+            self.membership = StoredMembership::new(Some(id), membership);
+        }
+        self.note_applied(id);
+        if let Some(responder) = responder {
+            responder.send(());
+        }
+        Ok(())
+    }
+
     fn note_applied(&mut self, id: LogId) {
         self.applied = Some(id);
         if self.gate.note_applied_id(id) {
@@ -167,36 +189,21 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut turn = 0;
-        while let Some(item) = poll_fn(|context| Pin::new(&mut entries).poll_next(context)).await {
-            if turn >= APPLY_TURN_ENTRIES {
-                // A long log is replayed beside the runtime's other tasks: heartbeats, say.
+        let mut turns = entries.ready_chunks(APPLY_TURN_ENTRIES);
+        while let Some(turn) = turns.next().await {
+            let is_full = turn.len() == APPLY_TURN_ENTRIES;
+            let apply = || turn.into_iter().try_for_each(|entry| self.apply_entry(entry?));
+            if is_full {
+                // A long log is replayed beside the runtime's other tasks: heartbeats, say. A machine that left the runtime
+                // for each entry would start threads faster than a busy processor runs them.
+                block_in_place(apply)?;
                 tokio::task::yield_now().await;
-                turn = 0;
-            }
-            turn += 1;
-            let (entry, responder) = item?;
-            let id = entry.log_id;
-            let index = LogIndex(id.index);
-            self.gate.note_given(id.index);
-            let applied = match &entry.payload {
-                EntryPayload::Normal(payload) => self.machine()?.apply(index, id.leader_id.term, &payload.0),
-                EntryPayload::Blank | EntryPayload::Membership(_) => self.machine()?.skip(index, id.leader_id.term),
-            };
-            applied.map_err(|error| self.failed(error))?;
-            if let EntryPayload::Membership(membership) = entry.payload {
-                if membership.get_joint_config().len() > 1 {
-                    FailPoint::Joint.reach();
-                }
-                self.membership = StoredMembership::new(Some(id), membership);
-            }
-            self.note_applied(id);
-            if let Some(responder) = responder {
-                responder.send(());
+            } else {
+                apply()?;
             }
         }
         Ok(())

@@ -31,8 +31,7 @@ sys.path.insert(0, str(HERE.parent.parent / "scripts"))
 from harness import HOST, Server  # noqa: E402
 
 DISK_MIB = 512
-# Stacks count too. A starved process that replays its log on a row engine may start 512 threads of 8 MiB.
-MEMORY_KIB_MAX = (3 + 4) << 20
+MEMORY_KIB_MAX = 3 << 20
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 # From linux/sched.h, linux/fs.h and fs/ext4/ext4.h.
 CLONE_NEWNS = 0x20000
