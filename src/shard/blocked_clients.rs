@@ -262,6 +262,11 @@ impl BlockedClients {
         self.state.lock().clients.get_mut(&order).is_some_and(|client| std::mem::take(&mut client.is_speculative))
     }
 
+    /// Whether a reader of a group has not had the first run of its command, which makes its consumer.
+    fn lacks_consumer(&self, order: u64) -> bool {
+        self.state.lock().clients.get(&order).is_some_and(|client| client.later.is_some())
+    }
+
     /// A client that came just now has nothing to try.
     fn settle(&self, order: u64) {
         let mut state = self.state.lock();
@@ -539,7 +544,12 @@ impl Shard {
         }
         self.blocked.settle(place.order);
         drop(arriving);
-        self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await
+        let blocked = self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await;
+        if self.blocked.lacks_consumer(place.order) {
+            // With a place it would not make the consumer at its next shard or leader either.
+            *order = None;
+        }
+        blocked
     }
 
     /// Sends a client on to the leader, if one is known.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::*;
 use crate::limits::FLUSH_BY_KEY_MAX_KEYS;
@@ -9,12 +10,14 @@ use crate::raft::StateMachine;
 use crate::resp::Protocol;
 use crate::shard::apply::Machine;
 use crate::shard::tests::{open_with_slots, run};
-use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox};
+use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Executed, Mailbox, Unserved};
 use crate::storage::EngineKind;
 use crate::types::slot::slot_of;
 use crate::types::{Db, LogIndex, ReadPolicy, UnixMs};
 
 const SOURCE: ShardId = ShardId(2);
+const OPTIONS: ExecuteOptions =
+    ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
 
 /// The slot of all keys here.
 fn slots() -> SlotSet {
@@ -100,8 +103,7 @@ async fn flushes(shard: &Arc<Shard>, scope: Option<&SlotSet>) -> bool {
     let mut batch = CommandBatch::default();
     batch.push(crate::command::find(b"FLUSHALL").unwrap(), Db(0), &[b"FLUSHALL"]);
     batch.scope = scope.cloned();
-    let options = ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
-    match shard.execute(&mut batch, &Mailbox::new(), options).await {
+    match shard.execute(&mut batch, &Mailbox::new(), OPTIONS).await {
         Executed::Done(_) => true,
         Executed::Moved(_) => false,
         other => panic!("{other:?}"),
@@ -133,6 +135,50 @@ async fn a_flush_beside_a_hand_over_needs_a_scope_and_few_keys() {
     assert!(flushes(&shard, Some(&scope)).await);
     assert_eq!(shard.replica().keys_in_slots(Db(0), &scope), 0);
     close(shard).await;
+}
+
+#[tokio::test]
+async fn a_reader_whose_consumer_was_not_made_comes_to_the_target_as_a_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open_with_slots(dir.path(), EngineKind::Hash, SlotSet::all()).await;
+    shard.queue.fence_entries();
+    assert_eq!(run(&shard, &[b"XGROUP", b"CREATE", b"{t}stream", b"group", b"$", b"MKSTREAM"]).await, "+OK\r\n");
+    let args: Vec<_> = "XREADGROUP GROUP group me BLOCK 0 STREAMS {t}stream >".split(' ').map(str::as_bytes).collect();
+    let (mut batch, call_off, target) = (CommandBatch::default(), CallOff::default(), ShardId(3));
+    batch.push(crate::command::find(args[0]).unwrap(), Db(0), &args);
+    // The reader has to enter while the step is in the log and not applied yet.
+    for attempt in 1..100 {
+        let (id, mut order) = (MigrationId(5, attempt), None);
+        let migration = Migration { id, slots: slots(), generation: shard.holdings().next_generation(&slots()) };
+        let reading = async {
+            for _ in 0..attempt % 4 {
+                tokio::task::yield_now().await;
+            }
+            shard
+                .execute_blocking(
+                    &mut batch,
+                    OPTIONS,
+                    Some(crate::clock::instant() + Duration::from_secs(20)),
+                    &mut order,
+                    &call_off,
+                    0,
+                )
+                .await
+        };
+        let giving =
+            async { assert_eq!(step(&shard, Step::Give { target, migration }, &[]).await, Some(Answer::Done)) };
+        let ((), blocked) = tokio::join!(biased; giving, reading);
+        let Blocked::Unserved(Unserved::Moved { has_waited, .. }) = blocked else { panic!("{blocked:?}") };
+        step(&shard, Step::Close { target, id, is_taken: false }, &[]).await;
+        let lacked_consumer =
+            run(&shard, &[b"XGROUP", b"CREATECONSUMER", b"{t}stream", b"group", b"me"]).await == ":1\r\n";
+        if has_waited && lacked_consumer {
+            assert_eq!(order, None);
+            return close(shard).await;
+        }
+        run(&shard, &[b"XGROUP", b"DELCONSUMER", b"{t}stream", b"group", b"me"]).await;
+    }
+    panic!("the reader never came at that moment");
 }
 
 /// The format is on disks. To make fixtures of the present versions, name their directory in `KEEP_FIXTURE`.
