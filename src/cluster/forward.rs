@@ -87,48 +87,42 @@ const SHORT_READ: Duration = Duration::from_secs(1);
 
 /// Executes the batches that other nodes send.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    let weak = Arc::downgrade(node);
     node.bus.serve(
         services::FORWARD,
-        Arc::new(move |incoming| {
-            let weak = weak.clone();
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
-                let Some(shard) = node.shard(ShardId(incoming.group)) else {
-                    return Ok(answer(Executed::NotLeader(None)));
+        node.frame_handler(|node, incoming| async move {
+            let Some(shard) = node.shard(ShardId(incoming.group)) else {
+                return Ok(answer(Executed::NotLeader(None)));
+            };
+            let (mut batch, options) = read_request(&incoming.payload).map_err(|error| error.to_string())?;
+            if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
+                // It may be empty, which even a stale read must not see.
+                return Ok(answer(Executed::NotLeader(None)));
+            }
+            if let Some(refusal) = refusal(&node, &shard, &batch) {
+                return Ok(answer(Executed::Refused(refusal)));
+            }
+            if batch.lacks_source {
+                return Ok(vec![VERSION, LACKS_TEXT].into());
+            }
+            if incoming.payload[FLAGS_AT] & FLAG_TEXTS != 0 {
+                shard.keep_sources(&batch);
+            }
+            let writes = !batch.is_read_only();
+            // Raft's threads have no time for reads that wait for a disk, or are many.
+            let is_quick = || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.has_row_engines();
+            let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
+            let mailbox = Mailbox::new();
+            mailbox.set_tracker(batch.tracker);
+            mailbox.limit_replies(node.replies_max_bytes.load(Ordering::Relaxed));
+            let wants_work = incoming.payload[FLAGS_AT] & FLAG_WORK != 0;
+            let executing = async move {
+                let executed = match shard.execute(&mut batch, &mailbox, options).await {
+                    Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
+                    executed => executed,
                 };
-                let (mut batch, options) = read_request(&incoming.payload).map_err(|error| error.to_string())?;
-                if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
-                    // It may be empty, which even a stale read must not see.
-                    return Ok(answer(Executed::NotLeader(None)));
-                }
-                if let Some(refusal) = refusal(&node, &shard, &batch) {
-                    return Ok(answer(Executed::Refused(refusal)));
-                }
-                if batch.lacks_source {
-                    return Ok(vec![VERSION, LACKS_TEXT].into());
-                }
-                if incoming.payload[FLAGS_AT] & FLAG_TEXTS != 0 {
-                    shard.keep_sources(&batch);
-                }
-                let writes = !batch.is_read_only();
-                // Raft's threads have no time for reads that wait for a disk, or are many.
-                let is_quick =
-                    || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.has_row_engines();
-                let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
-                let mailbox = Mailbox::new();
-                mailbox.set_tracker(batch.tracker);
-                mailbox.limit_replies(node.replies_max_bytes.load(Ordering::Relaxed));
-                let wants_work = incoming.payload[FLAGS_AT] & FLAG_WORK != 0;
-                let executing = async move {
-                    let executed = match shard.execute(&mut batch, &mailbox, options).await {
-                        Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
-                        executed => executed,
-                    };
-                    Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }))
-                };
-                if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }
-            })
+                Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }))
+            };
+            if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }
         }),
     );
 }
@@ -523,8 +517,8 @@ pub async fn execute_at(
 /// Whether the metadata have a shard no more, or give a slot of a batch to another.
 fn is_outdated(node: &ClusterNode, shard: ShardId, batch: &CommandBatch) -> bool {
     let state = node.state().unwrap_or_default();
-    node.is_deleted(shard)
-        || batch.needs().to_set().iter().any(|slot| state.owners.of(slot).is_some_and(|owner| owner != shard))
+    let is_elsewhere = |slot| state.owners.of(slot).is_some_and(|owner| owner != shard);
+    node.is_deleted(shard) || (!batch.has_unscoped_write() && batch.needs().to_set().iter().any(is_elsewhere))
 }
 
 /// Sends a batch to a node; gives up soon after it is known that another leads.

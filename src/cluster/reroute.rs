@@ -80,7 +80,7 @@ impl Routed {
         keep_scripts_in_their_slot(&mut request);
         let divided = match &request.steps[..] {
             [step] if !request.is_transaction => match step.spec.shards {
-                Shards::ByKey { width, combine } if (step.args.len() - 1).is_multiple_of(width) => {
+                Shards::ByKey { width, combine } if !step.spec.lacks_a_value(step.args.len()) => {
                     Some(((width, Merge::of(combine, &step.borrowed())), (step.args.len() - 1) / width))
                 }
                 _ => None,
@@ -195,9 +195,10 @@ impl Rerouting {
             // Without keys, any shard answers; the first may be deleted.
             let is_any = steps.iter().all(|step| matches!(step.spec.shards, Shards::One | Shards::ByKey { .. }));
             let shard = owners.next().unwrap_or_else(|| if is_any { owner(Slot(0)) } else { self.first });
-            if owners.any(|other| other != shard) {
-                // It was let in while one shard had all slots, or by a node that had not heard of migrations.
-                let lacks_scope = !is_transaction && steps[0].spec.is_about_all_keys();
+            // A node that has not heard of migrations sends such a command to each shard. Another may have executed it.
+            let lacks_scope = !is_transaction && steps[0].spec.is_about_all_keys();
+            // Otherwise it was let in while one shard had all slots.
+            if owners.any(|other| other != shard) || (lacks_scope && shard != self.first) {
                 routed.refuse(if lacks_scope { STILL_MIGRATING } else { CROSS_SLOT });
                 continue;
             }
@@ -321,6 +322,13 @@ mod tests {
         assert_eq!((shares.len(), commands(&shares[&SOURCE])), (1, vec!["MSET a 1 b".to_owned()]));
         all.answer(&shares[&SOURCE], replies(&["-ERR\r\n"]));
         assert_eq!(finished(all), format!("-{STILL_MIGRATING}\r\n-ERR\r\n"));
+    }
+
+    #[test]
+    fn the_part_of_a_flush_goes_to_no_other_shard() {
+        let mut all = rerouting(&["FLUSHALL"]);
+        assert!(all.divide(|_| TARGET).is_empty());
+        assert_eq!(finished(all), format!("-{STILL_MIGRATING}\r\n"));
     }
 
     #[test]

@@ -340,7 +340,7 @@ impl Router {
         // What is wrong with the arguments any shard can say.
         let Ok(keys) = keys_of(spec, args) else { return Route::One(0) };
         let Some(&(first, _)) = keys.first() else { return self.route_without_keys(spec, args) };
-        if matches!(spec.shards, Shards::ByKey { width, .. } if !(args.len() - 1).is_multiple_of(width)) {
+        if spec.lacks_a_value(args.len()) {
             return Route::One(0);
         }
         let slot = slot_of(args[first]);

@@ -87,6 +87,12 @@ impl CommandSpec {
         matches!(self.shards, Shards::All(_) | Shards::InTurn | Shards::AnyOne)
     }
 
+    /// Whether it can be divided by key, but a key lacks its value, as in `MSET a 1 b`. Any shard can say so.
+    #[inline]
+    pub fn lacks_a_value(&self, arg_count: usize) -> bool {
+        matches!(self.shards, Shards::ByKey { width, .. } if !(arg_count - 1).is_multiple_of(width))
+    }
+
     /// Whether it takes about as long whatever its keys hold.
     #[inline]
     pub fn is_short(&self) -> bool {

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use super::command_batch::Op;
 use super::log_entry::{Encoder, Guard, Records};
 use super::{CommandBatch, Shard};
-use crate::command::{CommandError, CommandSpec, Flags, Shards, keys_of, slot_of_only_key};
+use crate::command::{CommandError, CommandSpec, Flags, keys_of, slot_of_only_key};
 use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, TAKE_WAIT_MAX};
 use crate::script::Invocation;
 use crate::storage::store::Store;
@@ -52,8 +52,7 @@ impl Needs {
     pub fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
         match slot_of_only_key(spec, args) {
             Some(slot) => self.add_slot(slot),
-            // What is wrong with the arguments any shard can say.
-            None if matches!(spec.shards, Shards::ByKey { width, .. } if !(args.len() - 1).is_multiple_of(width)) => {}
+            None if spec.lacks_a_value(args.len()) => {}
             None => {
                 keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at])))
             }
@@ -112,6 +111,12 @@ impl CommandBatch {
         needs
     }
 
+    /// Whether it changes all keys of its shard and names no scope. Below level 4 each shard gets such a batch, so its needs say
+    /// nothing about where it belongs.
+    pub fn has_unscoped_write(&self) -> bool {
+        self.scope.is_none() && self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.is_about_all_keys()))
+    }
+
     fn needs_of_keys(&self) -> Needs {
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
         let (mut needs, mut args, mut inner) = (Needs::default(), Vec::new(), 0u32);
@@ -161,6 +166,9 @@ pub(super) fn refusal_in_script(store: &Store, spec: &CommandSpec, args: &[&[u8]
 impl Shard {
     /// The slots of a batch that the shard lacks, if it lacks any and this replica leads. A follower may lag behind.
     pub fn moved(&self, batch: &CommandBatch) -> Option<Moved> {
+        if batch.has_unscoped_write() && !self.knows_migrations() {
+            return None;
+        }
         let lacking = batch.needs().to_set().difference(&self.owned());
         (self.is_leader() && !lacking.is_empty())
             .then(|| Moved { shard: self.id, slots: lacking.iter().map(|slot| (slot, self.sent_to(slot))).collect() })
