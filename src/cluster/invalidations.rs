@@ -77,13 +77,12 @@ impl Feeds {
 /// Fills the feeds of other nodes, and reads this node's while it has trackers.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let feeds = Arc::new(Mutex::new(Feeds { by_node: BTreeMap::new(), last_number: node.process / 2 }));
-    let (weak, served) = (Arc::downgrade(node), Arc::clone(&feeds));
+    let served = Arc::clone(&feeds);
     node.bus.serve(
         services::INVALIDATIONS,
-        Arc::new(move |incoming| {
-            let (weak, feeds) = (weak.clone(), Arc::clone(&served));
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
+        node.frame_handler(move |node, incoming| {
+            let feeds = Arc::clone(&served);
+            async move {
                 let asked = Reader::new(&incoming.payload, "feed").u64().map_err(|error| error.to_string())?;
                 let (number, queue) = feeds.lock().open(&node.factory.pubsub.tracking, incoming.node, asked);
                 let records = if number == asked {
@@ -92,7 +91,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     Bytes::new()
                 };
                 Ok(answer(number, &led_shards(&node), records))
-            })
+            }
         }),
     );
     let pubsub = Arc::clone(&node.factory.pubsub);

@@ -72,13 +72,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets the clients of other nodes wait here.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let remote_waits = Arc::<RemoteWaits>::default();
-    let (weak, waiting_here) = (Arc::downgrade(node), Arc::clone(&remote_waits));
+    let waiting_here = Arc::clone(&remote_waits);
     node.bus.serve(
         services::REMOTE_WAIT,
-        Arc::new(move |incoming| {
-            let (weak, remote_waits) = (weak.clone(), Arc::clone(&waiting_here));
-            Box::pin(async move {
-                let node = weak.upgrade().ok_or("the node is going down")?;
+        node.frame_handler(move |node, incoming| {
+            let remote_waits = Arc::clone(&waiting_here);
+            async move {
                 let shard = ShardId(incoming.group);
                 // Here, in the order of the frames: the next may call it off.
                 let remote_wait =
@@ -89,7 +88,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 };
                 // Cut off, it may have taken something: the client must not wait on.
                 Ok(node.on_workers(waiting).await.unwrap_or_else(|_| refused(errors::UNKNOWN)))
-            })
+            }
         }),
     );
     node.bus.serve(
