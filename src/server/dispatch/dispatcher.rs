@@ -22,7 +22,7 @@ use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
 use crate::command::error::{OUT_OF_MEMORY, arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
     CommandError, CommandSpec, Flags, Growth, Handler, ReadContext, ServerCommand, Shared, Waiting, find,
-    find_subcommand, keys_of,
+    find_subcommand, keys_of, slot_of_only_key,
 };
 use crate::limits::{BATCH_TARGET_BYTES, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, TURN_MAX_NS};
 use crate::resp::ReplyBuffer;
@@ -329,7 +329,11 @@ impl<'s> Dispatcher<'s> {
             return self.wait(session, (spec, waiting), args);
         }
         match route {
-            Route::One(position) if writes => self.write(session, batches, Routed { position, slot }, spec, args, out),
+            Route::One(position) if writes => {
+                // The router of one shard computes no slot, but a cluster's guard needs it and would parse the command again.
+                let slot = slot.or_else(|| self.server.cluster.as_ref().and_then(|_| slot_of_only_key(spec, args)));
+                self.write(session, batches, Routed { position, slot }, spec, args, out)
+            }
             Route::One(position) if batches.concern(position) => {
                 if batches.heavy() >= session.batch_heavy_max {
                     return Outcome::FlushFirst;

@@ -30,7 +30,7 @@ use crate::types::{Db, ReadPolicy, Slot};
 pub struct Routed {
     /// The position of its shard.
     pub position: usize,
-    /// The slot of all its keys, if the router has computed it.
+    /// The slot of all its keys, if it is computed already.
     pub slot: Option<Slot>,
 }
 
