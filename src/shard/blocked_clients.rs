@@ -262,11 +262,6 @@ impl BlockedClients {
         self.state.lock().clients.get_mut(&order).is_some_and(|client| std::mem::take(&mut client.is_speculative))
     }
 
-    /// Whether a reader of a group has not had the first run of its command, which makes its consumer.
-    fn lacks_consumer(&self, order: u64) -> bool {
-        self.state.lock().clients.get(&order).is_some_and(|client| client.later.is_some())
-    }
-
     /// A client that came just now has nothing to try.
     fn settle(&self, order: u64) {
         let mut state = self.state.lock();
@@ -316,6 +311,8 @@ struct Place<'a> {
     given: Arc<Notify>,
     /// False for a reader of streams that had something to read at once: its `$` is not resolved.
     is_prepared: bool,
+    /// Its command was executed here at least once.
+    has_run: AtomicBool,
 }
 
 impl Drop for Place<'_> {
@@ -531,6 +528,7 @@ impl Shard {
             // It went while nobody knew whether this replica leads.
             return Some(Blocked::Unserved(Unserved::Cancelled));
         }
+        let makes_consumer = order.is_none() && group_of(&step).is_some();
         let (place, stage) = match self.block(batch, (step, waiting, keys), options, order, reply_max_bytes) {
             Ok(entered) => entered,
             Err(blocked) => return Some(blocked),
@@ -545,7 +543,7 @@ impl Shard {
         self.blocked.settle(place.order);
         drop(arriving);
         let blocked = self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await;
-        if self.blocked.lacks_consumer(place.order) {
+        if makes_consumer && !place.has_run.load(Ordering::Relaxed) {
             // With a place it would not make the consumer at its next shard or leader either.
             *order = None;
         }
@@ -637,7 +635,10 @@ impl Shard {
             group,
         };
         let order = *order.insert(self.blocked.enter(client, *order));
-        Ok((Place { shard: self, order, keys, mailbox, wake, given, is_prepared }, stage))
+        Ok((
+            Place { shard: self, order, keys, mailbox, wake, given, is_prepared, has_run: AtomicBool::new(false) },
+            stage,
+        ))
     }
 
     /// Waits until a client is served or stops waiting. `None` when it has to enter again.
@@ -712,6 +713,7 @@ impl Shard {
                     self.not_leader()
                 });
             };
+            place.has_run.store(true, Ordering::Relaxed);
             // A value of another kind is no answer then, unless it still is one when it is looked at.
             let is_refused = self.blocked.was_speculative(place.order) && outcome.is_wrong_type();
             if !is_refused && !matches!(outcome, CommandOutcome::Nothing) {

@@ -146,8 +146,14 @@ async fn a_reader_whose_consumer_was_not_made_comes_to_the_target_as_a_new_one()
     let args: Vec<_> = "XREADGROUP GROUP group me BLOCK 0 STREAMS {t}stream >".split(' ').map(str::as_bytes).collect();
     let (mut batch, call_off, target) = (CommandBatch::default(), CallOff::default(), ShardId(3));
     batch.push(crate::command::find(args[0]).unwrap(), Db(0), &args);
+    // One whose first run was executed keeps its place, however soon its time is over.
+    let mut order = None;
+    let blocked =
+        shard.execute_blocking(&mut batch, OPTIONS, Some(crate::clock::instant()), &mut order, &call_off, 0).await;
+    assert!(matches!(blocked, Blocked::Unserved(Unserved::TimedOut)) && order.is_some(), "{blocked:?}");
     // The reader has to enter while the step is in the log and not applied yet.
     for attempt in 1..100 {
+        run(&shard, &[b"XGROUP", b"DELCONSUMER", b"{t}stream", b"group", b"me"]).await;
         let (id, mut order) = (MigrationId(5, attempt), None);
         let migration = Migration { id, slots: slots(), generation: shard.holdings().next_generation(&slots()) };
         let reading = async {
@@ -176,7 +182,6 @@ async fn a_reader_whose_consumer_was_not_made_comes_to_the_target_as_a_new_one()
             assert_eq!(order, None);
             return close(shard).await;
         }
-        run(&shard, &[b"XGROUP", b"DELCONSUMER", b"{t}stream", b"group", b"me"]).await;
     }
     panic!("the reader never came at that moment");
 }
