@@ -14,6 +14,7 @@ A lost or doubled write ends the run. Other figures are only reported.
 """
 
 import argparse
+import itertools
 import random
 import statistics
 import subprocess
@@ -36,6 +37,8 @@ KEYS = 100_000
 WAITING_CLIENTS = 40
 CLIENTS_OF_A_NODE = 30
 TAG = "large"
+# The periods of `load` have so many windows. A period without a snapshot would not show what clients wait at other times.
+LOAD_WINDOWS = 10
 HEADING = """# Migrations of slots, and more nodes
 
 Made by `make bench-slots`. All nodes, all clients and the disk are on one machine.
@@ -99,6 +102,12 @@ def latency(load: SteadyLoad, before: float, begun: float, ended: float) -> list
     ]  # fmt: skip
 
 
+def calmest(load: SteadyLoad, before: float, seconds: float) -> float:
+    """The least p99 among the windows of a period."""
+    edges = [before + window * seconds for window in range(LOAD_WINDOWS + 1)]
+    return min(period["p99"] for period in map(load.between, edges, edges[1:]))
+
+
 def of_sources(cluster, name: str) -> list:
     """A figure about migrations, of each node."""
     return [migration_figures(node)[name] for node in cluster.nodes]
@@ -117,13 +126,14 @@ def load_with(engine: str, rate: int, options) -> list:
         owners.wait()
         cluster.fill(options.megabytes * MB // VALUE_BYTES)
         writers = Writers(cluster.nodes[0].port, rate, "", write)
-        *times, count = migrate(owners, 1, SLOTS - 2, options.seconds)
+        *times, count = migrate(owners, 1, SLOTS - 2, LOAD_WINDOWS * options.seconds)
         writers.finish()
         cluster.check_filled(cluster.nodes[-1:])
         row = [
             engine, f"{rate:,}", f"{writers.rate(*times[:2]):,.0f} / {writers.rate(*times[1:]):,.0f}",
             f"{(times[2] - times[1]) / count:.1f}", sum(of_sources(cluster, "migrations_failed")),
             f"{max(of_sources(cluster, 'migration_longest_freeze_us')) / 1000:.1f}", *latency(writers, *times),
+            f"{calmest(writers, times[0], options.seconds):.1f}",
         ]  # fmt: skip
     print(f"  {row}", flush=True)
     return row
@@ -133,13 +143,14 @@ def load(options) -> list:
     """Slots migrate under writes"""
     heading = [
         "engine", "writes/s offered", "writes/s before / during", "seconds each", "attempts given up",
-        "longest freeze ms", *LATENCY,
+        "longest freeze ms", *LATENCY, f"p99 ms of the calmest {options.seconds:g} s before",
     ]  # fmt: skip
     cases = [(engine, rate) for engine in options.engines for rate in options.rates[: None if engine == "hash" else 1]]
     return [
         *table(heading, [load_with(*case, options) for case in cases]),
         "",
         f"Three nodes have two shards. All slots but two migrate to and fro, with {options.megabytes} MB of data.",
+        f"The periods before and during last {LOAD_WINDOWS * options.seconds:g} s or more. Snapshots fall into both.",
         "A migration counts until the source has cleared its keys.",
         f"{CONNECTIONS} connections to one node send {PIPELINES_PER_SECOND:,} pipelines a second, of SETs of 100 bytes.",
         "Latencies are those of whole pipelines. Each pipeline ends with an INCR; none was lost or doubled.",
@@ -258,21 +269,30 @@ LOADS = [("SET", 16), ("SET", 1), ("GET", 16), ("GET", 1)]
 
 def nodes(options) -> list:
     """Requests for each second of CPU"""
-    rows, first = [], {}
-    for replicas, count in ((1, 1), (1, 3), (1, 5), (3, 3), (3, 5)):
-        with running(options, nodes=count, shards=count, replicas=replicas) as cluster:
+    setups, rows, first = {}, [], {}
+    with ExitStack() as stack:
+        for replicas, count in ((1, 1), (1, 3), (1, 5), (3, 3), (3, 5)):
+            cluster = stack.enter_context(running(options, nodes=count, shards=count, replicas=replicas))
             for clients, tags in (("know the leaders", own_tags(cluster)), ("plain", [""] * count)):
-                cells = []
-                for case in LOADS:
-                    rate = 1e6 / statistics.median(cpu_us(cluster, tags, *case, options.seconds / 4) for _ in range(3))
-                    cells.append(f"{rate:,.0f} ({rate / first.setdefault((replicas, clients, case), rate):.2f})")
-                rows.append([replicas, clients, count, *cells])
+                setups[replicas, clients, count] = cluster, tags
+                cpu_us(cluster, tags, *LOADS[0], options.seconds / 3)
+        used = {(name, case): [] for name in sorted(setups) for case in LOADS}
+        for case, _, name in itertools.product(LOADS, range(options.rounds), sorted(setups)):
+            # In turn, as in `check`.
+            used[name, case].append(cpu_us(*setups[name], *case, options.seconds / 8))
+    for name in sorted(setups):
+        smallest, cells = first.setdefault(name[:2], name), []
+        for case in LOADS:
+            ratio = statistics.median(few / many for few, many in zip(used[smallest, case], used[name, case]))
+            cells.append(f"{1e6 / statistics.median(used[name, case]):,.0f} ({ratio:.2f})")
+        rows.append([*name, *cells])
     heading = ["replicas", "clients", "nodes", *(f"{command}, pipeline {pipeline}" for command, pipeline in LOADS)]
     return [
-        *table(heading, sorted(rows)),
+        *table(heading, rows),
         "",
         "The CPU time is that of all nodes together. With a machine for each node, 1.00 in brackets is linear growth.",
-        "The brackets compare with the smallest cluster that keeps as many replicas. Each figure is the median of three rounds.",
+        "The brackets compare with the smallest cluster that keeps as many replicas.",
+        f"All clusters run side by side and get the load in turn. Each figure is the median of {options.rounds} rounds.",
         f"Each node leads one shard and has {CLIENTS_OF_A_NODE} clients. Values have 100 bytes.",
         "Clients that know the leaders send each node the keys of one slot that it leads.",
         "Plain clients send any key to their node, which forwards it to the leader.",
@@ -323,7 +343,7 @@ def main():
     parser.add_argument("--megabytes", type=int, default=50, help="of data that migrate")
     parser.add_argument("--fields", type=int, default=10_000_000, help="of the large hash")
     parser.add_argument("--seconds", type=float, default=3.0, help="of load before and during migrations; scales all others")
-    parser.add_argument("--rounds", type=int, default=9, help="of the comparison")
+    parser.add_argument("--rounds", type=int, default=9, help="of `nodes` and `check`")
     parser.add_argument("--earlier", help="a build of kvorum that checks no ownership")
     parser.add_argument("--set", nargs=2, action="append", default=[], metavar=("SETTING", "VALUE"))
     parser.add_argument("--dir", help="where the servers keep their data")
