@@ -177,6 +177,12 @@ fn is_long(request: &wire::Append) -> bool {
     payloads.sum::<usize>() >= APPENDS_IN_FLIGHT_MAX_BYTES
 }
 
+/// Whether a request has no entries although committed ones follow. Its stream may have outlived them: after a conflict in a heartbeat,
+/// openraft purges the log and sends a snapshot without ending the stream.
+fn is_behind_purge(request: &wire::Append) -> bool {
+    request.entries.is_empty() && request.prev_log_id < request.leader_commit
+}
+
 /// The commit that a request tells of. What is committed counts elsewhere when this leader has applied it: no replica shows what a read
 /// here may miss. Before it has applied an entry of its own term nobody reads here, and voters that have lost entries wait for that
 /// term's first commit.
@@ -457,6 +463,10 @@ impl<S: Stream<Item = wire::Append> + Unpin> Appends<'_, S> {
             if is_long(&request) && !has_way() {
                 self.next = Some(Some(request));
                 return;
+            }
+            if !self.peer.heartbeats && is_behind_purge(&request) {
+                // openraft looks for newer orders when a stream ends, and this one would never end by itself.
+                (self.input, self.next) = (None, None);
             }
             let before = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(before);

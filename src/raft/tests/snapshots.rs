@@ -1,6 +1,7 @@
 //! Which snapshot is a group's, when two come at a time.
 
 use super::*;
+use crate::bus::{Class, services};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_half_emptied_replica_is_not_opened() {
@@ -58,6 +59,41 @@ async fn a_snapshot_that_took_long_does_not_take_the_place_of_a_newer_one() {
     cluster.open(follower, usual).await;
     propose(cluster.group(cluster.leader().await), 30).await.expect("applied");
     cluster.agree_on(&(0..=30).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
+    let usual = How { log_tail_entries: 0, ..USUAL };
+    let mut cluster = Cluster::of_voters(3, usual).await;
+    let mut numbers = vec![];
+    // The copy has to be installed within one pause of 500 ms. Each round begins at another point of it.
+    for round in 0..4 {
+        let leader = cluster.leader().await;
+        let follower = cluster.followers(leader)[0];
+        let mut write = async |cluster: &Cluster| {
+            numbers.push(numbers.len() as u64);
+            propose(cluster.group(cluster.leader().await), numbers.len() as u64 - 1).await.expect("applied");
+            numbers.clone()
+        };
+        cluster.agree_on(&write(&cluster).await).await;
+        cluster.stop(follower).await;
+        fs::remove_dir_all(cluster.dir.path().join(format!("node-{follower}"))).expect("removed");
+        write(&cluster).await;
+        tokio::time::sleep(Duration::from_millis(1300 + round * 125)).await;
+        write(&cluster).await;
+        cluster.group(leader).snapshot().await.expect("written");
+        cluster.open(follower, How { may_have_lost: true, ..usual }).await;
+        // The leader dials at once when it is dialled.
+        drop(
+            cluster.nodes[&follower]
+                .bus
+                .call(&NodeId(leader).into(), Class::Raft, services::APPEND, 0, vec![], LONG)
+                .await,
+        );
+        eventually("the copy is installed", || cluster.nodes[&follower].machine.seen.lock().restored.is_some()).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        cluster.agree_on(&write(&cluster).await).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
