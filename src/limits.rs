@@ -357,13 +357,17 @@ pub const IDLE_INTERPRETERS_MAX: usize = 16;
 pub const MIGRATION_MAX_BYTES: u64 = 256 << 20;
 /// Captured writes at which a part of a migration is closed.
 pub const MIGRATION_PART_BYTES: usize = 256 << 10;
+/// Arguments of captured writes at which a part is closed.
+pub const MIGRATION_PART_ARGS: usize = 32 << 10;
+/// The same for a shard with an engine on disk, while the target catches up well. There each argument may cost a read.
+pub const MIGRATION_SMALL_PART_ARGS: usize = 1 << 10;
 /// Captured writes that may wait at a source. Beyond them the attempt ends, and the next has half the slots.
 pub const MIGRATION_TAIL_MAX_BYTES: usize = 64 << 20;
 /// The same for a migration of one slot.
 pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
-/// Captured writes that the target may lack when a hand-over begins.
+/// Captured writes that the target may lack when a hand-over begins at once, or after a first stall of the catch-up.
 pub const HANDOVER_LAG_BYTES: usize = 256 << 10;
-/// The same when the target has not caught up that far for some seconds.
+/// The same after many stalls.
 pub const HANDOVER_LAG_MAX_BYTES: usize = 8 << 20;
 /// Keys that a flush beside a hand-over may remove one by one from engines on disk. With more it waits for the hand-over.
 pub const FLUSH_BY_KEY_MAX_KEYS: u64 = 100_000;

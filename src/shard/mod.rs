@@ -255,7 +255,7 @@ impl Shard {
             node: options.node,
             replicated: AtomicBool::new(options.cluster.is_some()),
             keyspaces,
-            slots: slots::Slots::new(Holdings::new(options.id, options.first_slots), failed_parts),
+            slots: slots::Slots::new(Holdings::new(options.id, options.first_slots), failed_parts, options.dir.clone()),
             log_end_at_start: log_end,
             reported: eviction::Reported::new(&options.counters, &mut store),
             store: RwLock::new(store),

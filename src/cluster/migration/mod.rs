@@ -9,7 +9,7 @@
 //! | `cleanup` | declines arrivals that stand still, and removes the keys of leftover slots |
 //!
 //! `leader` has what they share. `target` answers the `messages` of sources. `durable` has a majority sync a step.
-//! `delays` tells why a migration is held up, and withdraws it.
+//! `delays` tells why a migration is held up, and withdraws it. `pace` sizes the parts of a catch-up.
 
 mod claims;
 mod cleanup;
@@ -17,6 +17,7 @@ mod delays;
 mod durable;
 mod leader;
 mod messages;
+mod pace;
 mod source;
 mod target;
 

@@ -13,19 +13,18 @@ use tokio::time::Instant;
 use super::durable;
 use super::leader::{Leader, Rounds};
 use super::messages::{Message, Reply, TIMEOUT};
+use super::pace::{Pace, Progress};
 use super::target::send_to_leader;
 use crate::bus::Class;
 use crate::clock;
 use crate::cluster::state::ClusterState;
 use crate::fail_point::FailPoint;
-use crate::limits::{HANDOVER_LAG_BYTES, HANDOVER_LAG_MAX_BYTES, MIGRATION_MAX_BYTES};
+use crate::limits::MIGRATION_MAX_BYTES;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{Answer, CopyEnded, Migration, SlotCopy, Step};
 use crate::stats::migrations::Mistake;
 use crate::types::{SLOT_COUNT, ShardId, SlotSet, UnixMs};
 
-/// While the target does not catch up, the lag that a hand-over may begin with doubles after so long.
-const LAG_DOUBLES_AFTER: Duration = Duration::from_secs(1);
 /// How long a planted mistake lets things go wrong.
 const MISTAKE_LASTS: Duration = Duration::from_millis(300);
 
@@ -207,23 +206,19 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Sends captured writes until few have come in the meantime.
+    /// Sends captured writes until the [`Pace`] lets the hand-over begin.
     async fn catch_up(&mut self) -> Result<(), Failure> {
-        let (mut lag_max_bytes, mut since) = (HANDOVER_LAG_BYTES, Instant::now());
         // The sync during the hand-over then has little to write.
         durable::sync_majority(&self.leader.node, &self.leader.shard).await?;
+        let mut pace = Pace::new(self.leader.shard.has_row_engines());
         loop {
-            let parts = self.copy.take_captured()?;
-            let lag_bytes: usize = parts.iter().map(Vec::len).sum();
-            self.send_parts(parts, Class::Bulk).await?;
-            if lag_bytes <= lag_max_bytes {
-                return Ok(());
-            }
-            if since.elapsed() >= LAG_DOUBLES_AFTER {
-                if lag_max_bytes >= HANDOVER_LAG_MAX_BYTES {
-                    return Err(CopyEnded::TooSlow.into());
-                }
-                (lag_max_bytes, since) = (lag_max_bytes * 2, Instant::now());
+            let (part, lag_bytes) = self.copy.next_of_captured(pace.part_args())?;
+            let progress = pace.note_part(part.as_ref().map_or(0, Vec::len), lag_bytes, Instant::now());
+            self.send_parts(Vec::from_iter(part), Class::Bulk).await?;
+            match progress {
+                Progress::CaughtUp => return Ok(()),
+                Progress::Behind => {}
+                Progress::Hopeless => return Err(CopyEnded::TooSlow.into()),
             }
         }
     }

@@ -17,7 +17,9 @@ use smallvec::SmallVec;
 
 use crate::codec::push_sized;
 use crate::command::{Access, CommandSpec, Flags, Shards, keys_of};
-use crate::limits::{MIGRATION_PART_BYTES, MIGRATION_SLOT_TAIL_MAX_BYTES, MIGRATION_TAIL_MAX_BYTES};
+use crate::limits::{
+    MIGRATION_PART_BYTES, MIGRATION_SLOT_TAIL_MAX_BYTES, MIGRATION_SMALL_PART_ARGS, MIGRATION_TAIL_MAX_BYTES,
+};
 use crate::shard::log_entry::{Encoder, HEADER_BYTES, Header};
 use crate::shard::queue::Settings;
 use crate::storage::store::Store;
@@ -28,6 +30,12 @@ use crate::types::{Db, SlotSet, UnixMs};
 pub(super) const CONTEXT: u8 = 0;
 pub(super) const RECORD: u8 = 1;
 pub(super) const EXPIRED_FIELD: u8 = 2;
+
+/// The sizes at which a fragment is closed.
+const FRAGMENT_ARGS: usize = MIGRATION_SMALL_PART_ARGS / 8;
+const FRAGMENT_BYTES: usize = MIGRATION_PART_BYTES / 8;
+/// An item that is no command counts with the arguments of a SET.
+const ITEM_ARGS: usize = 3;
 
 /// The reason why a copy cannot be completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,15 +58,22 @@ pub(in crate::shard) struct Write<'a> {
     pub(in crate::shard) has_failed: bool,
 }
 
+/// Some items, of which the first is a context. Fragments are joined when a part is sent: only then its best size is known.
+#[derive(Default)]
+struct Fragment {
+    data: Vec<u8>,
+    args: usize,
+}
+
 /// The captured writes of one migration.
 pub(in crate::shard) struct Capture {
     slots: SlotSet,
-    parts: VecDeque<Vec<u8>>,
+    fragments: VecDeque<Fragment>,
     bytes: usize,
     max_bytes: usize,
     /// The context of the entry that is being applied.
     context: Vec<u8>,
-    /// The last part has that context.
+    /// The last fragment has that context.
     has_context: bool,
     /// The time of the last entry.
     now: UnixMs,
@@ -73,8 +88,19 @@ impl Capture {
     pub(super) fn new(slots: SlotSet, now: UnixMs) -> Self {
         // A single slot cannot be divided for the next attempt.
         let max_bytes = if slots.len() == 1 { MIGRATION_SLOT_TAIL_MAX_BYTES } else { MIGRATION_TAIL_MAX_BYTES };
-        let (parts, context, scratch) = Default::default();
-        Self { slots, parts, bytes: 0, max_bytes, context, has_context: false, now, given_at: None, end: None, scratch }
+        let (fragments, context, scratch) = Default::default();
+        Self {
+            slots,
+            fragments,
+            bytes: 0,
+            max_bytes,
+            context,
+            has_context: false,
+            now,
+            given_at: None,
+            end: None,
+            scratch,
+        }
     }
 
     /// Notes the entry that is applied next. Answers whether its writes are wanted.
@@ -94,7 +120,7 @@ impl Capture {
 
     /// Captures a command that may have changed something.
     pub(in crate::shard) fn write(&mut self, write: &Write<'_>, store: &Store) -> StorageResult<()> {
-        let &Write { spec, db, args, seed, has_failed } = write;
+        let &Write { spec, db, args, .. } = write;
         let keys = keys_of(spec, args).unwrap_or_default();
         if spec.flags.has(Flags::READS_BY_PATTERN) {
             // The target lacks the keys of other slots that it may have read.
@@ -106,15 +132,20 @@ impl Capture {
         match spec.shards {
             _ if keys.is_empty() => self.overtake("a command has changed all keys"),
             _ if inside.is_empty() => {}
-            _ if inside.len() == keys.len() => self.record((seed, has_failed), |encoder| encoder.command(db, args)),
+            _ if inside.len() == keys.len() => self.command(write, args),
             Shards::ByKey { width, .. } => {
                 let narrowed = inside.iter().flat_map(|&index| args[index..].iter().take(width));
                 let narrowed: Vec<&[u8]> = args[..1].iter().chain(narrowed).copied().collect();
-                self.record((seed, has_failed), |encoder| encoder.command(db, &narrowed));
+                self.command(write, &narrowed);
             }
             _ => self.overtake("a command has used keys in these slots and in others"),
         }
         Ok(())
+    }
+
+    /// Captures a command with these arguments.
+    fn command(&mut self, write: &Write<'_>, args: &[&[u8]]) {
+        self.record(args.len(), (write.seed, write.has_failed), |encoder| encoder.command(write.db, args));
     }
 
     /// Captures a key as it is now.
@@ -136,25 +167,25 @@ impl Capture {
     /// Captures a whole value.
     pub(in crate::shard) fn put(&mut self, db: Db, key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
         if self.slots.contains(slot_of(key)) {
-            self.record((0, false), |encoder| encoder.put(db, key, expires_at, object));
+            self.record(ITEM_ARGS, (0, false), |encoder| encoder.put(db, key, expires_at, object));
         }
     }
 
     /// Captures the removal of a key.
     pub(in crate::shard) fn remove(&mut self, db: Db, key: &[u8]) {
         if self.slots.contains(slot_of(key)) {
-            self.record((0, false), |encoder| encoder.remove(db, key));
+            self.record(ITEM_ARGS, (0, false), |encoder| encoder.remove(db, key));
         }
     }
 
     /// Captures the removal of a field whose time has come.
     pub(in crate::shard) fn remove_field(&mut self, db: Db, key: &[u8], field: &[u8]) {
         if self.slots.contains(slot_of(key)) {
-            self.push(|part| {
-                part.push(EXPIRED_FIELD);
-                part.extend_from_slice(&db.0.to_le_bytes());
-                push_sized(part, key);
-                push_sized(part, field);
+            self.push(ITEM_ARGS, |data| {
+                data.push(EXPIRED_FIELD);
+                data.extend_from_slice(&db.0.to_le_bytes());
+                push_sized(data, key);
+                push_sized(data, field);
             });
         }
     }
@@ -178,10 +209,19 @@ impl Capture {
         self.given_at
     }
 
-    /// Takes the parts that were captured since the last call.
-    pub(super) fn take(&mut self) -> Result<VecDeque<Vec<u8>>, CopyEnded> {
-        (self.bytes, self.has_context) = (0, false);
-        self.check().map(|()| std::mem::take(&mut self.parts))
+    /// Takes the fragments of the next part, which is closed at so many arguments. Also answers the bytes that are left.
+    pub(super) fn take(&mut self, args_max: usize) -> Result<(Vec<Vec<u8>>, usize), CopyEnded> {
+        self.check()?;
+        let (mut fragments, mut bytes, mut args) = (Vec::new(), 0, 0);
+        while bytes < MIGRATION_PART_BYTES
+            && args < args_max
+            && let Some(fragment) = self.fragments.pop_front()
+        {
+            (bytes, args) = (bytes + fragment.data.len(), args + fragment.args);
+            fragments.push(fragment.data);
+        }
+        self.bytes -= bytes;
+        Ok((fragments, self.bytes))
     }
 
     /// Tells whether the copy can still be completed.
@@ -192,41 +232,47 @@ impl Capture {
     fn give_up(&mut self, why: CopyEnded) {
         if self.given_at.is_none() {
             self.end.get_or_insert(why);
-            self.parts.clear();
+            self.fragments.clear();
         }
     }
 
-    fn record(&mut self, (seed, has_failed): (u64, bool), encode: impl FnOnce(&mut Encoder<'_>)) {
+    fn record(&mut self, args: usize, (seed, has_failed): (u64, bool), encode: impl FnOnce(&mut Encoder<'_>)) {
         let mut record = std::mem::take(&mut self.scratch);
         record.clear();
         encode(&mut Encoder(&mut record));
-        self.push(|part| {
-            part.push(RECORD);
-            part.extend_from_slice(&seed.to_le_bytes());
-            part.push(has_failed.into());
-            push_sized(part, &record);
+        self.push(args, |data| {
+            data.push(RECORD);
+            data.extend_from_slice(&seed.to_le_bytes());
+            data.push(has_failed.into());
+            push_sized(data, &record);
         });
         self.scratch = record;
     }
 
-    fn push(&mut self, item: impl FnOnce(&mut Vec<u8>)) {
+    fn push(&mut self, args: usize, item: impl FnOnce(&mut Vec<u8>)) {
         if self.bytes > self.max_bytes {
             self.give_up(CopyEnded::TooSlow);
         }
         if self.end.is_some() || self.given_at.is_some() {
             return;
         }
-        if self.parts.back().is_none_or(|part| part.len() >= MIGRATION_PART_BYTES) {
-            self.parts.push_back(Vec::new());
+        if self
+            .fragments
+            .back()
+            .is_none_or(|fragment| fragment.data.len() >= FRAGMENT_BYTES || fragment.args >= FRAGMENT_ARGS)
+        {
+            self.fragments.push_back(Fragment::default());
             self.has_context = false;
         }
-        let part = self.parts.back_mut().expect("there is a part, made above if need be");
-        let before = part.len();
+        let fragment = self.fragments.back_mut().expect("there is a fragment, made above if need be");
+        fragment.args += args;
+        let data = &mut fragment.data;
+        let before = data.len();
         if !std::mem::replace(&mut self.has_context, true) {
-            part.push(CONTEXT);
-            push_sized(part, &self.context);
+            data.push(CONTEXT);
+            push_sized(data, &self.context);
         }
-        item(part);
-        self.bytes += part.len() - before;
+        item(data);
+        self.bytes += data.len() - before;
     }
 }

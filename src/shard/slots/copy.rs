@@ -2,19 +2,28 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::capture::{Capture, CopyEnded};
+use super::spool::Spool;
 use super::steps::{CAPTURED, IMAGE};
+use crate::clock;
+use crate::limits::MIGRATION_PART_ARGS;
 use crate::shard::Shard;
 use crate::storage::store::{SlotImage, Store};
 use crate::storage::{StorageResult, digest};
 use crate::types::{SlotSet, UnixMs};
 
+/// For so long an image is read ahead before each part.
+const READ_AHEAD: Duration = Duration::from_millis(20);
+
 /// A copy under way. A shard has one at most, which captures writes until it is dropped.
 pub struct SlotCopy {
     shard: Arc<Shard>,
     /// `None` once it is read.
-    image: Option<SlotImage>,
+    pub(super) image: Option<SlotImage>,
+    /// What is read of the image ahead of its parts, if it has a B+ tree.
+    pub(super) spool: Option<Spool>,
 }
 
 impl Shard {
@@ -28,10 +37,15 @@ impl Shard {
         if capture.is_some() || !slots.is_subset(store.owned()) || self.out_of_service.load(Relaxed) {
             return Ok(None);
         }
-        let image = Some(store.slot_image(slots)?);
+        let image = store.slot_image(slots)?;
         *capture = Some(Capture::new(slots.clone(), UnixMs(self.applied_now.load(Relaxed))));
         self.slots.is_copying.store(true, Relaxed);
-        Ok(Some(SlotCopy { shard: Arc::clone(self), image }))
+        drop((capture, store));
+        let spool = image.pins_pages().then(|| Spool::create_in(&self.slots.dir)).transpose().unwrap_or_else(|error| {
+            tracing::warn!(shard = self.id.0, %error, "slots are not read ahead; the B+ tree's file may grow while they migrate");
+            None
+        });
+        Ok(Some(SlotCopy { shard: Arc::clone(self), image: Some(image), spool }))
     }
 
     /// Whether this replica is copying slots. Another leader would have to begin again.
@@ -61,12 +75,42 @@ impl SlotCopy {
     /// # Errors
     /// When an engine cannot be read.
     pub fn next_of_image(&mut self) -> StorageResult<Option<Vec<u8>>> {
-        let Some(image) = &mut self.image else { return Ok(None) };
-        let chunk = image.next(&|read: &mut dyn FnMut(&Store)| read(&self.shard.store.read()))?;
+        self.read_ahead()?;
+        let spooled = self.spool.as_mut().map_or(Ok(None), Spool::pop)?;
+        let chunk = match spooled {
+            Some(chunk) => Some(chunk),
+            None => Self::read(&mut self.image, &self.shard)?,
+        };
         if chunk.is_none() {
-            self.image = None;
+            self.spool = None;
         }
         Ok(chunk.map(|chunk| [&[IMAGE], &chunk[..]].concat()))
+    }
+
+    /// Reads some chunks into the spool, if there is one and the disk has room. The chunks of other engines
+    /// come first, so they pass through it too.
+    fn read_ahead(&mut self) -> StorageResult<()> {
+        let Some(spool) = &mut self.spool else { return Ok(()) };
+        let (until, mut count) = (clock::instant() + READ_AHEAD, 0);
+        // One chunk leaves with each part, so only a second one is a gain.
+        while (count < 2 || clock::instant() < until)
+            && spool.has_room()
+            && let Some(chunk) = Self::read(&mut self.image, &self.shard)?
+        {
+            spool.push(chunk);
+            count += 1;
+        }
+        Ok(())
+    }
+
+    /// Reads the next chunk, and closes the image behind the last.
+    fn read(image: &mut Option<SlotImage>, shard: &Shard) -> StorageResult<Option<Vec<u8>>> {
+        let Some(open) = image else { return Ok(None) };
+        let chunk = open.next(&|read: &mut dyn FnMut(&Store)| read(&shard.store.read()))?;
+        if chunk.is_none() {
+            *image = None;
+        }
+        Ok(chunk)
     }
 
     /// Tells whether the copy can still be completed.
@@ -77,13 +121,33 @@ impl SlotCopy {
         self.with_capture(|capture| capture.check())
     }
 
-    /// The data of the parts that were captured since the last call. They are to follow the whole image.
+    /// The data of the next part of captured writes, if there are any, and the bytes of those that are left. The part is closed at
+    /// so many arguments. It is to follow the whole image.
+    ///
+    /// # Errors
+    /// When the copy has ended.
+    pub fn next_of_captured(&self, args_max: usize) -> Result<(Option<Vec<u8>>, usize), CopyEnded> {
+        let (mut fragments, left_bytes) = self.with_capture(|capture| capture.take(args_max))?;
+        let part = (!fragments.is_empty()).then(|| {
+            fragments.insert(0, vec![CAPTURED]);
+            fragments.concat()
+        });
+        Ok((part, left_bytes))
+    }
+
+    /// The same for all captured writes, in parts of the full size.
     ///
     /// # Errors
     /// When the copy has ended.
     pub fn take_captured(&self) -> Result<Vec<Vec<u8>>, CopyEnded> {
-        let parts = self.with_capture(Capture::take)?;
-        Ok(parts.into_iter().map(|part| [&[CAPTURED], &part[..]].concat()).collect())
+        let mut parts = Vec::new();
+        loop {
+            let (part, left_bytes) = self.next_of_captured(MIGRATION_PART_ARGS)?;
+            parts.extend(part);
+            if left_bytes == 0 {
+                return Ok(parts);
+            }
+        }
     }
 
     /// The time at which this replica has given the slots. From then on nothing more is captured.

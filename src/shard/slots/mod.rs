@@ -7,10 +7,12 @@ mod holdings;
 #[cfg(test)]
 mod model;
 mod redo;
+mod spool;
 mod steps;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -47,10 +49,12 @@ pub(super) struct Slots {
     capture: Mutex<Option<Capture>>,
     /// There is a capture. It becomes true only under the store's write lock.
     is_copying: AtomicBool,
+    /// The replica's directory, for the spool of a copy.
+    dir: PathBuf,
 }
 
 impl Slots {
-    pub(super) fn new(first: Holdings, failed_parts: FailedParts) -> Self {
+    pub(super) fn new(first: Holdings, failed_parts: FailedParts, dir: PathBuf) -> Self {
         Self {
             holdings: RwLock::new(first.clone()),
             first: RwLock::new(first),
@@ -60,6 +64,7 @@ impl Slots {
             failed_parts: Mutex::new(failed_parts),
             capture: Mutex::default(),
             is_copying: AtomicBool::new(false),
+            dir,
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
-use crate::limits::FLUSH_BY_KEY_MAX_KEYS;
+use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, MIGRATION_PART_BYTES, MIGRATION_SMALL_PART_ARGS};
 use crate::raft::StateMachine;
 use crate::resp::Protocol;
 use crate::shard::apply::Machine;
@@ -63,6 +63,17 @@ async fn send(target: &Shard, parts: &[Vec<u8>]) -> (Step, Option<Answer>) {
     (Step::Take { source: SOURCE, id, parts: parts.len() as u64 }, answer)
 }
 
+/// Has a new target take the slot with these parts, compares it with the source, and closes both.
+async fn assert_arrives(source: Arc<Shard>, dir: &Path, engine: EngineKind, parts: &[Vec<u8>]) {
+    let target = open_target(dir, engine).await;
+    let (take, _) = send(&target, parts).await;
+    assert_eq!(step(&target, take, &[]).await, Some(Answer::Taken), "{engine}");
+    let digest = |shard: &Shard| shard.digest_slots(&slots(), UnixMs(0)).unwrap();
+    assert_eq!(digest(&target), digest(&source), "{engine}");
+    close(source).await;
+    close(target).await;
+}
+
 /// Opens a target again whose row engine has its whole log.
 async fn restart(target: Arc<Shard>, dir: &Path, engine: EngineKind) -> Arc<Shard> {
     drop(Machine::new(Arc::clone(&target)).begin_whole_snapshot(None).unwrap());
@@ -96,6 +107,73 @@ async fn a_part_that_has_failed_is_not_forgotten_in_a_replay() {
         assert_eq!(step(&target, take, &[]).await, None, "{engine}: the slot is taken without its data");
         close(target).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn captured_writes_are_joined_into_parts_of_any_size() {
+    for engine in EngineKind::ALL {
+        let dir = tempfile::tempdir().unwrap();
+        let source = open_with_slots(&dir.path().join("source"), engine, SlotSet::all()).await;
+        let mut copy = source.begin_copy(&slots()).unwrap().unwrap();
+        let mut parts: Vec<_> = std::iter::from_fn(|| copy.next_of_image().unwrap()).collect();
+        // One entry has all writes, so parts begin in the middle of it.
+        let (mut batch, write_args) = (CommandBatch::default(), 3);
+        for number in 0..3 * MIGRATION_PART_BYTES / 100 {
+            let element = format!("{number:99}");
+            batch.push(crate::command::find(b"RPUSH").unwrap(), Db(0), &[b"RPUSH", b"{t}list", element.as_bytes()]);
+        }
+        assert!(matches!(source.execute(&mut batch, &Mailbox::new(), OPTIONS).await, Executed::Done(_)));
+        let (Some(small), left_bytes) = copy.next_of_captured(MIGRATION_SMALL_PART_ARGS).unwrap() else {
+            panic!("no part")
+        };
+        let small_writes = small.windows(5).filter(|bytes| bytes == b"RPUSH").count();
+        assert_eq!(small_writes * write_args / 100, MIGRATION_SMALL_PART_ARGS / 100, "{engine}");
+        let rest = copy.take_captured().unwrap();
+        assert_eq!(rest.iter().map(|part| part.len() - 1).sum::<usize>(), left_bytes, "{engine}");
+        assert_eq!(rest.len(), left_bytes.div_ceil(MIGRATION_PART_BYTES), "{engine}");
+        assert_eq!(copy.next_of_captured(1), Ok((None, 0)), "{engine}");
+        parts.extend([small].into_iter().chain(rest));
+        drop(copy);
+        assert_arrives(source, dir.path(), engine, &parts).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_image_of_a_b_tree_is_read_ahead_while_the_disk_has_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = open_with_slots(&dir.path().join("source"), EngineKind::BTree, SlotSet::all()).await;
+    let (count, value) = (12, vec![b'v'; crate::limits::SLOT_CHUNK_BYTES]);
+    for number in 0..count {
+        assert_eq!(run(&source, &[b"SET", format!("{{t}}{number}").as_bytes(), &value]).await, "+OK\r\n");
+    }
+    let mut copy = source.begin_copy(&slots()).unwrap().unwrap();
+    let mut parts = Vec::new();
+    let (has_room, is_full) = (0, u64::MAX);
+    for reserved_bytes in [is_full; 3].into_iter().chain([has_room, is_full, is_full]).chain([has_room; 4]) {
+        assert!(parts.len() > 3 || copy.image.is_some());
+        copy.spool.as_mut().unwrap().reserved_bytes = reserved_bytes;
+        parts.extend(copy.next_of_image().unwrap());
+    }
+    assert!(copy.image.is_none(), "the image is still open");
+    parts.extend(std::iter::from_fn(|| copy.next_of_image().unwrap()));
+    assert_eq!(parts.len(), count);
+    drop(copy);
+    assert_arrives(source, dir.path(), EngineKind::BTree, &parts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_without_a_scope_belongs_to_each_shard_until_slots_migrate() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open_target(dir.path(), EngineKind::Hash).await;
+    let mut batch = CommandBatch::default();
+    batch.push(crate::command::find(b"FLUSHALL").unwrap(), Db(0), &[b"FLUSHALL"]);
+    assert_eq!(run(&shard, &[b"SET", b"other", b"value"]).await, "+OK\r\n");
+    // As below level 4.
+    shard.queue.knows_slots.store(false, std::sync::atomic::Ordering::Relaxed);
+    assert_eq!(shard.moved(&batch), None);
+    send(&shard, &[]).await;
+    assert_eq!(shard.moved(&batch).map(|moved| moved.slots.len()), Some(1));
+    close(shard).await;
 }
 
 /// Whether a FLUSHALL is executed.

@@ -34,6 +34,11 @@ pub struct SlotImage {
 }
 
 impl SlotImage {
+    /// Whether it keeps a B+ tree from reusing pages.
+    pub fn pins_pages(&self) -> bool {
+        self.rows.iter().any(|(kind, _)| *kind == EngineKind::BTree)
+    }
+
     /// The next chunk; `None` after the last. Slow: not to be called on a thread that serves. `with_store` shows the store
     /// that the image was taken of, and is called for short steps only.
     ///

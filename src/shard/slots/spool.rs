@@ -1,0 +1,93 @@
+//! Chunks of an image that are read and not sent yet, in a file without a name.
+//!
+//! While an image of a B+ tree is open, LMDB reuses no page. So its file grows by some pages with each write, and it never shrinks.
+//! An image can be read many times faster than a target can load it.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+
+/// A queue of chunks.
+pub(super) struct Spool {
+    file: File,
+    /// The place and the size of each chunk in the file.
+    chunks: VecDeque<(u64, usize)>,
+    end: u64,
+    /// The room on the disk that the spool leaves to others: half of what there was.
+    pub(super) reserved_bytes: u64,
+    /// The chunk that could not be written. None follows it.
+    unwritten: Option<Vec<u8>>,
+}
+
+impl Spool {
+    pub(super) fn create_in(dir: &Path) -> io::Result<Self> {
+        tempfile::tempfile_in(dir).map(Self::over)
+    }
+
+    fn over(file: File) -> Self {
+        Self { reserved_bytes: free_bytes(&file) / 2, file, chunks: VecDeque::new(), end: 0, unwritten: None }
+    }
+
+    /// Whether a chunk may be pushed.
+    pub(super) fn has_room(&self) -> bool {
+        self.unwritten.is_none() && free_bytes(&self.file) > self.reserved_bytes
+    }
+
+    /// Appends a chunk. A full disk must not end a migration, which may be what makes room on it.
+    pub(super) fn push(&mut self, chunk: Vec<u8>) {
+        debug_assert!(self.unwritten.is_none());
+        if self.file.write_all_at(&chunk, self.end).is_ok() {
+            self.chunks.push_back((self.end, chunk.len()));
+            self.end += chunk.len() as u64;
+        } else {
+            self.unwritten = Some(chunk);
+        }
+    }
+
+    /// Takes the oldest chunk.
+    pub(super) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some((place, size)) = self.chunks.pop_front() else { return Ok(self.unwritten.take()) };
+        let mut chunk = vec![0; size];
+        self.file.read_exact_at(&mut chunk, place)?;
+        // A file system that has no holes gives the room back in the end. The hole begins at 0 to take in blocks that chunks share.
+        let _ = fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, place + size as u64);
+        Ok(Some(chunk))
+    }
+}
+
+fn free_bytes(file: &File) -> u64 {
+    fstatvfs(file).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_that_is_taken_leaves_the_disk() {
+        let mut spool = Spool::create_in(&std::env::temp_dir()).unwrap();
+        let chunks = [vec![1; 1_000_000], vec![2; 1000]];
+        chunks.iter().cloned().for_each(|chunk| spool.push(chunk));
+        assert_eq!(spool.pop().unwrap().as_ref(), Some(&chunks[0]));
+        assert!(512 * rustix::fs::fstat(&spool.file).unwrap().st_blocks < 500_000);
+        assert_eq!(spool.pop().unwrap().as_ref(), Some(&chunks[1]));
+    }
+
+    #[test]
+    fn a_chunk_that_cannot_be_written_keeps_its_place() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut spool = Spool::over(file.reopen().unwrap());
+        spool.push(b"first".to_vec());
+        spool.push(b"second".to_vec());
+        // This one can only be read.
+        spool.file = File::open(file.path()).unwrap();
+        spool.push(b"third".to_vec());
+        assert!(!spool.has_room());
+        let chunks: Vec<_> = std::iter::from_fn(|| spool.pop().unwrap()).collect();
+        assert_eq!(chunks, ["first", "second", "third"].map(str::as_bytes));
+    }
+}
