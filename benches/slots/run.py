@@ -30,7 +30,7 @@ from harness import ENGINES, Client, info, machine, require, start_process, wait
 from membership.run import CONNECTIONS, MB, SteadyLoad, running, table, write_section  # noqa: E402
 from ownership import SLOTS, Owners, migration_figures, slot_of  # noqa: E402
 
-WITHIN_S = 600.0
+WITHIN_S = 900.0
 # The writers send so many pipelines a second together, whatever the rate of writes.
 PIPELINES_PER_SECOND = 1000
 KEYS = 100_000
@@ -171,6 +171,12 @@ def fill_hash(node, key: str, fields: int) -> float:
     return longest
 
 
+def megabytes_on_disk(node) -> int:
+    """The size of a node's directory. A file that vanishes meanwhile is left out."""
+    done = subprocess.run(["du", "-sB", str(MB), node.directory], capture_output=True, check=False)
+    return int(done.stdout.split()[0])
+
+
 def large_with(engine: str, options) -> tuple:
     """The row about the migration, and those about clients."""
     key, queue, slot, thousands = f"{{{TAG}}}:hash", f"{{{TAG}}}:list", slot_of(TAG), options.fields // 1000
@@ -197,8 +203,10 @@ def large_with(engine: str, options) -> tuple:
         assert node.call("HLEN", key) == 1000 * thousands, "the hash has lost or gained fields"
         freeze_ms = max(of_sources(cluster, "migration_longest_freeze_us")) / 1000
         failed = sum(of_sources(cluster, "migrations_failed"))
+        disks = sorted(map(megabytes_on_disk, cluster.nodes))
     seconds = (times[2] - times[1]) / count
-    rows = [engine, f"{filling_ms:.0f}", f"{seconds:.1f}", failed, f"{freeze_ms:.1f}", f"{served_ms:.0f}"], [
+    disk = f"{disks[0]:,} / {disks[-1]:,}"
+    rows = [engine, f"{filling_ms:.0f}", f"{seconds:.1f}", failed, f"{freeze_ms:.1f}", f"{served_ms:.0f}", disk], [
         [engine, f"HSET in the hash, {writers.rate(*times[1:]):,.0f} a second", *latency(writers, *times)],
         [engine, "GET and SET in other slots, 500 a second", *latency(others, *times)],
     ]
@@ -209,7 +217,10 @@ def large_with(engine: str, options) -> tuple:
 def large(options) -> list:
     """A slot with a large hash and waiting clients"""
     migrations, clients = zip(*(large_with(engine, options) for engine in options.engines))
-    heading = ["engine", "slowest filling ms", "seconds", "attempts given up", "longest freeze ms", "waiters served in ms"]
+    heading = [
+        "engine", "slowest filling ms", "seconds", "attempts given up", "longest freeze ms", "waiters served in ms",
+        "MB on a node's disk afterwards, least / most",
+    ]  # fmt: skip
     return [
         *table(heading, migrations),
         "",
