@@ -15,6 +15,9 @@
 //!
 //! A file is written under a temporary name, synced, and renamed: a file with the right name was
 //! once whole. Little endian throughout.
+//!
+//! **A later version has to keep the first 20 bytes, with the crc32 of its version and its header as the check.** Only that tells
+//! its files from those whose version is damaged.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -293,15 +296,15 @@ fn describe(file: &mut impl Read) -> Result<Described, Fault> {
     let mut reader = Reader::new(&preamble[8..], "snapshot preamble");
     let mut word = || reader.u32().expect("the preamble holds three words");
     let (version, length, check) = (word(), word(), word());
-    if version != VERSION {
-        return Err(Fault::TooNew(version));
-    }
     if length > HEADER_MAX_BYTES {
         return Err(Fault::damaged("the header's length is damaged"));
     }
     let mut header = vec![0; length as usize];
     file.read_exact(&mut header).map_err(read_error)?;
-    if crc32fast::hash(&header) != check {
+    if version > VERSION && crc32fast::hash(&[&version.to_le_bytes()[..], &header].concat()) == check {
+        return Err(Fault::TooNew(version));
+    }
+    if version != VERSION || crc32fast::hash(&header) != check {
         return Err(Fault::damaged("the header's checksum does not match"));
     }
     let meta = read_header(&header).map_err(|error| Fault::damaged(format!("the header is damaged: {error}")))?;
@@ -399,6 +402,24 @@ mod tests {
         fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
             out.write_all(&[self.0; 1000])
         }
+    }
+
+    #[test]
+    fn a_damaged_version_is_not_taken_for_a_later_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let written = write(dir.path(), &SnapshotMeta::default(), Box::new(Body(1))).expect("written");
+        let sound = fs::read(&written.temporary).expect("read");
+        let body_offset = describe(&mut &sound[..]).expect("sound").body_offset as usize;
+        for (first, length) in (8..12).flat_map(|first| [(first, 1), (first, 40)]) {
+            let mut bytes = sound.clone();
+            bytes[first..][..length].fill(0xcb);
+            assert!(matches!(describe(&mut &bytes[..]), Err(Fault::Damaged(_))), "{length} bytes at {first}");
+        }
+        let mut later = sound;
+        later[8] = 2;
+        let check = crc32fast::hash(&[&later[8..12], &later[PREAMBLE_BYTES..body_offset]].concat());
+        later[16..20].copy_from_slice(&check.to_le_bytes());
+        assert!(matches!(describe(&mut &later[..]), Err(Fault::TooNew(2))));
     }
 
     #[test]

@@ -19,6 +19,9 @@
 //! earlier life left behind the end of a segment is no record of it: checks of records depend on the
 //! number of the segment. In version 1 they did not, and a file ended with its last record; version 2 has no records of the
 //! kinds that came with 3. Both are read, and not written to any more.
+//!
+//! **A later version has to keep the header, with the crc32 of its version and of bytes 16 to 31 as the check.** Only that tells
+//! its segments from those whose version is damaged.
 
 use std::fs;
 use std::io;
@@ -73,7 +76,8 @@ impl Header {
     /// Whether a newer server wrote the segment, as far as its header tells.
     pub(super) fn is_of_newer_version(bytes: &[u8]) -> bool {
         let word = |at: usize| bytes.get(at..at + 4).and_then(|word| word.try_into().ok()).map(u32::from_le_bytes);
-        bytes.starts_with(MAGIC) && word(8) > Some(VERSION)
+        let check = bytes.get(..HEADER_BYTES).map(|header| crc32fast::hash(&[&header[8..12], &header[16..]].concat()));
+        bytes.starts_with(MAGIC) && word(8) > Some(VERSION) && check.is_some() && word(12) == check
     }
 
     /// The header that the first record behind it tells of, whatever became of it; `None` if that is damaged too.
@@ -170,5 +174,15 @@ mod tests {
             assert!(Header::decode(&damaged).is_err(), "byte {at}");
             assert!(Header::decode(&bytes[..at]).is_err(), "cut at {at}");
         }
+    }
+
+    #[test]
+    fn a_damaged_version_is_not_taken_for_a_later_one() {
+        let mut bytes = Header::new(77, 1).encode();
+        bytes[8] += 1;
+        assert!(!Header::is_of_newer_version(&bytes) && Header::decode(&bytes).is_err());
+        let check = crc32fast::hash(&[&bytes[8..12], &bytes[16..]].concat());
+        bytes[12..16].copy_from_slice(&check.to_le_bytes());
+        assert!(Header::is_of_newer_version(&bytes));
     }
 }
