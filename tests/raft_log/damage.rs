@@ -98,8 +98,7 @@ async fn check(sound: &Path, scratch: &Path, histories: &[History; 3], what: &st
             assert!(is_whole(&found(&log).await), "{what}: a server alone goes on without entries");
             return 0;
         }
-        // Nobody can tell, and nobody goes on.
-        Err(LogError::TooNew { .. }) => return 0,
+        Err(LogError::TooNew { .. }) => panic!("{what}: it is taken for a newer format"),
         Err(_) => {
             assert!(SharedLog::open(scratch, quick(false)).is_err(), "{what}: the second start takes it for sound")
         }
@@ -152,6 +151,19 @@ async fn check(sound: &Path, scratch: &Path, histories: &[History; 3], what: &st
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_segment_of_a_later_version_is_not_repaired() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write(dir.path(), 4096).await;
+    let last = segments(dir.path()).pop().expect("a segment");
+    let mut bytes = fs::read(&last).expect("readable");
+    bytes[8] += 1;
+    let check = crc32fast::hash(&[&bytes[8..12], &bytes[16..32]].concat());
+    bytes[12..16].copy_from_slice(&check.to_le_bytes());
+    fs::write(&last, bytes).expect("written");
+    assert!(matches!(SharedLog::open(dir.path(), quick(true)), Err(LogError::TooNew { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_is_whole_or_says_what_is_not() {
     let dir = tempfile::tempdir().expect("a directory");
     let (sound, scratch) = (dir.path().join("sound"), dir.path().join("scratch"));
@@ -161,8 +173,8 @@ async fn a_damaged_log_is_whole_or_says_what_is_not() {
     let (mut flips, mut concerned) = (0, 0);
     for (number, path) in paths.iter().enumerate() {
         let (name, length) = (path.file_name().expect("a name"), fs::metadata(path).expect("a file").len() as usize);
-        // An odd step meets every field of a record in turn.
-        for at in (0..length).step_by(127) {
+        // An odd step meets every field of a record in turn. Bytes 8 to 11 are the version.
+        for at in (0..length).step_by(127).chain(8..12) {
             flips += 1;
             concerned += check(&sound, &scratch, &histories, &format!("byte {at} of {name:?}"), |dir| {
                 let mut bytes = fs::read(dir.join(name)).expect("readable");
