@@ -17,6 +17,7 @@
 //! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
+//! | 5 | reads in logged scripts see the entry's level |
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -35,7 +36,7 @@ static IN_FORCE: AtomicU8 = AtomicU8::new(Level::FIRST.0);
 /// With this variable, tests make an older build of this one.
 static NEWEST: LazyLock<Level> = LazyLock::new(|| {
     let older = std::env::var("KVORUM_NEWEST_LEVEL").ok().and_then(|text| text.parse().ok()).map(Level);
-    older.map_or(Level::SLOTS, |older| older.clamp(Level::FIRST, Level::SLOTS))
+    older.map_or(Level::INTEGRITY, |older| older.clamp(Level::FIRST, Level::INTEGRITY))
 });
 
 impl Level {
@@ -49,6 +50,8 @@ impl Level {
     pub const PROGRAMS: Self = Self(3);
     /// Slots migrate between shards, and shards come and go.
     pub const SLOTS: Self = Self(4);
+    /// Stored data is verified, and plans respect capacity.
+    pub const INTEGRITY: Self = Self(5);
 
     /// The newest that this build knows.
     pub fn newest() -> Self {
@@ -116,6 +119,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build knows levels up to 4");
+        assert_eq!(why, "needs feature level 99, and this build knows levels up to 5");
     }
 }
