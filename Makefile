@@ -95,8 +95,8 @@ test: setup ## everything that CI runs
 # Two lists of steps that run side by side: most steps of clusters wait more than they compute.
 .PHONY: test-servers test-clusters
 test-servers:
-	$(step) "redis's own tests" redis-tests/run
-	$(step) "redis's own tests, engines on disk" redis-tests/run --engine disk $(STORED_UNITS)
+	$(step) "redis's own tests" redis-tests/run --strict
+	$(step) "redis's own tests, engines on disk" redis-tests/run --strict --engine disk $(STORED_UNITS)
 	$(step) "differential" $(MAKE) differential COMMANDS=200000
 	$(step) "client libraries" tests/clients/run
 	$(step) "queues, locks, caches and chats" tests/clients/programs
@@ -133,8 +133,8 @@ test-servers:
 	$(step) "connections: divided commands" tests/connections/divided
 
 test-clusters:
-	$(step) "redis's own tests, cluster" redis-tests/run --cluster proxy $(PROXIED_UNITS)
-	$(step) "redis's own tests, cluster that redirects" redis-tests/run --cluster redirect $(REDIRECTED_UNITS)
+	$(step) "redis's own tests, cluster" redis-tests/run --strict --cluster proxy $(PROXIED_UNITS)
+	$(step) "redis's own tests, cluster that redirects" redis-tests/run --strict --cluster redirect $(REDIRECTED_UNITS)
 	$(step) "transactions" tests/transactions/run
 	$(step) "scripts on replicas" tests/scripts/replicas
 	$(step) "commands across engines" tests/transactions/across_engines

@@ -7,6 +7,7 @@ made. Both servers take Redis's setting names as `--name value`.
 Standard library only. Nothing here talks to any address outside 127.0.0.0/8.
 """
 
+import argparse
 import fcntl
 import json
 import os
@@ -27,6 +28,24 @@ ENGINES = ("hash", "lsm", "btree")
 HOST = "127.0.0.1"
 # The exit code of `kvorum cluster status` for a cluster that is not healthy.
 NOT_HEALTHY = 3
+# The exit code of a test program that cannot run on this machine, as in Automake. `scripts/step` reports it as a skip.
+CANNOT_RUN = 77
+
+
+class Violation(AssertionError):
+    """Data was lost or wrong. A timeout or a failed start is no violation, and does not count as finding a planted bug."""
+
+
+def part_of(checks):
+    """The argparse type of `--only`: a part of the name of one of these checks, which are functions or names."""
+    names = [getattr(check, "__name__", check) for check in checks]
+
+    def checked(part: str) -> str:
+        if not any(part in name for name in names):
+            raise argparse.ArgumentTypeError(f"{part!r} matches no check; there are: {', '.join(names)}")
+        return part
+
+    return checked
 
 
 @contextmanager
@@ -491,7 +510,7 @@ class Cluster:
             time.sleep(0.2)
         for shard, replicas in seen.items():
             if len({digest for _, digest in replicas}) != 1:
-                raise AssertionError(f"the replicas of shard {shard} differ: {replicas}")
+                raise Violation(f"the replicas of shard {shard} differ: {replicas}")
 
     def start(self):
         """Starts all nodes and makes them one cluster."""

@@ -815,18 +815,12 @@ async fn a_full_disk_takes_the_spare_files() {
     assert_eq!(indexes(&all(&mut owned(&log, GROUP)).await), (next..=last).collect::<Vec<_>>());
 }
 
-/// A real full file system. Needs the right to mount one.
+/// A real full file system.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "tests/system/test_log_on_full_disk.py mounts a disk of 1 MiB, and names it in KVORUM_SMALL_DISK"]
 async fn a_full_tmpfs_stalls() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mount = |program: &str, arguments: &[&str]| {
-        let done = std::process::Command::new(program).args(arguments).arg(dir.path()).output();
-        done.is_ok_and(|output| output.status.success())
-    };
-    if !mount("mount", &["-t", "tmpfs", "-o", "size=1m", "tmpfs"]) {
-        eprintln!("skipped: this user may not mount a tmpfs");
-        return;
-    }
+    let disk = std::env::var_os("KVORUM_SMALL_DISK").expect("KVORUM_SMALL_DISK names a small disk");
+    let dir = tempfile::tempdir_in(disk).expect("a directory");
     let filler = dir.path().join("filler");
     let log = open(&dir.path().join("log"), options(FsyncPolicy::EverySec));
     let mut group = owned(&log, GROUP);
@@ -841,8 +835,6 @@ async fn a_full_tmpfs_stalls() {
     let again = open(&dir.path().join("log"), options(FsyncPolicy::EverySec));
     assert_eq!(all(&mut owned(&again, GROUP)).await.len() as u64, index + 1);
     again.close().expect("closes");
-    drop((group, log, again));
-    assert!(mount("umount", &["-l"]), "the tmpfs stays mounted");
 }
 
 /// The format is on disks. To make a fixture of a new version, copy the segment that this test leaves when `KEEP_FIXTURE`

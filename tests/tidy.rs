@@ -73,9 +73,24 @@ const IMPURE: &[(&str, &str)] = &[
     ("std::net", "uses the network"),
 ];
 
-/// The file's lines before its unit tests, which by custom are its last item.
+/// The source without its modules of unit tests, wherever they stand. rustfmt ends such a module with an unindented brace.
+fn without_tests(source: &str) -> String {
+    let mut logic = String::with_capacity(source.len());
+    let code = code_only(source);
+    let mut lines = source.lines().zip(code.lines().chain(std::iter::repeat(""))).peekable();
+    while let Some((line, code)) = lines.next() {
+        let is_module = |(_, next): &(&str, &str)| next.split_whitespace().any(|word| word == "mod");
+        match if code == "#[cfg(test)]" { lines.next_if(is_module) } else { None } {
+            Some((_, module)) if module.ends_with('{') => drop(lines.find(|(_, code)| *code == "}")),
+            Some(_) => {}
+            None => logic.extend([line, "\n"]),
+        }
+    }
+    logic
+}
+
 fn logic_lines(source: &str) -> usize {
-    source.lines().position(|line| line.trim_end() == "#[cfg(test)]").unwrap_or_else(|| source.lines().count())
+    without_tests(source).lines().count()
 }
 
 /// The source without comments and the contents of string literals, line by line.
@@ -226,8 +241,7 @@ fn impurities(layer: &str, source: &str) -> Vec<String> {
     if !PURE_LAYERS.contains(&layer) {
         return Vec::new();
     }
-    let logic: String = source.split_inclusive('\n').take(logic_lines(source)).collect();
-    let code = code_only(&logic);
+    let code = code_only(&without_tests(source));
     let found = IMPURE.iter().filter(|(word, _)| code.contains(word));
     found.map(|(word, why)| format!("{word} {why}, which {layer} must not")).collect()
 }
@@ -379,7 +393,10 @@ fn clocks_are_found_outside_tests_only() {
     let clock = "let begun = Instant::now();\n";
     assert_eq!(impurities("storage", clock).len(), 1);
     assert_eq!(impurities("raft", clock), Vec::<String>::new());
-    assert_eq!(impurities("storage", &format!("#[cfg(test)]\nmod tests {{ {clock} }}")), Vec::<String>::new());
+    assert_eq!(impurities("storage", &format!("#[cfg(test)]\nmod tests {{\n{clock}}}")), Vec::<String>::new());
+    for before in ["mod tests;", "mod tests {\n}", "fn helper() {\n}"] {
+        assert_eq!(impurities("storage", &format!("#[cfg(test)]\n{before}\n{clock}")).len(), 1, "after {before}");
+    }
     assert_eq!(impurities("command", "// no Instant::now here\n"), Vec::<String>::new());
 }
 
@@ -413,6 +430,8 @@ fn groups_are_opened() {
 fn tests_do_not_count_as_logic() {
     assert_eq!(logic_lines("a\nb\n#[cfg(test)]\nmod tests {\n}\n"), 2);
     assert_eq!(logic_lines("a\nb\nc"), 3);
+    assert_eq!(logic_lines("a\n#[cfg(test)]\nmod tests;\nb\nc\n"), 3);
+    assert_eq!(logic_lines("#[cfg(test)]\npub(super) mod tests {\n    f(\"\n}\n\");\n}\na\n"), 1);
 }
 
 #[test]

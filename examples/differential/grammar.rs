@@ -112,6 +112,9 @@ impl Grammar {
     /// Leaves out what a server does not know, and with `only` all families of commands but those whose names
     /// begin so; answers the names of what was left out for the first reason.
     pub(crate) fn keep_known(&mut self, servers: &mut [Server], only: Option<&str>) -> Vec<String> {
+        for prefix in only.into_iter().flat_map(|only| only.split(',')) {
+            assert!(self.templates.iter().any(|it| it.name.starts_with(prefix)), "no command begins with {prefix}");
+        }
         let mut missing = Vec::new();
         self.templates.retain(|template| {
             let name = template.name.to_ascii_lowercase();

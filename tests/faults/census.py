@@ -4,7 +4,7 @@ import random
 import threading
 import time
 
-from harness import Client, Disconnected, ReplyError, wait_until
+from harness import Client, Disconnected, ReplyError, Violation, wait_until
 from recording import PATIENCE_S
 
 # The recording clients use database 0.
@@ -59,7 +59,8 @@ class Population:
         """Every key has its value."""
         replies = zip(self.reads, self._ask(node, self.reads), self.contents)
         wrong = [read[:2] for read, found, wanted in replies if found != wanted]
-        assert not wrong, f"keys are lost or changed at {node.directory.name}: {wrong}"
+        if wrong:
+            raise Violation(f"keys are lost or changed at {node.directory.name}: {wrong}")
 
 
 class Census:
@@ -67,7 +68,7 @@ class Census:
 
     def __init__(self, nodes, population: Population, think_s: float):
         self.nodes, self.keys, self.stop = nodes, population.keys, threading.Event()
-        self.problems, self.counts, self.scans = [], 0, 0
+        self.problems, self.errors, self.counts, self.scans = [], [], 0, 0
         steps = ((self._count, DATABASE, think_s), (self._scan, DATABASE, 4 * think_s), (self._churn, 0, think_s))
         self.threads = [threading.Thread(target=self._repeat, args=step, daemon=True) for step in steps]
 
@@ -85,7 +86,9 @@ class Census:
 
     def check(self):
         """No client has seen anything wrong."""
-        assert not self.problems, f"{len(self.problems)} wrong answers: {self.problems[:3]}"
+        if self.problems:
+            raise Violation(f"{len(self.problems)} wrong answers: {self.problems[:3]}")
+        assert not self.errors, f"{len(self.errors)} error replies: {self.errors[:3]}"
 
     def _repeat(self, step, database: int, pause_s: float):
         while True:
@@ -100,7 +103,7 @@ class Census:
                 pass
             except ReplyError as error:
                 if not is_excused(error):
-                    self.problems.append(f"{step.__name__[1:]}: {error}")
+                    self.errors.append(f"{step.__name__[1:]}: {error}")
             time.sleep(0.02)
 
     def _count(self, client):

@@ -3,13 +3,14 @@
 import json
 import os
 import random
+import re
 import subprocess
 import threading
 import time
 from datetime import datetime, timezone
 from pathlib import Path
 
-from harness import ENGINES, HOST, ROOT, Client, Cluster, Disconnected, ReplyError, info, wait_until
+from harness import ENGINES, HOST, ROOT, Client, Cluster, Disconnected, ReplyError, Violation, info, wait_until
 from network import bus_number
 
 POLICIES = ("lease", "read-index", "follower")
@@ -293,8 +294,10 @@ def check_once(cluster: Cluster, acknowledged):
                 part = acknowledged[at : at + 500]
                 replies = client.pipeline([["GET", key] for _, key, _ in part])
                 lost += [(key, reply) for (_, key, number), reply in zip(part, replies) if reply != str(number).encode()]
+    if errors := [reply for _, reply in lost if isinstance(reply, ReplyError)]:
+        raise AssertionError(f"{len(errors)} keys cannot be read: {errors[0]}")
     if lost:
-        raise AssertionError(f"{len(lost)} acknowledged writes are lost: {lost[:5]}")
+        raise Violation(f"{len(lost)} acknowledged writes are lost: {lost[:5]}")
 
 
 def check_moved(cluster: Cluster):
@@ -303,7 +306,7 @@ def check_moved(cluster: Cluster):
     with cluster.nodes[0].client(60) as client:
         found = sorted(client.call("LRANGE", "{move}", 0, -1) + client.call("LRANGE", "other:{move}", 0, -1))
     if found != wanted:
-        raise AssertionError(f"elements moved between engines: {len(found)} of {ELEMENTS} are there, {len(set(found))} different")
+        raise Violation(f"elements moved between engines: {len(found)} of {ELEMENTS} are there, {len(set(found))} different")
 
 
 def check_all(cluster: Cluster, recorder: Recorder, terms: Terms, history: Path):
@@ -315,11 +318,11 @@ def check_all(cluster: Cluster, recorder: Recorder, terms: Terms, history: Path)
     if not terms.leaders:
         raise AssertionError("no leader was seen")
     if doubled := terms.doubled():
-        raise AssertionError(f"terms with two leaders: {doubled}")
+        raise Violation(f"terms with two leaders: {doubled}")
 
 
 def check_histories(directory: Path) -> int:
-    """Runs the checker over all histories; returns how many rounds it finds fault with."""
+    """Runs the checker over all histories; returns how many are not linearizable. Ends the run if the checker fails."""
     command = [str(ROOT / "scripts" / "cargo-tests"), "test", "--release", "--locked", "--quiet", "--test", "faults", "--"]
     if checker := os.environ.get("KVORUM_FAULTS_CHECKER"):
         # The test program itself, for whoever builds with other flags.
@@ -328,6 +331,10 @@ def check_histories(directory: Path) -> int:
     environment = {**os.environ, "KVORUM_HISTORIES": str(directory)}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
     print("\n".join(f"  {line}" for line in done.stdout.splitlines() if ".jsonl" in line or "client" in line))
+    judged = re.findall(r"^\S+\.jsonl: \d+ replies", done.stdout, re.M)
+    wrong = set(re.findall(r"^(.+\.jsonl): key .* is not linearizable$", done.stdout, re.M))
     if done.returncode != 0:
         print(done.stdout + done.stderr)
-    return 0 if done.returncode == 0 else 1
+    if len(judged) != len(list(directory.glob("*.jsonl"))) or (done.returncode != 0) != bool(wrong):
+        raise SystemExit(f"the checker did not judge every history in {directory}")
+    return len(wrong)
