@@ -22,7 +22,7 @@
 //! | [`server`] | the process: connections, dispatch, commands about itself |
 //! | [`cli`] | `kvorum …`: command lines, and what an operator does to a cluster with them |
 //!
-//! [`codec`], [`fail_point`], [`level`], [`limits`] and [`runtime`] are leaves that every layer may use.
+//! [`codec`], [`disk`], [`fail_point`], [`level`], [`limits`] and [`runtime`] are leaves that every layer may use.
 //!
 //! `ARCHITECTURE.md` tells how a request passes through them.
 
@@ -34,6 +34,7 @@ pub mod cluster;
 pub mod codec;
 pub mod command;
 pub mod datadir;
+pub mod disk;
 pub mod fail_point;
 pub mod level;
 pub mod limits;
