@@ -38,6 +38,8 @@ pub struct ReadContext<'a> {
     pub db: Db,
     /// The time that decides what has expired.
     pub now: UnixMs,
+    /// The feature level that decides the reply: the log entry's in a logged script, else the one in force.
+    pub level: Level,
     /// Settings.
     pub shared: &'a Shared,
     /// Randomness of reads (RANDOMKEY, HRANDFIELD). In a script of the log it is the same on every replica.

@@ -576,7 +576,7 @@ impl<'p> Execution<'_, 'p> {
                 return growth.after(self.store, (spec, db, args), &outcome).map(|()| outcome);
             }
             let rng = Rng::new(rng.next_u64()).into();
-            let context = ReadContext { now, rng, ..shard.read_context(self.store, &self.shared, db, now) };
+            let context = ReadContext { now, level, rng, ..shard.read_context(self.store, &self.shared, db, now) };
             shard.execute_read(spec, &context, args, reply, &mut self.tally).map_err(Abort::Storage)
         })
     }

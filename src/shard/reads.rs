@@ -14,6 +14,7 @@ use super::{Mailbox, Shard};
 use crate::clock;
 use crate::command::events::EventClass;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
 use crate::script::as_sent;
@@ -42,6 +43,7 @@ impl Shard {
             store,
             db,
             now: self.read_time(now),
+            level: Level::in_force(),
             shared,
             rng: Cell::new(Rng::new(self.counters.next_read_seed())),
             hits: Cell::default(),

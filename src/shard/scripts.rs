@@ -11,7 +11,6 @@ use crate::command::error::CommandResult;
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, ServerCommand, keys_of,
 };
-use crate::level::Level;
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Host, Invocation};
@@ -114,7 +113,7 @@ impl Shard {
             db: context.db,
             now: context.now,
             seed: seed(),
-            level: Level::in_force(),
+            level: context.level,
             shared: *context.shared,
         };
         self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {

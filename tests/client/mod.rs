@@ -78,6 +78,7 @@ impl Client {
                     store: &self.store,
                     db: self.db,
                     now: self.now,
+                    level: self.level,
                     shared: &self.shared,
                     rng: Cell::new(Rng::new(self.entry)),
                     hits: Cell::new(0),

@@ -24,6 +24,7 @@ use crate::command::{
     CommandError, CommandSpec, Flags, Growth, Handler, ReadContext, ServerCommand, Shared, Waiting, find,
     find_subcommand, keys_of, slot_of_only_key,
 };
+use crate::level::Level;
 use crate::limits::{BATCH_TARGET_BYTES, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, TURN_MAX_NS};
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
@@ -643,6 +644,7 @@ impl<'s> Dispatcher<'s> {
             store,
             db: session.db,
             now: shard.read_time(self.now),
+            level: Level::in_force(),
             shared,
             rng: Cell::new(Rng::new(self.rng.next_u64())),
             hits: Cell::default(),
