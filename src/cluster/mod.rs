@@ -80,6 +80,7 @@ pub mod orders;
 
 pub mod owners;
 pub mod plan;
+mod problems;
 mod progress;
 mod publishing;
 pub mod records;

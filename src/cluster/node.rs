@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use super::closed::Closed;
 use super::evidence::Evidence;
+use super::problems::Problems;
 use super::records::MoveRecord;
 use super::router::{Heard, Target};
 use super::shard_factory::ShardFactory;
@@ -100,6 +101,8 @@ pub struct ClusterNode {
     pub rerouted: AtomicU64,
     /// What the controller could not do in its last round.
     pub(crate) troubles: Mutex<Vec<String>>,
+    /// What other tasks have raised for the status.
+    pub(super) problems: Problems,
 }
 
 /// The node of a process, if it is one. A standalone server may become one; all copies have it then.
@@ -165,6 +168,7 @@ impl ClusterNode {
             forwarded: AtomicU64::new(0),
             rerouted: AtomicU64::new(0),
             troubles: Mutex::default(),
+            problems: Problems::default(),
         }
     }
 

@@ -1,5 +1,9 @@
 //! Reports: each node's own word on how it is. The coordinator decides by them, and the status shows them.
 
+mod health;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +21,7 @@ use crate::level::Level;
 use crate::raft::{CopyProgress, Group, Role};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
+pub(super) use health::{Disk, Health, Memory, ReplicaHealth, WriteRefusal};
 
 /// How long a node is waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,6 +55,8 @@ pub(super) struct Report {
     /// By so much the cluster's time is ahead of its machine's time of day.
     pub(super) clock_ahead_ms: i64,
     pub(super) troubles: Vec<String>,
+    /// Since level 5. It must stay the last field.
+    pub(super) health: Health,
 }
 
 /// A leader's report of its group.
@@ -97,7 +104,17 @@ impl Report {
             is_disk_full: node.log.is_stalled().is_some(),
             clock_ahead_ms: clock::ahead_ms(),
             troubles: node.troubles(),
+            health: Health::of(node),
         }
+    }
+
+    /// This report with only the fields of a feature level. Before level 5, problems are sent as troubles.
+    fn at_level(mut self, level: Level) -> Self {
+        if level < Level::INTEGRITY {
+            let problems = std::mem::take(&mut self.health).problems.into_iter();
+            self.troubles.extend(problems.filter(|problem| problem.degrades).map(|problem| problem.text));
+        }
+        self
     }
 }
 
@@ -130,7 +147,7 @@ impl Reports {
     pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> Self {
         let report_of = async |other: NodeId| {
             if other == node.number {
-                return Some(Report::of(node));
+                return Some(Report::of(node).at_level(Level::in_force()));
             }
             if state.level >= Level::MEMBERSHIP {
                 return node.call(other, services::REPORT, &()).await.ok();
@@ -151,6 +168,11 @@ impl Reports {
 
     pub(super) fn replica(&self, group: ShardId, node: NodeId) -> Option<&ReplicaStatus> {
         self.nodes.get(&node)?.replicas.get(&group.0)
+    }
+
+    /// `None` unless the replica is open and its node reports at level 5.
+    pub(super) fn replica_health(&self, shard: ShardId, node: NodeId) -> Option<&ReplicaHealth> {
+        self.nodes.get(&node)?.health.replicas.get(&shard)
     }
 
     pub(super) fn leader(&self, group: ShardId) -> Option<NodeId> {
@@ -185,10 +207,14 @@ impl Reports {
         self.replica(group, node).is_some_and(is_close)
             && self.led(group).is_none_or(|led| !led.unheard.contains(&node) && !led.copies.contains_key(&node))
             && !self.nodes[&node].is_disk_full
+            && self.replica_health(group, node).is_none_or(|replica| replica.refusal.is_none())
     }
 }
 
 /// Reports to the nodes that ask.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    node.bus.serve(services::REPORT, node.handler(|node, _, ()| async move { Ok(Report::of(&node)) }));
+    node.bus.serve(
+        services::REPORT,
+        node.handler(|node, _, ()| async move { Ok(Report::of(&node).at_level(Level::in_force())) }),
+    );
 }

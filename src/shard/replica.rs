@@ -24,10 +24,11 @@ use crate::limits::{OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
 use crate::raft::{Leadership, MembershipError, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
+use crate::stats::counters::ReplicaUsage;
 use crate::stats::counters::Tally;
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
-use crate::storage::{Address, StorageError, StorageResult, digest};
+use crate::storage::{Address, EngineKind, StorageError, StorageResult, digest};
 use crate::types::{Db, LogIndex, NodeId, ReadPolicy, UnixMs};
 
 /// How long a batch of reads holds the store at a time.
@@ -154,12 +155,31 @@ impl Shard {
 
     /// An estimate of the size of this replica's data. While the store is busy, the last one.
     pub fn bytes_about(&self) -> u64 {
-        if let Some(store) = self.store.try_read() {
-            let usages = store.engines().map(|(_, engine)| engine.usage());
-            let bytes = usages.map(|usage| usage.memory_bytes.max(usage.disk_bytes)).sum();
-            self.stats.seen_bytes.store(bytes, Ordering::Relaxed);
-        }
+        self.sample_usage();
         self.stats.seen_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The same by engine.
+    pub fn usage_about(&self) -> ReplicaUsage {
+        self.sample_usage();
+        *self.stats.seen_usage.lock()
+    }
+
+    fn sample_usage(&self) {
+        let Some(store) = self.store.try_read() else { return };
+        let (mut bytes, mut total) = (0, ReplicaUsage::default());
+        for (kind, engine) in store.engines() {
+            let usage = engine.usage();
+            bytes += usage.memory_bytes.max(usage.disk_bytes);
+            total.memory_bytes += usage.memory_bytes;
+            match kind {
+                EngineKind::Hash => total.hash_bytes = usage.memory_bytes,
+                EngineKind::Lsm => total.lsm_bytes = usage.disk_bytes,
+                EngineKind::BTree => total.btree_bytes = usage.disk_bytes,
+            }
+        }
+        self.stats.seen_bytes.store(bytes, Ordering::Relaxed);
+        *self.stats.seen_usage.lock() = total;
     }
 
     /// The digest of what this replica has, and up to which entry it has applied: what is there now, or was when that entry was

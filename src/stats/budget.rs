@@ -82,6 +82,8 @@ pub struct Budget {
     is_full: AtomicBool,
     /// By so much the process was below `maxmemory` at the last sample.
     free_bytes: AtomicU64,
+    /// The memory of the process at the last sample.
+    used_bytes: AtomicU64,
     room: Notify,
     /// Signalled when there may be a [`Demand`].
     pub demanded: Notify,
@@ -140,6 +142,7 @@ impl Budget {
             has_full_keyspace: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             free_bytes: AtomicU64::new(u64::MAX),
+            used_bytes: AtomicU64::new(0),
             room: Notify::new(),
             demanded: Notify::new(),
             evicted_keys: AtomicU64::new(0),
@@ -211,12 +214,18 @@ impl Budget {
         self.free_bytes.load(Relaxed)
     }
 
+    /// The memory of the process at the last sample.
+    pub fn used_bytes(&self) -> u64 {
+        self.used_bytes.load(Relaxed)
+    }
+
     /// Takes in a sample of the process's memory. `settings` answers `maxmemory` and `maxmemory-policy`; without a policy no
     /// keyspace evicts either. It is asked under the lock, so that an old value never replaces a new one.
     pub fn note_memory(&self, used_bytes: u64, settings: impl FnOnce() -> (u64, Option<Policy>)) {
         let state = &mut *self.state.lock();
         let (max_bytes, policy) = settings();
         state.max_bytes = max_bytes;
+        self.used_bytes.store(used_bytes, Relaxed);
         self.free_bytes.store(if max_bytes == 0 { u64::MAX } else { max_bytes.saturating_sub(used_bytes) }, Relaxed);
         let own = self.keyspaces.iter().map(|keyspace| keyspace.limit.policy).chain([None]);
         state.policies = own.map(|own| policy.map_or(Policy::NoEviction, |policy| own.unwrap_or(policy))).collect();

@@ -113,6 +113,19 @@ pub struct Counters {
     read_seed: AtomicU64,
 }
 
+/// The size of a replica's engines.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReplicaUsage {
+    /// The memory of all engines, including buffers and caches.
+    pub memory_bytes: u64,
+    /// The memory of the hash engine.
+    pub hash_bytes: u64,
+    /// The files of the LSM engine.
+    pub lsm_bytes: u64,
+    /// The file of the B+ tree engine.
+    pub btree_bytes: u64,
+}
+
 /// Counters of one shard.
 pub struct ShardStats {
     /// Changes since the last snapshot.
@@ -123,6 +136,8 @@ pub struct ShardStats {
     pub read_batches: AtomicU64,
     /// The size of the data when somebody looked last.
     pub seen_bytes: AtomicU64,
+    /// The same by engine.
+    pub seen_usage: parking_lot::Mutex<ReplicaUsage>,
     snapshot_last_ms: AtomicI64,
     snapshot_failed_ms: AtomicI64,
     snapshot_bytes: AtomicU64,
@@ -168,6 +183,7 @@ impl Default for ShardStats {
             entries: AtomicU64::default(),
             read_batches: AtomicU64::default(),
             seen_bytes: AtomicU64::default(),
+            seen_usage: Default::default(),
             snapshot_last_ms: AtomicI64::default(),
             snapshot_failed_ms: AtomicI64::new(i64::MIN),
             snapshot_bytes: AtomicU64::default(),

@@ -12,6 +12,7 @@ pub mod hot_keys;
 pub mod import_hold;
 pub mod latency;
 pub mod load;
+pub mod machine;
 pub mod migrations;
 pub mod process;
 pub mod scripts;

@@ -195,6 +195,8 @@ impl Facts {
                 None => problems.push(format!("node {label} does not answer; {}", self.remedy(*node, is_held_back))),
                 Some(report) => problems.extend(report.troubles.iter().map(|why| format!("node {label}: {why}"))),
             }
+            let raised = reports.nodes.get(node).into_iter().flat_map(|report| &report.health.problems);
+            problems.extend(raised.filter(|it| it.degrades).map(|it| format!("node {label}: {}", it.text)));
         }
         let mut behind = BTreeMap::<NodeId, usize>::new();
         for (group, voters) in self.groups_in_use() {
@@ -285,6 +287,8 @@ impl Facts {
                 let left = human::duration((until_ms - self.survey.now_ms) as f64 / 1e3);
                 notes.push(format!("{address} was away, and leads nothing for another {left}"));
             }
+            let raised = report.health.problems.iter().filter(|problem| !problem.degrades);
+            notes.extend(raised.map(|problem| format!("node {}: {}", state.label(*node), problem.text)));
             if report.is_over_memory {
                 notes.push(format!("{address} is over maxmemory: it gets no new replicas"));
             }

@@ -1,0 +1,155 @@
+//! The part of a report that came with feature level 5: memory, disk space, refused writes and problems.
+//!
+//! It is the last field of a report. Older builds ignore the bytes after the fields that they know, and their own reports
+//! end before it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
+
+use crate::cluster::node::ClusterNode;
+use crate::cluster::problems::Problem;
+use crate::settings::Setting;
+use crate::shard::Shard;
+use crate::stats::counters::ReplicaUsage;
+use crate::stats::machine;
+use crate::types::ShardId;
+
+/// A node's resources and problems. The default means that they are unknown, and is encoded as no bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::cluster) struct Health {
+    pub(in crate::cluster) memory: Option<Memory>,
+    pub(in crate::cluster) disk: Option<Disk>,
+    /// The open replicas of shards.
+    pub(in crate::cluster) replicas: BTreeMap<ShardId, ReplicaHealth>,
+    pub(in crate::cluster) problems: Vec<Problem>,
+}
+
+/// The memory of a node's process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct Memory {
+    /// `used_memory` at the last sample.
+    pub(in crate::cluster) used_bytes: u64,
+    /// `maxmemory` if it is set, otherwise the memory of the control group or the machine.
+    pub(in crate::cluster) limit_bytes: u64,
+    /// What the machine can still give to any process.
+    pub(in crate::cluster) available_bytes: Option<u64>,
+    /// The limit is `maxmemory`. Beyond any other limit the kernel kills the process.
+    pub(in crate::cluster) is_maxmemory: bool,
+    /// The node evicts keys at the limit.
+    pub(in crate::cluster) evicts: bool,
+}
+
+/// The file system of a node's data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct Disk {
+    /// Space that an unprivileged process may use.
+    pub(in crate::cluster) free_bytes: u64,
+    pub(in crate::cluster) total_bytes: u64,
+}
+
+/// The size of a replica, and whether it accepts writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct ReplicaHealth {
+    /// Memory of its engines, including their buffers and caches.
+    pub(in crate::cluster) memory_bytes: u64,
+    /// The files of its engines, its snapshot, and its part of the log.
+    pub(in crate::cluster) disk_bytes: u64,
+    /// The memory of its hash engine.
+    pub(in crate::cluster) hash_bytes: u64,
+    /// The files of its LSM engine.
+    pub(in crate::cluster) lsm_bytes: u64,
+    /// The file of its B+ tree engine.
+    pub(in crate::cluster) btree_bytes: u64,
+    pub(in crate::cluster) refusal: Option<WriteRefusal>,
+}
+
+/// Why a replica refuses writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) enum WriteRefusal {
+    /// The node's log cannot grow.
+    LogFull,
+    /// The log can grow, but there is no room for the replica's data.
+    EngineFull,
+}
+
+impl Health {
+    pub(in crate::cluster) fn of(node: &ClusterNode) -> Self {
+        let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
+        Self {
+            memory: Some(Memory::of(node)),
+            disk: Disk::of(node),
+            replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
+            problems: node.problems.all(),
+        }
+    }
+}
+
+impl Memory {
+    fn of(node: &ClusterNode) -> Self {
+        let (budget, maxmemory) = (&node.factory.counters.budget, node.factory.settings.unsigned(Setting::Maxmemory));
+        let is_maxmemory = maxmemory > 0;
+        Self {
+            used_bytes: budget.used_bytes(),
+            limit_bytes: if is_maxmemory { maxmemory } else { machine::allowed_total() },
+            available_bytes: machine::available(),
+            is_maxmemory,
+            evicts: is_maxmemory && budget.policies().iter().any(|policy| policy.order().is_some()),
+        }
+    }
+
+    pub(in crate::cluster) fn free_bytes(&self) -> u64 {
+        self.limit_bytes.saturating_sub(self.used_bytes).min(self.available_bytes.unwrap_or(u64::MAX))
+    }
+}
+
+impl Disk {
+    pub(in crate::cluster) fn of(node: &ClusterNode) -> Option<Self> {
+        let disk = rustix::fs::statvfs(&node.factory.dir).ok()?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        // A file system without a size, such as ramfs, reports no blocks.
+        (disk.f_blocks > 0).then(|| Self { free_bytes: bytes(disk.f_bavail), total_bytes: bytes(disk.f_blocks) })
+    }
+}
+
+impl ReplicaHealth {
+    fn of(node: &ClusterNode, shard: &Shard) -> Self {
+        let ReplicaUsage { memory_bytes, hash_bytes, lsm_bytes, btree_bytes } = shard.usage_about();
+        let cause = if node.log.is_stalled().is_some() { WriteRefusal::LogFull } else { WriteRefusal::EngineFull };
+        Self {
+            memory_bytes,
+            disk_bytes: lsm_bytes + btree_bytes + shard.stats.snapshot_bytes() + node.log.bytes_since_purge(shard.id()),
+            hash_bytes,
+            lsm_bytes,
+            btree_bytes,
+            refusal: shard.is_full().then_some(cause),
+        }
+    }
+}
+
+impl Encode for Health {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        if *self == Self::default() {
+            return Ok(());
+        }
+        let Self { memory, disk, replicas, problems } = self;
+        (memory, disk, replicas, problems).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Health {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let memory = match Decode::decode(decoder) {
+            Err(DecodeError::UnexpectedEnd { .. }) => return Ok(Self::default()),
+            memory => memory?,
+        };
+        let (disk, replicas, problems) = Decode::decode(decoder)?;
+        Ok(Self { memory, disk, replicas, problems })
+    }
+}
+
+bincode::impl_borrow_decode!(Health);

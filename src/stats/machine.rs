@@ -1,0 +1,68 @@
+//! The memory of the machine, and the part of it that this process may use.
+
+use std::path::Path;
+
+/// Physical memory of the machine in bytes.
+pub fn machine_total() -> u64 {
+    let kibibytes = std::fs::read_to_string("/proc/meminfo")
+        .ok()
+        .and_then(|meminfo| meminfo.lines().next()?.split_whitespace().nth(1)?.parse::<u64>().ok())
+        .unwrap_or_default();
+    kibibytes * 1024
+}
+
+/// Memory that the kernel could give to processes without swapping, in bytes; see `MemAvailable` in proc(5).
+pub fn available() -> Option<u64> {
+    let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+}
+
+/// Memory that this process may use, in bytes: the machine's, or what its control groups leave it, as in a container.
+pub fn allowed_total() -> u64 {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    group_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(u64::MAX).min(machine_total())
+}
+
+/// The lowest limit of the groups that a process is in, by the text of its `/proc/<pid>/cgroup`, and of those around them.
+/// See cgroups(7): version 1 has a hierarchy for memory alone, version 2 one for everything.
+fn group_limit(root: &Path, groups: &str) -> Option<u64> {
+    let of_line = |line: &str| {
+        let (_, controllers_and_path) = line.split_once(':')?;
+        let (controllers, path) = controllers_and_path.split_once(':')?;
+        let (root, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            _ if controllers.split(',').any(|one| one == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        // In a container the path can be one that is seen from outside only; its own group is the root there.
+        let inner = root.join(path.trim_start_matches('/'));
+        let limit_of = |group: &Path| std::fs::read_to_string(group.join(file)).ok()?.trim().parse::<u64>().ok();
+        inner.ancestors().take_while(|group| group.starts_with(&root)).filter_map(limit_of).min()
+    };
+    groups.lines().filter_map(of_line).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_all_groups_counts() {
+        let root = tempfile::tempdir().expect("a directory");
+        let limit = |group: &str, file: &str, text: &str| {
+            std::fs::create_dir_all(root.path().join(group)).expect("a group");
+            std::fs::write(root.path().join(group).join(file), text).expect("its limit");
+        };
+        let found = |groups| group_limit(root.path(), groups);
+        assert_eq!(found("0::/\n"), None);
+        limit("a/b", "memory.max", "max\n");
+        assert_eq!(found("0::/a/b\n"), None);
+        limit("a", "memory.max", "1000\n");
+        assert_eq!(found("0::/a/b\n"), Some(1000));
+        limit("memory/c", "memory.limit_in_bytes", "500\n");
+        assert_eq!(found("5:cpu:/c\n4:memory:/c\n0::/a/b\n"), Some(500));
+        limit("memory", "memory.limit_in_bytes", "700\n");
+        assert_eq!(found("4:memory:/docker/1234\n"), Some(700), "a path from outside the container");
+    }
+}
