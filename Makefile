@@ -44,6 +44,11 @@ PORT ?= 6379
 #   make bench ARGS="--engines hash --tests SET,GET --pipeline 16"
 ARGS ?=
 
+# The last release. Tests upgrade from it.
+RELEASE := 12815b5
+RELEASE_BIN := $(CACHE)/releases/$(RELEASE)/kvorum
+PYTEST := $(CACHE)/python-tools/bin/pytest tests/system
+
 step = @scripts/step
 # Names the steps of one `make test`.
 export KVORUM_RUN := $(or $(KVORUM_RUN),$(shell echo $$(date +%s)-$$PPID))
@@ -97,6 +102,7 @@ test: setup ## everything that CI runs
 test-servers:
 	$(step) "redis's own tests" redis-tests/run --strict
 	$(step) "redis's own tests, engines on disk" redis-tests/run --strict --engine disk $(STORED_UNITS)
+	$(step) "system tests" $(PYTEST) -m "not slow" --durations 10
 	$(step) "differential" $(MAKE) differential COMMANDS=200000
 	$(step) "client libraries" tests/clients/run
 	$(step) "queues, locks, caches and chats" tests/clients/programs
@@ -166,9 +172,20 @@ test-rust: ## unit, integration and documentation tests
 	scripts/cargo-tests nextest run --release --locked $(ARGS)
 	scripts/cargo-tests test --release --locked --doc --quiet
 
+.PHONY: test-system test-slow upgrade release-build
+test-system: setup build ## the pytest tests of `make test` (ARGS="-k NAME")
+	$(PYTEST) -m "not slow" $(ARGS)
+test-slow: setup build release-build ## the pytest tests that take too long for `make test`
+	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) -m slow $(ARGS)
+upgrade: setup build release-build ## upgrade a loaded cluster node by node from the last release's real binary
+	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST)/test_upgrade.py $(ARGS)
+release-build: setup-build
+	scripts/build-release $(RELEASE) $(RELEASE_BIN)
+
 .PHONY: lint
-lint: setup ## rustfmt, clippy, documentation, dependencies
+lint: setup ## rustfmt, clippy, documentation, ruff, mypy, shellcheck, dependencies
 	cargo fmt --check
+	scripts/lint-scripts
 	cargo clippy --release --locked --all-targets --quiet -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --release --locked --no-deps --quiet
 	scripts/check-dependencies
