@@ -1,10 +1,11 @@
 //! The `kvorum` program: reads the command line and the settings, and does what they say.
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use kvorum::cli::arguments::Invocation;
-use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE};
+use kvorum::cli::terminal::{print, print_error};
+use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE, secrets};
+use rustix::fs::Mode;
 
 /// jemalloc keeps fragmentation low over months; INFO and MEMORY read its statistics.
 #[global_allocator]
@@ -25,8 +26,16 @@ mod allocator {
 }
 
 fn main() -> ExitCode {
-    let invocation = match Invocation::parse(std::env::args_os()) {
+    // Every file and directory that the program or a storage engine creates is for its owner only.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let args: Vec<_> = std::env::args_os().collect();
+    secrets::hide_from_process_list(&args);
+    let invocation = match Invocation::parse(&args) {
         Ok(invocation) => invocation,
+        Err(error) if error.use_stderr() => {
+            print_error(secrets::usage_error(&error, &args));
+            return ExitCode::from(EXIT_USAGE);
+        }
         Err(error) => error.exit(),
     };
     let done: anyhow::Result<_> = match &invocation {
@@ -43,12 +52,11 @@ fn main() -> ExitCode {
     };
     match done {
         Ok(Some((text, code))) => {
-            // Who asked may have read enough.
-            let _ = std::io::stdout().write_all(text.as_bytes());
+            print(text);
             return ExitCode::from(code);
         }
         Err(error) => {
-            eprintln!("kvorum: {error}");
+            print_error(format_args!("kvorum: {error}\n"));
             return ExitCode::from(EXIT_ERROR);
         }
         Ok(None) => {}
@@ -57,14 +65,14 @@ fn main() -> ExitCode {
         Ok(settings) => settings,
         Err(error) => {
             let code = if error.is_usage() { EXIT_USAGE } else { EXIT_ERROR };
-            eprintln!("kvorum: {:#}", anyhow::Error::from(error));
+            print_error(format_args!("kvorum: {:#}\n", anyhow::Error::from(error)));
             return ExitCode::from(code);
         }
     };
     match kvorum::server::serve(settings) {
         Ok(()) => ExitCode::from(EXIT_OK),
         Err(error) => {
-            eprintln!("kvorum: {error:#}");
+            print_error(format_args!("kvorum: {error:#}\n"));
             ExitCode::from(EXIT_ERROR)
         }
     }

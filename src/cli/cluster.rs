@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::connection::{self, AdminError, Connection, Value};
 use super::credentials::Credentials;
+use super::terminal::print_error;
 use super::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
 use crate::clock;
 use crate::types::NodeId;
+use crate::types::text::lines;
 
 /// How long a node may take to answer a question.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -120,7 +122,7 @@ impl ClusterOptions {
             (false, false) => ("", "\n"),
         };
         let mut text = self.show(subcommand, json)?;
-        while write!(out, "{before}{text}{after}").is_ok() {
+        while write!(out, "{before}{}{after}", lines(&text)).is_ok() {
             std::thread::sleep(REDRAW);
             text = match self.show(subcommand, json) {
                 Ok(text) => text,
@@ -163,7 +165,7 @@ impl ClusterOptions {
         }
         let followed = self.follow(&jobs, mode);
         let (mut text, code) =
-            followed.inspect_err(|_| tell("the cluster goes on with it; see 'kvorum cluster jobs'\n"))?;
+            followed.inspect_err(|_| print_error("the cluster goes on with it; see 'kvorum cluster jobs'\n"))?;
         if mode == Mode::Wait {
             text.extend(self.show("STATUS", false)?.split_inclusive('\n').take(1));
         }
@@ -202,7 +204,7 @@ impl ClusterOptions {
                 return Ok((text, if any_is("cancelled") { EXIT_ERROR } else { EXIT_OK }));
             }
             if text != shown && clock::instant() >= next_at {
-                tell(&text);
+                print_error(&text);
                 (shown, next_at) = (text, clock::instant() + REDRAW);
             }
             std::thread::sleep(LOOK + LOOK_PER_NODE * answer["nodes"].as_array().map_or(0, |all| all.len() as u32));
@@ -212,11 +214,6 @@ impl ClusterOptions {
 
 fn shard_count(shards: Option<u16>) -> String {
     shards.map_or_else(|| "AUTO".to_owned(), |count| count.to_string())
-}
-
-fn tell(text: &str) {
-    // A terminal that is gone is no reason to stop.
-    let _ = std::io::stderr().write_all(text.as_bytes());
 }
 
 /// A node as it describes itself.
@@ -258,7 +255,10 @@ fn convert(nodes: &[Described<'_>], replicas: u16, credentials: &Credentials) ->
     let replicas = replicas.to_string();
     let args: Vec<&str> = ["CONVERT", &replicas].into_iter().chain(first.record.iter().map(String::as_str)).collect();
     options.call(&args, CHANGE_TIMEOUT)?;
-    tell(&format!("{} is the first node of the cluster; it keeps its data and its number of shards\n", first.address));
+    print_error(format_args!(
+        "{} is the first node of the cluster; it keeps its data and its number of shards\n",
+        first.address
+    ));
     if !others.is_empty() {
         let addresses = others.iter().map(|other| other.address.to_owned()).collect();
         let (text, code) = options.change(&Change::Add(addresses), Mode::Wait)?;

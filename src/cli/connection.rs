@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::credentials::{Credentials, Transport};
+use crate::types::text;
 
 /// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,10 +109,13 @@ impl Connection {
                     let stream = credentials.secure(host, stream).map_err(io_error)?;
                     let mut connection = Self { address: address.to_owned(), stream: BufReader::new(stream) };
                     if let Some(password) = &credentials.password {
-                        match &credentials.user {
-                            Some(user) => connection.call(&["AUTH", user, password])?,
-                            None => connection.call(&["AUTH", password])?,
-                        };
+                        let args = ["AUTH"].into_iter().chain(credentials.user.as_deref()).chain([password.as_str()]);
+                        connection.call(&args.collect::<Vec<_>>()).map_err(|error| match error {
+                            AdminError::Refused { address, message } => {
+                                AdminError::Refused { address, message: text::auth_error(&message).to_owned() }
+                            }
+                            other => other,
+                        })?;
                     }
                     return Ok(connection);
                 }

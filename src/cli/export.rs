@@ -5,9 +5,9 @@
 //! of no single moment; SAVE writes one that is.
 
 use std::collections::HashSet;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::hash::BuildHasherDefault;
-use std::io::Write;
+use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
 
 use twox_hash::XxHash3_64;
@@ -16,6 +16,7 @@ use super::pipeline::{Pipeline, Reply};
 use super::progress::{Progress, Unit};
 use super::{AdminError, Node};
 use crate::clock;
+use crate::settings::inherit_permissions;
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::value_of;
 use crate::types::human;
@@ -72,36 +73,25 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
     let databases = databases(&mut node, options.db)?;
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
     let mut progress = Progress::begin(Some(total), Unit::Keys);
-    let part = part_name(&options.file);
-    let file = OpenOptions::new().write(true).create(true).truncate(true).open(&part).map_err(in_file)?;
+    let directory = options.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Created exclusively with mode 0600, and removed on an error.
+    let part = tempfile::Builder::new().prefix("kvorum-export-").suffix(".part").tempfile_in(directory);
+    let (file, part) = part.map_err(in_file)?.into_parts();
     let written = write(node, file, options, &databases, &mut progress);
     progress.end();
-    match written {
-        Ok((file, keys)) => {
-            let bytes = file.metadata().map_err(in_file)?.len();
-            file.sync_all().map_err(in_file)?;
-            std::fs::rename(&part, &options.file).map_err(in_file)?;
-            let elapsed = human::duration(progress.elapsed().as_secs_f64());
-            Ok(format!("exported {keys} keys, {}, in {elapsed}\n", human::bytes(bytes)))
-        }
-        Err(error) => {
-            // The error says more than that the rest could not be removed.
-            let _ = std::fs::remove_file(&part);
-            Err(error)
-        }
-    }
+    let (file, keys) = written?;
+    let bytes = file.metadata().map_err(in_file)?.len();
+    inherit_permissions(&file, &options.file).and_then(|()| file.sync_all()).map_err(in_file)?;
+    let renamed = if options.force { part.persist(&options.file) } else { part.persist_noclobber(&options.file) };
+    renamed.map_err(|error| in_file(error.error))?;
+    let elapsed = human::duration(progress.elapsed().as_secs_f64());
+    Ok(format!("exported {keys} keys, {}, in {elapsed}\n", human::bytes(bytes)))
 }
 
 /// Whether the node has a setting with this value.
 fn is_set(node: &mut Pipeline, name: &[u8], value: &[u8]) -> Result<bool, AdminError> {
     let Reply::Array(pair) = node.call(&[b"CONFIG", b"GET", name])? else { return Ok(false) };
     Ok(matches!(pair.get(1), Some(Reply::Bytes(found)) if found == value))
-}
-
-fn part_name(file: &Path) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(".part");
-    name.into()
 }
 
 /// The databases with keys, and how many these are.
@@ -150,7 +140,7 @@ fn write(
     Ok((export.writer.finish().map_err(in_file)?, export.keys))
 }
 
-impl<W: Write> Export<W> {
+impl<W: Write + Seek> Export<W> {
     fn about(&mut self) -> std::io::Result<()> {
         self.writer.aux(b"redis-ver", crate::server::version::REDIS_VERSION.as_bytes())?;
         self.writer.aux(b"redis-bits", b"64")?;

@@ -11,6 +11,8 @@ mod export;
 mod import;
 mod pipeline;
 mod progress;
+pub mod secrets;
+pub mod terminal;
 mod transfer_arguments;
 
 pub use cluster::ClusterOptions;

@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::stats::counters::{BUCKETS, CommandStats, bucket_bound};
+use crate::types::text;
 
 /// The first bucket that is shown: a microsecond. Every second one follows, because each is a series for Prometheus.
 const FIRST_BUCKET: usize = 3;
@@ -76,12 +77,20 @@ fn kind_of(name: &str) -> &'static str {
 }
 
 fn pair(label: &str, value: impl Display) -> String {
-    format!("{label}=\"{}\"", value.to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+    format!(
+        "{label}=\"{}\"",
+        text::lines(value).to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn labels_have_no_control_characters() {
+        assert_eq!(pair("zone", "a\r\x1b"), r#"zone="a\\r\\x1b""#);
+    }
 
     #[test]
     fn buckets_are_cumulative_and_labels_escaped() {

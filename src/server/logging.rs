@@ -9,19 +9,24 @@
 //! | `nothing` | nothing | nothing |
 //!
 //! openraft warns with every heartbeat that a peer does not answer; `cluster::observer` says that the peer is away.
+//!
+//! Every event is one line: control characters in its message and fields are escaped here.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
+use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
 use crate::settings::{Setting, Settings};
+use crate::types::text::{lines, one_line};
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 /// The log file, if there is one.
@@ -84,35 +89,47 @@ pub fn start(settings: &Settings) -> Result<(), LoggingError> {
         let file = RwLock::new(Arc::new(open(&path).map_err(failed)?));
         LOG_FILE.set(LogFile { path, file }).map_err(|_| LoggingError::Twice)?;
     }
+    let fields = fmt::format::debug_fn(|out, field, value| match field.name() {
+        "message" => write!(out, "{}", one_line(format_args!("{value:?}"))),
+        name => write!(out, "{name}={}", one_line(format_args!("{value:?}"))),
+    });
     // Who reads the lines may be gone: that is no reason to write about it.
     let layer = fmt::layer().with_target(false).with_ansi(ansi).with_writer(Output::now).log_internal_errors(false);
-    let started = tracing_subscriber::registry().with(filter).with(layer).try_init();
+    let started = tracing_subscriber::registry().with(filter).with(layer.fmt_fields(fields.delimited(" "))).try_init();
     started.map_err(|_| LoggingError::Twice)?;
     log_panics();
     FILTER.set(handle).map_err(|_| LoggingError::Twice)
 }
 
-/// Rust says what panicked on the standard error only, which may be nobody's.
+/// Reports panics in the log and on standard error. Rust's own hook would print the data that a message quotes.
 fn log_panics() {
-    let rusts_own = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
+    std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
+        let thread = thread.name().unwrap_or_default();
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
-        let message = panic.payload_as_str().unwrap_or("it does not say why");
-        tracing::error!(thread = thread.name().unwrap_or_default(), place, "a defect of the server: {message}");
-        rusts_own(panic);
+        let message = without_data(panic.payload_as_str().unwrap_or("no message"));
+        tracing::error!(thread, place, "a defect of the server: {message}");
+        let backtrace = Backtrace::capture();
+        let stack = if backtrace.status() == BacktraceStatus::Captured { backtrace.to_string() } else { String::new() };
+        let _ = write!(io::stderr(), "thread '{thread}' panicked at {place}:\n{}\n{stack}", one_line(message));
     }));
+}
+
+/// Cuts a panic message where `Debug` begins a string or a list of bytes, or where `str` quotes the text that it could not slice.
+fn without_data(message: &str) -> String {
+    let start = ["\"", "[", " of `", " slicing `", " inside '"].iter().filter_map(|mark| message.find(mark)).min();
+    start.map_or_else(|| message.to_owned(), |start| format!("{}…", &message[..start]))
 }
 
 fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 
-/// Writes a text as it is to where the log goes.
+/// Writes several lines to the log, without a time or level.
 pub fn print(text: &str) {
     let mut output = Output::now();
     // Nobody may be reading.
-    let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
+    let _ = output.write_all(lines(text).to_string().as_bytes()).and_then(|()| output.flush());
 }
 
 /// Opens the log file anew, because somebody has moved it away.
@@ -157,6 +174,16 @@ fn targets(loglevel: &str) -> Targets {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn panic_messages_lose_the_data_that_they_quote() {
+        let (text, end) = (String::from("secret"), std::hint::black_box(9));
+        let sliced = std::panic::catch_unwind(|| text[..end].len()).unwrap_err();
+        assert!(!without_data(sliced.downcast_ref::<String>().unwrap()).contains("secret"));
+        assert_eq!(without_data("a name: Invalid { bytes: [115, 101] }"), "a name: Invalid { bytes: …");
+        assert_eq!(without_data("left: \"secret\""), "left: …");
+        assert_eq!(without_data("the len is 3 but the index is 5"), "the len is 3 but the index is 5");
+    }
 
     #[test]
     fn levels_of_the_server_and_of_libraries() {

@@ -47,7 +47,8 @@ pub(super) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<
         ServerCommand::Config if args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"set")) => {
             for pair in shown[2..].chunks_exact_mut(2) {
                 let setting = std::str::from_utf8(pair[0]).ok().and_then(Setting::named);
-                if setting.is_some_and(|setting| setting.spec().sensitive) {
+                // An unknown name may be a misspelled or newer name of a secret setting.
+                if setting.is_none_or(|setting| setting.spec().sensitive) {
                     pair[1] = REDACTED;
                 }
             }

@@ -18,8 +18,6 @@ const LAST_WAIT: Duration = Duration::from_secs(5);
 /// When it cannot start, or had to end.
 pub fn serve(settings: Settings) -> anyhow::Result<()> {
     logging::start(&settings)?;
-    // What others of this machine must not read is in files of the server and of its engines.
-    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let workers = start_threads("kvorum-worker", settings.io_threads())?;
     if !settings.bool(Setting::ClusterEnabled) && DataDir::is_converted(&settings.dir()) {
         tracing::warn!("this server has become a node of a cluster and starts as one; set 'cluster-enabled yes'");

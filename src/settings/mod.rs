@@ -28,7 +28,7 @@ mod suggest;
 mod table;
 
 pub use error::{LoadError, Place, RewriteError, SettingError};
-pub use rewrite::replace_file;
+pub use rewrite::{inherit_permissions, replace_file};
 pub use spec::{Canonical, Group, Kind, SettingSpec, When};
 pub use special::{BindAddress, OutputBufferLimit, OutputBufferLimits, SavePoint, cluster_secret};
 pub use store::{Origin, Settings};

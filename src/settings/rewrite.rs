@@ -5,9 +5,9 @@
 //! that the file does not name is added only when its value is not the default. The new file
 //! replaces the old one in one step.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use parking_lot::Mutex;
@@ -101,20 +101,25 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     let directory = path.parent().ok_or_else(|| io::Error::from(io::ErrorKind::IsADirectory))?;
-    let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::IsADirectory))?;
-    let temporary = directory.join(format!(".{}.{}.tmp", name.to_string_lossy(), std::process::id()));
-    let write = || {
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        if let Ok(old) = fs::metadata(&path) {
-            file.set_permissions(old.permissions())?;
-        }
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(directory)?.sync_all()
-    };
-    write().inspect_err(|_| {
-        // The error is what matters; a file left behind is in nobody's way.
-        let _ = fs::remove_file(&temporary);
-    })
+    // Created exclusively with mode 0600, and removed on an error.
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    inherit_permissions(file.as_file(), &path)?;
+    file.write_all(content)?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    File::open(directory)?.sync_all()
+}
+
+/// Gives a new file the owner, group and mode of the file that it will replace, if there is one.
+///
+/// # Errors
+/// When the mode cannot be set.
+pub fn inherit_permissions(new: &File, old: &Path) -> io::Result<()> {
+    const GROUP_BITS: u32 = 0o070;
+    let Some(old) = fs::metadata(old).ok().filter(fs::Metadata::is_file) else { return Ok(()) };
+    // Only root may give a file away, and only members may choose a group. Another group must not gain the old one's access.
+    let _ = fchown(new, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(new, None, Some(old.gid())));
+    let mode = old.mode() & 0o777;
+    let as_others = (mode & !GROUP_BITS) | (mode & (mode << 3) & GROUP_BITS);
+    new.set_permissions(Permissions::from_mode(if new.metadata()?.gid() == old.gid() { mode } else { as_others }))
 }

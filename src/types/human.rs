@@ -21,8 +21,9 @@ pub fn duration(seconds: f64) -> String {
     }
 }
 
-/// Lines whose columns are as wide as their longest cell.
+/// Lines whose columns are as wide as their longest cell. Control characters in cells are escaped.
 pub fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let rows = rows.map(|row| row.map(|cell| super::text::one_line(cell).to_string()));
     let rows: Vec<[String; N]> = [head.map(str::to_owned)].into_iter().chain(rows).collect();
     let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     let line = |row: &[String; N]| {

@@ -12,6 +12,7 @@ use crate::pubsub::{Subscription, TrackingMode};
 use crate::server::connection::clients::Client;
 use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
+use crate::types::text::one_line;
 
 /// Output that fits into a client's fixed buffer in Redis, which its fields tell from the rest.
 const FIXED_OUTPUT_BYTES: usize = 16 * 1024;
@@ -137,7 +138,7 @@ pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64) {
     let total = client.memory_bytes() + query_free + arguments + size_of::<Client>();
     let [sub, psub, ssub] = Subscription::ALL.map(|kind| client.inbox.count(kind));
     let labels = client.labels.lock().clone();
-    let user = lossy(&client.login.lock().user).into_owned();
+    let user = one_line(lossy(&client.login.lock().user)).to_string();
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,

@@ -8,7 +8,7 @@ use crate::clock;
 use crate::cluster::records;
 use crate::server::remote::Remote;
 use crate::settings::{Setting, Settings};
-use crate::types::Db;
+use crate::types::{Db, text};
 
 /// By so much the source's clock may be behind this one.
 pub(super) const CLOCK_MARGIN_MS: i64 = 2_000;
@@ -86,8 +86,8 @@ pub(super) async fn ask(remote: &mut Remote, args: &[&str]) -> Result<String, Fa
 /// The fault that follows from an error of the source.
 pub(super) fn refusal(command: &str, error: &str) -> Fault {
     let passes = ["LOADING", "BUSY", "NOMASTERLINK", "ERR max number"].iter().any(|code| error.starts_with(code));
-    let text = format!("the source refuses {command}: {error}");
-    if passes { Fault::Link(text) } else { Fault::Stop(text) }
+    let problem = format!("the source refuses {command}: {}", text::auth_error(error));
+    if passes { Fault::Link(problem) } else { Fault::Stop(problem) }
 }
 
 /// A field of INFO.

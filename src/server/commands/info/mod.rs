@@ -11,6 +11,7 @@ use std::fmt::{Display, Write as _};
 
 use super::call::{Call, Executed};
 use crate::server::Server;
+use crate::types::text::one_line;
 
 /// A section: its name in arguments, whether it is shown by default, and what writes it.
 struct Section {
@@ -60,9 +61,9 @@ impl Writer {
         let _ = write!(self.text, "# {title}\r\n");
     }
 
-    /// One line.
+    /// One line, whatever characters the name and value contain.
     fn field(&mut self, name: impl Display, value: impl Display) {
-        let _ = write!(self.text, "{name}:{value}\r\n");
+        let _ = write!(self.text, "{}:{}\r\n", one_line(name), one_line(value));
     }
 
     /// Lines of numbers that are 0 because what they count is not here.

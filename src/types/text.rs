@@ -1,0 +1,84 @@
+//! Escaping for text that clients, peers and files supply, so that it cannot forge a line or control a terminal.
+//!
+//! Logs, INFO, metrics and the CLI escape everything where they write it; callers need not.
+
+use std::fmt::{self, Display, Write};
+
+/// The most bytes of a key that a message shows.
+const KEY_SHOWN_MAX_BYTES: usize = 1024;
+
+/// Displays a value on one line, with its control characters escaped.
+pub fn one_line(value: impl Display) -> impl Display {
+    fmt::from_fn(move |out| write!(Escaper { out, keeps_newlines: false }, "{value}"))
+}
+
+/// Like [`one_line`], but keeps line feeds. Valid JSON stays valid.
+pub fn lines(value: impl Display) -> impl Display {
+    fmt::from_fn(move |out| write!(Escaper { out, keeps_newlines: true }, "{value}"))
+}
+
+/// A key as printable ASCII, truncated if it is very long.
+pub fn key(key: &[u8]) -> String {
+    let shown = &key[..key.len().min(KEY_SHOWN_MAX_BYTES)];
+    format!("{}{}", shown.escape_ascii(), if shown.len() < key.len() { "…" } else { "" })
+}
+
+/// A peer's reply to AUTH, unless it quotes the arguments, as a server without that command does.
+pub fn auth_error(reply: &str) -> &str {
+    reply.split(", with args beginning with").next().unwrap_or(reply)
+}
+
+/// Control characters, Unicode line separators, and the characters that reorder text on a screen.
+fn needs_escape(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+struct Escaper<W> {
+    out: W,
+    keeps_newlines: bool,
+}
+
+impl<W: Write> Write for Escaper<W> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let mut written = 0;
+        for (at, character) in text.char_indices() {
+            if !needs_escape(character) || (character == '\n' && self.keeps_newlines) {
+                continue;
+            }
+            self.out.write_str(&text[written..at])?;
+            written = at + character.len_utf8();
+            match u8::try_from(character) {
+                Ok(byte @ ..0x20) => write!(self.out, "{}", byte.escape_ascii())?,
+                // JSON allows these unescaped, so they get JSON's notation.
+                _ => write!(self.out, "\\u{:04x}", u32::from(character))?,
+            }
+        }
+        self.out.write_str(&text[written..])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_and_letters_are_not() {
+        let text = "a\r\nb\x1b[2J\0\x7f\u{9b}\u{2028}\u{202e}é東";
+        assert_eq!(one_line(text).to_string(), r"a\r\nb\x1b[2J\x00\u007f\u009b\u2028\u202eé東");
+        assert_eq!(lines("a\r\nb\n").to_string(), "a\\r\nb\n");
+    }
+
+    #[test]
+    fn json_keeps_its_meaning() {
+        let value = serde_json::json!({ "zone": "a\n\x1b\x7f\u{9b}\u{202e}\\" });
+        let escaped = lines(&value).to_string();
+        assert!(escaped.is_ascii());
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&escaped).unwrap(), value);
+    }
+
+    #[test]
+    fn long_keys_are_truncated() {
+        assert_eq!(key(b"a\n\xff"), r"a\n\xff");
+        assert_eq!(key(&[b'k'; KEY_SHOWN_MAX_BYTES + 1]), "k".repeat(KEY_SHOWN_MAX_BYTES) + "…");
+    }
+}
