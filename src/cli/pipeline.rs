@@ -64,6 +64,11 @@ impl Pipeline {
         AdminError::Strange { address: self.address.clone(), message: message.to_owned() }
     }
 
+    /// An error for a request that the node has refused.
+    pub(super) fn refused(&self, message: String) -> AdminError {
+        AdminError::Refused { address: self.address.clone(), message }
+    }
+
     /// Adds a request to those that are sent next.
     pub(super) fn push(&mut self, args: &[&[u8]]) {
         push_request(&mut self.unsent, args);
@@ -93,7 +98,7 @@ impl Pipeline {
         self.push(args);
         self.send()?;
         match self.reply()? {
-            Reply::Error(message) => Err(AdminError::Refused { address: self.address.clone(), message }),
+            Reply::Error(message) => Err(self.refused(message)),
             reply => Ok(reply),
         }
     }

@@ -14,15 +14,17 @@ Examples:
   kvorum import dump.rdb --port 7001 --replace        any node of a cluster takes all keys
   ssh other cat dump.rdb | kvorum import -            from the standard input
 
-Files of Redis up to 8.0 are read. Keys that have expired are left out, and so is what belongs to modules.
-Exit codes: 0 when every key was stored, 1 when not, 2 on a wrong command line.";
+Files of Redis up to 8.8 and of Valkey 9 are read. Expired keys are skipped, and so is module data that belongs
+to no key. Every other key that is not stored is listed with the reason.
+Exit codes: 0 when every key was stored, 1 when not or when the file is only part of an append-only file, 2 on a wrong command line.";
 
 const EXPORT_AFTER: &str = "\
 Examples:
   kvorum export dump.rdb                              all databases of 127.0.0.1:6379
   kvorum export zero.rdb --port 7001 --db 0           one database of a cluster
 
-Redis 7.0 and later load the file. Each key is as it was at one moment, the file as a whole is not: SAVE and
+Redis 7.0 and later load the file; if a hash has expiring fields, only Redis 7.4 and later, and not Valkey.
+Each key is as it was at one moment, the file as a whole is not: SAVE and
 BGSAVE let a server write a file of one moment.";
 
 fn common(command: Command) -> Command {

@@ -184,7 +184,7 @@ fn row_options(settings: &Settings, shards: usize) -> RowOptions {
         lsm_files_max: i32::try_from(Descriptors::of(settings).lsm_files(shards)).unwrap_or(i32::MAX),
         btree_map_bytes: usize::try_from(settings.unsigned(Setting::BtreeMapBytes).min(map_bytes_max))
             .unwrap_or(usize::MAX),
-        durable: settings.bool(Setting::Appendonly),
+        durable: settings.is_durable(),
         ..RowOptions::default()
     }
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use crate::cluster::node::ClusterNode;
 use crate::settings::{Setting, Settings};
+use crate::types::text::one_line;
 
 /// What the settings do not know.
 pub struct BannerFacts<'a> {
@@ -28,7 +29,7 @@ pub fn version() -> String {
 pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
     let mut text = format!("kvorum {}\n", version());
     let mut line = |label: &str, fact: &str| {
-        writeln!(text, "  {label:<12} {fact}").expect("writing to a string does not fail");
+        writeln!(text, "  {label:<12} {}", one_line(fact)).expect("writing to a string does not fail");
     };
     let kind = |port| if settings.port(Setting::TlsPort) == Some(port) { " (TLS)" } else { "" };
     let addresses: Vec<String> = facts.addresses.iter().map(|at| format!("{at}{}", kind(at.port()))).collect();
@@ -67,7 +68,7 @@ pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
 }
 
 fn durability(settings: &Settings) -> &'static str {
-    if !settings.bool(Setting::Appendonly) {
+    if !settings.is_durable() {
         return "none: the log is in memory, a restart starts empty (appendonly no)";
     }
     match settings.word(Setting::Appendfsync) {

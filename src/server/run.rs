@@ -17,6 +17,7 @@ use super::loading::Entrance;
 use super::ports::{listen_on, listen_to_peers};
 use super::process::{Data, Server};
 use super::repair;
+use super::save::startup::InitialLoad;
 use super::signals::Signals;
 use super::supervisor::{self, State};
 use super::tls::Tls;
@@ -79,8 +80,18 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = DataDir::open(&settings.dir())?;
+    let planning = tokio::task::spawn_blocking({
+        let settings = Arc::clone(&settings);
+        move || InitialLoad::plan(&settings, &data_dir).map(|initial_load| (initial_load, data_dir))
+    });
+    let (initial_load, data_dir) = signals.unless_asked_to_end(planning).await??;
+    if settings.is_durable() && !settings.bool(Setting::Appendonly) {
+        tracing::info!(
+            "save points keep the data across restarts, so the log is written to disk despite 'appendonly no'"
+        );
+    }
     let clean = data_dir.take_clean_marker()?.is_some();
-    data_dir.prepare(settings.bool(Setting::Appendonly))?;
+    data_dir.prepare(settings.is_durable())?;
     if let Some(boot_id) = datadir::boot_id() {
         tokio::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
     }
@@ -109,6 +120,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
     server.start_scripts(alone.as_ref());
     server.start_users(users).map_err(anyhow::Error::msg)?;
+    tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
+    signals.unless_asked_to_end(initial_load.run(&server)).await?;
     let facts = BannerFacts {
         addresses: &addresses,
         node_id: server.data_dir.node_id(),
@@ -128,7 +141,6 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
         }
     }
-    tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
     health.server.get_or_init(|| Arc::clone(&server));
     server_ready.send_replace(Some(Arc::clone(&server)));
     tracing::info!(port, "Ready to accept connections");
@@ -220,7 +232,7 @@ async fn open_alone(settings: &Settings, factory: &ShardFactory) -> anyhow::Resu
 }
 
 fn open_log(settings: &Settings, machine_went_down: bool, has_copies: bool) -> anyhow::Result<Arc<SharedLog>> {
-    let policy = fsync_policy(settings.bool(Setting::Appendonly), settings.word(Setting::Appendfsync));
+    let policy = fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync));
     let segment_bytes = settings.unsigned(Setting::LogSegmentBytes);
     let mut options =
         LogOptions { segment_bytes, machine_went_down, has_copies, ..repair::log_options(&settings.dir(), policy) };

@@ -2,10 +2,14 @@
 //!
 //! The file shows each shard as it was at one moment, those of several shards being a little apart. In a cluster it
 //! has what this node has replicas of; as long as one of these is not complete, only SAVE writes a file, under another name.
-//! The server itself never reads it: `kvorum import` does, and Redis.
+//! The server never replaces a file that it did not write (`ownership`), and loads one only if it has no data (`startup`).
 //!
 //! With save points (`save`), files are also written when enough was changed, and at the end of the process. There are
 //! none by default: what makes writes durable is the log, and a file is for others to read.
+
+mod load;
+mod ownership;
+pub(super) mod startup;
 
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
@@ -14,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
+use self::ownership::{ID_FIELD, RdbFiles};
 use super::Server;
 use super::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::clock;
@@ -74,6 +79,12 @@ pub struct Saves {
     pub count: AtomicU64,
     /// The last file could not be written.
     pub failed: AtomicBool,
+    /// The name of the last file; empty before the first.
+    pub last_name: parking_lot::Mutex<String>,
+    /// Keys that were loaded from a file at the start.
+    pub loaded_keys: AtomicU64,
+    /// Keys of that file that had expired.
+    pub expired_keys: AtomicU64,
     /// When the process started.
     started_ms: i64,
     /// When the last file was begun.
@@ -93,6 +104,9 @@ impl Saves {
             began_ms: AtomicI64::new(0),
             count: AtomicU64::new(0),
             failed: AtomicBool::new(false),
+            last_name: parking_lot::Mutex::default(),
+            loaded_keys: AtomicU64::new(0),
+            expired_keys: AtomicU64::new(0),
             started_ms: now_ms,
             tried_ms: AtomicI64::new(0),
             changes: AtomicU64::new(changes),
@@ -259,7 +273,7 @@ impl Server {
             let path = server.settings.dir().join(format!("{UNFINISHED_RDB_PREFIX}0.rdb"));
             let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
             fs::remove_file(path)?;
-            let mut file = write_file(file, &libraries, images, &server.settings)?;
+            let mut file = write_file(file, "", &libraries, images, &server.settings)?;
             file.rewind()?;
             Ok(file)
         });
@@ -269,7 +283,14 @@ impl Server {
     async fn write_rdb(self: &Arc<Self>) -> Result<(), SaveError> {
         let images = self.complete_images().await?;
         let name = self.settings.string(Setting::Dbfilename).to_string();
-        self.write_images(images, &name).await
+        let used = self.write_images(images, &name).await?;
+        if used != name {
+            tracing::warn!(
+                "saved to {used}, because {name} was not written by this server; move it away to use that name"
+            );
+        }
+        *self.saves.last_name.lock() = used;
+        Ok(())
     }
 
     /// Writes what the replicas here have, complete or not: a node without a majority may have the only copy. Answers the name
@@ -283,23 +304,23 @@ impl Server {
         let name = format!("incomplete-{}-{}", self.saves.started_ms, self.settings.string(Setting::Dbfilename));
         let shards = self.router().shards().cloned().collect();
         let (images, _) = self.images(shards, None).await.map_err(SaveError::Unreadable)?;
-        self.write_images(images, &name).await?;
-        Ok(name)
+        self.write_images(images, &name).await
     }
 
-    async fn write_images(self: &Arc<Self>, images: Vec<ShardImage>, name: &str) -> Result<(), SaveError> {
+    /// Returns the name that the file has got.
+    async fn write_images(self: &Arc<Self>, images: Vec<ShardImage>, name: &str) -> Result<String, SaveError> {
         let dir = self.settings.dir();
         let path = dir.join(name);
         let part = dir.join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
         let in_file = |source| SaveError::File { path: path.clone(), source };
         let server = Arc::clone(self);
         let written = tokio::task::spawn_blocking({
-            let (part, path) = (part.clone(), path.clone());
+            let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(&self.data_dir));
             move || {
                 let libraries = server.known_scripts().libraries.clone();
-                write_file(File::create(&part)?, &libraries, images, &server.settings)?.sync_all()?;
-                fs::rename(&part, &path)?;
-                File::open(&dir)?.sync_all()
+                let file = write_file(File::create(&part)?, &files.id, &libraries, images, &server.settings)?;
+                file.sync_all()?;
+                files.install(file, &part, &name)
             }
         });
         let written = written.await.unwrap_or_else(|error| Err(io::Error::other(error)));
@@ -311,7 +332,13 @@ impl Server {
     }
 }
 
-fn write_file(file: File, libraries: &Libraries, images: Vec<ShardImage>, settings: &Settings) -> io::Result<File> {
+fn write_file(
+    file: File,
+    directory_id: &str,
+    libraries: &Libraries,
+    images: Vec<ShardImage>,
+    settings: &Settings,
+) -> io::Result<File> {
     let compress = settings.bool(Setting::Rdbcompression);
     let mut writer = FileWriter::new(file, settings.bool(Setting::Rdbchecksum))?;
     writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
@@ -319,6 +346,7 @@ fn write_file(file: File, libraries: &Libraries, images: Vec<ShardImage>, settin
     writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
     writer.aux(b"used-mem", super::memory::allocator().allocated.to_string().as_bytes())?;
     writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
+    writer.aux(ID_FIELD, directory_id.as_bytes())?;
     libraries.iter().try_for_each(|library| writer.library(&library.source.text))?;
     for image in images {
         let encoding = image.encoding().clone();

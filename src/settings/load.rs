@@ -63,6 +63,7 @@ impl Settings {
             flags.iter().any(|(name, _)| is_it(name))
                 || defaults.iter().chain(&file).any(|file| file.document.iter().any(|(name, _)| is_it(name)))
         });
+        settings.had_save_points = !settings.save_points().is_empty();
         // Last, because their check needs the number of databases.
         if let Some(file) = &file {
             file.load_keyspaces(&mut settings)?;

@@ -42,6 +42,8 @@ pub struct Settings {
     was_one_shard: AtomicBool,
     /// The configuration names `appendfsync`.
     pub(super) is_fsync_configured: AtomicBool,
+    /// The configuration had save points at the start.
+    pub(super) had_save_points: bool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
     pub(super) config_file: Option<PathBuf>,
     /// What a file says that takes the place of the table's defaults.
@@ -58,6 +60,7 @@ impl Default for Settings {
             generation: AtomicU64::new(0),
             was_one_shard: AtomicBool::new(false),
             is_fsync_configured: AtomicBool::new(false),
+            had_save_points: false,
             keyspaces: Vec::new(),
             config_file: None,
             defaults: Vec::new(),
@@ -224,6 +227,12 @@ impl Settings {
     /// The points of `save`.
     pub fn save_points(&self) -> Vec<SavePoint> {
         special::parse_save(&self.string(Setting::Save))
+    }
+
+    /// Whether the data outlives the process; fixed at the start. Redis keeps its data with save points alone, so those turn the
+    /// log on disk on as `appendonly` does.
+    pub fn is_durable(&self) -> bool {
+        self.bool(Setting::Appendonly) || self.had_save_points
     }
 
     /// The engine of keys without a keyspace.

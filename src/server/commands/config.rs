@@ -246,7 +246,7 @@ impl Server {
             shard.set_shared(self.shared());
             shard.set_snapshot_limits(settings.unsigned(Setting::SnapshotLogBytes), entries);
         }
-        self.log.set_policy(fsync_policy(settings.bool(Setting::Appendonly), settings.word(Setting::Appendfsync)));
+        self.log.set_policy(fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync)));
         logging::apply_level(settings);
         self.apply_eviction_settings();
         // Whether a new `maxmemory` is exceeded shows at the next write, not at the next sample.

@@ -15,8 +15,7 @@ use super::source::{Chunk, Fault};
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
 use crate::server::remote::{Remote, within};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
-use crate::storage::rdb::payload;
-use crate::types::Db;
+use crate::types::{Db, text};
 
 /// Receives a copy and sends it on. Answers how many pieces of modules' data it has left out.
 pub(super) async fn receive(
@@ -93,14 +92,11 @@ fn parse(
     while let Some(record) = reader.next_record().map_err(unreadable)? {
         room.set(value_max_bytes);
         let (db, args) = match record {
-            Record::Key(entry) => {
-                let expiry = entry.expires_at.map_or(0, |at| at.0.max(1)).to_string();
-                let value = payload(entry.value);
-                (entry.db, vec!["RESTORE".into(), entry.key, expiry.into(), value, "ABSTTL".into(), "REPLACE".into()])
-            }
+            Record::Key(entry) => (entry.db, entry.into_restore(true)),
             Record::Functions(code) => (Db(0), vec!["FUNCTION".into(), "LOAD".into(), code]),
-            Record::ModuleValue(_, key) => {
-                return Err(Fault::Stop(format!("key {} has a value of a module", key.escape_ascii())));
+            Record::ModuleValue(db, key) => {
+                let key = text::key(&key);
+                return Err(Fault::Stop(format!("key {key} has a value of a module (database {})", db.0)));
             }
             Record::ModuleData => {
                 skipped += 1;

@@ -12,6 +12,29 @@ pub fn crc64(crc: u64, bytes: &[u8]) -> u64 {
     digest.finalize()
 }
 
+/// The checksum of the same bytes after one of them was XORed with `flipped`; `following` bytes come after that one.
+pub(super) fn after_change(crc: u64, flipped: u8, mut following: u64) -> u64 {
+    // The checksum is linear, and each zero byte multiplies it by x^8.
+    let (mut difference, mut factor) = (crc64(0, &[flipped]), 1 << (63 - 8));
+    while following > 0 {
+        if following & 1 == 1 {
+            difference = multiply(difference, factor);
+        }
+        (factor, following) = (multiply(factor, factor), following >> 1);
+    }
+    crc ^ difference
+}
+
+/// The product of two polynomials modulo the checksum's. The highest bit is the coefficient of x^0.
+fn multiply(left: u64, mut right: u64) -> u64 {
+    let mut product = 0;
+    for bit in (0..u64::BITS).rev() {
+        product ^= ((left >> bit) & 1) * right;
+        right = (right >> 1) ^ ((right & 1) * CRC_64_REDIS.poly.reverse_bits());
+    }
+    product
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -20,6 +43,16 @@ mod tests {
     fn it_is_the_checksum_that_redis_writes() {
         assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(crc64(0, b""), 0);
+    }
+
+    #[test]
+    fn it_follows_a_changed_byte() {
+        let bytes: Vec<u8> = (0..300u32).map(|i| (i * 37) as u8).collect();
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 0x53;
+            assert_eq!(after_change(crc64(0, &bytes), 0x53, (bytes.len() - at - 1) as u64), crc64(0, &changed));
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //!             | 244 slot: length | keys: length | those that expire: length
 //! ```
 
+pub mod aof;
 mod read;
 mod write;
 
@@ -19,6 +20,8 @@ use std::io;
 
 pub use read::{Entry, FileReader, Record, translate_payload};
 pub use write::FileWriter;
+
+use crate::types::{Db, text};
 
 const MAGIC: &[u8; 5] = b"REDIS";
 /// Valkey 9 begins its files so, with three digits.
@@ -54,6 +57,16 @@ pub enum FileError {
     /// It has something that cannot be stored here.
     #[error("it has {0}, which kvorum cannot store")]
     Unsupported(&'static str),
+    /// The value of a key cannot be read, and so nothing after it can.
+    #[error("{cause} (key {} in database {})", text::key(key), db.0)]
+    Value {
+        /// The key's database.
+        db: Db,
+        /// The key.
+        key: Vec<u8>,
+        /// What is wrong with the value.
+        cause: Box<FileError>,
+    },
     /// It is not what the format says.
     #[error("it is damaged at byte {offset}: {reason}")]
     Damaged {
@@ -73,7 +86,7 @@ mod tests {
 
     use super::super::SaveOptions;
     use super::*;
-    use crate::storage::{EncodingSettings, Object};
+    use crate::storage::{EncodingSettings, ExpiringField, Object};
     use crate::types::{Db, UnixMs};
 
     fn objects() -> Vec<(Db, Vec<u8>, Option<UnixMs>, Object)> {
@@ -90,13 +103,13 @@ mod tests {
     fn file(checksum: bool) -> Vec<u8> {
         let encoding = EncodingSettings::default();
         let options = SaveOptions { encoding: &encoding, compress: true };
-        let mut writer = FileWriter::new(Vec::new(), checksum).expect("writes");
+        let mut writer = FileWriter::new(Cursor::new(Vec::new()), checksum).expect("writes");
         writer.aux(b"redis-ver", b"7.2.0").expect("writes");
         for (db, key, expires_at, object) in objects() {
             writer.select(db).expect("writes");
             writer.object(&key, expires_at, &object, options).expect("writes");
         }
-        writer.finish().expect("writes")
+        writer.finish().expect("writes").into_inner()
     }
 
     /// Database, key, expiry, value.
@@ -129,10 +142,23 @@ mod tests {
     #[test]
     fn an_empty_file_of_redis() {
         // redis-server 7.0.15 after FLUSHALL and SAVE, its notes left out.
-        let writer = FileWriter::new(Vec::new(), true).expect("writes");
-        let bytes = writer.finish().expect("writes");
+        let writer = FileWriter::new(Cursor::new(Vec::new()), true).expect("writes");
+        let bytes = writer.finish().expect("writes").into_inner();
         assert_eq!(&bytes[..10], b"REDIS0010\xff");
         assert_eq!(read(&bytes).expect("sound"), []);
+    }
+
+    #[test]
+    fn the_header_has_the_version_that_the_values_need() {
+        let field = ExpiringField { field: b"f".to_vec(), value: b"v".to_vec(), expires_at: Some(UnixMs(9)) };
+        let (encoding, hash) = (EncodingSettings::default(), Object::ExpiringHash(vec![field]));
+        let options = SaveOptions { encoding: &encoding, compress: false };
+        let mut writer = FileWriter::new(Cursor::new(Vec::new()), true).expect("writes");
+        writer.object(b"first", None, &Object::String(vec![7; 300_000]), options).expect("writes");
+        writer.object(b"hash", None, &hash, options).expect("writes");
+        let bytes = writer.finish().expect("writes").into_inner();
+        assert_eq!(&bytes[..9], b"REDIS0012");
+        assert_eq!(read(&bytes).expect("the checksum fits")[1].3, hash);
     }
 
     #[test]
@@ -151,7 +177,7 @@ mod tests {
         assert!(matches!(read(b"RUBBISH0010"), Err(FileError::NotRdb)));
         assert!(matches!(read(b"REDIS0099"), Err(FileError::Version(99))));
         let absurd = b"REDIS0010\x00\x01k\x81\xff\xff\xff\xff\xff\xff\xff\xff";
-        assert!(matches!(read(absurd), Err(FileError::Damaged { .. })));
+        assert!(matches!(read(absurd), Err(FileError::Value { key, .. }) if key == b"k"));
     }
 
     #[test]

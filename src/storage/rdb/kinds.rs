@@ -30,6 +30,17 @@ pub(super) const STREAM_5: u8 = 27;
 /// Valkey 9: a hash whose fields expire.
 pub(super) const VALKEY_HASH: u8 = 22;
 
+/// The oldest version of a file, from 10 on, that may contain a form.
+pub(super) fn file_version(form: u8) -> u16 {
+    match form {
+        ..=STREAM_2 => 10,
+        SET_LISTPACK | STREAM_3 => 11,
+        VALKEY_HASH..=HASH_LISTPACK_EX => 12,
+        STREAM_4 => 13,
+        STREAM_5.. => 14,
+    }
+}
+
 /// How a node of a list is kept: one long element.
 pub(super) const NODE_PLAIN: u64 = 1;
 /// How a node of a list is kept: a listpack.

@@ -1,7 +1,8 @@
 //! RDB: values, and whole files of them, in the format of Redis 7.0 (version 10).
 //!
 //! [`dump`] and [`restore`] are the payloads of DUMP and RESTORE; [`file`](mod@file) reads and writes whole files. Everything
-//! that Redis has written since version 1 is read, some of what later versions write too; what is written, Redis 7.0 loads.
+//! that Redis has written since version 1 is read, some of what later versions write too; Redis 7.0 loads what is written,
+//! except hashes whose fields expire, which need version 12.
 //!
 //! ```text
 //! payload := form: u8 | body | version: u16 | CRC-64 of all before it: u64                   little-endian

@@ -37,8 +37,11 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     out.field("rdb_last_bgsave_status", status(!saves.failed.load(Relaxed)));
     out.field("rdb_last_bgsave_time_sec", if took_ms < 0 { -1 } else { took_ms / 1000 });
     out.field("rdb_current_bgsave_time_sec", saving_seconds);
+    out.field("rdb_last_save_file", saves.last_name.lock());
     out.field("rdb_saves", saves.count.load(Relaxed));
-    out.zeros(&["rdb_last_cow_size", "rdb_last_load_keys_expired", "rdb_last_load_keys_loaded"]);
+    out.field("rdb_last_cow_size", 0);
+    out.field("rdb_last_load_keys_expired", saves.expired_keys.load(Relaxed));
+    out.field("rdb_last_load_keys_loaded", saves.loaded_keys.load(Relaxed));
     let on_disk = server.settings.bool(Setting::Appendonly);
     out.field("aof_enabled", u8::from(on_disk));
     out.field("aof_rewrite_in_progress", snapshot_running);
@@ -98,9 +101,12 @@ fn import(out: &mut Writer, status: &Status) {
     out.field("master_link_status", if status.is_link_up() { "up" } else { "down" });
     out.field("master_sync_in_progress", u8::from(status.phase == Phase::Copying));
     out.field("slave_repl_offset", status.offset);
+    // The source's Sentinel must neither promote this server nor offer it to clients.
+    out.field("slave_priority", 0);
     out.field("slave_read_only", 1);
+    out.field("replica_announced", 0);
     out.field("import_state", status.phase.name());
-    out.field("import_problem", status.problem.replace(['\r', '\n'], " "));
+    out.field("import_problem", &status.problem);
     out.field("import_masters", status.masters);
     out.field("import_copies", status.copies);
     out.field("import_copied_keys", status.copied_keys);

@@ -38,6 +38,22 @@ pub struct Entry<'r> {
     pub value: &'r [u8],
 }
 
+impl Entry<'_> {
+    /// The RESTORE command that creates the key.
+    pub fn into_restore(self, replaces: bool) -> Vec<Vec<u8>> {
+        // To RESTORE, 0 means no expiry.
+        let expiry = self.expires_at.map_or(0, |at| at.0.max(1)).to_string();
+        let mut args = vec!["RESTORE".into(), self.key, expiry.into(), payload(self.value), "ABSTTL".into()];
+        args.extend(replaces.then(|| "REPLACE".into()));
+        if let Some(seconds) = self.idle_seconds {
+            args.extend(["IDLETIME".into(), seconds.min(i64::MAX as u64).to_string().into()]);
+        } else if let Some(count) = self.frequency {
+            args.extend(["FREQ".into(), count.to_string().into()]);
+        }
+        args
+    }
+}
+
 /// What stands in a file.
 #[derive(Debug)]
 pub enum Record<'r> {
@@ -259,7 +275,9 @@ impl<R: Read> FileReader<R> {
                     // The value is form and body; the key stood between them.
                     self.taken.clear();
                     self.taken.push(form);
-                    self.skip_body(form)?;
+                    if let Err(cause) = self.skip_body(form) {
+                        return Err(FileError::Value { db: self.db, key, cause: Box::new(cause) });
+                    }
                     let entry = Entry { db: self.db, key, expires_at, idle_seconds, frequency, value: &self.taken };
                     return Ok(Some(Record::Key(entry)));
                 }

@@ -1,9 +1,9 @@
 //! Writing a file.
 
-use std::io::{self, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 
 use super::super::output::Output;
-use super::super::{SaveOptions, VERSION, crc64, save};
+use super::super::{SaveOptions, VERSION, crc64, kinds, save};
 use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT};
 use crate::storage::Object;
 use crate::types::{Db, UnixMs};
@@ -11,22 +11,24 @@ use crate::types::{Db, UnixMs};
 /// Bytes that are gathered before they are written.
 const GATHERED_BYTES: usize = 256 * 1024;
 
-/// Writes an RDB file.
+/// Writes an RDB file. Its header gets the oldest version that can hold its values, which is known only at the end.
 pub struct FileWriter<W> {
     out: W,
     /// `None` when there is to be none.
     checksum: Option<u64>,
     gathered: Vec<u8>,
     db: Option<Db>,
+    version: u16,
 }
 
-impl<W: Write> FileWriter<W> {
+impl<W: Write + Seek> FileWriter<W> {
     /// Begins a file, with a checksum at its end or without.
     ///
     /// # Errors
     /// When it cannot be written.
     pub fn new(out: W, checksum: bool) -> io::Result<Self> {
-        let mut writer = Self { out, checksum: checksum.then_some(0), gathered: Vec::new(), db: None };
+        let mut writer =
+            Self { out, checksum: checksum.then_some(0), gathered: Vec::new(), db: None, version: VERSION };
         writer.gathered.extend_from_slice(MAGIC);
         write!(writer.gathered, "{VERSION:04}")?;
         Ok(writer)
@@ -120,6 +122,7 @@ impl<W: Write> FileWriter<W> {
         self.gathered.push(0);
         self.output().string(key);
         self.gathered[form_at] = save::save(object, options, &mut self.gathered);
+        self.version = self.version.max(kinds::file_version(self.gathered[form_at]));
         self.flush_if_large()
     }
 
@@ -133,10 +136,27 @@ impl<W: Write> FileWriter<W> {
     pub fn encoded(&mut self, key: &[u8], expires_at: Option<UnixMs>, value: &[u8]) -> io::Result<()> {
         let (form, body) = value.split_first().expect("a value has a form");
         self.expiry(expires_at);
+        self.version = self.version.max(kinds::file_version(*form));
         self.gathered.push(*form);
         self.output().string(key);
         self.gathered.extend_from_slice(body);
         self.flush_if_large()
+    }
+
+    /// Rewrites the version in the header, and adjusts the checksum.
+    fn correct_version(&mut self) -> io::Result<()> {
+        if self.version == VERSION {
+            return Ok(());
+        }
+        let (written, needed) = (format!("{VERSION:04}"), format!("{:04}", self.version));
+        let (start, end) = (MAGIC.len() as u64, self.out.stream_position()?);
+        self.out.seek(SeekFrom::Start(start))?;
+        self.out.write_all(needed.as_bytes())?;
+        self.out.seek(SeekFrom::Start(end))?;
+        for (at, (old, new)) in (start..).zip(written.bytes().zip(needed.bytes())) {
+            self.checksum = self.checksum.map(|checksum| crc64::after_change(checksum, old ^ new, end - at - 1));
+        }
+        Ok(())
     }
 
     /// Ends the file.
@@ -146,6 +166,7 @@ impl<W: Write> FileWriter<W> {
     pub fn finish(mut self) -> io::Result<W> {
         self.gathered.push(OP_END);
         self.flush()?;
+        self.correct_version()?;
         self.out.write_all(&self.checksum.unwrap_or(0).to_le_bytes())?;
         self.out.flush()?;
         Ok(self.out)

@@ -3,21 +3,24 @@
 //! Each key is a RESTORE with the very bytes of the file, and the server checks them. Any node of a cluster takes
 //! any key. Two batches are under way at a time, so that neither side waits for the other.
 
-use std::collections::VecDeque;
+mod tally;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::io::{BufReader, Read};
-use std::path::PathBuf;
+use std::io::{BufRead, BufReader, Read};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use self::tally::Tally;
 use super::pipeline::{Pipeline, Reply, push_request};
-use super::progress::{Progress, Unit};
 use super::{AdminError, Node};
 use crate::clock;
 use crate::limits::BULK_MAX_BYTES_DEFAULT;
-use crate::storage::rdb::file::{Entry, FileError, FileReader, Record};
-use crate::storage::rdb::{self, payload};
-use crate::types::Db;
-use crate::types::human;
+use crate::storage::rdb;
+use crate::storage::rdb::file::{Entry, FileError, FileReader, Record, aof};
+use crate::types::{Db, human};
+
+type Reader = FileReader<BufReader<Box<dyn Read>>>;
 
 /// Bytes of requests that are sent together.
 const BATCH_BYTES: usize = 1 << 20;
@@ -27,10 +30,10 @@ const BATCH_KEYS: usize = 512;
 const ATTEMPTS_MAX: usize = 50;
 /// How long it is waited between.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
-/// Errors that are shown; the others are counted.
-const SHOWN_ERRORS: usize = 10;
 /// Bytes read from the file at a time.
 const READ_BYTES: usize = 1 << 20;
+
+const STOPPED: &str = "INCOMPLETE: the import stopped here, and the rest of the file was not imported";
 
 /// What to import, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,60 +48,6 @@ pub struct ImportOptions {
     pub replace: bool,
     /// Only look at the file: every value is read, and no server is asked.
     pub check: bool,
-}
-
-/// What became of the keys.
-#[derive(Debug, Default)]
-struct Tally {
-    sent: u64,
-    stored: u64,
-    expired: u64,
-    busy: u64,
-    failed: u64,
-    modules: u64,
-    functions: u64,
-    errors: Vec<String>,
-}
-
-impl Tally {
-    fn fail(&mut self, key: &[u8], message: &str) {
-        self.failed += 1;
-        if self.errors.len() < SHOWN_ERRORS {
-            self.errors.push(format!("  {}: {message}", shown(key)));
-        }
-    }
-
-    fn summary(&self, elapsed: Duration) -> String {
-        let elapsed = human::duration(elapsed.as_secs_f64());
-        format!("imported {} keys in {elapsed}{}\n", self.stored, self.notes())
-    }
-
-    /// A line for each thing that did not go as hoped for.
-    fn notes(&self) -> String {
-        let mut text = String::new();
-        for (count, what) in [
-            (self.expired, "had expired and were left out"),
-            (self.busy, "were there already and were left alone (--replace replaces them)"),
-            (self.failed, "failed"),
-            (self.modules, "pieces of data of modules were left out"),
-            (self.functions, "libraries of functions"),
-        ] {
-            if count > 0 {
-                text += &format!("\n{count} {what}");
-            }
-        }
-        for error in &self.errors {
-            text += &format!("\n{error}");
-        }
-        text
-    }
-}
-
-/// A key for people.
-fn shown(key: &[u8]) -> String {
-    const SHOWN_BYTES: usize = 64;
-    let cut = &key[..key.len().min(SHOWN_BYTES)];
-    format!("{}{}", cut.escape_ascii(), if cut.len() < key.len() { "…" } else { "" })
 }
 
 /// A request whose reply is awaited.
@@ -138,7 +87,9 @@ fn verdict(message: &str, replace: bool) -> Verdict {
 struct Import {
     node: Pipeline,
     replace: bool,
-    selected: Option<Db>,
+    selected: Db,
+    /// The databases that were tried, with the reason if the server refuses one.
+    databases: BTreeMap<u16, Option<String>>,
     /// Batches that were sent, the oldest first.
     sent: VecDeque<Vec<Sent>>,
     batch: Vec<Sent>,
@@ -152,59 +103,63 @@ struct Import {
 /// # Errors
 /// When the file or the server fails. The answer is what to print, and whether everything was stored.
 pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
-    let in_file = |error: FileError| AdminError::File { path: options.file.clone(), message: error.to_string() };
-    let (input, size): (Box<dyn Read>, Option<u64>) = if options.file.as_os_str() == "-" {
-        (Box::new(std::io::stdin()), None)
-    } else {
-        let file = File::open(&options.file).map_err(|error| in_file(error.into()))?;
-        let size = file.metadata().map_err(|error| in_file(error.into()))?.len();
-        (Box::new(file), Some(size))
-    };
-    let mut reader = FileReader::new(BufReader::with_capacity(READ_BYTES, input)).map_err(in_file)?;
+    let in_file = |message| AdminError::File { path: options.file.clone(), message };
+    let (mut reader, size) = open(&options.file)?;
+    let mut tally = Tally::new(size, aof::has_base_name(&options.file));
     if options.check {
-        return check(options, reader, size);
+        let checked = check(&mut reader, &mut tally, options.db);
+        tally.progress.end();
+        checked.map_err(|error| in_file(format!("{error}{}", tally.notes())))?;
+        let found = format!("RDB version {}, {} keys{}\n", reader.version(), tally.read, tally.notes());
+        return Ok((found, tally.is_complete()));
     }
     let mut node = Pipeline::open(&options.node.address, &options.node.credentials)?;
     let value_bytes_max = value_bytes_max(&mut node)?;
     let mut import = Import {
         node,
         replace: options.replace,
-        selected: None,
+        selected: Db(0),
+        databases: BTreeMap::from([(0, None)]),
         sent: VecDeque::new(),
         batch: Vec::new(),
         again: Vec::new(),
         value_bytes_max,
-        tally: Tally::default(),
+        tally,
     };
-    let mut progress = Progress::begin(size, Unit::Bytes);
-    loop {
-        match reader.next_record() {
-            Ok(Some(record)) => {
-                let stopped = import.take(record, options.db);
-                if stopped.is_err() {
-                    progress.end();
-                }
-                stopped?;
-            }
-            Ok(None) => break,
-            Err(error) => {
-                // What was read before is stored all the same.
-                progress.end();
-                import.finish()?;
-                let summary = import.tally.summary(progress.elapsed());
-                return Err(AdminError::File {
-                    path: options.file.clone(),
-                    message: format!("{error}\n{}", summary.trim_end()),
-                });
-            }
-        }
-        progress.update(reader.offset(), import.tally.sent);
+    let ended = import.run(&mut reader, options.db);
+    import.tally.progress.end();
+    let summary = import.tally.summary();
+    match ended? {
+        Ok(()) => Ok((summary + "\n", import.tally.is_complete())),
+        Err(error) => Err(in_file(format!("{error}\n{STOPPED}\n{summary}"))),
     }
-    let finished = import.finish();
-    progress.end();
-    finished?;
-    let complete = import.tally.failed == 0 && import.tally.busy == 0;
-    Ok((import.tally.summary(progress.elapsed()), complete))
+}
+
+/// Opens a file or the standard input. Also returns the size, if it is known.
+fn open(path: &Path) -> Result<(Reader, Option<u64>), AdminError> {
+    let in_file = |message| AdminError::File { path: path.to_owned(), message };
+    let unreadable = |error: std::io::Error| in_file(error.to_string());
+    let (input, size): (Box<dyn Read>, Option<u64>) = if path.as_os_str() == "-" {
+        (Box::new(std::io::stdin()), None)
+    } else if path.is_dir() {
+        let problem = "it is a directory, and import takes one RDB file. If it holds append-only files";
+        return Err(in_file(format!("{problem}, {}", aof::ADVICE)));
+    } else {
+        let file = File::open(path).map_err(unreadable)?;
+        let size = file.metadata().map_err(unreadable)?.len();
+        (Box::new(file), Some(size))
+    };
+    let mut input = BufReader::with_capacity(READ_BYTES, input);
+    if aof::has_text_start(input.fill_buf().map_err(unreadable)?) {
+        return Err(in_file(format!("it is not an RDB file but part of an append-only file: {}", aof::ADVICE)));
+    }
+    Ok((FileReader::new(input).map_err(|error| in_file(error.to_string()))?, size))
+}
+
+/// Whether a record is a key of another database than the one to import.
+fn is_excluded(record: &Record<'_>, only: Option<u16>) -> bool {
+    let (Record::Key(Entry { db, .. }) | Record::ModuleValue(db, _)) = record else { return false };
+    only.is_some_and(|only| only != db.0)
 }
 
 /// The longest argument that the server takes.
@@ -213,7 +168,9 @@ fn value_bytes_max(node: &mut Pipeline) -> Result<usize, AdminError> {
     let reply = match node.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"]) {
         Ok(reply) => reply,
         // Whoever may not look at settings may have the right to store keys.
-        Err(AdminError::Refused { message, .. }) if verdict(&message, false) == Verdict::Failed => {
+        Err(AdminError::Refused { message, .. })
+            if verdict(&message, false) == Verdict::Failed || message.starts_with("NOPERM") =>
+        {
             return Ok(default);
         }
         Err(error) => return Err(error),
@@ -229,16 +186,21 @@ fn value_bytes_max(node: &mut Pipeline) -> Result<usize, AdminError> {
 }
 
 impl Import {
-    fn take(&mut self, record: Record<'_>, only: Option<u16>) -> Result<(), AdminError> {
-        match record {
-            Record::Key(entry) if only.is_none_or(|db| entry.db == Db(db)) => self.key(entry),
-            Record::ModuleValue(..) | Record::ModuleData => {
-                self.tally.modules += 1;
-                Ok(())
+    /// Sends the whole file. The inner error is the file's; the keys before it are stored all the same.
+    fn run(&mut self, reader: &mut Reader, only: Option<u16>) -> Result<Result<(), FileError>, AdminError> {
+        let read = loop {
+            match reader.next_record() {
+                Ok(Some(record)) if is_excluded(&record, only) => {}
+                Ok(Some(Record::Key(entry))) => self.key(entry)?,
+                Ok(Some(Record::Functions(text))) => self.library(&text)?,
+                Ok(Some(other)) => self.tally.skip(&other),
+                Ok(None) => break Ok(()),
+                Err(error) => break Err(error),
             }
-            Record::Functions(text) => self.library(&text),
-            Record::Key(_) | Record::Aux(..) | Record::Sizes(_) => Ok(()),
-        }
+            self.tally.progress.update(reader.offset(), self.tally.read);
+        };
+        self.finish()?;
+        Ok(read)
     }
 
     fn library(&mut self, text: &[u8]) -> Result<(), AdminError> {
@@ -249,7 +211,7 @@ impl Import {
             Err(AdminError::Refused { message, .. }) if verdict(&message, false) == Verdict::Failed => {
                 // The files of all nodes of a cluster have the same libraries.
                 if !self.node.libraries()?.iter().any(|other| other == text) {
-                    self.tally.fail(text, &message);
+                    self.tally.fail_library(text, &message);
                     return Ok(());
                 }
             }
@@ -260,51 +222,63 @@ impl Import {
     }
 
     fn key(&mut self, entry: Entry<'_>) -> Result<(), AdminError> {
-        self.tally.sent += 1;
+        self.tally.read += 1;
         if entry.expires_at.is_some_and(|at| at < clock::now()) {
             self.tally.expired += 1;
             return Ok(());
         }
-        let value = payload(entry.value);
-        if value.len() > self.value_bytes_max {
-            let message = format!(
-                "its {} are more than the server takes at once; raise its setting proto-max-bulk-len",
-                human::bytes(value.len() as u64)
-            );
-            self.tally.fail(&entry.key, &message);
+        let (db, key) = (entry.db, entry.key.clone());
+        if let Some(reason) = self.refusal_of(db)? {
+            self.tally.fail(db, &key, &reason);
             return Ok(());
         }
-        let expiry = entry.expires_at.map_or(0, |at| at.0.max(1)).to_string();
-        let frequency = entry.frequency.map(|count| count.to_string());
-        let idle = entry.idle_seconds.map(|seconds| seconds.min(i64::MAX as u64).to_string());
-        let mut args: Vec<&[u8]> = vec![b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"ABSTTL"];
-        if self.replace {
-            args.push(b"REPLACE");
+        let args = entry.into_restore(self.replace);
+        if let Some(long) = args.iter().find(|arg| arg.len() > self.value_bytes_max) {
+            let message = format!(
+                "its {} are more than the server takes at once; raise its setting proto-max-bulk-len",
+                human::bytes(long.len() as u64)
+            );
+            self.tally.fail(db, &key, &message);
+            return Ok(());
         }
-        if let Some(idle) = &idle {
-            args.extend([&b"IDLETIME"[..], idle.as_bytes()]);
-        } else if let Some(frequency) = &frequency {
-            args.extend([&b"FREQ"[..], frequency.as_bytes()]);
-        }
-        let mut request = Vec::with_capacity(value.len() + entry.key.len() + 128);
-        push_request(&mut request, &args);
-        self.select(entry.db);
+        let mut request = Vec::new();
+        push_request(&mut request, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        self.select(db);
         self.node.push_raw(&request);
-        self.batch.push(Sent { key: Some(entry.key), db: entry.db, request });
+        self.batch.push(Sent { key: Some(key), db, request });
         if self.node.unsent_bytes() >= BATCH_BYTES || self.batch.len() >= BATCH_KEYS {
             self.send()?;
         }
         Ok(())
     }
 
-    fn select(&mut self, db: Db) {
-        if self.selected == Some(db) {
-            return;
+    /// Why the server has no such database, if so. The first SELECT of each database is sent alone: were it to fail in a
+    /// pipeline, the keys behind it would land in the database before.
+    fn refusal_of(&mut self, db: Db) -> Result<Option<String>, AdminError> {
+        if let Some(known) = self.databases.get(&db.0) {
+            return Ok(known.clone());
         }
-        self.selected = Some(db);
-        let number = db.0.to_string();
-        self.node.push(&[b"SELECT", number.as_bytes()]);
-        self.batch.push(Sent { key: None, db, request: Vec::new() });
+        self.finish()?;
+        let refusal = match self.node.call(&[b"SELECT", db.0.to_string().as_bytes()]) {
+            Ok(_) => {
+                self.selected = db;
+                None
+            }
+            Err(AdminError::Refused { message, .. }) if message.contains("out of range") => {
+                Some(format!("{message}; the server's setting databases must be at least {}", u32::from(db.0) + 1))
+            }
+            Err(AdminError::Refused { message, .. }) => Some(format!("the database cannot be selected: {message}")),
+            Err(error) => return Err(error),
+        };
+        self.databases.insert(db.0, refusal.clone());
+        Ok(refusal)
+    }
+
+    fn select(&mut self, db: Db) {
+        if std::mem::replace(&mut self.selected, db) != db {
+            self.node.push(&[b"SELECT", db.0.to_string().as_bytes()]);
+            self.batch.push(Sent { key: None, db, request: Vec::new() });
+        }
     }
 
     /// Sends the batch, and reads the replies of the one before it.
@@ -335,12 +309,12 @@ impl Import {
             return Err(self.node.strange(&message));
         };
         match verdict(&message, self.replace) {
-            Verdict::Busy => self.tally.busy += 1,
+            Verdict::Busy => self.tally.exists(sent.db, key),
             Verdict::Again => self.again.push(sent),
-            Verdict::Failed => self.tally.fail(key, &message),
+            Verdict::Failed => self.tally.fail(sent.db, key, &message),
             Verdict::Stop => {
-                let summary = self.tally.summary(Duration::ZERO);
-                return Err(self.node.strange(&format!("{message}\n{}", summary.trim_end())));
+                self.tally.fail(sent.db, key, &message);
+                return Err(self.node.refused(format!("{message}\n{STOPPED}\n{}", self.tally.summary())));
             }
         }
         Ok(())
@@ -372,40 +346,29 @@ impl Import {
             self.read_batch()?;
         }
         for sent in std::mem::take(&mut self.again) {
-            self.tally.fail(&sent.key.unwrap_or_default(), "the server could not take it for too long");
+            self.tally.fail(sent.db, &sent.key.unwrap_or_default(), "the server could not take it for too long");
         }
         Ok(())
     }
 }
 
 /// Reads a file to its end, and every value of it.
-fn check(
-    options: &ImportOptions,
-    mut reader: FileReader<BufReader<Box<dyn Read>>>,
-    size: Option<u64>,
-) -> Result<(String, bool), AdminError> {
-    let in_file = |message: String| AdminError::File { path: options.file.clone(), message };
-    let mut progress = Progress::begin(size, Unit::Bytes);
-    let (mut keys, mut tally) = (0, Tally::default());
-    while let Some(record) = reader.next_record().map_err(|error| in_file(error.to_string()))? {
+fn check(reader: &mut Reader, tally: &mut Tally, only: Option<u16>) -> Result<(), FileError> {
+    while let Some(record) = reader.next_record()? {
         match record {
+            _ if is_excluded(&record, only) => {}
             Record::Key(entry) => {
-                keys += 1;
+                tally.read += 1;
                 if let Err(error) = rdb::decode(entry.value) {
-                    tally.fail(&entry.key, &error.to_string());
+                    tally.fail(entry.db, &entry.key, &error.to_string());
                 }
             }
-            Record::ModuleValue(..) | Record::ModuleData => tally.modules += 1,
             Record::Functions(_) => tally.functions += 1,
-            Record::Aux(..) | Record::Sizes(_) => {}
+            other => tally.skip(&other),
         }
-        progress.update(reader.offset(), keys);
+        tally.progress.update(reader.offset(), tally.read);
     }
-    progress.end();
-    let version = reader.version();
-    let found = format!("RDB version {version}, {keys} keys");
-    let notes = tally.notes();
-    Ok((format!("{found}{notes}\n"), tally.failed == 0))
+    Ok(())
 }
 
 #[cfg(test)]
@@ -420,11 +383,5 @@ mod tests {
         assert_eq!(verdict("ERR outcome unknown: lost", true), Verdict::Again);
         assert_eq!(verdict("ERR outcome unknown: lost", false), Verdict::Failed);
         assert_eq!(verdict("ERR Bad data format", true), Verdict::Failed);
-    }
-
-    #[test]
-    fn keys_are_shown_in_one_line() {
-        assert_eq!(shown(b"a\nb"), "a\\nb");
-        assert_eq!(shown(&[b'k'; 65]), "k".repeat(64) + "…");
     }
 }

@@ -1,0 +1,222 @@
+//! Loads an RDB file into a standalone server that serves no client yet. Each key goes through the log as a RESTORE.
+//!
+//! As in Redis, `maxmemory` does not limit the load.
+
+use std::fmt;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::mpsc;
+
+use crate::clock;
+use crate::cluster::router::Target;
+use crate::command::find;
+use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
+use crate::resp::{Protocol, ReplyReader};
+use crate::server::Server;
+use crate::server::commands::scripts::LibraryChange;
+use crate::server::dispatch::gather::execute_batch;
+use crate::server::replies::lossy;
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
+use crate::storage::rdb::file::{FileError, FileReader, Record, aof};
+use crate::types::slot::slot_of;
+use crate::types::{Db, ReadPolicy, text};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The most keys that an error names.
+const NAMED_MAX: usize = 20;
+const OPTIONS: ExecuteOptions =
+    ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
+
+/// Why a file cannot be loaded whole.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::server) enum LoadError {
+    #[error("{0}")]
+    File(#[from] FileError),
+    #[error("it is only the base of an append-only file, without the later writes; {}", aof::ADVICE)]
+    AofBase,
+    #[error("it has keys in database {0}; set 'databases' to at least {needed}", needed = u32::from(*.0) + 1)]
+    Database(u16),
+    #[error("kvorum has no modules for the values of {0}")]
+    ModuleKeys(KeyList),
+    #[error("{0}")]
+    Store(String),
+}
+
+/// Keys for an error message.
+#[derive(Debug, Default)]
+pub(in crate::server) struct KeyList {
+    named: Vec<String>,
+    count: usize,
+}
+
+impl KeyList {
+    fn push(&mut self, db: Db, key: &[u8]) {
+        self.count += 1;
+        if self.named.len() < NAMED_MAX {
+            self.named.push(describe(db, key));
+        }
+    }
+}
+
+impl fmt::Display for KeyList {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.named.join(", "))?;
+        match self.count - self.named.len() {
+            0 => Ok(()),
+            more => write!(out, " and {more} more keys"),
+        }
+    }
+}
+
+fn describe(db: Db, key: &[u8]) -> String {
+    format!("key {} in database {}", text::key(key), db.0)
+}
+
+/// A RESTORE with its database.
+type Restore = (Db, Vec<Vec<u8>>);
+
+enum Piece {
+    /// Keys, and the offset in the file behind them.
+    Keys(Vec<Restore>, u64),
+    Library(Vec<u8>),
+}
+
+fn open(path: &Path) -> Result<FileReader<BufReader<File>>, FileError> {
+    FileReader::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, File::open(path)?))
+}
+
+/// Reads a file to its checksum, so that most refusals come before anything is stored. Blocking.
+pub(super) fn check(path: &Path, databases: u64) -> Result<(), LoadError> {
+    if aof::has_base_name(path) {
+        return Err(LoadError::AofBase);
+    }
+    let mut reader = open(path)?;
+    let (mut module_keys, mut last_db, mut module_records) = (KeyList::default(), 0, 0);
+    while let Some(record) = reader.next_record()? {
+        match record {
+            Record::Aux(name, value) if aof::marks_base(&name, &value) => return Err(LoadError::AofBase),
+            Record::Key(entry) => last_db = entry.db.0.max(last_db),
+            Record::ModuleValue(db, key) => module_keys.push(db, &key),
+            Record::ModuleData => module_records += 1,
+            Record::Aux(..) | Record::Sizes(_) | Record::Functions(_) => {}
+        }
+    }
+    if module_keys.count > 0 {
+        return Err(LoadError::ModuleKeys(module_keys));
+    }
+    if u64::from(last_db) >= databases {
+        return Err(LoadError::Database(last_db));
+    }
+    if module_records > 0 {
+        tracing::warn!(module_records, "module data that belongs to no key, such as index definitions, is not loaded");
+    }
+    Ok(())
+}
+
+/// Stores every key and library of a file that [`check`] has accepted.
+pub(super) async fn load(server: &Server, path: &Path) -> Result<(), LoadError> {
+    let file = path.display();
+    let size = path.metadata().map_err(FileError::from)?.len();
+    tracing::info!(%file, bytes = size, "loading an RDB file");
+    let (pieces, mut received) = mpsc::channel(IMPORT_CHUNKS_MAX);
+    let reader = open(path)?;
+    let reading = tokio::task::spawn_blocking(move || read(reader, &pieces));
+    let (mut keys, mut reported) = (0, clock::instant());
+    while let Some(piece) = received.recv().await {
+        match piece {
+            Piece::Library(code) => change_libraries(server, &[b"FUNCTION", b"LOAD", &code]).await?,
+            Piece::Keys(restores, offset) => {
+                restore(server, &restores).await?;
+                keys += restores.len() as u64;
+                if reported.elapsed() >= PROGRESS_INTERVAL {
+                    reported = clock::instant();
+                    tracing::info!(%file, keys, percent = offset * 100 / size.max(1), "loading an RDB file");
+                }
+            }
+        }
+    }
+    let expired = reading.await.map_err(|error| LoadError::Store(error.to_string()))??;
+    server.saves.loaded_keys.store(keys, Relaxed);
+    server.saves.expired_keys.store(expired, Relaxed);
+    server.saves.changes.store(server.sum(|shard| shard.stats.dirty.load(Relaxed)), Relaxed);
+    tracing::info!(%file, keys, expired, "loaded the RDB file");
+    Ok(())
+}
+
+/// Sends the file's content until the receiver is gone. Returns the number of expired keys, which it skips.
+fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -> Result<u64, LoadError> {
+    let (mut restores, mut sent_offset, mut expired) = (Vec::new(), 0, 0);
+    let (now, send) = (clock::now(), |piece| drop(pieces.blocking_send(piece)));
+    while !pieces.is_closed()
+        && let Some(record) = reader.next_record()?
+    {
+        match record {
+            Record::Key(entry) if entry.expires_at.is_some_and(|at| at < now) => expired += 1,
+            Record::Key(entry) => restores.push((entry.db, entry.into_restore(false))),
+            Record::Functions(code) => send(Piece::Library(code)),
+            // A running Redis may have replaced the file since the check.
+            Record::ModuleValue(db, key) => {
+                return Err(LoadError::ModuleKeys(KeyList { named: vec![describe(db, &key)], count: 1 }));
+            }
+            Record::Aux(..) | Record::Sizes(_) | Record::ModuleData => {}
+        }
+        if reader.offset() - sent_offset >= IMPORT_CHUNK_BYTES as u64 {
+            sent_offset = reader.offset();
+            send(Piece::Keys(std::mem::take(&mut restores), sent_offset));
+        }
+    }
+    send(Piece::Keys(restores, reader.offset()));
+    Ok(expired)
+}
+
+async fn restore(server: &Server, restores: &[Restore]) -> Result<(), LoadError> {
+    let (router, spec) = (server.router(), find(b"RESTORE").expect("it is in the table"));
+    let mut parts = vec![Vec::new(); router.len()];
+    for restore @ (db, args) in restores {
+        if db.0 >= server.shared().databases {
+            return Err(LoadError::Database(db.0));
+        }
+        parts[router.position_of(slot_of(&args[1]))].push(restore);
+    }
+    let parts = router.targets().iter().zip(parts).filter(|(_, part)| !part.is_empty());
+    let executing = parts.map(|(target, part)| async move {
+        let mut batch = CommandBatch::default();
+        for (db, args) in &part {
+            batch.push_write(spec, *db, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        }
+        execute(server, target, batch).await.map_err(|(position, error)| {
+            let (db, args) = part[position];
+            LoadError::Store(format!("{} cannot be stored: {error}", describe(*db, &args[1])))
+        })
+    });
+    join_all(executing).await.into_iter().collect()
+}
+
+/// Deletes all keys and libraries.
+pub(super) async fn discard(server: &Server) -> Result<(), LoadError> {
+    let router = server.router();
+    for target in router.targets() {
+        let mut batch = CommandBatch::default();
+        batch.push_write(find(b"FLUSHALL").expect("it is in the table"), Db(0), &[b"FLUSHALL"]);
+        execute(server, target, batch).await.map_err(|(_, error)| LoadError::Store(error))?;
+    }
+    change_libraries(server, &[b"FUNCTION", b"FLUSH"]).await
+}
+
+/// Fails with the position and text of the first error reply.
+async fn execute(server: &Server, target: &Target, mut batch: CommandBatch) -> Result<(), (usize, String)> {
+    let replies = execute_batch(server, target, &mut batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec();
+    let error_of = |(position, reply)| Some((position, lossy(ReplyReader::new(reply).error()?).into_owned()));
+    ReplyReader::new(&replies).enumerate().find_map(error_of).map_or(Ok(()), Err)
+}
+
+async fn change_libraries(server: &Server, args: &[&[u8]]) -> Result<(), LoadError> {
+    let failed = |error| LoadError::Store(format!("a function library cannot be stored: {error}"));
+    let change = LibraryChange::parse(server, args).map_err(failed)?;
+    server.change_libraries(|libraries| change.apply(libraries)).await.map_err(failed)
+}

@@ -1,0 +1,145 @@
+//! Which RDB files the server may replace: only those that it wrote in this data directory.
+//!
+//! A saved file carries the directory's id in the auxiliary field `kvorum-dir`. Redis ignores the field and does not write it
+//! back. Builds of feature level 4 and below wrote no id; their files count as the directory's own unless it has the marker
+//! `RDB-IDS`, which is created with every new directory.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+
+use crate::datadir::DataDir;
+use crate::settings::inherit_permissions;
+use crate::storage::rdb::file::{FileReader, Record};
+
+/// The auxiliary field with the directory's id. It is empty in a copy for a replica, which the replica stores as its own file.
+pub(super) const ID_FIELD: &[u8] = b"kvorum-dir";
+/// Marks a directory in which the server has never saved a file without an id.
+pub(super) const IDS_MARKER: &str = "RDB-IDS";
+/// The auxiliary fields that kvorum writes lie within this many bytes.
+const HEADER_MAX_BYTES: u64 = 4096;
+/// The leading digits of a node's id, which change when a standalone server becomes a node.
+const NODE_NUMBER_DIGITS: usize = 16;
+
+/// Who wrote the file at a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Writer {
+    /// There is no file.
+    Nobody,
+    ThisServer,
+    /// Also for a file that cannot be read.
+    Other,
+}
+
+/// The RDB files of a data directory. All methods block.
+#[derive(Clone)]
+pub(super) struct RdbFiles {
+    pub(super) dir: PathBuf,
+    pub(super) id: String,
+}
+
+/// The name under which the server saves while another program's file has the configured name.
+pub(super) fn fallback_name(name: &str) -> String {
+    format!("kvorum-{name}")
+}
+
+impl RdbFiles {
+    pub(super) fn of(data_dir: &DataDir) -> Self {
+        Self { dir: data_dir.path().to_owned(), id: data_dir.node_id()[NODE_NUMBER_DIGITS..].to_owned() }
+    }
+
+    pub(super) fn writer(&self, name: &str) -> Writer {
+        let path = self.dir.join(name);
+        match fs::symlink_metadata(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Writer::Nobody,
+            // No file can replace a directory, so saving reports the error.
+            Ok(found) if found.is_dir() => Writer::Nobody,
+            _ if path.is_file() && self.is_own(&path) == Some(true) => Writer::ThisServer,
+            _ => Writer::Other,
+        }
+    }
+
+    fn is_own(&self, path: &Path) -> Option<bool> {
+        let mut reader = FileReader::new(BufReader::new(File::open(path).ok()?.take(HEADER_MAX_BYTES))).ok()?;
+        let (mut by_kvorum, mut by_server) = (false, false);
+        while let Ok(Some(Record::Aux(name, value))) = reader.next_record() {
+            match &name[..] {
+                ID_FIELD => return Some(value == self.id.as_bytes()),
+                b"kvorum-ver" => by_kvorum = true,
+                // `kvorum export` does not write it.
+                b"used-mem" => by_server = true,
+                _ => {}
+            }
+        }
+        Some(by_kvorum && by_server && !self.dir.join(IDS_MARKER).try_exists().ok()?)
+    }
+
+    /// Renames a finished file to `name`, or to the fallback name if another program's file has that. Returns the name used.
+    pub(super) fn install(&self, file: File, temporary: &Path, name: &str) -> io::Result<String> {
+        let fallback = fallback_name(name);
+        let used = if self.rename_unless_taken(&file, temporary, name)? {
+            name
+        } else if self.rename_unless_taken(&file, temporary, &fallback)? {
+            &fallback
+        } else {
+            let problem = format!("this server wrote neither it nor {fallback}; move one away, or change dbfilename");
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));
+        };
+        File::open(&self.dir)?.sync_all()?;
+        // An outdated file must not be taken for the current one.
+        if used == name && self.writer(&fallback) == Writer::ThisServer {
+            fs::remove_file(self.dir.join(&fallback))?;
+        }
+        Ok(used.to_owned())
+    }
+
+    fn rename_unless_taken(&self, file: &File, temporary: &Path, name: &str) -> io::Result<bool> {
+        let path = self.dir.join(name);
+        match self.writer(name) {
+            Writer::Other => return Ok(false),
+            Writer::ThisServer => {
+                inherit_permissions(file, &path)?;
+                fs::rename(temporary, &path)?;
+            }
+            // A Redis in the same directory may save at this moment.
+            Writer::Nobody => match renameat_with(CWD, temporary, CWD, &path, RenameFlags::NOREPLACE) {
+                Err(Errno::EXIST) if !path.is_dir() => return Ok(false),
+                // Some file systems, NFS among them, lack the flag.
+                Err(Errno::INVAL | Errno::NOSYS) => fs::rename(temporary, &path)?,
+                renamed => renamed?,
+            },
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::rdb::file::FileWriter;
+
+    #[test]
+    fn only_files_saved_in_this_directory_are_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = RdbFiles { dir: dir.path().to_owned(), id: "ab".to_owned() };
+        let writer_of = |fields: &[(&str, &str)]| {
+            let mut file = FileWriter::new(File::create(dir.path().join("dump.rdb")).unwrap(), true).unwrap();
+            fields.iter().for_each(|(name, value)| file.aux(name.as_bytes(), value.as_bytes()).unwrap());
+            file.finish().unwrap();
+            files.writer("dump.rdb")
+        };
+        let (memory, version) = (("used-mem", "1"), ("kvorum-ver", "0.1.0"));
+        assert_eq!(files.writer("dump.rdb"), Writer::Nobody);
+        assert_eq!(writer_of(&[memory, version, ("kvorum-dir", "ab")]), Writer::ThisServer);
+        assert_eq!(writer_of(&[memory, version, ("kvorum-dir", "cd")]), Writer::Other);
+        assert_eq!(writer_of(&[memory, version, ("kvorum-dir", "")]), Writer::Other, "a replica's copy");
+        assert_eq!(writer_of(&[memory]), Writer::Other, "Redis's");
+        assert_eq!(writer_of(&[version]), Writer::Other, "an export");
+        assert_eq!(writer_of(&[memory, version]), Writer::ThisServer, "an older build's");
+        File::create(dir.path().join(IDS_MARKER)).unwrap();
+        assert_eq!(writer_of(&[memory, version]), Writer::Other, "no older build has used the directory");
+    }
+}
