@@ -39,7 +39,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "shard", "acl", "script",
         ],
     ),
-    ("metrics", &["bus", "stats"]),
+    ("metrics", &["types", "bus", "stats"]),
     (
         "server",
         &[

@@ -191,8 +191,8 @@ settings! {
         /// next is written, and one at the end of the process. For others to read: writes are durable by the log. (Redis's
         /// default is `3600 1 300 100 60 10000`.)
         Save: "save", words(special::save, "pairs of seconds and changes"), "", RUNTIME;
-        /// Name of the RDB file that SAVE and BGSAVE write into `dir`, for Redis and for `kvorum import`. The server
-        /// does not read it.
+        /// Name of the RDB file that SAVE and BGSAVE write into `dir`, and that a first start loads. A file that
+        /// another server wrote is never replaced: saves then go to `kvorum-NAME`.
         Dbfilename: "dbfilename", one(special::rdb_name, "a file name that ends with .rdb"), "dump.rdb",
             RUNTIME.protected();
         /// Whether an RDB file is written at SIGINT, as with SHUTDOWN: by default if there are save points. Without `force` the
@@ -206,7 +206,7 @@ settings! {
         Rdbcompression: "rdbcompression", Kind::Bool, "yes", RUNTIME;
         /// Whether RDB files end with a checksum.
         Rdbchecksum: "rdbchecksum", Kind::Bool, "yes", START;
-        /// Whether the log is written to disk. With `no` it stays in memory: a pure cache, empty
+        /// Whether the log is written to disk. With `no` and no save points it stays in memory: a pure cache, empty
         /// after a restart. (Redis's default is `no`.)
         Appendonly: "appendonly", Kind::Bool, "yes", START;
         /// When a write is acknowledged: `always` after it is on disk; `everysec` after the operating

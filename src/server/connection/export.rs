@@ -18,6 +18,7 @@ use super::redis_replica::{RedisReplica, Wishes};
 use super::session::Session;
 use super::socket::Socket;
 use crate::clock;
+use crate::datadir::random_id;
 use crate::limits::{FEED_MAX_BYTES, OUTPUT_TURN_BYTES, READ_CHUNK_BYTES};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::runtime::block_in_place;
@@ -77,7 +78,8 @@ impl Export<'_> {
             Err(error) => return self.send(format!("-ERR no copy can be made: {error}\r\n").as_bytes()).await,
         };
         if wishes.is_psync {
-            self.send(format!("+FULLRESYNC {} 0\r\n", server.run_id).as_bytes()).await?;
+            // Redis takes equal ids and offsets for equal data, and every feed counts from 0.
+            self.send(format!("+FULLRESYNC {} 0\r\n", random_id()?).as_bytes()).await?;
         }
         self.send(format!("${}\r\n", file.metadata()?.len()).as_bytes()).await?;
         let mut chunk = vec![0; OUTPUT_TURN_BYTES];

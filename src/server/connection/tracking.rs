@@ -29,7 +29,7 @@ impl Session {
                 server.pubsub.tracking.note_read(tracker, cached_keys(spec, args));
             }
         }
-        if matches!(spec.handler, Handler::Write(_)) || spec.flags.has(Flags::SCRIPT) {
+        if spec.is_write() || spec.flags.has(Flags::SCRIPT) {
             tracker.note_write();
         }
     }

@@ -16,6 +16,7 @@
 
 mod copy;
 mod fence;
+mod field_options;
 mod link;
 mod sink;
 mod source;

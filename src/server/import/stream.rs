@@ -1,5 +1,6 @@
 //! From the bytes of a replication stream to the writes that are executed here.
 
+use super::field_options::options_first;
 use super::source::{Fault, Position, Write};
 use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS, TRANSACTION_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
@@ -77,6 +78,8 @@ impl Decoder {
                     writes.push((*db, args));
                 }
                 b"XADD" | b"XTRIM" => writes.push((*db, without_trim_limit(args))),
+                b"HSETEX" => writes.push((*db, options_first(args, 2))),
+                b"HPEXPIREAT" => writes.push((*db, options_first(args, 1))),
                 b"EVAL" | b"EVALSHA" => {
                     let problem =
                         "the source sends scripts instead of their writes; set its lua-replicate-commands to yes";

@@ -1,0 +1,37 @@
+//! Redis 8.8 accepts the options of HSETEX and HPEXPIREAT on either side of the fields, and replicates them in the client's
+//! order. The handlers here expect them first.
+
+use crate::types::number::parse_i64;
+
+/// Moves `FIELDS count …` to the end of a command that has `width` arguments for each field, and drops repeated options.
+/// A malformed command is left to its handler.
+pub(super) fn options_first(mut args: Vec<Vec<u8>>, width: usize) -> Vec<Vec<u8>> {
+    // After the key, only keywords and numbers can precede the block.
+    let Some(start) = (2..args.len()).find(|&at| args[at].eq_ignore_ascii_case(b"FIELDS")) else { return args };
+    let count = args.get(start + 1).and_then(|count| usize::try_from(parse_i64(count)?).ok());
+    let end = count.and_then(|count| count.checked_mul(width)?.checked_add(start + 2));
+    let Some(end) = end.filter(|&end| end <= args.len()) else { return args };
+    let fields: Vec<_> = args.drain(start..end).collect();
+    let mut options = args.split_off(2);
+    options.dedup_by(|next, previous| next.eq_ignore_ascii_case(previous));
+    args.extend(options.into_iter().chain(fields));
+    args
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_move_behind_the_options() {
+        for (width, sent, expected) in [
+            (2, "HSETEX h FIELDS 1 a 1 PXAT 9 FXX", "HSETEX h PXAT 9 FXX FIELDS 1 a 1"),
+            (2, "HSETEX FIELDS FNX fields 1 FIELDS PXAT KEEPTTL", "HSETEX FIELDS FNX KEEPTTL fields 1 FIELDS PXAT"),
+            (1, "HPEXPIREAT h 9 NX FIELDS 2 NX NX nx", "HPEXPIREAT h 9 NX FIELDS 2 NX NX"),
+            (1, "HPEXPIREAT h 9 FIELDS 3 a", "HPEXPIREAT h 9 FIELDS 3 a"),
+        ] {
+            let args = sent.split(' ').map(Vec::from).collect();
+            assert_eq!(options_first(args, width).join(&b' '), expected.as_bytes(), "{sent}");
+        }
+    }
+}
