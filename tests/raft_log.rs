@@ -8,6 +8,8 @@ mod damage;
 mod power;
 #[path = "raft_log/purges.rs"]
 mod purges;
+#[path = "raft_log/syncs.rs"]
+mod syncs;
 
 use std::collections::BTreeMap;
 use std::fs;

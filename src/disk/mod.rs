@@ -1,8 +1,12 @@
-//! What every layer needs of a file system: its free space, and durable directories.
+//! What every layer needs of a file system: its free space, durable directories, and the node's reserve.
+
+mod reserve;
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+
+pub use reserve::{Purpose, Reserve};
 
 /// The size of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

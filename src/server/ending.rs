@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use super::Server;
 use super::save::SaveError;
+use super::supervisor::{self, State};
 use crate::raft::SnapshotError;
 
 /// How often is looked whether something that is in the way is over.
@@ -158,6 +159,12 @@ impl Server {
     /// # Errors
     /// When the file cannot be written, or the end was taken back.
     pub(super) async fn save_and_end(self: &Arc<Self>, need: FileNeed) -> Result<(), SaveError> {
+        // Not STOPPING yet: systemd would kill a server that goes on after a failed file or SHUTDOWN ABORT.
+        let saved = supervisor::during(State::Saving, self.save_last_file(need)).await;
+        saved.inspect_err(|_| supervisor::notify(State::Ready))
+    }
+
+    async fn save_last_file(self: &Arc<Self>, need: FileNeed) -> Result<(), SaveError> {
         let mut file = LastFile::begin(self);
         if !self.settle().await {
             tracing::warn!("writes are applied while the last file is written; the log has them");

@@ -3,7 +3,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -11,9 +10,6 @@ use super::ending::FileNeed;
 use super::supervisor::{self, State};
 use super::{Server, logging};
 use crate::settings::Setting;
-
-/// How often a supervisor is told that the data are still being loaded.
-const STILL_LOADING: Duration = Duration::from_secs(10);
 
 /// The signals that ask the process to end.
 pub(super) struct Signals {
@@ -44,16 +40,11 @@ impl Signals {
     /// disk, and what is there already need not be closed.
     #[expect(clippy::disallowed_methods, reason = "the log is still being read, so there is nothing to close")]
     pub(super) async fn unless_asked_to_end<T>(&mut self, loading: impl Future<Output = T>) -> T {
-        let mut loading = std::pin::pin!(loading);
-        let mut still = tokio::time::interval(STILL_LOADING);
-        loop {
-            tokio::select! {
-                loaded = &mut loading => return loaded,
-                (name, _) = self.next() => {
-                    tracing::warn!("Received {name} while the data were loaded, exiting now.");
-                    std::process::exit(0);
-                }
-                _ = still.tick() => supervisor::notify(State::Loading),
+        tokio::select! {
+            loaded = supervisor::during(State::Loading, loading) => loaded,
+            (name, _) = self.next() => {
+                tracing::warn!("Received {name} while the data were loaded, exiting now.");
+                std::process::exit(0);
             }
         }
     }

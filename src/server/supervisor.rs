@@ -2,6 +2,10 @@
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+/// How often a state that asks for more time is repeated.
+const REPEAT: Duration = Duration::from_secs(10);
 
 /// What there is to say.
 #[derive(Clone, Copy, Debug)]
@@ -10,7 +14,9 @@ pub(super) enum State {
     Loading,
     /// Clients are served.
     Ready,
-    /// The process ends.
+    /// The last RDB file is being written: half a minute more.
+    Saving,
+    /// The process ends: half a minute more.
     Stopping,
 }
 
@@ -19,7 +25,22 @@ impl State {
         match self {
             State::Loading => "STATUS=Loading the data\nEXTEND_TIMEOUT_USEC=30000000",
             State::Ready => "READY=1\nSTATUS=Ready to accept connections",
-            State::Stopping => "STOPPING=1\nSTATUS=Shutting down",
+            State::Saving => "STATUS=Writing the last RDB file\nEXTEND_TIMEOUT_USEC=30000000",
+            State::Stopping => "STOPPING=1\nSTATUS=Shutting down\nEXTEND_TIMEOUT_USEC=30000000",
+        }
+    }
+}
+
+/// Does some work, and keeps the supervisor from timing out meanwhile.
+pub(super) async fn during<T>(state: State, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    let mut repeats = tokio::time::interval(REPEAT);
+    notify(state);
+    repeats.reset();
+    loop {
+        tokio::select! {
+            done = &mut work => return done,
+            _ = repeats.tick() => notify(state),
         }
     }
 }

@@ -7,6 +7,8 @@
 //! |---|---|
 //! | `record`, `segment` | the bytes |
 //! | `spares` | files for segments to come |
+//! | `space` | the reserve, and giving space back on a full disk |
+//! | `mount` | whether the file system was mounted again |
 //! | `group` | what memory holds of a group: state, recent entries, index |
 //! | `queue`, `writer` | from encoded records to durable ones, for all groups at once |
 //! | `recovery`, `scan` | from segments back to memory |
@@ -18,6 +20,7 @@
 //! # Invariants
 //! - The records of a log are a prefix of what was queued: a record is lost only with all behind it.
 //! - A vote is durable before [`GroupLog`] says so, whatever the policy.
+//! - Syncs of segments never overlap, and none counts after one has failed.
 //! - Only the last segment can have a torn end. What cannot be read anywhere else, or before the last known
 //!   sync, is damage. It keeps a log from being opened if it may have taken anything of a group and no other node has copies; else
 //!   it concerns the groups that may lack something, each for itself (`damage`).
@@ -35,12 +38,14 @@ mod damage;
 mod file;
 mod flushes;
 mod group;
+mod mount;
 mod owner;
 mod queue;
 mod record;
 mod recovery;
 mod scan;
 mod segment;
+mod space;
 mod spares;
 mod storage;
 mod threads;
@@ -61,6 +66,7 @@ pub use owner::GroupView;
 pub use scan::{check_body, check_segment};
 pub use storage::GroupLog;
 
+use crate::disk::Reserve;
 use crate::limits::{
     LOG_CACHE_MAX_BYTES, LOG_SEGMENT_DEFAULT_BYTES, LOG_SEGMENT_MAX_BYTES, LOG_SEGMENT_MIN_BYTES, LOG_TASK_SYNC_MAX_US,
 };
@@ -130,6 +136,8 @@ pub struct LogOptions {
     pub has_copies: bool,
     /// What the groups' snapshots contain. Asked only where part of the log cannot be read, or its beginning is gone.
     pub snapshots: Snapshots,
+    /// Largest size of the node's [`Reserve`]; 0 for none.
+    pub reserve_bytes: u64,
 }
 
 impl LogOptions {
@@ -146,6 +154,7 @@ impl LogOptions {
             always_synced: None,
             has_copies: false,
             snapshots: Arc::new(|_| None),
+            reserve_bytes: 0,
         }
     }
 
@@ -319,6 +328,9 @@ struct Shared {
     /// A [`StallReason`], or 0.
     stall: AtomicU8,
     failed: OnceLock<String>,
+    /// Held during the sync of a segment; see `writer::sync_written`. Nobody waits for the writer while holding it.
+    syncing: Mutex<()>,
+    reserve: Reserve,
     stats: Counters,
     orders: Mutex<threads::Orders>,
     writer_wake: Condvar,
@@ -500,6 +512,7 @@ impl SharedLog {
     pub fn close(&self) -> Result<(), LogError> {
         self.shared.order(|orders| orders.close = Some(threads::Close::Flush));
         self.join();
+        self.shared.reserve.close();
         drop(self.shared.lock.lock().take());
         if let Some(message) = self.shared.failed.get() {
             return Err(LogError::Failed(message.clone()));

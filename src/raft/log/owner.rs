@@ -125,10 +125,10 @@ impl GroupView {
     }
 
     /// The first entry that is near the end of the log, where it may stay for replicas that are a little behind: see
-    /// [`SharedLog::set_tail_bytes`]. Blocking.
+    /// [`SharedLog::set_tail_bytes`]. A full disk has no room for more than the current segment. Blocking.
     pub fn first_in_tail(&self) -> u64 {
         let shared = &self.log.shared;
-        let bytes = shared.tail_bytes.load(Relaxed);
+        let bytes = if shared.reserve.is_low() { 0 } else { shared.tail_bytes.load(Relaxed) };
         let segment = shared.with_writer(|writer| writer.segment_of_tail(bytes));
         self.group.inner.lock().first_since(segment)
     }
@@ -145,12 +145,8 @@ impl GroupView {
         if self.is_in_memory() {
             return self.group.inner.lock().live_bytes() < MEMORY_LOG_HELD_MAX_BYTES;
         }
-        let has_room = match rustix::fs::statvfs(&shared.dir) {
-            Ok(disk) => self.log.stats().bytes < disk.f_bavail.saturating_mul(disk.f_frsize),
-            // These are not the operating system's files.
-            Err(_) => true,
-        };
-        has_room && self.log.is_stalled().is_none()
+        let has_room = crate::disk::free_bytes(&shared.dir).is_none_or(|free| self.log.stats().bytes < free);
+        has_room && !self.log.is_disk_full()
     }
 
     /// Brings the log to the disk before a snapshot of what is applied: after a loss of power a snapshot must not have more than

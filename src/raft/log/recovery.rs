@@ -14,15 +14,18 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::damage;
 use super::file::write_all;
+use super::mount::Mount;
 use super::queue::Batch;
 use super::record::{self, BootId, Framer, Position};
 use super::scan::{Scan, UNKNOWN_BOOT};
 use super::segment::{self, HEADER_BYTES, Header};
+use super::space::RESERVE_FILE;
 use super::spares::Spares;
 use super::writer::{self, Caller, Closed, FSYNC_SLOW_US, Tops, Writer};
 use super::{
     Counters, FsyncPolicy, LOG_SEGMENT_MAX_BYTES, LOG_SEGMENT_MIN_BYTES, LogError, LogOptions, Segment, Shared,
 };
+use crate::disk::{self, Reserve};
 use crate::limits::LOG_TAIL_KEPT_BYTES;
 use crate::types::{ShardId, is_damage};
 
@@ -31,11 +34,13 @@ use crate::types::{ShardId, is_damage};
 const LOCK_FILE: &str = "LOCK";
 
 /// Opens a log, without starting its threads.
-pub(super) fn open(dir: &Path, options: LogOptions) -> Result<Shared, LogError> {
+pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogError> {
     let io_error = |error| LogError::io(dir, error);
-    fs::create_dir_all(dir).map_err(io_error)?;
+    disk::create_dir_all(dir).map_err(io_error)?;
     let lock = lock(dir)?;
     let boot_id = boot_id();
+    let mount = Mount::read(dir, &boot_id);
+    options.machine_went_down |= mount.has_changed();
     let Found { mut scan, log_id, closed, tail, lost, next } =
         read_segments(dir, &options, &Note::read(&lock), &boot_id)?;
     scan.finish();
@@ -72,6 +77,8 @@ pub(super) fn open(dir: &Path, options: LogOptions) -> Result<Shared, LogError> 
         room: tokio::sync::Notify::new(),
         stall: AtomicU8::new(0),
         failed: OnceLock::new(),
+        syncing: Mutex::new(()),
+        reserve: Reserve::open(&dir.join(RESERVE_FILE), options.reserve_bytes),
         stats: Counters::default(),
         orders: Mutex::default(),
         writer_wake: Condvar::new(),
@@ -103,10 +110,15 @@ pub(super) fn open(dir: &Path, options: LogOptions) -> Result<Shared, LogError> 
     if may_lack {
         shared.with_writer(|writer| writer.flush(&shared, Caller::Thread, usize::MAX));
     }
-    match shared.failed.get() {
-        Some(message) => Err(LogError::Failed(message.clone())),
-        None => Ok(shared),
+    if let Some(message) = shared.failed.get() {
+        return Err(LogError::Failed(message.clone()));
     }
+    if shared.stall.load(Relaxed) == 0
+        && let Err(error) = mount.record()
+    {
+        tracing::warn!(%error, "the mount of the file system cannot be recorded; the next start may distrust the log");
+    }
+    Ok(shared)
 }
 
 /// The machine went down before everything was on disk that counted as written: groups may lack entries, except for
@@ -394,7 +406,9 @@ impl Note {
 impl Shared {
     /// Notes that the log was on disk up to here, and that there is no newer segment.
     pub(super) fn note_synced(&self, upto: Position) {
-        if let Some(lock) = &*self.lock.lock() {
+        if let Some(lock) = &*self.lock.lock()
+            && self.failed.get().is_none()
+        {
             // Without it the log is as good; only damage to its end could be taken for that.
             drop(lock.write_all_at(Note::encode(upto, self.log_id).as_bytes(), 0));
         }

@@ -231,9 +231,7 @@ fn sync_behind_the_writer(shared: &Shared) {
 }
 
 fn sync_upto(shared: &Shared, file: &dyn LogFile, upto: Position) -> io::Result<()> {
-    sync_written(shared, file).inspect_err(|error| {
-        shared.fail(&format!("syncing the raft log in {} failed: {error}", shared.dir.display()));
-    })?;
+    sync_written(shared, file)?;
     shared.with_writer(|writer| {
         writer.synced = writer.synced.max(upto);
         shared.note_synced(writer.synced);

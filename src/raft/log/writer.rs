@@ -13,7 +13,7 @@
 //! is no longer in memory need not be read then, since its first write covers it.
 //!
 //! A full disk is not an error: openraft would stop the group. What was written of the batch is
-//! cut off, the batch is kept, and tried again until there is room. Any other error is
+//! cut off, and the batch is tried again: first with space from the reserve, then until there is room. Any other error is
 //! final, and so is every error of a sync, a full disk too: the operating system may have dropped what it could not
 //! write, and the next sync would say nothing of it.
 //!
@@ -34,6 +34,7 @@ use super::record::{self, Framer, Position};
 use super::segment::{self, HEADER_BYTES, Header};
 use super::spares::{Spare, Spares};
 use super::{FsyncPolicy, Segment, Shared, damage};
+use crate::disk::Purpose;
 use crate::limits::LOG_GROW_MAX_BYTES;
 
 /// A sync of `everysec` that takes longer than this counts as delayed.
@@ -188,6 +189,7 @@ impl Writer {
                 }
                 Err(error) => match StallReason::of(&error) {
                     Some(reason) if reason.is_about_room() && !self.spares.is_empty() => self.spares.clear(shared),
+                    Some(reason) if reason.is_about_room() && self.draw_on_reserve(shared) => {}
                     Some(reason) => {
                         if shared.stall.swap(reason as u8, Release) == 0 {
                             tracing::error!(dir = %shared.dir.display(), %error, "the log cannot grow; writes wait");
@@ -201,6 +203,13 @@ impl Writer {
                 },
             }
         }
+    }
+
+    /// Releases reserved space for the batch; answers whether there was any.
+    fn draw_on_reserve(&self, shared: &Shared) -> bool {
+        let frees_segments = self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_doubts()));
+        let purpose = if frees_segments || self.is_closing { Purpose::Recovery } else { Purpose::Log };
+        shared.reserve.draw(self.batch.bytes.len() as u64, purpose)
     }
 
     fn task_may_write(&self, shared: &Shared) -> bool {
@@ -481,9 +490,18 @@ pub(super) fn create(
     }
 }
 
-/// Syncs what the log has written. Every error of it is final, see above.
+/// Syncs what the log has written. Every error fails the log.
+///
+/// Linux reports a failed write-back to one sync of a descriptor only. A sync beside or after that one succeeds without the pages.
+/// So syncs take turns, and each sees the outcome of the one before.
 pub(super) fn sync_written(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
-    timed_sync(shared, file).map_err(|error| io::Error::other(format!("the sync failed: {error}")))
+    let _turn = shared.syncing.lock();
+    if shared.failed.get().is_none()
+        && let Err(error) = timed_sync(shared, file)
+    {
+        shared.fail(&format!("writing the raft log in {} failed: the sync failed: {error}", shared.dir.display()));
+    }
+    shared.failure().map_or(Ok(()), Err)
 }
 
 /// Syncs a file and keeps the books.

@@ -7,13 +7,14 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::fs::{FallocateFlags, fallocate};
 
 /// A queue of chunks.
 pub(super) struct Spool {
     file: File,
+    dir: PathBuf,
     /// The place and the size of each chunk in the file.
     chunks: VecDeque<(u64, usize)>,
     end: u64,
@@ -25,16 +26,23 @@ pub(super) struct Spool {
 
 impl Spool {
     pub(super) fn create_in(dir: &Path) -> io::Result<Self> {
-        tempfile::tempfile_in(dir).map(Self::over)
+        tempfile::tempfile_in(dir).map(|file| Self::over(file, dir))
     }
 
-    fn over(file: File) -> Self {
-        Self { reserved_bytes: free_bytes(&file) / 2, file, chunks: VecDeque::new(), end: 0, unwritten: None }
+    fn over(file: File, dir: &Path) -> Self {
+        Self {
+            reserved_bytes: free_bytes(dir) / 2,
+            file,
+            dir: dir.to_owned(),
+            chunks: VecDeque::new(),
+            end: 0,
+            unwritten: None,
+        }
     }
 
     /// Whether a chunk may be pushed.
     pub(super) fn has_room(&self) -> bool {
-        self.unwritten.is_none() && free_bytes(&self.file) > self.reserved_bytes
+        self.unwritten.is_none() && free_bytes(&self.dir) > self.reserved_bytes
     }
 
     /// Appends a chunk. A full disk must not end a migration, which may be what makes room on it.
@@ -59,8 +67,8 @@ impl Spool {
     }
 }
 
-fn free_bytes(file: &File) -> u64 {
-    fstatvfs(file).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+fn free_bytes(dir: &Path) -> u64 {
+    crate::disk::free_bytes(dir).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -80,7 +88,7 @@ mod tests {
     #[test]
     fn a_chunk_that_cannot_be_written_keeps_its_place() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let mut spool = Spool::over(file.reopen().unwrap());
+        let mut spool = Spool::over(file.reopen().unwrap(), &std::env::temp_dir());
         spool.push(b"first".to_vec());
         spool.push(b"second".to_vec());
         // This one can only be read.

@@ -1,0 +1,79 @@
+"""What the server tells the file system and its supervisor, so that neither loses its data."""
+
+import contextlib
+import os
+import shutil
+import socket
+import subprocess
+
+import pytest
+from harness import wait_until
+
+
+def need(*programs):
+    for program in programs:
+        if not shutil.which(program):
+            pytest.skip(f"needs {program}")
+
+
+@pytest.fixture
+def ext4(tmp_path):
+    """A mounted file system, and a function that mounts it again."""
+    need("mkfs.ext4")
+    image, path = tmp_path / "image", tmp_path / "mounted"
+    path.mkdir()
+    with open(image, "wb") as file:
+        file.truncate(128 << 20)
+    subprocess.run(["mkfs.ext4", "-q", image], check=True)
+    mount = ["mount", "-o", "loop", image, path]
+    if subprocess.run(mount, check=False).returncode != 0:
+        pytest.skip("cannot mount a loop device")
+
+    def mount_again():
+        subprocess.run(["umount", path], check=True)
+        subprocess.run(mount, check=True)
+
+    yield path, mount_again
+    subprocess.run(["umount", "--lazy", path], check=True)
+
+
+@pytest.mark.root
+@pytest.mark.slow
+@pytest.mark.parametrize("is_mounted_again", [False, True])
+def test_a_log_is_distrusted_after_its_file_system_was_mounted_again(ext4, cluster, is_mounted_again):
+    path, mount_again = ext4
+    made = cluster(settings={"appendfsync": "everysec"}, start=False)
+    node = made.nodes[0]
+    node.settings["dir"] = path / "data"
+    made.start().wait_healthy()
+    node.call("SET", "key", 1)
+    for each in made.nodes:
+        each.kill()
+    if is_mounted_again:
+        mount_again()
+    node.start()
+    shard = wait_until("the node has its shard", lambda: made.status(node)["shards"])[0]
+    assert any(replica["untrusted"] for replica in shard["replicas"]) == is_mounted_again
+    for other in made.nodes[1:]:
+        other.start()
+    made.wait_healthy()
+    assert node.call("GET", "key") == b"1"
+
+
+def test_the_supervisor_is_asked_for_time_while_the_last_file_is_written(server, monkeypatch):
+    name = f"kvorum-test-{os.getpid()}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
+        supervisor.bind("\0" + name)
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + name)
+        node = server({"save": "3600 1"})
+        node.call("SET", "key", 1)
+        assert node.stop() == 0
+        supervisor.setblocking(False)
+        messages = []
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                messages.append(supervisor.recv(4096).decode())
+    ready = next(index for index, message in enumerate(messages) if "READY=1" in message)
+    saving, stopping = messages[ready + 1 :]
+    assert "EXTEND_TIMEOUT_USEC=" in saving and "STOPPING" not in saving
+    assert "STOPPING=1" in stopping
