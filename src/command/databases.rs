@@ -74,6 +74,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
+impl CommandSpec {
+    /// Whether it is FLUSHDB or FLUSHALL.
+    pub fn is_flush(&self) -> bool {
+        matches!(self.name, "FLUSHDB" | "FLUSHALL")
+    }
+}
+
 /// `DBSIZE`
 fn dbsize(ctx: &ReadContext<'_>, _: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_len(ctx.key_count(), reply);
@@ -114,7 +121,7 @@ fn check_mode(args: &[&[u8]]) -> CommandResult {
 /// Removes the keys in scope from one database, or from all.
 fn flush(ctx: &mut WriteContext<'_>, db: Option<Db>) -> StorageResult<()> {
     let slots = ctx.scope.unwrap_or(ctx.store.owned()).clone();
-    if !ctx.store.is_whole(&slots) {
+    if !ctx.store.is_whole(&slots) || ctx.store.has_arrivals() {
         ctx.dirty += ctx.store.clear_slots(&slots, db, usize::MAX)? as u64;
         return Ok(());
     }

@@ -176,10 +176,12 @@ impl Shard {
 
     /// Whether a scope has so many keys that engines on disk may only drop them together. To remove them one by one they would
     /// hold them all in memory. The leader decides it for all replicas: one that replays cannot count.
-    pub(super) fn is_too_large_for_keys(&self, scope: &SlotSet) -> bool {
+    pub(super) fn is_too_large_for_keys(&self, batch: &CommandBatch, scope: &SlotSet) -> bool {
         self.has_row_engines() && {
             let store = self.replica();
+            let one_database = batch.single().filter(|step| step.spec.name == "FLUSHDB");
             scope.iter().map(|slot| store.slot_usage(slot).keys).sum::<u64>() > FLUSH_BY_KEY_MAX_KEYS
+                && one_database.is_none_or(|step| store.len(step.db) > FLUSH_BY_KEY_MAX_KEYS)
         }
     }
 

@@ -1,6 +1,8 @@
 //! The state machine skips a batch whose [guard](crate::shard::guard) does not hold.
 
 use super::Execution;
+use crate::command::CommandSpec;
+use crate::level::Level;
 use crate::pubsub::TrackerId;
 use crate::shard::guard;
 use crate::shard::log_entry::{Guard, Record};
@@ -28,7 +30,7 @@ impl<'p> Execution<'_, 'p> {
     /// Answers whether the batch behind a guard is to be executed. If not, its writes are skipped.
     #[inline]
     pub(super) fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
-        self.scope = guard.scope()?;
+        (self.scope, self.only_whole) = (guard.scope()?, guard.only_whole);
         let store = &*self.store;
         let is_admitted = match &self.scope {
             Some(scope) if guard.only_whole => store.is_whole(scope),
@@ -43,5 +45,16 @@ impl<'p> Execution<'_, 'p> {
             self.ordinal += 1;
         }
         Ok(false)
+    }
+
+    /// Ends the migrations that cannot outlast a command on whole databases. From level 5 on a flush is captured at the source, and
+    /// passes over arriving keys at the target, unless its guard has the engines drop whole databases.
+    #[cold]
+    pub(super) fn before_change_of_all_keys(&mut self, spec: &CommandSpec) {
+        if !spec.is_flush() || self.header.level < Level::INTEGRITY {
+            self.shard.end_copies(self.store, "a command has changed all keys");
+        } else if self.only_whole {
+            self.shard.decline_arrivals(self.store);
+        }
     }
 }

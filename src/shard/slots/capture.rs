@@ -8,6 +8,7 @@
 //! item = 0 | entry                                a context: a log entry with a header and settings only
 //!      | 1 | seed u64 | failed u8 | record        a command, a whole value or a removal, as in a log entry
 //!      | 2 | db u16 | key | field                 a field has expired
+//!      | 3 | db u16                                a database was flushed, or all of them (0xffff); since level 5
 //! entry, record, key, field = length varint | bytes
 //! ```
 
@@ -16,7 +17,7 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 
 use crate::codec::push_sized;
-use crate::command::{Access, CommandSpec, Flags, Shards, keys_of};
+use crate::command::{Access, CommandSpec, Databases, Flags, Shards, keys_of};
 use crate::limits::{
     MIGRATION_PART_BYTES, MIGRATION_SLOT_TAIL_MAX_BYTES, MIGRATION_SMALL_PART_ARGS, MIGRATION_TAIL_MAX_BYTES,
 };
@@ -30,6 +31,9 @@ use crate::types::{Db, SlotSet, UnixMs};
 pub(super) const CONTEXT: u8 = 0;
 pub(super) const RECORD: u8 = 1;
 pub(super) const EXPIRED_FIELD: u8 = 2;
+pub(super) const FLUSH: u8 = 3;
+/// Stands for all databases in a flush.
+pub(super) const ALL_DATABASES: u16 = u16::MAX;
 
 /// The sizes at which a fragment is closed.
 const FRAGMENT_ARGS: usize = MIGRATION_SMALL_PART_ARGS / 8;
@@ -56,6 +60,8 @@ pub(in crate::shard) struct Write<'a> {
     pub(in crate::shard) seed: u64,
     /// It has answered an error.
     pub(in crate::shard) has_failed: bool,
+    /// The slots that a command about all keys names.
+    pub(in crate::shard) scope: Option<&'a SlotSet>,
 }
 
 /// Some items, of which the first is a context. Fragments are joined when a part is sent: only then its best size is known.
@@ -121,6 +127,10 @@ impl Capture {
     /// Captures a command that may have changed something.
     pub(in crate::shard) fn write(&mut self, write: &Write<'_>, store: &Store) -> StorageResult<()> {
         let &Write { spec, db, args, .. } = write;
+        if spec.is_flush() {
+            self.flush(write);
+            return Ok(());
+        }
         let keys = keys_of(spec, args).unwrap_or_default();
         if spec.flags.has(Flags::READS_BY_PATTERN) {
             // The target lacks the keys of other slots that it may have read.
@@ -141,6 +151,19 @@ impl Capture {
             _ => self.overtake("a command has used keys in these slots and in others"),
         }
         Ok(())
+    }
+
+    /// Captures FLUSHDB or FLUSHALL. Below level 5 they have ended the copy already.
+    fn flush(&mut self, write: &Write<'_>) {
+        let db = if matches!(write.spec.databases, Databases::All) { ALL_DATABASES } else { write.db.0 };
+        match write.scope {
+            Some(scope) if scope.is_disjoint(&self.slots) => {}
+            Some(scope) if !self.slots.is_subset(scope) => self.overtake("a flush has cleared a part of the slots"),
+            _ => self.push(ITEM_ARGS, |data| {
+                data.push(FLUSH);
+                data.extend_from_slice(&db.to_le_bytes());
+            }),
+        }
     }
 
     /// Captures a command with these arguments.

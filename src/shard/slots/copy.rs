@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use super::capture::{Capture, CopyEnded};
 use super::spool::Spool;
-use super::steps::{CAPTURED, IMAGE};
+use super::steps::{CAPTURED, CLOCKS, IMAGE};
 use crate::clock;
+use crate::level::Level;
 use crate::limits::MIGRATION_PART_ARGS;
 use crate::shard::Shard;
+use crate::storage::hash::ClockCursor;
 use crate::storage::store::{SlotImage, Store};
 use crate::storage::{StorageResult, digest};
 use crate::types::{SlotSet, UnixMs};
@@ -24,6 +26,8 @@ pub struct SlotCopy {
     pub(super) image: Option<SlotImage>,
     /// What is read of the image ahead of its parts, if it has a B+ tree.
     pub(super) spool: Option<Spool>,
+    /// The access clocks that are still to follow the image.
+    clocks: Option<(SlotSet, ClockCursor)>,
 }
 
 impl Shard {
@@ -45,7 +49,8 @@ impl Shard {
             tracing::warn!(shard = self.id.0, %error, "slots are not read ahead; the B+ tree's file may grow while they migrate");
             None
         });
-        Ok(Some(SlotCopy { shard: Arc::clone(self), image: Some(image), spool }))
+        let clocks = Level::INTEGRITY.is_in_force().then(|| (slots.clone(), ClockCursor::default()));
+        Ok(Some(SlotCopy { shard: Arc::clone(self), image: Some(image), spool, clocks }))
     }
 
     /// Whether this replica is copying slots. Another leader would have to begin again.
@@ -84,7 +89,17 @@ impl SlotCopy {
         if chunk.is_none() {
             self.spool = None;
         }
-        Ok(chunk.map(|chunk| [&[IMAGE], &chunk[..]].concat()))
+        Ok(chunk.map(|chunk| [&[IMAGE], &chunk[..]].concat()).or_else(|| self.next_of_clocks()))
+    }
+
+    fn next_of_clocks(&mut self) -> Option<Vec<u8>> {
+        let mut part = vec![CLOCKS];
+        while part.len() == 1 {
+            let (slots, cursor) = self.clocks.take()?;
+            let next = self.shard.store.read().hash_engine().write_clocks(&slots, cursor, &mut part);
+            self.clocks = next.map(|cursor| (slots, cursor));
+        }
+        Some(part)
     }
 
     /// Reads some chunks into the spool, if there is one and the disk has room. The chunks of other engines

@@ -106,6 +106,7 @@ impl Shard {
     fn show_holdings(&self, store: &mut Store) {
         let holdings = self.slots.holdings.read();
         store.set_slots(holdings.owned().clone(), holdings.hidden(), !holdings.given().is_empty());
+        store.set_has_arrivals(holdings.arrivals().next().is_some());
         let is_arriving = |id: &MigrationId| holdings.arrivals().any(|(_, migration, _)| migration.id == *id);
         self.slots.announced.lock().retain(is_arriving);
         self.slots.spoilt.lock().retain(is_arriving);

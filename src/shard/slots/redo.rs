@@ -2,7 +2,7 @@
 //!
 //! No client sees the keys yet, so nobody is told of a change, and nothing is counted.
 
-use super::capture::{CONTEXT, EXPIRED_FIELD, RECORD};
+use super::capture::{ALL_DATABASES, CONTEXT, EXPIRED_FIELD, FLUSH, RECORD};
 use crate::codec::Reader;
 use crate::command::events::EventFilter;
 use crate::command::{CommandError, Handler, Shared, WriteContext, find, keys_of};
@@ -59,6 +59,10 @@ pub(super) fn redo(store: &mut Store, slots: &SlotSet, part: &[u8]) -> StorageRe
             (EXPIRED_FIELD, Some(_)) => {
                 let (db, key, field) = (Db(reader.u16()?), reader.sized()?, reader.sized()?);
                 store.engine_mut(db, key).hash_remove(within(slots, db, key)?, &[field], BEFORE_ALL_TIME)?;
+            }
+            (FLUSH, Some(_)) => {
+                let db = Some(reader.u16()?).filter(|&db| db != ALL_DATABASES).map(Db);
+                store.clear_slots(slots, db, usize::MAX)?;
             }
             _ => return Err(corrupt("an unknown item, or one without a context")),
         }

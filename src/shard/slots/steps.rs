@@ -25,6 +25,8 @@ use crate::types::{ShardId, SlotSet};
 
 pub(super) const IMAGE: u8 = 0;
 pub(super) const CAPTURED: u8 = 1;
+/// Access clocks of the image's keys; since level 5.
+pub(super) const CLOCKS: u8 = 2;
 
 /// Whether the data of a part are a chunk of the image.
 pub fn is_of_image(data: &[u8]) -> bool {
@@ -112,6 +114,7 @@ impl Shard {
         let encoding = store.encoding().clone();
         let executed = catch_unwind(AssertUnwindSafe(|| match data.split_first() {
             Some((&IMAGE, chunk)) => store.load_slots(&slots, chunk),
+            Some((&CLOCKS, chunk)) => store.hash_engine().load_clocks(&slots, chunk),
             Some((&CAPTURED, part)) => redo(store, &slots, part),
             _ => Err(StorageError::Corrupt { what: "migration", detail: "a part of an unknown kind".to_owned() }),
         }));
@@ -140,6 +143,12 @@ impl Shard {
     #[cold]
     pub(in crate::shard) fn end_copies(&self, store: &mut Store, why: &'static str) {
         self.slots.with_capture(|capture| capture.overtake(why));
+        self.decline_arrivals(store);
+    }
+
+    /// Ends the migrations to this shard that have not handed over.
+    #[cold]
+    pub(in crate::shard) fn decline_arrivals(&self, store: &mut Store) {
         if self.slots.holdings.read().arrivals().next().is_some() {
             self.slots.holdings.write().decline_all();
             self.show_holdings(store);

@@ -76,6 +76,16 @@ pub fn counts_accesses() -> bool {
     TRACKING.load(Relaxed) == Tracking::Frequency as u8
 }
 
+/// Whether the eviction policy goes by clocks.
+pub(super) fn is_tracked() -> bool {
+    TRACKING.load(Relaxed) != Tracking::Seconds as u8
+}
+
+/// Whether a key's counter is that of a new key.
+pub(super) fn counts_as_new(clock: u32, now: u32) -> bool {
+    counts_accesses() && u32::from(frequency(clock, now)) == FIRST_COUNT
+}
+
 /// A time as a clock, with the part of the second as its detail.
 #[inline]
 pub(super) fn clock_of(now: UnixMs) -> u32 {

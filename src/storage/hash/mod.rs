@@ -52,6 +52,7 @@ mod allocation;
 mod blob;
 mod census;
 mod chunk;
+mod clocks;
 mod compact;
 mod compact_zset;
 mod database;
@@ -97,6 +98,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 pub use access::{IgnoredAccesses, Tracking, counts_accesses, track_accesses};
+pub use clocks::ClockCursor;
 pub use fields::HashFields;
 pub use list_view::ListElements;
 pub use sampling::{KeyClass, Sample};

@@ -17,6 +17,7 @@ pub(super) struct Visibility {
     /// Number of slots that are owned or hidden.
     held: u64,
     has_given: bool,
+    has_arrivals: bool,
 }
 
 impl Default for Visibility {
@@ -27,6 +28,7 @@ impl Default for Visibility {
             hidden: SlotSet::new(),
             held: SLOT_COUNT.into(),
             has_given: false,
+            has_arrivals: false,
         }
     }
 }
@@ -41,7 +43,17 @@ impl Store {
             self.row_engines().for_each(|engine| engine.hide(&hidden));
         }
         let held = (owned.len() + hidden.len()) as u64;
-        self.slots = Visibility { owns_all: owned.is_all(), owned, hidden, held, has_given };
+        self.slots = Visibility { owns_all: owned.is_all(), owned, hidden, held, has_given, ..self.slots };
+    }
+
+    /// Says whether some hidden slots are arriving from another shard.
+    pub fn set_has_arrivals(&mut self, has_arrivals: bool) {
+        self.slots.has_arrivals = has_arrivals;
+    }
+
+    /// Whether some hidden slots are arriving. A flush must leave their keys alone.
+    pub fn has_arrivals(&self) -> bool {
+        self.slots.has_arrivals
     }
 
     /// The slots that the shard owns.

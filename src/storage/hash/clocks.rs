@@ -1,0 +1,90 @@
+//! The access clocks of migrating keys. Without them the hottest keys would be the first to be evicted at the target.
+//!
+//! ```text
+//! chunk := (database: u16 | length: varint | key | clock: u32)*          since feature level 5
+//! ```
+//!
+//! Clocks are no part of the replicated state, so they are read after the image, and keys that the target lacks are skipped.
+
+use super::dense::hash_of;
+use super::record::Record;
+use super::{HashEngine, access};
+use crate::codec::{Reader, push_sized};
+use crate::storage::StorageResult;
+use crate::types::slot::slot_of;
+use crate::types::{Db, SlotSet};
+
+/// Keys that are looked at for one chunk, and the size at which it is closed.
+const CHUNK_KEYS: usize = 8192;
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Where a walk over clocks goes on: a database, a slot, and a position in it. The default is the beginning.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ClockCursor(u16, u16, usize);
+
+impl HashEngine {
+    /// Appends the clocks of some keys in `slots` that eviction would tell from new keys. Answers where to go on, or `None` at the end.
+    pub fn write_clocks(&self, slots: &SlotSet, from: ClockCursor, out: &mut Vec<u8>) -> Option<ClockCursor> {
+        let mut seen = 0;
+        for (db, database) in self.numbered().filter(|(db, _)| db.0 >= from.0 && access::is_tracked()) {
+            for slot in slots.iter().filter(|slot| (db.0, slot.0) >= (from.0, from.1)) {
+                let Some(entries) = database.slot(slot).map(|table| table.table.entries()) else { continue };
+                let first = if (db.0, slot.0) == (from.0, from.1) { from.2 } else { 0 };
+                for position in first..entries.len() {
+                    if seen == CHUNK_KEYS || out.len() >= CHUNK_BYTES {
+                        return Some(ClockCursor(db.0, slot.0, position));
+                    }
+                    seen += 1;
+                    let blob = &entries[position];
+                    if !access::counts_as_new(blob.clock(), self.clock) {
+                        out.extend_from_slice(&db.0.to_le_bytes());
+                        push_sized(out, Record::of(blob).key());
+                        out.extend_from_slice(&blob.clock().to_le_bytes());
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// Sets the clocks of a chunk on the keys of `slots`, hidden or not.
+    ///
+    /// # Errors
+    /// When the chunk is truncated.
+    pub fn load_clocks(&self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
+        let mut reader = Reader::new(chunk, "access clocks");
+        while reader.remaining() > 0 {
+            let (db, key, clock) = (Db(reader.u16()?), reader.sized()?, reader.u32()?);
+            let slot = slot_of(key);
+            if let Some(table) = self.database(db).and_then(|database| database.slot(slot))
+                && slots.contains(slot)
+                && let Some(position) = table.table.find(hash_of(key), key)
+            {
+                table.table.entries()[position].set_clock(clock);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Address, EncodingSettings, Engine, Expiry};
+    use crate::types::UnixMs;
+
+    #[test]
+    fn a_chunk_of_level_5_is_read() {
+        // Key "k" of database 2 was last used at second 256, and key "x" does not exist.
+        const CHUNK: &[u8] = b"\x02\x00\x01k\x23\x00\x01\x00\x02\x00\x01x\x23\x00\x01\x00";
+        let (mut engine, at, now) =
+            (HashEngine::new(EncodingSettings::default()), Address::new(Db(2), b"k"), UnixMs(300_000));
+        engine.set_clock(now);
+        engine.set_string(at, b"v", Expiry::Clear, now).unwrap();
+        engine.load_clocks(&SlotSet::new(), CHUNK).unwrap();
+        assert_eq!(engine.idle_seconds(at, now).unwrap(), Some(0), "it is of another slot");
+        engine.load_clocks(&SlotSet::all(), CHUNK).unwrap();
+        assert_eq!(engine.idle_seconds(at, now).unwrap(), Some(44));
+        assert!(engine.load_clocks(&SlotSet::all(), &CHUNK[..7]).is_err());
+    }
+}
