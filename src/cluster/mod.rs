@@ -64,6 +64,7 @@ pub mod evictor;
 mod evidence;
 pub mod forward;
 mod founding;
+mod full_disks;
 mod invalidations;
 pub mod join;
 pub mod keyspace_records;

@@ -101,7 +101,7 @@ impl Report {
             finished,
             away,
             is_over_memory: node.factory.counters.budget.is_full(),
-            is_disk_full: node.log.is_stalled().is_some(),
+            is_disk_full: node.log.is_disk_full(),
             clock_ahead_ms: clock::ahead_ms(),
             troubles: node.troubles(),
             health: Health::of(node),

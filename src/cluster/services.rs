@@ -50,6 +50,8 @@ pub(super) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
 pub(super) const BALANCE: u8 = SERVICE_FIRST_FREE + 28;
 /// Answer when you have the newest metadata; see `catch_up`.
 pub(super) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
+/// My disk is full; see `full_disks`.
+pub(super) const DISK_FULL: u8 = SERVICE_FIRST_FREE + 41;
 /// Which migrations are held up? See `migration`.
 pub(super) const DELAYS: u8 = SERVICE_FIRST_FREE + 24;
 /// A message of a migration of slots; see `migration`.

@@ -102,6 +102,7 @@ impl ClusterNode {
         balancing::serve(self);
         super::census::serve(self);
         clocks::follow(self);
+        super::full_disks::start(self);
         observer::serve(self);
         self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));
         tokio::spawn(addresses::announce_forever(Arc::downgrade(self)));

@@ -105,11 +105,15 @@ impl Receiver {
         }
         let is_sync_due = arriving.unsynced + bytes.len() as u64 >= SYNC_EVERY_BYTES;
         let file = Arc::clone(&arriving.file);
-        blocking(move || {
+        let written = blocking(move || {
             file.write_all_at(&bytes, offset)?;
             if is_sync_due { file.sync_data() } else { Ok(()) }
-        })
-        .await??;
+        });
+        if let Err(error) = written.await? {
+            // The transfer must not resume in this file: after a failed sync the next one succeeds without the lost pages.
+            self.current = None;
+            return Err(error);
+        }
         arriving.unsynced = if is_sync_due { 0 } else { arriving.unsynced + end - offset };
         arriving.held = end;
         Ok(SnapshotAnswer::GoOn { transfer, offset: end })

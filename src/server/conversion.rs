@@ -55,7 +55,7 @@ impl Server {
         if imports_turn.is_err() || self.counters.import.is_held() {
             bail!("an import has not ended; REPLICAOF NO ONE ends it");
         }
-        ensure!(self.log.is_stalled().is_none(), "the disk is full");
+        ensure!(!self.log.is_disk_full(), "the disk is full");
         let (users, unset) = (self.acl.users(), Users::parse(b"", default_channels(settings), "")?);
         let users = Some(&*users).filter(|users| users.text() != unset.text());
         let options = ClusterNodeOptions {

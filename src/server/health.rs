@@ -104,7 +104,7 @@ fn write_process(page: &mut Exposition, server: &Server) {
 
 fn write_log(page: &mut Exposition, server: &Server) {
     let log = server.log.stats();
-    let is_full = server.log.is_stalled().is_some() || server.replicas().iter().any(|shard| shard.is_full());
+    let is_full = server.log.is_disk_full() || server.replicas().iter().any(|shard| shard.is_full());
     page.single("disk_full", "1 while the log or an engine waits for room.", u8::from(is_full));
     page.single("log_bytes", "The size of the write-ahead log.", log.bytes);
     page.single("log_fsyncs_total", "Syncs of the log.", log.fsyncs);

@@ -9,6 +9,7 @@ pub mod banner;
 pub mod commands;
 pub mod connection;
 mod conversion;
+mod disk_space;
 pub mod dispatch;
 mod ending;
 mod eviction;

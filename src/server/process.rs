@@ -243,8 +243,9 @@ impl Server {
         if spec.flags.has(Flags::DENYOOM) && is_over_memory() {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }
-        let has_full_disk =
-            |target: &Target| target.local().is_some_and(|shard| shard.is_full()) && target.serving().is_some();
+        let has_full_disk = |target: &Target| {
+            target.local().is_some_and(|shard| shard.lacks_disk_for(spec)) && target.serving().is_some()
+        };
         target.is_some_and(has_full_disk).then_some(CommandError::Static(DISK_FULL))
     }
 

@@ -120,6 +120,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
     server.start_scripts(alone.as_ref());
     server.start_users(users).map_err(anyhow::Error::msg)?;
+    tokio::spawn(super::disk_space::watch(Arc::clone(&server), alone.clone()));
     tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
     signals.unless_asked_to_end(initial_load.run(&server)).await?;
     let facts = BannerFacts {
@@ -236,6 +237,7 @@ fn open_log(settings: &Settings, machine_went_down: bool, has_copies: bool) -> a
     let segment_bytes = settings.unsigned(Setting::LogSegmentBytes);
     let mut options =
         LogOptions { segment_bytes, machine_went_down, has_copies, ..repair::log_options(&settings.dir(), policy) };
+    options.reserve_bytes = settings.unsigned(Setting::DiskReserveBytes);
     if settings.bool(Setting::ClusterEnabled) {
         options.task_sync_max_us = 0;
     }

@@ -215,6 +215,8 @@ settings! {
         Appendfsync: "appendfsync", Kind::Enum(&["everysec", "always", "no"]), "everysec", RUNTIME;
         /// Size at which the log starts a new file.
         LogSegmentBytes: "log-segment-bytes", Kind::Bytes { min: MIB / 16, max: 1 << 30 }, "64mb", START;
+        /// Disk space kept allocated so that keys can be deleted on a full disk; at most a sixteenth of the file system. 0 keeps none.
+        DiskReserveBytes: "disk-reserve-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "64mb", START;
         /// Takes a snapshot, and drops the log before it, after so many bytes of log.
         SnapshotLogBytes: "snapshot-log-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "64mb", RUNTIME;
         /// Takes a snapshot after so many entries of log, once it has a quarter of the bytes after which one is taken anyway. With 0 only

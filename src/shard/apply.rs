@@ -205,6 +205,7 @@ fn execute(
         answer: None,
         ordinal: 0,
         scope: None,
+        only_whole: false,
         sweeps: 0,
         part: Part::Other,
         planted: settings.planted.clone(),
@@ -318,6 +319,8 @@ pub(super) struct Execution<'a, 'p> {
     ordinal: u64,
     /// The scope that the last guard has named.
     scope: Option<SlotSet>,
+    /// That scope has too many keys to be flushed one by one.
+    only_whole: bool,
     /// Counts its sweeps of expired keys.
     sweeps: u64,
     /// What is executed now, outside of handlers: should it panic, this is remembered.
@@ -597,7 +600,7 @@ impl<'p> Execution<'_, 'p> {
         };
         let (mut rng, part, start) = (Rng::new(seed), Part::Command(self.ordinal), reply.len());
         if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
-            self.shard.end_copies(self.store, "a command has changed all keys");
+            self.before_change_of_all_keys(spec);
         }
         self.shard.invalidations.note_write(spec);
         let changed = || changed_keys(spec, db, self.shared.databases, args);
@@ -635,7 +638,7 @@ impl<'p> Execution<'_, 'p> {
         let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
         let only = context.only_changed.take();
         if self.is_captured && self.store.may_have_changed() {
-            let write = Write { spec, db, args, seed, has_failed: result.is_err() };
+            let write = Write { spec, db, args, seed, has_failed: result.is_err(), scope: self.scope.as_ref() };
             self.shard.slots.with_capture(|capture| capture.write(&write, self.store)).transpose()?;
         }
         self.tally.hits += hits;

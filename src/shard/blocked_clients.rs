@@ -504,7 +504,7 @@ impl Shard {
             return Some(self.not_leader());
         }
         // Who comes back to its place was let in before.
-        if self.is_full() && !batch.is_read_only() && order.is_none() {
+        if self.lacks_disk_for_batch(batch) && order.is_none() {
             return Some(Blocked::Refused(super::proposer::DISK_FULL));
         }
         let Some(step) = batch.single() else { return Some(Blocked::Refused("ERR this command cannot wait")) };

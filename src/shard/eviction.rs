@@ -139,7 +139,7 @@ impl Shard {
     }
 
     fn may_evict(&self) -> bool {
-        self.leads() && !self.is_full() && !self.expiry_is_paused() && !self.counters.import.is_held()
+        self.leads() && self.takes_deletions() && !self.expiry_is_paused() && !self.counters.import.is_held()
     }
 
     /// Offers keys for eviction. Answers `None` if this replica cannot evict now.

@@ -23,6 +23,7 @@ mod entry_times;
 mod eviction;
 mod fault_injection;
 mod feed;
+mod full_disk;
 mod guard;
 mod history;
 mod image;
@@ -215,6 +216,8 @@ pub struct Shard {
     panics_in_reads: AtomicBool,
     /// The files of a row engine cannot grow: the disk is full. The ticker tries again.
     engine_full: AtomicBool,
+    /// See [`Shard::set_majority_is_full`].
+    majority_is_full: AtomicBool,
     /// The proposer and the ticker, which keep the shard alive until they end.
     tasks: Tasks,
     /// What all shards of the process count together.
@@ -294,6 +297,7 @@ impl Shard {
             acknowledges_early: AtomicBool::new(false),
             panics_in_reads: AtomicBool::new(false),
             engine_full: AtomicBool::new(false),
+            majority_is_full: AtomicBool::new(false),
             tasks: Tasks::default(),
             counters: options.counters,
             pubsub: options.pubsub,
@@ -458,7 +462,7 @@ impl Shard {
     /// Removes keys whose time has come, unless a sweep is under way already or expiry is paused; returns when they
     /// are gone.
     pub async fn sweep_due(self: &Arc<Self>) {
-        if self.is_full() || self.expiry_is_paused() || self.sweeping.swap(true, Ordering::AcqRel) {
+        if !self.takes_deletions() || self.expiry_is_paused() || self.sweeping.swap(true, Ordering::AcqRel) {
             return;
         }
         let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -486,7 +490,7 @@ impl Shard {
         if self.out_of_service.load(Ordering::Relaxed) {
             return Err(Refusal::Stopped);
         }
-        if self.is_full() {
+        if !self.admit_to_disk(batch) {
             return Err(Refusal::DiskFull);
         }
         if self.acknowledges_early.load(Ordering::Relaxed)
@@ -501,10 +505,10 @@ impl Shard {
         Ok(())
     }
 
-    /// Whether writes are refused because the disk is full.
+    /// Whether ordinary writes are refused because the disk is full.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.log.is_stalled().is_some() || self.engine_full.load(Ordering::Relaxed)
+        self.log.is_disk_full() || self.engine_full.load(Ordering::Relaxed)
     }
 
     /// Notes that a row engine could not write its files for lack of room; passes on any other error.

@@ -293,7 +293,8 @@ const DISK_FULL_UNKNOWN: &str = "MISCONF the disk is full and the outcome of thi
 /// Removes rows of values that are gone already, a little at a time.
 pub(super) fn sweep_garbage(shard: &Shard) {
     for _ in 0..GARBAGE_STEPS_PER_TICK {
-        if shard.is_full() || !shard.store.try_read().is_some_and(|store| store.has_garbage()) {
+        let is_blocked = shard.log.is_stalled().is_some() || shard.engine_full.load(Ordering::Relaxed);
+        if is_blocked || !shard.store.try_read().is_some_and(|store| store.has_garbage()) {
             return;
         }
         // Somebody is busy: the next tick will do.
@@ -322,7 +323,7 @@ fn sweep_expired(shard: &Arc<Shard>) {
         let Some(store) = shard.store.try_read() else { return };
         store.has_due(now)
     };
-    if due && !shard.is_full() {
+    if due && shard.takes_deletions() {
         propose_sweep(shard);
     }
 }

@@ -302,9 +302,9 @@ impl Shard {
             }
         }
         batch.want_ends();
-        batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(scope));
+        batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
         loop {
-            let submitted = if self.is_full() {
+            let submitted = if self.lacks_disk_for_batch(batch) {
                 Err(Refusal::DiskFull)
             } else if let Some(steps) = &mut steps {
                 self.queue.submit_cross_engine(batch, steps, mailbox, options.protocol)

@@ -4,6 +4,7 @@ mod placing;
 mod portion;
 mod slot_image;
 mod slots;
+mod space;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ use crate::types::{Db, UnixMs};
 pub use placing::Transfer;
 pub use portion::{Moving, Portion};
 pub use slot_image::{SlotImage, WithStore};
+pub use space::Footprint;
 
 /// Keys that were asked for.
 type Asked = BTreeSet<(Db, Vec<u8>)>;

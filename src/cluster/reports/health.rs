@@ -109,17 +109,15 @@ impl Memory {
 
 impl Disk {
     pub(in crate::cluster) fn of(node: &ClusterNode) -> Option<Self> {
-        let disk = rustix::fs::statvfs(&node.factory.dir).ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        // A file system without a size, such as ramfs, reports no blocks.
-        (disk.f_blocks > 0).then(|| Self { free_bytes: bytes(disk.f_bavail), total_bytes: bytes(disk.f_blocks) })
+        let space = crate::disk::space(&node.factory.dir).ok()?;
+        Some(Self { free_bytes: space.free_bytes, total_bytes: space.total_bytes })
     }
 }
 
 impl ReplicaHealth {
     fn of(node: &ClusterNode, shard: &Shard) -> Self {
         let ReplicaUsage { memory_bytes, hash_bytes, lsm_bytes, btree_bytes } = shard.usage_about();
-        let cause = if node.log.is_stalled().is_some() { WriteRefusal::LogFull } else { WriteRefusal::EngineFull };
+        let cause = if node.log.is_disk_full() { WriteRefusal::LogFull } else { WriteRefusal::EngineFull };
         Self {
             memory_bytes,
             disk_bytes: lsm_bytes + btree_bytes + shard.stats.snapshot_bytes() + node.log.bytes_since_purge(shard.id()),

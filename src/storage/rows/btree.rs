@@ -126,6 +126,11 @@ impl OrderedStore for BTreeStore {
         Box::new(move || Ok(env.force_sync()?))
     }
 
+    fn reusable_bytes(&self) -> u64 {
+        let used = self.env.read_txn().and_then(|read| self.table.stat(&read));
+        used.map_or(0, |used| self.usage().disk_bytes.saturating_sub(used.non_free_page_size() as u64))
+    }
+
     fn removes_ranges_cheaply(&self) -> bool {
         false
     }

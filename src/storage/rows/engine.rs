@@ -368,9 +368,10 @@ impl Engine for RowEngine {
 
     fn prepare_sync(&mut self) -> StorageResult<Option<SyncJob>> {
         assert!(!self.entry_open, "a sync is prepared between log entries");
-        if self.overlay.len() > 0 || self.flushed != self.committed {
+        // After a failed sync LMDB's meta page may be gone although the next sync succeeds, so it is always written again.
+        if self.overlay.len() > 0 || self.flushed != self.committed || self.order == KeyOrder::Bytes {
             self.write_out()?;
         }
-        Ok(Some(self.files.sync_job()))
+        Ok(Some(self.users.during(self.files.sync_job())))
     }
 }

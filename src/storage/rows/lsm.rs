@@ -23,6 +23,7 @@ use rocksdb::{
     WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
 };
 
+use super::dead_ranges::DeadRanges;
 use super::format::RowRange;
 use super::frozen::LsmRows;
 use super::options::{LogSync, RowOptions};
@@ -116,6 +117,7 @@ pub(super) struct LsmStore {
     closed: Arc<AtomicU64>,
     /// Ranges removed since the memtable was begun.
     ranges: AtomicU64,
+    dead: DeadRanges,
 }
 
 impl LsmStore {
@@ -125,7 +127,14 @@ impl LsmStore {
         let shared = shared(options);
         let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max), path)?);
         shared.open.fetch_add(1, Ordering::Relaxed);
-        Ok(Self { db, shared, log: options.log.clone(), closed: Arc::default(), ranges: AtomicU64::new(0) })
+        Ok(Self {
+            db,
+            shared,
+            log: options.log.clone(),
+            closed: Arc::default(),
+            ranges: AtomicU64::new(0),
+            dead: DeadRanges::default(),
+        })
     }
 
     /// Has the memtable written out if it is large, or if all together are and this one is not small.
@@ -223,6 +232,7 @@ impl OrderedStore for LsmStore {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.db.write_opt(batch, &options)?;
+        self.dead.note(&self.db, removed);
         self.ranges.fetch_add(removed.len() as u64, Ordering::Relaxed);
         Ok(())
     }
@@ -241,6 +251,14 @@ impl OrderedStore for LsmStore {
                 Ok(property(&db, properties::NUM_IMMUTABLE_MEM_TABLE))
             })
         })
+    }
+
+    fn is_worth_compacting(&self, pending: &[RowRange]) -> bool {
+        self.dead.is_worth_compacting(&self.db, pending, self.property(properties::TOTAL_SST_FILES_SIZE))
+    }
+
+    fn compaction_job(&self) -> SyncJob {
+        self.dead.job(Arc::clone(&self.db), self.sync_job())
     }
 
     fn removes_ranges_cheaply(&self) -> bool {

@@ -43,6 +43,7 @@
 mod btree;
 mod counted_btree;
 mod databases;
+mod dead_ranges;
 mod engine;
 mod field_expiry;
 mod field_times;
@@ -64,6 +65,7 @@ mod options;
 mod overlay;
 #[allow(unsafe_code, reason = "a snapshot and the database it borrows, in one struct; see the module")]
 mod pinned;
+mod reclaim;
 mod renewal;
 mod set_view;
 mod sets;
@@ -167,6 +169,8 @@ pub struct RowEngine {
     /// About how many bytes the files hold, if somebody has asked since they were written.
     file_bytes: OnceLock<u64>,
     encoding: EncodingSettings,
+    /// Last, so that it outlives `files`.
+    users: reclaim::Users,
 }
 
 impl RowEngine {
@@ -244,6 +248,7 @@ impl RowEngine {
             first_times: FirstTimes::default(),
             file_bytes: OnceLock::new(),
             encoding: EncodingSettings::default(),
+            users: reclaim::Users::default(),
         })
     }
 
@@ -279,7 +284,7 @@ impl RowEngine {
     /// When the files cannot be written or read.
     pub fn freeze(&mut self) -> StorageResult<Box<dyn FrozenRows>> {
         self.write_out()?;
-        self.files.freeze()
+        Ok(self.users.reading(self.files.freeze()?))
     }
 
     /// An engine that shows everything as of the last commit and cannot be changed. To be called between entries.
@@ -290,6 +295,7 @@ impl RowEngine {
         self.write_out()?;
         let mut pinned = Self::open(self.files.pin()?, &self.directory, self.order, self.flush)?;
         pinned.databases.hide(self.databases.hidden());
+        pinned.users = self.users.clone();
         pinned.encoding = self.encoding.clone();
         Ok(pinned)
     }

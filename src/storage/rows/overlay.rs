@@ -64,6 +64,11 @@ impl Overlay {
         self.rows.get(row).map(|value| value.as_deref())
     }
 
+    /// The ranges removed as a whole.
+    pub(super) fn removed(&self) -> &[RowRange] {
+        &self.removed
+    }
+
     /// Number of rows.
     pub(super) fn len(&self) -> usize {
         self.rows.len() + self.removed.len()

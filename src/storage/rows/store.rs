@@ -36,6 +36,18 @@ pub(super) trait OrderedStore: Send + Sync {
     fn stored_bytes(&self) -> u64 {
         self.usage().disk_bytes
     }
+    /// Bytes of free pages inside of the files.
+    fn reusable_bytes(&self) -> u64 {
+        0
+    }
+    /// Whether removed ranges, with these that are about to be, take enough space for a `compaction_job`.
+    fn is_worth_compacting(&self, _pending: &[RowRange]) -> bool {
+        false
+    }
+    /// A sync job that also drops the rows of removed ranges from the files.
+    fn compaction_job(&self) -> SyncJob {
+        self.sync_job()
+    }
 }
 
 /// Reads of one engine call.

@@ -109,8 +109,9 @@ impl Store {
         self.ahead_until = self.engines().filter_map(|(_, engine)| engine.applied()).max().unwrap_or(0);
     }
 
-    fn open_engine(&mut self, kind: EngineKind) -> StorageResult<()> {
+    pub(super) fn open_engine(&mut self, kind: EngineKind) -> StorageResult<()> {
         let (directory, options) = (self.files.0.join(kind.name()), &self.files.1);
+        RowEngine::finish_replacement(&directory)?;
         if options.rebuild {
             RowEngine::discard_untrusted(&directory)?;
         }
@@ -125,7 +126,7 @@ impl Store {
         Ok(())
     }
 
-    fn slot_of_engine(&mut self, kind: EngineKind) -> &mut Option<RowEngine> {
+    pub(super) fn slot_of_engine(&mut self, kind: EngineKind) -> &mut Option<RowEngine> {
         match kind {
             EngineKind::BTree => &mut self.btree,
             EngineKind::Hash | EngineKind::Lsm => &mut self.lsm,

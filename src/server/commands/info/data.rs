@@ -51,7 +51,7 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     out.field("aof_last_bgrewrite_status", status(snapshots_ok));
     out.field("aof_rewrites", snapshots);
     out.zeros(&["aof_rewrites_consecutive_failures"]);
-    let writable = server.log.is_stalled().is_none() && server.log.failure().is_none();
+    let writable = !server.log.is_disk_full() && server.log.failure().is_none();
     out.field("aof_last_write_status", status(writable));
     out.zeros(&["aof_last_cow_size", "module_fork_in_progress", "module_fork_last_cow_size"]);
     if on_disk {
@@ -202,7 +202,9 @@ pub(super) fn raft(out: &mut Writer, server: &Server) {
     out.field("raft_entries_applied", server.sum(|shard| shard.stats.entries.load(Relaxed)));
     out.field("raft_snapshot_bytes", server.sum(|shard| shard.stats.snapshot_bytes()));
     out.field("raft_log_policy", format!("{:?}", server.log.policy()).to_ascii_lowercase());
-    out.field("raft_log_stalled", u8::from(server.log.is_stalled().is_some()));
+    out.field("raft_log_stalled", u8::from(server.log.is_disk_full()));
+    out.field("disk_reserve_bytes", server.log.reserve().size_bytes());
+    out.field("disk_reserve_left_bytes", server.log.reserve().held_bytes());
     out.field("raft_log_segments", log.segments);
     out.field("raft_log_bytes", log.bytes);
     out.field("raft_log_spare_bytes", log.spare_bytes);

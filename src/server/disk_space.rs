@@ -1,0 +1,151 @@
+//! Watches the free disk space, and compacts the node when it runs out.
+//!
+//! Deleting a key frees nothing by itself: the log and the last snapshot still hold it, and so do the files of a row engine. So a
+//! node that is low on disk lends its [reserve](crate::disk::Reserve) to shrink those files, to snapshot every group, and to drop the
+//! log. It does so again whenever entries were applied, until ordinary writes fit.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Server;
+use crate::clock;
+use crate::cluster::metadata::Metadata;
+use crate::disk::Purpose;
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+
+/// How often the free space is measured: while it is ample, and otherwise.
+const SLOW_REFRESH: Duration = Duration::from_secs(1);
+const REFRESH: Duration = Duration::from_millis(100);
+/// The least pause between two compactions, and the same as a multiple of what the last one took.
+const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_FACTOR: u32 = 4;
+/// When a compaction is tried again although nothing was applied.
+const RETRY: Duration = Duration::from_secs(5);
+/// How often engines are asked for dead space while the disk has room.
+const DEAD_SPACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// Runs for as long as the process. `alone` is the metadata of a standalone server.
+pub(super) async fn watch(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
+    tokio::spawn(release_dead_space(Arc::clone(&server)));
+    let reserve = server.log.reserve();
+    let mut last: Option<(Instant, Duration, u64)> = None;
+    loop {
+        tokio::time::sleep(if reserve.is_ample() { SLOW_REFRESH } else { REFRESH }).await;
+        let is_full = || reserve.is_low() || server.replicas().iter().any(|shard| shard.is_full());
+        let was_full = is_full();
+        block_in_place(|| {
+            if reserve.is_tight() {
+                server.log.drop_spares();
+            }
+            reserve.refresh();
+        });
+        let applied = server.sum(|shard| shard.applied_index().0);
+        let is_due = last.is_none_or(|(ended, pause, seen)| {
+            ended.elapsed() >= if applied == seen { pause.max(RETRY) } else { pause }
+        });
+        if was_full && is_due && is_full() {
+            let begun = clock::instant();
+            compact(&server, alone.as_ref()).await;
+            last = Some((clock::instant(), PAUSE.max(begun.elapsed() * PAUSE_FACTOR), applied));
+        }
+    }
+}
+
+async fn release_dead_space(server: Arc<Server>) {
+    loop {
+        tokio::time::sleep(DEAD_SPACE_PERIOD).await;
+        if !server.log.is_disk_full() {
+            let shards = server.replicas();
+            // A panic has been logged, and must not end this task.
+            drop(tokio::task::spawn_blocking(move || shards.iter().for_each(|shard| shard.release_dead_space())).await);
+        }
+    }
+}
+
+/// What a snapshot of one shard does to the disk.
+#[derive(Clone, Copy)]
+struct Cost {
+    /// What it writes.
+    written_bytes: u64,
+    /// What it then deletes: the snapshot before it.
+    freed_bytes: u64,
+}
+
+/// Chooses the snapshots to take, in their order. Those that grow are of use only if all fit, since only then the log can go.
+fn plan(costs: &[Cost], mut room_bytes: u64) -> Vec<usize> {
+    let grows = |index: usize| costs[index].written_bytes > costs[index].freed_bytes;
+    let mut order: Vec<usize> = (0..costs.len()).collect();
+    order.sort_by_key(|&index| (grows(index), costs[index].written_bytes));
+    order.retain(|&index| {
+        let left = room_bytes.checked_sub(costs[index].written_bytes);
+        room_bytes = left.map_or(room_bytes, |left| left + costs[index].freed_bytes);
+        left.is_some()
+    });
+    if order.len() < costs.len() {
+        order.retain(|&index| !grows(index));
+    }
+    order
+}
+
+async fn compact(server: &Server, alone: Option<&Arc<Metadata>>) {
+    let (log, shards) = (&server.log, server.replicas());
+    let (costs, room_bytes) = block_in_place(|| prepare(server, &shards));
+    let chosen = plan(&costs, room_bytes);
+    let is_complete = chosen.len() == shards.len();
+    if is_complete && let Err(error) = block_in_place(|| log.seal_segment()) {
+        tracing::debug!(%error, "the log cannot begin a new segment");
+    }
+    for shard in chosen.into_iter().map(|index| &shards[index]) {
+        if let Err(error) = shard.snapshot().await {
+            tracing::debug!(shard = shard.id().0, %error, "no snapshot could be taken on the full disk");
+        }
+    }
+    if is_complete
+        && let Some(metadata) = alone.or_else(|| server.cluster.as_ref()?.metadata())
+        && let Err(error) = metadata.snapshot().await
+    {
+        tracing::debug!(%error, "no snapshot of the metadata could be taken on the full disk");
+    }
+    block_in_place(|| {
+        log.drop_spares();
+        log.reserve().refresh();
+    });
+}
+
+/// Shrinks the files of row engines. Answers what each shard's snapshot costs, and the room that there is for them.
+fn prepare(server: &Server, shards: &[Arc<Shard>]) -> (Vec<Cost>, u64) {
+    let reserve = server.log.reserve();
+    let are_empty = shards.iter().all(|shard| shard.footprint().is_empty);
+    // While the log waits for room, it would take the last of the reserve for itself.
+    let is_sure = are_empty && server.log.is_stalled().is_none();
+    let room_bytes = || reserve.lend(if is_sure { Purpose::Recovery } else { Purpose::Compaction });
+    let (mut costs, mut reusable_bytes) = (Vec::new(), 0);
+    for shard in shards {
+        shard.shrink_files(room_bytes());
+        let (footprint, status) = (shard.footprint(), shard.status());
+        reusable_bytes += footprint.reusable_bytes;
+        costs.push(if status.snapshot_index >= status.applied {
+            Cost { written_bytes: 0, freed_bytes: 0 }
+        } else {
+            let written_bytes = footprint.snapshot_bytes + footprint.unwritten_bytes;
+            Cost { written_bytes, freed_bytes: shard.stats.snapshot_bytes() }
+        });
+    }
+    reserve.set_reusable(reusable_bytes);
+    (costs, room_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshots_that_shrink_make_room_for_those_that_grow() {
+        let costs =
+            [(50, 10), (5, 60), (20, 0)].map(|(written_bytes, freed_bytes)| Cost { written_bytes, freed_bytes });
+        assert_eq!(plan(&costs, 15), [1, 2, 0]);
+        assert_eq!(plan(&costs, 14), [1], "the third would take room and free no log");
+        assert!(plan(&costs, 4).is_empty());
+    }
+}

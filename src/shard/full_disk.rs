@@ -1,0 +1,99 @@
+//! What a shard does on a full disk: which writes it still takes, and how its engines give space back.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::command_batch::Op;
+use super::{CommandBatch, Shard};
+use crate::command::{CommandSpec, Flags};
+use crate::storage::store::Footprint;
+
+impl Shard {
+    /// Whether a write is refused for lack of disk space. As with `maxmemory`, commands that add no data are let through.
+    #[inline]
+    pub fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
+        self.refuses_growth() && !self.takes_from_reserve(spec)
+    }
+
+    /// The same for a batch.
+    pub(super) fn lacks_disk_for_batch(&self, batch: &CommandBatch) -> bool {
+        self.refuses_growth() && !self.takes_batch_from_reserve(batch)
+    }
+
+    /// Counts a batch against the free space; answers whether it may be logged.
+    #[inline]
+    pub(super) fn admit_to_disk(&self, batch: &CommandBatch) -> bool {
+        (!self.refuses_growth() && self.log.admit(batch.log.len())) || self.takes_batch_from_reserve(batch)
+    }
+
+    /// Whether deletions can be logged: those of clients, expiry and eviction.
+    pub(super) fn takes_deletions(&self) -> bool {
+        self.log.is_stalled().is_none() && self.log.reserve().covers_deletions()
+    }
+
+    /// Notes that no majority of the voters has disk space. Ordinary writes would then use up the reserve of a replica without which
+    /// no deletion can commit.
+    pub fn set_majority_is_full(&self, is_full: bool) {
+        self.majority_is_full.store(is_full, Relaxed);
+    }
+
+    #[inline]
+    fn refuses_growth(&self) -> bool {
+        self.is_full() || self.majority_is_full.load(Relaxed)
+    }
+
+    fn takes_batch_from_reserve(&self, batch: &CommandBatch) -> bool {
+        batch.ops.iter().all(|op| !matches!(op, Op::Write { spec } if !self.takes_from_reserve(spec)))
+    }
+
+    fn takes_from_reserve(&self, spec: &CommandSpec) -> bool {
+        if spec.flags.has(Flags::DENYOOM) || spec.flags.has(Flags::SCRIPT) {
+            return false;
+        }
+        if spec.is_flush() { self.log.is_stalled().is_none() } else { self.takes_deletions() }
+    }
+
+    /// What the replica's data means for the disk. Blocking.
+    pub fn footprint(&self) -> Footprint {
+        self.store.read().footprint()
+    }
+
+    /// Replaces the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocking.
+    pub fn shrink_files(&self, room_bytes: u64) {
+        if !self.has_replayed() || self.store.read().row_engine_bits() == 0 {
+            return;
+        }
+        let mut store = self.store.write();
+        if self.out_of_service.load(Relaxed) || self.stopped.load(Relaxed) {
+            return;
+        }
+        if let Err(error) = store.shrink_files(room_bytes) {
+            // An engine may be closed now: nobody must get to the store.
+            self.stop();
+            drop(store);
+            self.fail("replacing an engine's files failed", &error);
+        }
+    }
+
+    /// Gives back the disk space of flushed databases and of large deleted collections, if that is much. Blocking.
+    pub fn release_dead_space(&self) {
+        let Some(store) = self.store.try_read() else { return };
+        let (is_hollow, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
+        drop(store);
+        if is_hollow || self.log.reserve().is_tight() {
+            self.shrink_files(0);
+        }
+        if !has_dead_ranges {
+            return;
+        }
+        let job = {
+            let mut store = self.store.write();
+            if self.out_of_service.load(Relaxed) || self.stopped.load(Relaxed) {
+                return;
+            }
+            store.prepare_compaction()
+        };
+        if let Err(error) = job.and_then(|job| job.map_or(Ok(()), |job| job())) {
+            tracing::warn!(shard = self.id.0, %error, "the space of deleted values cannot be released now");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Ranges that were removed from an LSM tree and still take space in its files.
+//!
+//! RocksDB compacts a file early for its point tombstones, but not for a range tombstone, however much that covers.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rocksdb::{DB, Range};
+
+use super::format::RowRange;
+use crate::storage::SyncJob;
+
+/// Smaller ranges are left to ordinary compactions.
+const RANGE_MIN_BYTES: u64 = 64 << 10;
+/// Dead bytes from which a compaction is worthwhile, if they are also this fraction of the files.
+const DEAD_MIN_BYTES: u64 = 4 << 20;
+const DEAD_MIN_FRACTION: u64 = 4;
+/// Most ranges that are remembered.
+const RANGES_MAX: usize = 4096;
+
+/// The ranges with their sizes. They are not persisted: after a restart ordinary compactions drop them.
+#[derive(Default)]
+pub(super) struct DeadRanges(Mutex<Vec<(RowRange, u64)>>);
+
+impl DeadRanges {
+    pub(super) fn note(&self, db: &DB, removed: &[RowRange]) {
+        let large = removed.iter().zip(sizes(db, removed)).filter(|(_, bytes)| *bytes >= RANGE_MIN_BYTES);
+        let mut ranges = self.0.lock();
+        let room = RANGES_MAX - ranges.len();
+        ranges.extend(large.take(room).map(|(range, bytes)| (range.clone(), bytes)));
+    }
+
+    /// `pending` are ranges that are about to be removed.
+    pub(super) fn is_worth_compacting(&self, db: &DB, pending: &[RowRange], file_bytes: u64) -> bool {
+        let ranges = self.0.lock();
+        let pending = sizes(db, pending).into_iter().filter(|bytes| *bytes >= RANGE_MIN_BYTES);
+        let dead_bytes: u64 = ranges.iter().map(|(_, bytes)| *bytes).chain(pending).sum();
+        ranges.len() == RANGES_MAX || dead_bytes >= DEAD_MIN_BYTES.max(file_bytes / DEAD_MIN_FRACTION)
+    }
+
+    /// A job that compacts the ranges after `sync`.
+    ///
+    /// A manual compaction flushes the memtable if that overlaps its range, which must not happen before the log is synced. After
+    /// `sync` it cannot: the tombstones are in files, and nothing is written into a removed range.
+    pub(super) fn job(&self, db: Arc<DB>, sync: SyncJob) -> SyncJob {
+        let ranges = std::mem::take(&mut *self.0.lock());
+        Box::new(move || {
+            sync()?;
+            for (range, _) in ranges {
+                // The compaction of a neighbour may have covered it.
+                if sizes(&db, std::slice::from_ref(&range)).iter().sum::<u64>() >= RANGE_MIN_BYTES {
+                    db.compact_range(Some(&range.start), Some(&range.end));
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+fn sizes(db: &DB, ranges: &[RowRange]) -> Vec<u64> {
+    if ranges.is_empty() {
+        return Vec::new();
+    }
+    let ranges: Vec<Range<'_>> = ranges.iter().map(|range| Range::new(&range.start, &range.end)).collect();
+    db.get_approximate_sizes(&ranges)
+}

@@ -1,0 +1,232 @@
+//! Gives the disk space of dead rows back to the file system.
+//!
+//! LMDB never shrinks its file, and RocksDB needs free space to compact, or to go on at all after a full disk. So on a full disk
+//! the live rows are copied into a new directory, which takes the place of the old one:
+//!
+//! 1. `ENGINE.new` is written and synced. The old files stay in use if that fails.
+//! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. From here on the copy counts.
+//! 3. `ENGINE.new` is renamed to `ENGINE`, and `ENGINE.old` is deleted.
+//!
+//! [`RowEngine::finish_replacement`] completes or undoes these steps after a crash.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use super::format::{KeyOrder, RowRange};
+use super::store::{FrozenRows, Rows, VisitRow};
+use super::{RowEngine, RowOptions};
+use crate::disk;
+use crate::storage::{Engine, StorageResult, SyncJob};
+
+/// Largest copy. The shard serves nobody while it is made.
+const COPY_MAX_BYTES: u64 = 256 << 20;
+/// Bytes of a copy that are written at a time.
+const COPY_BATCH_BYTES: usize = 4 << 20;
+/// What the files add to each row, about.
+const ROW_OVERHEAD_BYTES: u64 = 16;
+/// Least gain for which a copy is made.
+const GAIN_MIN_BYTES: u64 = 256 << 10;
+/// Size from which files without keys are replaced although the disk has room.
+const HOLLOW_MIN_BYTES: u64 = 16 << 20;
+/// Dead rows that are swept before the live ones are measured.
+const SWEEP_MAX_ROWS: usize = 100_000;
+
+/// Counts who reads or syncs an engine's files beside the engine. They cannot be replaced meanwhile.
+#[derive(Clone, Default)]
+pub(super) struct Users(Arc<()>);
+
+impl Users {
+    pub(super) fn during(&self, job: SyncJob) -> SyncJob {
+        let user = self.clone();
+        Box::new(move || {
+            let _user = user;
+            job()
+        })
+    }
+
+    pub(super) fn reading(&self, rows: Box<dyn FrozenRows>) -> Box<dyn FrozenRows> {
+        Box::new(CountedRows { rows, _user: self.clone() })
+    }
+}
+
+struct CountedRows {
+    rows: Box<dyn FrozenRows>,
+    _user: Users,
+}
+
+impl FrozenRows for CountedRows {
+    fn next(&mut self) -> StorageResult<Option<Vec<u8>>> {
+        self.rows.next()
+    }
+}
+
+impl RowEngine {
+    pub(in crate::storage) fn has_no_keys(&self) -> bool {
+        self.databases.iter().all(|(_, database)| database.len == 0)
+    }
+
+    pub(in crate::storage) fn is_hollow(&self) -> bool {
+        self.has_no_keys() && self.files.stored_bytes() >= HOLLOW_MIN_BYTES
+    }
+
+    /// Rows that are only in memory.
+    pub(in crate::storage) fn unwritten_bytes(&self) -> u64 {
+        let in_memory = self.overlay.bytes() as u64 + self.files.stored_bytes();
+        in_memory.saturating_sub(self.files.usage().disk_bytes + self.reusable_bytes())
+    }
+
+    pub(in crate::storage) fn reusable_bytes(&self) -> u64 {
+        self.files.reusable_bytes()
+    }
+
+    pub(in crate::storage) fn has_dead_ranges(&self) -> bool {
+        self.files.is_worth_compacting(self.overlay.removed())
+    }
+
+    /// A job that makes the removal of ranges durable, and then drops their rows from the files.
+    pub(in crate::storage) fn prepare_compaction(&mut self) -> StorageResult<SyncJob> {
+        self.write_out()?;
+        Ok(self.users.during(self.files.compaction_job()))
+    }
+
+    /// Writes a copy of the live rows beside the engine's directory, if that is worthwhile and fits. Answers whether it did.
+    pub(in crate::storage) fn write_replacement(
+        &mut self,
+        options: &RowOptions,
+        room_bytes: u64,
+    ) -> StorageResult<bool> {
+        if self.entry_open || self.loading || Arc::strong_count(&self.users.0) > 1 {
+            return Ok(false);
+        }
+        let stored_bytes = self.files.stored_bytes();
+        let Some(most_bytes) = stored_bytes.checked_sub(GAIN_MIN_BYTES) else { return Ok(false) };
+        if !self.has_no_keys() && !self.live_rows_fit(room_bytes.min(COPY_MAX_BYTES).min(most_bytes / 4 * 3))? {
+            return Ok(false);
+        }
+        let path = self.directory.with_extension("new");
+        remove(&path)?;
+        let written = self.copy_to(&path, options);
+        if written.is_err() {
+            remove(&path)?;
+        }
+        written.map(|()| true)
+    }
+
+    fn live_rows_fit(&mut self, room_bytes: u64) -> StorageResult<bool> {
+        if room_bytes == 0 {
+            return Ok(false);
+        }
+        match self.sweep(SWEEP_MAX_ROWS) {
+            Err(error) if !error.is_storage_full() => return Err(error),
+            _ => {}
+        }
+        let mut bytes = 0;
+        self.walk_live_rows(&mut |row, value| {
+            bytes += (row.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
+            Ok(bytes <= room_bytes)
+        })?;
+        Ok(bytes <= room_bytes)
+    }
+
+    /// Visits all rows but those in ranges whose removal has not reached the files.
+    fn walk_live_rows(&self, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        let mut dead: Vec<&RowRange> = self.overlay.removed().iter().collect();
+        dead.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+        // Rows begin with a letter.
+        let last = RowRange { start: vec![0xff], end: vec![0xff] };
+        let (mut start, mut goes_on) = (vec![0], true);
+        for range in dead.into_iter().chain([&last]) {
+            let live = RowRange { start, end: range.start.clone() };
+            self.reads().walk(&live, &mut |row, value| {
+                goes_on = visit(row, value)?;
+                Ok(goes_on)
+            })?;
+            if !goes_on {
+                break;
+            }
+            start = live.start.max(range.end.clone());
+        }
+        Ok(())
+    }
+
+    fn copy_to(&mut self, path: &Path, options: &RowOptions) -> StorageResult<()> {
+        let mut copy = match self.order {
+            KeyOrder::Slot => Self::open_lsm_with(path, options)?,
+            KeyOrder::Bytes => Self::open_btree_with(path, options)?,
+        };
+        if !self.has_no_keys() {
+            self.databases.write(&mut self.overlay);
+            let (mut rows, mut bytes) = (Rows::new(), 0);
+            self.walk_live_rows(&mut |row, value| {
+                bytes += row.len() + value.len();
+                rows.insert(row.to_vec(), Some(value.to_vec()));
+                if bytes >= COPY_BATCH_BYTES {
+                    copy.files.write(&std::mem::take(&mut rows), &[])?;
+                    bytes = 0;
+                }
+                Ok(true)
+            })?;
+            copy.files.write(&rows, &[])?;
+            let reads = copy.reads();
+            let databases = super::Databases::load(&reads, self.databases.next_physical())?;
+            drop(reads);
+            copy.databases = databases;
+        }
+        (copy.committed, copy.term, copy.next_version) = (self.committed, self.term, self.next_version);
+        copy.write_out()?;
+        copy.prepare_sync()?.map_or(Ok(()), |job| job())?;
+        Ok(path.ancestors().take(2).try_for_each(disk::sync_dir)?)
+    }
+
+    /// Puts the copy in the place of a closed engine's directory.
+    pub(in crate::storage) fn install_replacement(path: &Path) -> io::Result<()> {
+        fs::rename(path, path.with_extension("old"))?;
+        path.parent().map_or(Ok(()), disk::sync_dir)?;
+        Self::finish_replacement(path)
+    }
+
+    /// Completes a replacement of the directory that has passed its point of no return, and undoes any other.
+    pub(in crate::storage) fn finish_replacement(path: &Path) -> io::Result<()> {
+        let (new, old) = (path.with_extension("new"), path.with_extension("old"));
+        if !old.try_exists()? {
+            return remove(&new);
+        }
+        if !path.try_exists()? {
+            fs::rename(&new, path)?;
+        }
+        path.parent().map_or(Ok(()), disk::sync_dir)?;
+        remove(&old)
+    }
+}
+
+fn remove(directory: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_survives_a_crash_at_each_step() {
+        let steps: [(&[(&str, &str)], &str); 3] = [
+            (&[("lsm", "original"), ("lsm.new", "partial copy")], "original"),
+            (&[("lsm.old", "original"), ("lsm.new", "copy")], "copy"),
+            (&[("lsm.old", "original"), ("lsm", "copy")], "copy"),
+        ];
+        for (found, expected) in steps {
+            let dir = tempfile::tempdir().unwrap();
+            for (name, content) in found {
+                fs::create_dir(dir.path().join(name)).unwrap();
+                fs::write(dir.path().join(name).join("rows"), content).unwrap();
+            }
+            RowEngine::finish_replacement(&dir.path().join("lsm")).unwrap();
+            assert_eq!(fs::read_to_string(dir.path().join("lsm/rows")).unwrap(), expected);
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+"""Deletions work on a full disk, their space comes back, and ordinary writes work again without a restart."""
+
+import contextlib
+import itertools
+import os
+import shutil
+
+import pytest
+from harness import ReplyError, info, wait_until
+
+VALUE_BYTES = 50_000
+
+
+def answer(node, *args):
+    """The reply, or the text of the error."""
+    try:
+        return node.call(*args)
+    except ReplyError as error:
+        return str(error)
+
+
+def start_on(disk, node):
+    """Moves a server's data to a small disk. Its own log stays outside, where it can be written."""
+    node.settings["dir"] = disk / "data"
+    return node
+
+
+def fill_from_outside(disk):
+    with open(disk / "other-program", "ab", buffering=0) as file:
+        for size in (1 << 20, 4096):
+            with contextlib.suppress(OSError):
+                while True:
+                    file.write(bytes(size))
+
+
+def write(node, keys, batch=20):
+    """Writes incompressible values until one is refused. Returns those that were acknowledged."""
+    written, keys = {}, iter(keys)
+    with node.client() as client:
+        while values := {f"key:{number}": os.urandom(VALUE_BYTES) for number in itertools.islice(keys, batch)}:
+            replies = client.pipeline([("SET", *pair) for pair in values.items()])
+            written |= {key: value for (key, value), reply in zip(values.items(), replies) if reply == "OK"}
+            if any(reply != "OK" for reply in replies):
+                break
+    return written
+
+
+def wait_refused(node):
+    wait_until("writes are refused", lambda: "MISCONF" in answer(node, "SET", "probe", 1), 30)
+
+
+def wait_writable(node):
+    wait_until("writes are accepted", lambda: answer(node, "SET", "probe", 1) == "OK", 45)
+
+
+def assert_holds(node, values):
+    with node.client() as client:
+        assert [key for key, value in values.items() if client.call("GET", key) != value] == []
+
+
+@pytest.mark.root
+def test_deletions_work_on_a_disk_that_another_program_has_filled(small_disk, server, engine):
+    disk = small_disk(64)
+    node = start_on(disk, server(engine=engine, start=False)).start()
+    values = write(node, range(120))
+    node.call("HSET", "hash", "a", 1, "b", 2)
+    node.call("SET", "short-lived", 1, "PX", 1500)
+    fill_from_outside(disk)
+    wait_refused(node)
+
+    assert node.call("DEL", "key:0") == 1
+    assert node.call("UNLINK", "key:1") == 1
+    assert node.call("HDEL", "hash", "a") == 1
+    with node.client() as client:
+        wait_until("the key is swept", lambda: info(client, "stats")["expired_keys"] == "1", 30)
+    assert node.call("GET", "key:2") == values["key:2"]
+    assert node.call("FLUSHALL") == "OK"
+
+    wait_writable(node)
+    wait_until("the space is back", lambda: shutil.disk_usage(disk).free > 4 << 20, 30)
+    values = write(node, range(200, 210))
+    assert len(values) == 10
+    node.kill()
+    node.start()
+    assert_holds(node, values)
+    assert node.call("DBSIZE") == 11
+
+
+@pytest.mark.root
+@pytest.mark.slow
+@pytest.mark.parametrize("fsync", ["everysec", "always"])
+@pytest.mark.parametrize("removal", ["FLUSHALL", "DEL"])
+def test_a_server_that_has_filled_its_disk_recovers(small_disk, server, engine, fsync, removal):
+    disk = small_disk(48)
+    node = start_on(disk, server({"appendfsync": fsync, "shards": 2}, engine, start=False)).start()
+    values = write(node, range(5000))
+    assert 100 < len(values) < 5000
+    kept = dict(itertools.islice(values.items(), 10)) if removal == "DEL" else {}
+    if removal == "DEL":
+        assert node.call("DEL", *(key for key in values if key not in kept)) == len(values) - len(kept)
+    else:
+        assert node.call("FLUSHALL") == "OK"
+    wait_writable(node)
+    wait_until("ten megabytes fit again", lambda: len(write(node, range(6000, 6200))) == 200, 45)
+    assert_holds(node, kept)
+    node.kill()
+    node.start()
+    assert_holds(node, kept)
+    assert node.call("EXISTS", *values) == len(kept)
+
+
+@pytest.mark.root
+@pytest.mark.slow
+def test_a_server_starts_on_a_full_disk(small_disk, server, engine):
+    disk = small_disk(64)
+    node = start_on(disk, server(engine=engine, start=False)).start()
+    values = write(node, range(120))
+    node.kill()
+    fill_from_outside(disk)
+    node.start()
+    assert_holds(node, values)
+    assert node.call("FLUSHALL") == "OK"
+    wait_writable(node)
+
+
+def cluster_on_small_disks(cluster, small_disk, engine, sizes_mib, settings=None):
+    made = cluster(shards=2, engine=engine, settings=settings, start=False)
+    disks = [small_disk(mib) for mib in sizes_mib]
+    for disk, node in zip(disks, made.nodes):
+        start_on(disk, node)
+    made.start().wait_healthy()
+    return made, disks
+
+
+@pytest.mark.root
+@pytest.mark.slow
+def test_cancel_and_deletions_work_when_all_disks_are_full(small_disk, cluster, engine):
+    made, disks = cluster_on_small_disks(cluster, small_disk, engine, [96] * 3, {"snapshot-bytes-per-second": "64kb"})
+    node = made.nodes[0]
+    assert len(write(node, range(120))) == 120
+    job = node.call("CLUSTER", "RESHARD", 3)[0]
+    wait_until("the new shard exists", lambda: len(made.status()["shards"]) == 3)
+    for disk in disks:
+        fill_from_outside(disk)
+    wait_refused(node)
+
+    made.cli("cancel", job.decode() if isinstance(job, bytes) else job, "--node", node.address)
+    assert node.call("DEL", "key:0", "key:1", "key:2") == 3
+    assert node.call("FLUSHALL") == "OK"
+
+    wait_writable(node)
+    wait_until("the cluster is healthy", lambda: (status := made.status())["healthy"] and status["settled"], 90)
+    assert len(write(node, range(10))) == 10
+
+
+@pytest.mark.root
+@pytest.mark.slow
+@pytest.mark.parametrize("sizes_mib", [[48, 48, 48], [40, 52, 200]], ids=["equal", "unequal"])
+def test_a_cluster_that_has_filled_its_disks_recovers(small_disk, cluster, engine, sizes_mib):
+    made, _ = cluster_on_small_disks(cluster, small_disk, engine, sizes_mib)
+    node = made.nodes[2]
+    for first in range(0, 6000, 1000):
+        write(node, range(first, first + 1000), batch=4)
+    wait_until("the flush is taken", lambda: answer(node, "FLUSHALL") == "OK", 30)
+    wait_writable(node)
+    wait_until("five megabytes fit again", lambda: len(write(node, range(100), batch=4)) == 100, 45)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("engine", "removal"), [("lsm", "FLUSHALL"), ("lsm", "DEL"), ("btree", "FLUSHALL")])
+def test_engine_files_shrink_after_a_large_deletion(server, engine, removal):
+    node = server({"shards": 1, "snapshot-log-bytes": "4mb"}, engine)
+    node.call("SET", "other", "kept")
+    with node.client() as client:
+        for field in range(500):
+            client.call("HSET", "hash", field, os.urandom(VALUE_BYTES))
+    wait_until("the rows are in files", lambda: node.disk_bytes(f"shard-1/{engine}") > 16 << 20)
+    node.call(*(["DEL", "hash"] if removal == "DEL" else ["FLUSHALL"]))
+
+    def has_shrunk():
+        with contextlib.suppress(FileNotFoundError):
+            # RocksDB allocates 4 MiB ahead for its manifest.
+            return node.disk_bytes(f"shard-1/{engine}") < 10 << 20
+
+    wait_until("the files have shrunk", has_shrunk, 30)
+    node.kill()
+    node.start()
+    assert node.call("MGET", "other", "hash") == [b"kept" if removal == "DEL" else None, None]
+    assert node.call("EXISTS", "hash") == 0
