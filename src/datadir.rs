@@ -9,11 +9,14 @@
 //! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
 //! | `cluster-secret` | only if an operator has put it there: the secret of the bus, where no setting gives one |
 //! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/users.rs`) |
+//! | `history` | only in a cluster: tells a restored copy of the directory from the original (`cluster/restore`) |
+//! | `RESTORED` | only until the next start: the directory is an older copy |
+//! | `REPLACED` | only until the next start: the node has left its cluster, and starts as a new one |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `BOOT` | the boot id of the machine at the last start |
 //! | `CLEAN` | only between a clean shutdown and the next start: the boot id of the machine |
 //!
-//! Each file but `cluster-id` and `cluster-users` is one line. `node-id` and `cluster-id` are a node's identity: with them it finds its cluster
+//! Each file but `cluster-id`, `history` and `cluster-users` is one line. `node-id` and `cluster-id` are a node's identity: with them it finds its cluster
 //! again, and gets back from it whatever else is lost. The operating system drops the lock with the process, however it ends, so
 //! a `LOCK` file that is there means nothing by itself.
 //!
@@ -29,6 +32,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
+use crate::disk;
 use crate::level::{Level, UnknownLevel};
 use crate::types::NodeId;
 
@@ -40,6 +44,12 @@ const CACHE: &str = "CACHE";
 const CLUSTER_ID: &str = "cluster-id";
 const IMPORT: &str = "IMPORT";
 const BOOT: &str = "BOOT";
+const RESTORED: &str = "RESTORED";
+const REPLACED: &str = "REPLACED";
+/// The file by which a node tells a restored copy of its directory from the original.
+pub const HISTORY: &str = "history";
+/// The file with a node's copy of its cluster's users.
+const CLUSTER_USERS: &str = "cluster-users";
 /// Everything that holds data.
 const DATA: [&str; 2] = ["log", "metadata"];
 /// Directories of shards begin with this.
@@ -143,11 +153,12 @@ impl DataDir {
 
     /// Claims a directory, and creates it when it is missing.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
-        fs::create_dir_all(path).map_err(failed("create the directory", path))?;
+        disk::create_dir_all(path).map_err(failed("create the directory", path))?;
         let lock = claim(path)?;
         if level(path)?.is_none() {
             write_file(path, VERSION, &Level::FIRST.to_string())?;
         }
+        forget_replaced_node(path)?;
         let node_id = node_id(path)?;
         remove_unfinished_files(path);
         Ok(Self { path: path.to_owned(), node_id, _lock: lock })
@@ -327,6 +338,61 @@ pub fn set_cluster_id(directory: &Path, cluster: u128, peers: &[(NodeId, String)
     write_file(directory, CLUSTER_ID, &text)
 }
 
+/// Whether a data directory is marked as an older copy.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn is_restored(directory: &Path) -> Result<bool, DataDirError> {
+    Ok(read_line(&directory.join(RESTORED))?.is_some())
+}
+
+/// Marks a data directory as an older copy, or removes the mark. Blocking.
+///
+/// # Errors
+/// When the directory cannot be written.
+pub fn note_restored(directory: &Path, is_restored: bool) -> Result<(), DataDirError> {
+    if is_restored {
+        return write_marker(directory, RESTORED);
+    }
+    remove_if_present(&directory.join(RESTORED))?;
+    sync_directory(directory)
+}
+
+/// Has the next start give the directory a new identity outside any cluster. It must hold no shard. Blocking.
+///
+/// # Errors
+/// When the directory cannot be written.
+pub fn note_replaced(directory: &Path) -> Result<(), DataDirError> {
+    write_marker(directory, REPLACED)
+}
+
+/// Carries out [`note_replaced`]. The marker goes last, so an interrupted start is completed by the next.
+fn forget_replaced_node(directory: &Path) -> Result<(), DataDirError> {
+    if read_line(&directory.join(REPLACED))?.is_none() {
+        return Ok(());
+    }
+    for name in DATA.into_iter().chain([HISTORY, CLUSTER_USERS, CLUSTER_ID, NODE_ID]) {
+        remove_if_present(&directory.join(name))?;
+    }
+    sync_directory(directory)?;
+    remove_if_present(&directory.join(REPLACED))?;
+    sync_directory(directory)
+}
+
+/// Creates an empty file durably. Several tasks may do so at once.
+fn write_marker(directory: &Path, name: &str) -> Result<(), DataDirError> {
+    let path = directory.join(name);
+    File::create(&path).and_then(|file| file.sync_all()).map_err(failed("write", &path))?;
+    sync_directory(directory)
+}
+
+fn remove_if_present(path: &Path) -> Result<(), DataDirError> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
+        _ => Ok(()),
+    }
+}
+
 /// The identity of the machine's current boot, where the operating system tells it.
 pub fn boot_id() -> Option<String> {
     let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -450,7 +516,7 @@ fn write_file(directory: &Path, name: &str, line: &str) -> Result<(), DataDirErr
 }
 
 fn sync_directory(directory: &Path) -> Result<(), DataDirError> {
-    File::open(directory).and_then(|file| file.sync_all()).map_err(failed("sync", directory))
+    disk::sync_dir(directory).map_err(failed("sync", directory))
 }
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {

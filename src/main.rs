@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         Invocation::Export(options) => {
             kvorum::cli::export(options).map(|text| Some((text, EXIT_OK))).map_err(Into::into)
         }
-        Invocation::Repair(dir) => kvorum::server::repair(dir).map(|text| Some((text, EXIT_OK))),
+        Invocation::Repair(options) => kvorum::server::repair(options).map(|text| Some((text, EXIT_OK))),
         Invocation::Server { .. } => Ok(None),
     };
     match done {
@@ -72,6 +72,7 @@ fn main() -> ExitCode {
     match kvorum::server::serve(settings) {
         Ok(()) => ExitCode::from(EXIT_OK),
         Err(error) => {
+            let error = kvorum::server::restart::restart_if_needed(error, &args);
             print_error(format_args!("kvorum: {error:#}\n"));
             ExitCode::from(EXIT_ERROR)
         }

@@ -16,7 +16,7 @@ use super::transfer_arguments::{export_command, export_invocation, import_comman
 use crate::cli::{ClusterOptions, ExportOptions, ImportOptions};
 use crate::server::banner::version;
 
-use crate::server::repair::{repair_command, repair_dir};
+use crate::server::repair::{RepairOptions, repair_command};
 use crate::settings::{Group, Kind, LoadError, SETTINGS, Setting, SettingSpec, Settings, When};
 
 const ABOUT: &str = "A Redis-protocol distributed store that loses no acknowledged write";
@@ -69,8 +69,8 @@ pub enum Invocation {
     Import(ImportOptions),
     /// `kvorum export`.
     Export(ExportOptions),
-    /// `kvorum repair`, with the data directory.
-    Repair(PathBuf),
+    /// `kvorum repair`.
+    Repair(RepairOptions),
 }
 
 impl Invocation {
@@ -82,7 +82,7 @@ impl Invocation {
             Some(("cluster", cluster)) => Ok(Self::Cluster(cluster_options(cluster))),
             Some(("import", import)) => Ok(import_invocation(import)),
             Some(("export", export)) => Ok(export_invocation(export)),
-            Some(("repair", repair)) => Ok(Self::Repair(repair_dir(repair))),
+            Some(("repair", repair)) => Ok(Self::Repair(RepairOptions::from(repair))),
             Some((_, server)) => {
                 let file = |name| server.get_one::<PathBuf>(name).cloned();
                 Ok(Self::Server { defaults: file("defaults"), config: file("config"), flags: flags(server) })

@@ -16,6 +16,7 @@ use super::node::ClusterNode;
 use super::records::Endpoint;
 use super::services;
 use crate::level::Level;
+use crate::raft::Screen;
 use crate::settings::Setting;
 use crate::types::NodeId;
 
@@ -88,7 +89,9 @@ pub(super) async fn announce_forever(node: Weak<ClusterNode>) {
             if state.is_some_and(|state| state.record_at(node.number, &own).as_ref() != state.nodes.get(&node.number)) {
                 told.clear();
             }
-            let peers = node.bus.known_nodes();
+            // A clone must not draw the node's traffic to itself.
+            let (mut peers, screen) = (node.bus.known_nodes(), Screen::of(&node.bus));
+            peers.retain(|peer| screen.admits(*peer));
             let in_turn = peers.get(round % peers.len().max(1));
             let due = peers.iter().filter(|peer| !told.contains(*peer) || Some(*peer) == in_turn);
             let answered = futures_util::future::join_all(due.map(|peer| announce(&node, *peer, &own))).await;

@@ -94,7 +94,7 @@ const COMING: &str = "joining; ask again";
 
 impl ClusterNode {
     /// Whether a node may join without an operator. An unguarded bus must not open a way around the clients' password.
-    fn replaces_wiped_nodes(&self) -> bool {
+    pub(super) fn replaces_wiped_nodes(&self) -> bool {
         let settings = &self.factory.settings;
         settings.bool(Setting::ReplaceWipedNodes) && (self.bus.is_guarded() || !has_users(self))
     }

@@ -34,6 +34,7 @@
 //! | `founding` | the first members of a new shard; `membership`, all changes of them |
 //! | `surplus` | deletes replicas that have moved away |
 //! | [`leaders`] | hands leadership over: to where the layout has it, and before the node ends |
+//! | [`restore`] | detects a restored or cloned data directory |
 //! | `recovery` | mends replicas whose files, or whose memory of their votes, are lost |
 //! | `replicas` | opens the replicas that this node keeps |
 //! | [`join`] | how nodes become a cluster |
@@ -92,6 +93,7 @@ pub mod replication;
 mod reports;
 pub mod reroute;
 mod resharding;
+pub mod restore;
 pub mod ring;
 pub mod router;
 mod scheduler;

@@ -18,6 +18,7 @@ use super::closed::Closed;
 use super::evidence::Evidence;
 use super::problems::Problems;
 use super::records::MoveRecord;
+use super::restore::verifier::Verifier;
 use super::router::{Heard, Target};
 use super::shard_factory::ShardFactory;
 use crate::bus::{Answer, Bus};
@@ -61,6 +62,8 @@ pub struct ClusterNode {
     pub(crate) shards: RwLock<BTreeMap<ShardId, Arc<Shard>>>,
     /// The replicas that it should have open and has not.
     pub(super) closed: Closed,
+    /// Whether its data directory is the one that the other nodes know.
+    pub(super) verifier: Verifier,
     /// Until when an operator accepts that entries and votes are lost.
     pub(super) losses_accepted_until: Mutex<Option<Instant>>,
     /// The process is about to end: nothing is opened any more.
@@ -148,6 +151,7 @@ impl ClusterNode {
             joining: tokio::sync::Mutex::default(),
             shards: RwLock::default(),
             closed: Closed::default(),
+            verifier: Verifier::default(),
             losses_accepted_until: Mutex::default(),
             ending: AtomicBool::new(false),
             heard: Mutex::default(),

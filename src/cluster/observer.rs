@@ -17,7 +17,7 @@ use super::services;
 use crate::bus::BusError;
 use crate::bus::{Body, Class, Target};
 use crate::clock;
-use crate::raft::Role;
+use crate::raft::{Role, Screen};
 use crate::types::{NodeId, ShardId};
 
 /// How often nodes are asked for a sign of life, and leaders are looked at.
@@ -47,11 +47,13 @@ impl ClusterNode {
 /// Answers those who ask for a sign of life with whether this node uses more memory than it may, u8, and the shards that it leads: for
 /// each its number, u32, and the term, u64, little endian. Older builds say nothing.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    let weak = Arc::downgrade(node);
+    let (weak, screen) = (Arc::downgrade(node), Screen::of(&node.bus));
     node.bus.serve(
         services::PRESENCE,
-        Arc::new(move |_| {
-            let led = weak.upgrade().map(|node| led_by(&node)).unwrap_or_default();
+        Arc::new(move |incoming| {
+            // A restored directory may lead shards that it has no right to.
+            let is_verified = screen.admits(incoming.node);
+            let led = weak.upgrade().filter(|_| is_verified).map(|node| led_by(&node)).unwrap_or_default();
             Box::pin(std::future::ready(Ok(Body::from(led))))
         }),
     );

@@ -304,10 +304,14 @@ impl ClusterNode {
     /// Tells the bus where members are that it does not reach. Answers whether all of `records` are such members: the
     /// metadata may have no leader until more of them are introduced.
     fn introduce(&self, records: &[NodeRecord]) -> bool {
-        let (Some(state), dialled) = (self.state(), self.bus.dialled()) else { return false };
+        let (state, dialled) = (self.state(), self.bus.dialled());
         let moved = records.iter().filter_map(|record| {
-            let (node, known) = state.node_by_name(&record.name)?;
-            let has_moved = node != self.number && !dialled.contains_key(&node) && known != record;
+            let (node, differs) = match &state {
+                Some(state) => state.node_by_name(&record.name).map(|(node, known)| (node, known != record))?,
+                // A restored node opens its metadata only after it has reached the others.
+                None => node_number(&record.name).filter(|node| self.bus.address(*node).is_some()).zip(Some(true))?,
+            };
+            let has_moved = node != self.number && !dialled.contains_key(&node) && differs;
             has_moved.then(|| self.bus.set_address(node, &record.bus_address()))
         });
         moved.count() == records.len()

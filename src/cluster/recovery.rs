@@ -17,13 +17,13 @@ use futures_util::future::join_all;
 use super::node::ClusterNode;
 use super::reports::Report;
 use super::state::ClusterState;
-use super::{ask, services};
+use super::{ask, restore, services};
 use crate::clock;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
 use crate::level::Level;
 use crate::raft::log::OnlyVoter;
 use crate::raft::note_damage;
-use crate::raft::rebuild::{self, Promise};
+use crate::raft::rebuild::{self, Promise, UNHEARD_TERMS};
 use crate::types::{NodeId, ShardId};
 
 /// How long the others are waited for.
@@ -38,8 +38,6 @@ const RETRY: Duration = Duration::from_secs(1);
 const LOSSES_ACCEPTED_FOR: Duration = Duration::from_secs(60);
 /// Pause between two looks at whether the metadata are open.
 const LOOK: Duration = Duration::from_millis(20);
-/// More terms than nodes that cannot be asked may have begun since the others heard of them.
-const UNHEARD_TERMS: u64 = 1 << 20;
 
 impl ClusterNode {
     /// Accepts for a while that acknowledged writes are lost: leaders are elected, and forgotten votes are done without, where the
@@ -125,7 +123,7 @@ impl ClusterNode {
         self.losses_accepted_until.lock().is_some_and(|until| clock::instant() < until)
     }
 
-    async fn ask_all(&self, nodes: &[NodeId], question: &ask::Question) -> BTreeMap<NodeId, ask::Reply> {
+    pub(super) async fn ask_all(&self, nodes: &[NodeId], question: &ask::Question) -> BTreeMap<NodeId, ask::Reply> {
         let asking = nodes.iter().filter(|node| **node != self.number).map(|&node| async move {
             let asked = tokio::time::timeout(TIMEOUT, self.ask(node, question)).await;
             asked.ok()?.ok().map(|reply| (node, reply))
@@ -360,6 +358,7 @@ pub(super) async fn open_metadata(node: Arc<ClusterNode>) {
         // Nodes that joined while this one was down are among them once a peer has told (`addresses`).
         let peers = node.bus.known_nodes();
         let attempt = async {
+            restore::recover_if_restored(&node, METADATA_GROUP).await.map_err(|error| error.to_string())?;
             if !rebuild::is_known(&node.log, METADATA_GROUP) {
                 node.remember_promises(METADATA_GROUP, &dir, &peers).await?;
             }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::closed::Stop;
-use super::membership;
 use super::node::ClusterNode;
+use super::{membership, restore};
 use crate::cluster::shard_factory::check_databases;
 use crate::cluster::state::ClusterState;
 use crate::raft::note_damage;
@@ -161,6 +161,7 @@ impl Wanted {
     async fn open_or_rebuild(&mut self, node: &ClusterNode) -> Result<Arc<Shard>, String> {
         let dir = node.factory.dir_of(self.id);
         rebuild::finish_removal(&node.log, self.id, &dir).await.map_err(|error| error.to_string())?;
+        restore::recover_if_restored(node, self.id).await.map_err(|error| error.to_string())?;
         let is_forgotten = !rebuild::is_known(&node.log, self.id) && self.is_founded(node).await?;
         let log = node.log.view(self.id);
         if (is_forgotten || log.may_lack_entries()) && node.has_only_copy(self.id).await.ok_or(UNKNOWN_COPY)? {

@@ -56,3 +56,5 @@ pub(super) const DISK_FULL: u8 = SERVICE_FIRST_FREE + 41;
 pub(super) const DELAYS: u8 = SERVICE_FIRST_FREE + 24;
 /// A message of a migration of slots; see `migration`.
 pub(super) const MIGRATION: u8 = SERVICE_FIRST_FREE + 23;
+/// Is my data directory the one that you know? See `restore`.
+pub(super) const VERIFY: u8 = SERVICE_FIRST_FREE + 40;

@@ -52,7 +52,8 @@ impl ClusterNode {
             node.place(peers.iter().cloned());
             node.noted_peers.lock().clone_from(&peers);
             let peers: Vec<NodeId> = peers.into_iter().map(|(peer, _)| peer).filter(|peer| *peer != number).collect();
-            let is_known = peers.is_empty() || rebuild::is_known(&node.log, METADATA_GROUP);
+            let is_restored = super::restore::check_at_start(&node).await?;
+            let is_known = !is_restored && (peers.is_empty() || rebuild::is_known(&node.log, METADATA_GROUP));
             match if is_known { node.open_metadata().await } else { Ok(()) } {
                 Ok(()) if is_known => {}
                 Err(MetadataError::Open(error)) if peers.is_empty() || !error.is_damage() => return Err(error.into()),
@@ -84,6 +85,7 @@ impl ClusterNode {
 
     /// Begins to answer other nodes, and to do what the metadata say; `server` hears of that.
     pub fn serve(self: &Arc<Self>, server: Weak<dyn Subscriber>) {
+        super::restore::serve(self);
         join::serve(self);
         forward::serve(self);
         evictor::serve(self);

@@ -1,6 +1,6 @@
 //! When a replica may stand for election.
 //!
-//! A replica of [`Standing::Unknown`] may have forgotten memberships. Its leader gives it the log from the beginning,
+//! A replica that lost its log, or was restored from an older copy, may have forgotten memberships. Its leader gives it the log from the beginning,
 //! or an old snapshot. On the way it may pass a membership in which it was the only voter. openraft elects an only
 //! voter at once and asks nobody, so `tally` cannot prevent this second leader.
 //!
@@ -11,14 +11,13 @@
 //! The replica cannot simply wait until it has caught up. Of two voters it may have the longer log, and then it does
 //! not vote for the other.
 //!
-//! A replica of [`Standing::Cut`] has every membership that it has confirmed, because the log syncs them. If it is the
+//! A replica that only lost the unsynced end of its log has every membership that it has confirmed, because the log syncs them. If it is the
 //! only voter of its last one, it is alone.
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use super::peers::Member;
-use super::tally::Standing;
 use super::types::{Entry, EntryPayload, Membership, StoredMembership};
 
 fn index_of(stored: &StoredMembership) -> u64 {
@@ -36,7 +35,7 @@ impl Member {
 
     /// The last membership here may be older than one that this replica has confirmed.
     pub(super) fn may_lack_memberships(&self) -> bool {
-        self.votes.standing() == Standing::Unknown
+        self.votes.may_lack_memberships()
     }
 
     /// Looks at entries before openraft gets them.

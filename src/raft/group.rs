@@ -24,7 +24,6 @@ use super::rebuild;
 use super::role::Role;
 use super::snapshot::{self, SnapshotFileError};
 use super::state_machine::{Adapter, Failure};
-use super::tally::Standing;
 use super::types::{Payload, PeerNode, ProposalResponder, TypeConfig};
 use super::votes::{self, Votes};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE_MAX};
@@ -255,8 +254,7 @@ impl Group {
         let (alive, machine_gone) = tokio::sync::mpsc::channel(1);
         let adapter = Adapter::new(Box::new(machine), dir.clone(), current, Some(alive));
         let (gate, failure) = (Arc::clone(&adapter.gate), Arc::clone(&adapter.failure));
-        let may_elect =
-            votes.as_ref().is_some_and(|votes| votes.silence().is_none() && votes.standing() != Standing::Unknown);
+        let may_elect = votes.as_ref().is_some_and(|votes| votes.silence().is_none() && !votes.may_lack_memberships());
         let config = config(id, timing, cluster.as_ref(), may_elect).validate();
         let config = Arc::new(config.map_err(|error| stopped(id, &error))?);
         let owned = log.clone();
@@ -331,8 +329,8 @@ impl Group {
             tokio::spawn(Member::watch_candidacy(Arc::downgrade(member), self.timing.election_max()));
         }
         if is_only_voter && !member.may_lack_memberships() {
-            // Nobody's lease rests on its word, and there is nobody to catch up with. That it is alone is
-            // certain: memberships are always synced.
+            // Nobody's lease rests on its word, and there is nobody to catch up with. Memberships are always
+            // synced, and the caller has ruled out a restored copy (`restored`).
             member.only_voter_trusts_itself().map_err(|source| self.io_error(source))?;
         } else if let Some(until) = member.votes.quiet_until() {
             let member = Arc::downgrade(member);
@@ -715,7 +713,7 @@ fn load_snapshot(
     log: &GroupLog,
 ) -> Result<Option<openraft::alias::SnapshotOf<TypeConfig, snapshot::SnapshotFile>>, GroupError> {
     let io_error = |source| GroupError::Io { path: dir.to_owned(), source };
-    std::fs::create_dir_all(dir).map_err(io_error)?;
+    crate::disk::create_dir_all(dir).map_err(io_error)?;
     let loaded = match snapshot::newest(dir).map_err(io_error)? {
         Some(path) => {
             let described = snapshot::verify(&path)?;

@@ -22,6 +22,7 @@
 //! | `acknowledged` | what the voters have acknowledged, and when it was sent |
 //! | `reads`, `members` | read indexes; voters, learners, and handing leadership over |
 //! | [`rebuild`] | a replica that has lost its files, or its votes |
+//! | [`restored`], `screen` | a replica whose files are an older copy; the peers that raft may talk to |
 //! | [`types`], [`codec`] | openraft's type parameters, and their bytes |
 //!
 //! # The way of a proposal
@@ -52,7 +53,9 @@ mod peers;
 mod reads;
 pub mod rebuild;
 mod receive;
+pub mod restored;
 mod role;
+mod screen;
 mod send;
 pub mod snapshot;
 pub mod state_machine;
@@ -80,6 +83,7 @@ pub use options::{ClusterOptions, GroupOptions, Timing};
 pub(crate) use peers::note_damage;
 pub use reads::ReadError;
 pub use role::Role;
+pub use screen::Screen;
 
 use crate::types::LogIndex;
 

@@ -34,6 +34,7 @@ use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::lease::Gate;
 use super::peers::{DAMAGED, Member, Registry};
+use super::screen::Screen;
 use super::send::{SendError, Sender};
 use super::snapshot::SnapshotFile;
 use super::tally::{Election, Standing, Tally, Word};
@@ -84,7 +85,8 @@ impl BusPeers {
         let bus = self.bus.get().expect("a group without a bus has no other members");
         bus.suggest_address(node_id, &node.bus_address);
         let (bus, gate, urgent) = (Arc::clone(bus), Arc::clone(&self.gate), Arc::clone(&self.urgent));
-        Peer { bus, group: self.group.0, node: target, target: Target::Node(node_id), heartbeats, gate, urgent }
+        let screen = Screen::of(&bus);
+        Peer { bus, screen, group: self.group.0, node: target, target: Target::Node(node_id), heartbeats, gate, urgent }
     }
 }
 
@@ -103,6 +105,7 @@ impl RaftNetworkFactory<TypeConfig> for BusPeers {
 /// Another replica of a group.
 pub(super) struct Peer {
     bus: Arc<Bus>,
+    screen: Screen,
     group: u32,
     node: u64,
     target: Target,
@@ -130,8 +133,13 @@ impl Peer {
     }
 
     async fn call(&self, service: u8, body: impl Into<Body>, timeout: Duration) -> Result<Bytes, RpcError> {
+        self.check_screen().map_err(|error| rpc_error(&error))?;
         let call = self.bus.call(&self.target, Class::Raft, service, self.group, body, timeout);
         call.await.map_err(|error| rpc_error(&error))
+    }
+
+    fn check_screen(&self) -> Result<(), BusError> {
+        self.screen.check(NodeId(self.node))
     }
 
     /// Whether a request only tells of a commit that this leader has not applied yet.
@@ -145,6 +153,7 @@ impl Peer {
 
     /// Sends a request. Answers its length, what its answer is to be booked on, and what waits for the answer.
     fn start_append(&self, mut request: wire::Append) -> Result<(usize, Sent, PendingCall), BusError> {
+        self.check_screen()?;
         request.leader_commit = self.told_commit(&request);
         let sent = Sent { term: request.vote.leader_id.term, at_ns: boottime_ns() };
         let can_wait = self.heartbeats && self.urgent.load(Relaxed) == 0;
@@ -267,6 +276,7 @@ impl Peer {
         request: &VoteRequest<TypeConfig>,
         deadline: Instant,
     ) -> Result<wire::Ballot, BusError> {
+        self.check_screen()?;
         let damaged = |error: crate::codec::DecodeError| BusError::Unreachable(error.to_string());
         let call = |service| {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -360,6 +370,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let sender = Sender { bus: &self.bus, target: &self.target, group: self.group, sending: sending.as_ref() };
         let sent = tokio::select! {
             sent = async {
+                self.check_screen()?;
                 let whole = self.whole_snapshot().await.map_err(SendError::Read)?;
                 sender.send(vote, whole.as_ref().unwrap_or(&snapshot.snapshot)).await
             } => sent,

@@ -14,6 +14,7 @@ use super::copies::Copies;
 use super::lease::Gate;
 use super::reads::ReadIndex;
 use super::receive::Receiver;
+use super::screen::{NOT_ADMITTED, Screen};
 use super::state_machine::Adapter;
 use super::tally::Tally;
 use super::types::{LeaderId, TypeConfig, Vote};
@@ -239,6 +240,14 @@ pub(crate) struct Registry {
     members: RwLock<HashMap<u32, Weak<Member>>>,
     /// Groups that could not be opened at the last attempt, because their files are damaged.
     damaged: Mutex<BTreeSet<u32>>,
+    screen: Screen,
+}
+
+impl Screen {
+    /// The screen of the node that has this bus.
+    pub fn of(bus: &Bus) -> Self {
+        Registry::of(bus).screen.clone()
+    }
 }
 
 /// Notes whether this node's replica of a group is damaged, so that it cannot be opened. Candidates are told, since what is in it
@@ -276,8 +285,11 @@ impl Registry {
     where
         F: Future<Output = Answer> + Send + 'static,
     {
-        let registry = Arc::downgrade(self);
+        let (registry, screen) = (Arc::downgrade(self), self.screen.clone());
         Arc::new(move |incoming| {
+            if !screen.admits(incoming.node) {
+                return Box::pin(std::future::ready(Err(NOT_ADMITTED.to_owned())));
+            }
             let member = registry.upgrade().and_then(|registry| registry.member(incoming.group));
             match member {
                 Some(member) => Box::pin(method(member, incoming)),

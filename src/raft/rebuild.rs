@@ -27,7 +27,7 @@ use super::blocking::blocking;
 use super::log::SharedLog;
 use super::snapshot::sync_dir;
 use super::types::{LeaderId, Vote};
-use super::votes::note_forgotten;
+use super::votes::{note_forgotten, write_marker};
 use crate::fail_point::FailPoint;
 use crate::types::ShardId;
 
@@ -38,6 +38,9 @@ const REMOVED: &str = "removed";
 
 /// Files in a group's directory whose names begin so tell of the server and not of the data: they stay when it is emptied.
 pub const LASTING: &str = "lasting-";
+
+/// More terms than nodes that cannot be asked may have begun since the others heard of them.
+pub const UNHEARD_TERMS: u64 = 1 << 20;
 
 /// For whom a voter has voted, or whom it follows: it confirms nothing of what is smaller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -55,12 +58,7 @@ pub struct Promise {
 /// When the log or the directory cannot be written.
 pub async fn empty_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     let path = dir.to_owned();
-    let mark = move || {
-        fs::create_dir_all(&path)?;
-        fs::File::create(path.join(MARKER))?.sync_all()?;
-        sync_dir(&path)
-    };
-    blocking(mark).await??;
+    blocking(move || write_marker(&path, MARKER)).await??;
     finish_emptying(log, id, dir).await
 }
 

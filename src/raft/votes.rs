@@ -40,6 +40,8 @@ use super::wire::{Append, AppendAnswer};
 const OLD_MARKER: &str = "UNTRUSTED";
 /// In the group's directory while any entry may be missing, and not only the last ones.
 const FORGOTTEN: &str = "FORGOTTEN";
+/// In the group's directory while a restored log is known to be shorter than another voter's (`restored`).
+const OUTDATED: &str = "OUTDATED";
 /// For how long it counts that an operator has accepted a loss, if nobody is elected.
 const LOSS_ACCEPTED_FOR: Duration = Duration::from_secs(60);
 /// The answer of a voter that keeps quiet.
@@ -51,25 +53,31 @@ pub(super) struct Votes {
     log: GroupView,
     dir: PathBuf,
     is_forgotten: AtomicBool,
+    is_outdated: AtomicBool,
     loss_accepted_until: Mutex<Option<Instant>>,
 }
 
 impl Votes {
     /// `quiet` from now on. [`take_doubts`] comes first.
     pub(super) fn new(quiet: Option<Duration>, log: GroupView, dir: &Path) -> io::Result<Self> {
-        let marker = dir.join(FORGOTTEN);
-        let mut is_forgotten = marker.try_exists()?;
-        if is_forgotten && !log.is_untrusted() {
-            // The voter had caught up, and its process ended before the file was gone.
-            fs::remove_file(marker)?;
-            sync_dir(dir)?;
-            is_forgotten = false;
-        }
+        let read_marker = |name: &str| -> io::Result<AtomicBool> {
+            let marker = dir.join(name);
+            let is_there = marker.try_exists()?;
+            if is_there && !log.is_untrusted() {
+                // The voter had caught up, and its process ended before the file was gone.
+                fs::remove_file(marker)?;
+                sync_dir(dir)?;
+                return Ok(false.into());
+            }
+            Ok(is_there.into())
+        };
+        let (is_forgotten, is_outdated) = (read_marker(FORGOTTEN)?, read_marker(OUTDATED)?);
         Ok(Self {
             quiet_until: quiet.map(|quiet| Instant::now() + quiet),
             log,
             dir: dir.to_owned(),
-            is_forgotten: is_forgotten.into(),
+            is_forgotten,
+            is_outdated,
             loss_accepted_until: Mutex::default(),
         })
     }
@@ -95,6 +103,11 @@ impl Votes {
             (true, false) => Standing::Cut,
             (true, true) => Standing::Unknown,
         }
+    }
+
+    /// Whether the last membership here may be older than one that this voter has confirmed.
+    pub(super) fn may_lack_memberships(&self) -> bool {
+        self.is_untrusted() && (self.is_forgotten.load(Acquire) || self.is_outdated.load(Acquire))
     }
 
     /// When the quiet after the start ends.
@@ -136,8 +149,11 @@ impl Votes {
     pub(super) fn trust(&self) -> io::Result<()> {
         *self.loss_accepted_until.lock() = None;
         self.log.trust()?;
-        if self.is_forgotten.swap(false, Release) {
-            fs::remove_file(self.dir.join(FORGOTTEN))?;
+        for (is_marked, name) in [(&self.is_forgotten, FORGOTTEN), (&self.is_outdated, OUTDATED)] {
+            if !is_marked.swap(false, Release) {
+                continue;
+            }
+            fs::remove_file(self.dir.join(name))?;
             // If a loss of power brought the file back, the group might wait for an operator. That is safe, so nobody
             // waits for the sync.
             let dir = self.dir.clone();
@@ -170,8 +186,18 @@ pub(super) async fn take_doubts(dir: &Path, log: &GroupLog, may_have_lost: bool)
 
 /// Notes that this voter does not know what it has confirmed. To be done before its log is used.
 pub(super) fn note_forgotten(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    fs::File::create(dir.join(FORGOTTEN))?.sync_all()?;
+    write_marker(dir, FORGOTTEN)
+}
+
+/// Notes that this voter's last membership may be outdated. To be done after its log is distrusted, and before it is used.
+pub(super) fn note_outdated(dir: &Path) -> io::Result<()> {
+    write_marker(dir, OUTDATED)
+}
+
+/// Creates an empty file in a group's directory, durably. Blocking.
+pub(super) fn write_marker(dir: &Path, name: &str) -> io::Result<()> {
+    crate::disk::create_dir_all(dir)?;
+    fs::File::create(dir.join(name))?.sync_all()?;
     sync_dir(dir)
 }
 

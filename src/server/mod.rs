@@ -26,6 +26,7 @@ pub mod registry;
 mod remote;
 pub mod repair;
 pub mod replies;
+pub mod restart;
 pub mod run;
 pub mod save;
 mod scripts;

@@ -1,4 +1,4 @@
-//! A server's log of which part cannot be read: `kvorum repair`.
+//! `kvorum repair`: accepts damage to a server's log, or marks a node's directory as restored from a copy.
 //!
 //! Where other nodes have copies, a damaged log costs nobody's attention (`raft::log`). A server without any does not start: it would
 //! go on without acknowledged writes. An operator who has no sound copy of the file accepts the loss, as `redis-check-aof --fix`
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use clap::builder::ValueParser;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use crate::cluster::metadata::METADATA_GROUP;
-use crate::datadir::DataDir;
+use crate::datadir::{self, DataDir};
 use crate::raft::{FsyncPolicy, LogError, LogOptions, SharedLog, snapshot};
 use crate::types::ShardId;
 
@@ -21,7 +21,11 @@ A server that is in no cluster does not start when part of its log cannot be rea
 names, this lets it start: each shard goes on with what it had before the damage, and what was written to it later is lost. A \
 shard that lacks nothing keeps everything. The damaged file is kept beside the log until it is old.
 
-The server must not run. A node of a cluster needs no repair: it gets what it lacks from the others.";
+The server must not run. A node of a cluster needs no repair of damage: it gets what it lacks from the others.
+
+Run it with --restored after you have rolled a cluster node's directory back to a snapshot or backup, before you start the node. \
+The node then trusts none of its replicas, and rebuilds them from the other nodes. Without it the node can miss a rolled-back \
+volume while the nodes that knew its later state are down.";
 
 /// `kvorum repair`
 pub fn repair_command() -> Command {
@@ -31,12 +35,26 @@ pub fn repair_command() -> Command {
         .required(true)
         .value_parser(ValueParser::path_buf())
         .help("The server's data directory (its setting dir)");
-    Command::new("repair").about("Accepts what damage to its log has taken from a server").after_help(AFTER).arg(dir)
+    let restored = Arg::new("restored")
+        .long("restored")
+        .action(ArgAction::SetTrue)
+        .help("Marks a cluster node's directory as an older copy, and repairs nothing else");
+    let about = "Accepts damage to a server's log, or marks a node's directory as restored";
+    Command::new("repair").about(about).after_help(AFTER).arg(dir).arg(restored)
 }
 
-/// The data directory that a `repair` is about.
-pub fn repair_dir(matches: &ArgMatches) -> PathBuf {
-    matches.get_one::<PathBuf>("dir").cloned().expect("it is required")
+/// The arguments of `kvorum repair`.
+#[derive(Debug)]
+pub struct RepairOptions {
+    dir: PathBuf,
+    is_restored: bool,
+}
+
+impl From<&ArgMatches> for RepairOptions {
+    fn from(matches: &ArgMatches) -> Self {
+        let dir = matches.get_one::<PathBuf>("dir").cloned().expect("it is required");
+        Self { dir, is_restored: matches.get_flag("restored") }
+    }
 }
 
 /// How the log in a data directory is run.
@@ -68,13 +86,34 @@ pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog
     })
 }
 
-/// Accepts what damage to the log in a data directory has taken; answers what was done, in words.
+/// Runs `kvorum repair`, and returns the text to print.
 ///
 /// # Errors
-/// When the directory is in use, belongs to a cluster, or cannot be written.
-pub fn repair(dir: &Path) -> anyhow::Result<String> {
+/// When the directory is in use, is not of the kind that the repair is for, or cannot be written.
+pub fn repair(options: &RepairOptions) -> anyhow::Result<String> {
+    let dir = &options.dir;
     ensure!(DataDir::has_data(dir), "there is no data of a server in {}", dir.display());
     let data_dir = DataDir::open(dir)?;
+    if options.is_restored { mark_restored(&data_dir) } else { accept_damage(&data_dir) }
+}
+
+fn mark_restored(data_dir: &DataDir) -> anyhow::Result<String> {
+    if data_dir.cluster_id()?.is_none() {
+        return Ok("This is a standalone server, which has no replicas to harm: start it as it is.\n".to_owned());
+    }
+    datadir::note_restored(data_dir.path(), true)?;
+    let next = if data_dir.has_peers()? {
+        "Start the node: it rebuilds its replicas from the other nodes. If all nodes were restored, start all of them."
+    } else {
+        "This copy knows no other node, so the node will wait for one to call. If the cluster has no other node, start it \
+         and send it 'CLUSTER FAILOVER TAKEOVER'."
+    };
+    Ok(format!("{} is marked as restored.\n{next}\n", data_dir.path().display()))
+}
+
+/// Accepts what damage to the log has taken.
+fn accept_damage(data_dir: &DataDir) -> anyhow::Result<String> {
+    let dir = data_dir.path();
     ensure!(!data_dir.has_peers()?, "this is a node of a cluster: start it, and it gets what it lacks from the others");
     let machine_went_down = data_dir.was_in_use_at_a_crash(false)?;
     let options = || LogOptions { machine_went_down, ..log_options(dir, FsyncPolicy::Always) };

@@ -373,6 +373,9 @@ fn straggler(server: &Server) -> Option<Arc<Shard>> {
 async fn until_broken(server: &Server) -> anyhow::Error {
     loop {
         tokio::time::sleep(BROKEN_LOOK).await;
+        if let Some(stop) = server.cluster.as_ref().and_then(|node| node.must_stop()) {
+            return stop.into();
+        }
         if let Some(why) = why_broken(server) {
             return anyhow::anyhow!(why);
         }

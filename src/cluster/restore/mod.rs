@@ -1,0 +1,139 @@
+//! Detects a data directory that was restored, rolled back or cloned, before it can harm the other replicas.
+//!
+//! Raft assumes that a node never forgets. An older copy of a directory breaks that: its votes can elect a leader that lacks
+//! acknowledged writes, and a copy from the time when it was the only voter elects itself.
+//!
+//! | evidence | catches |
+//! |---|---|
+//! | the file `history` is not the one that the node wrote | any file-level copy, even while all peers are down |
+//! | a peer remembers a position that the history lacks | volume and machine snapshots, of stopped and of running nodes |
+//! | a peer reaches another process of the node | a clone beside its original |
+//! | `kvorum repair --restored` | what only the operator knows |
+//!
+//! | file | what it is |
+//! |---|---|
+//! | `history` | the positions of this directory and of its peers, and their file |
+//! | `verifier` | what this process concludes from them |
+//! | `exchange` | the messages |
+//! | `tasks` | compares and saves while the node runs |
+//! | `recover` | rebuilds or keeps a restored replica |
+//!
+//! The same messages tell a node that was replaced during a start without its volume to join again.
+//!
+//! # Invariants
+//! - Raft talks to a peer only after the two have compared ([`Screen`]), unless the directory had no history at startup.
+//! - A position is on disk before a peer hears of it.
+//! - Every replica is marked before the history begins a new era.
+
+mod exchange;
+mod history;
+mod recover;
+mod tasks;
+pub(super) mod verifier;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+pub(super) use recover::recover_if_restored;
+pub use verifier::Stop;
+
+use super::metadata::METADATA_GROUP;
+use super::node::ClusterNode;
+use crate::level::Level;
+use crate::raft::{Screen, rebuild, restored};
+use crate::runtime::block_in_place;
+use crate::types::ShardId;
+use crate::{clock, datadir};
+use history::{Found, Record};
+use verifier::Evidence;
+
+/// How long a node that knows no peers waits for one to call. Peers redial at least once a second.
+const ALONE_WAIT: Duration = Duration::from_secs(2);
+/// The same if its directory is known to be a copy.
+const ALONE_WAIT_OF_COPY: Duration = Duration::from_secs(5);
+const ALONE_POLL: Duration = Duration::from_millis(20);
+
+/// Checks the directory of a cluster member before any replica is opened. Returns whether the metadata have to be recovered.
+pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bool> {
+    let dir = &node.factory.dir;
+    let found = Record::load(dir).with_context(|| format!("cannot read {}", dir.join(datadir::HISTORY).display()))?;
+    let (record, evidence) = match found {
+        Found::Nothing => (Record::default(), None),
+        Found::Original(record) => (record, None),
+        Found::Copy(record) => (record, Some(Evidence::Copied)),
+        Found::Damaged => (Record::default(), Some(Evidence::Damaged)),
+    };
+    let evidence = if datadir::is_restored(dir)? { Some(Evidence::Marked) } else { evidence };
+    let wait = if evidence.is_some() { ALONE_WAIT_OF_COPY } else { ALONE_WAIT };
+    let mut groups = node.factory.stored()?;
+    groups.push(METADATA_GROUP);
+    groups.retain(|group| rebuild::promise(&node.log, *group).term > 0 || !node.log.view(*group).is_blank());
+    if record.own.position().is_some() {
+        Screen::of(&node.bus).close();
+    }
+    node.verifier.begin(record, evidence);
+    if Level::newest() >= Level::INTEGRITY {
+        exchange::serve(node);
+        let deadline = Instant::now() + wait;
+        while !groups.is_empty() && node.bus.known_nodes().is_empty() && Instant::now() < deadline {
+            tokio::time::sleep(ALONE_POLL).await;
+        }
+        join_all(node.bus.known_nodes().into_iter().map(|peer| exchange::compare_if_supported(node, peer))).await;
+    }
+    if let Some(stop) = node.must_stop() {
+        return Err(stop.into());
+    }
+    if node.bus.known_nodes().is_empty()
+        && let Some(evidence) = node.verifier.tolerate_copy()
+    {
+        tracing::warn!(
+            "the data directory may be restored ({evidence}); it is used as it is, since no other node has called"
+        );
+    }
+    // Without a log the node relearns its votes and data anyway (`recovery`).
+    let evidence = node.verifier.conclude(u64::try_from(clock::now().0).unwrap_or(0), !groups.is_empty());
+    if let Some(evidence) = evidence {
+        block_in_place(|| mark_replicas(node, &groups, &evidence))?;
+    }
+    if node.verifier.has_histories() {
+        // A full disk must not prevent the start. The task that saves retries, and logs the error.
+        drop(tasks::save(node, false).await);
+    }
+    Ok(restored::is_marked(&node.dir_of_group(METADATA_GROUP))?)
+}
+
+fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) -> anyhow::Result<()> {
+    if !groups.is_empty() {
+        tracing::warn!("the data directory is a restored copy ({evidence}): its replicas wait for the other nodes");
+    }
+    for dir in groups.iter().map(|group| node.dir_of_group(*group)) {
+        restored::mark(&dir).with_context(|| format!("cannot mark {} as restored", dir.display()))?;
+    }
+    Ok(datadir::note_restored(&node.factory.dir, false)?)
+}
+
+/// Answers peers, and keeps comparing and saving until the node ends.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    if Level::newest() >= Level::INTEGRITY {
+        exchange::serve(node);
+        node.bus.runtime().spawn(tasks::compare_forever(Arc::downgrade(node)));
+        node.bus.runtime().spawn(tasks::save_forever(Arc::downgrade(node)));
+    }
+}
+
+impl ClusterNode {
+    /// Why this process must not go on as this node, if that is so.
+    pub fn must_stop(&self) -> Option<Stop> {
+        self.verifier.stop_reason()
+    }
+
+    /// The directory of a shard or of the metadata.
+    pub(super) fn dir_of_group(&self, group: ShardId) -> PathBuf {
+        if group == METADATA_GROUP { self.factory.dir.join("metadata") } else { self.factory.dir_of(group) }
+    }
+}

@@ -1,0 +1,143 @@
+//! Decides what becomes of a restored replica: it is rebuilt from the others, kept, or left closed for now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use futures_util::future::join_all;
+
+use super::exchange::{self, PeerReplica};
+use crate::cluster::ask::{Question, Reply};
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::ClusterNode;
+use crate::raft::rebuild::{Promise, UNHEARD_TERMS};
+use crate::raft::restored;
+use crate::types::{NodeId, ShardId};
+
+/// Why a restored replica stays closed.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cluster) enum RecoverError {
+    #[error(
+        "the data directory was restored from a copy, and {0} may have newer data: start it, or accept the loss with \
+         'CLUSTER FAILOVER TAKEOVER' on this node"
+    )]
+    Absent(String),
+    #[error(
+        "the data directory was restored from a copy that knows no other node: start the other nodes, or send \
+         'CLUSTER FAILOVER TAKEOVER' to this node if there are none"
+    )]
+    NoPeers,
+    #[error("the data directory was restored from a copy, and the replica is rebuilt as soon as possible: {0}")]
+    NoSource(String),
+    #[error("the data directory was restored from a copy, and cannot be updated: {0}")]
+    Io(#[from] io::Error),
+    #[error("it was restored from a copy, and has moved to another node since")]
+    Moved,
+    #[error("its directory cannot be read: {0}")]
+    Unreadable(io::Error),
+}
+
+/// What the other nodes say about a group.
+struct Answers {
+    replicas: BTreeMap<NodeId, PeerReplica>,
+    greatest_vote: Promise,
+    voters: BTreeSet<NodeId>,
+}
+
+impl Answers {
+    async fn gather(node: &ClusterNode, group: ShardId, holders: &[NodeId]) -> Self {
+        let votes = node.ask_all(holders, &Question::Promise { group: group.0 }).await;
+        let asking =
+            votes.keys().map(|&peer| async move { Some((peer, exchange::ask_replica(node, peer, group).await?)) });
+        let replicas = join_all(asking).await.into_iter().flatten().collect();
+        let (mut greatest_vote, mut voters) = (Promise::default(), BTreeSet::new());
+        for reply in votes.into_values() {
+            if let Reply::Promise { promise, voters: known } = reply {
+                greatest_vote = greatest_vote.max(promise);
+                voters.extend(known.into_iter().map(NodeId));
+            }
+        }
+        // Only nodes that have the metadata open know which nodes vote there.
+        if group != METADATA_GROUP || voters.is_empty() {
+            voters.extend(holders.iter().chain([&node.number]));
+        }
+        Self { replicas, greatest_vote, voters }
+    }
+
+    /// Tells the bus of nodes that the restored directory does not know, or not at their address. Returns whether any is new.
+    fn learn_addresses(&self, node: &ClusterNode) -> bool {
+        let (dialled, mut has_new) = (node.bus.dialled(), false);
+        for (other, address) in self.replicas.values().flat_map(|replica| &replica.addresses) {
+            if *other != node.number && !dialled.contains_key(other) {
+                has_new |= node.bus.address(*other).is_none();
+                node.bus.set_address(*other, address);
+            }
+        }
+        has_new
+    }
+}
+
+/// Whether so many trusted replicas can provide a group's data without the restored one. Either of two voters has everything.
+fn suffice(trusted: usize, voters: usize) -> bool {
+    trusted * 2 > voters || (voters, trusted) == (2, 1)
+}
+
+/// Makes this node's replica of a group ready to be opened, if it is marked as restored.
+pub(in crate::cluster) async fn recover_if_restored(node: &ClusterNode, group: ShardId) -> Result<(), RecoverError> {
+    if !restored::is_marked(&node.dir_of_group(group)).map_err(RecoverError::Unreadable)? {
+        return Ok(());
+    }
+    if group == METADATA_GROUP {
+        return recover(node, group, &node.bus.known_nodes(), true).await;
+    }
+    let state = node.current_state().await.map_err(RecoverError::NoSource)?;
+    let holders = state.holders(group);
+    if !holders.contains(&node.number) {
+        return Err(RecoverError::Moved);
+    }
+    recover(node, group, &holders, state.founded.contains(&group)).await
+}
+
+/// `holders` are the nodes that have a replica now. `is_founded` is false for a group that may never have had a leader.
+async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_founded: bool) -> Result<(), RecoverError> {
+    let dir = node.dir_of_group(group);
+    if holders.iter().all(|holder| *holder == node.number) {
+        if group == METADATA_GROUP && !node.accepts_losses() {
+            return Err(RecoverError::NoPeers);
+        }
+        tracing::warn!(group = group.0, "the only replica was restored from a copy: later writes are lost");
+        return Ok(restored::keep(&dir, false).await?);
+    }
+    let answers = Answers::gather(node, group, holders).await;
+    if group == METADATA_GROUP && answers.learn_addresses(node) {
+        return Err(RecoverError::NoSource("other nodes have joined since the copy was made".to_owned()));
+    }
+    let others = answers.voters.iter().copied().filter(|voter| *voter != node.number);
+    let (present, absent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|voter| answers.replicas.contains_key(voter));
+    let trusted = present.iter().filter(|voter| !answers.replicas[*voter].is_untrusted).count();
+    let is_overruled = node.accepts_losses() && !absent.iter().any(|voter| node.is_connected(*voter));
+    // A majority of the others includes a voter of every leader that this replica has helped to elect.
+    if is_founded && suffice(trusted, answers.voters.len()) {
+        restored::raise_vote(&node.log, group, answers.greatest_vote).await?;
+        match node.empty_replica(group, &dir, holders).await {
+            Ok(()) => return Ok(()),
+            Err(why) if !is_overruled => return Err(RecoverError::NoSource(why)),
+            Err(_) => {}
+        }
+    }
+    let vote = match absent.first() {
+        None => answers.greatest_vote,
+        Some(_) if is_overruled => {
+            // If the absent voters come back, nobody follows what they began.
+            Promise { term: answers.greatest_vote.term.saturating_add(UNHEARD_TERMS), node: node.number.0 }
+        }
+        Some(voter) => {
+            let address = node.bus.address(*voter).unwrap_or_default();
+            return Err(RecoverError::Absent(format!("node {:016x} (bus {address})", voter.0)));
+        }
+    };
+    restored::raise_vote(&node.log, group, vote).await?;
+    let own_end = restored::log_end(&node.log, group);
+    let is_outdated = present.iter().any(|voter| answers.replicas[voter].log_end > own_end);
+    tracing::warn!(group = group.0, "too few intact replicas are left to rebuild a restored one: the longest log wins");
+    Ok(restored::keep(&dir, is_outdated).await?)
+}

@@ -1,0 +1,97 @@
+//! The tasks that compare histories with peers and save them while the node runs.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use super::exchange;
+use super::verifier::Stop;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::ClusterNode;
+use crate::level::Level;
+use crate::raft::restored;
+use crate::types::NodeId;
+
+/// The time between two comparisons with a peer, and between two positions while the log grows.
+const ROUND: Duration = Duration::from_secs(1);
+/// The pause before a peer that did not answer is asked again.
+const RETRY: Duration = Duration::from_millis(250);
+
+fn is_enabled(node: &ClusterNode) -> bool {
+    Level::INTEGRITY.is_in_force() || node.verifier.has_histories()
+}
+
+/// Runs one task for each peer, so that a silent peer delays no other.
+pub(super) async fn compare_forever(weak: Weak<ClusterNode>) {
+    let mut tasks: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+    while let Some(node) = weak.upgrade() {
+        tasks.retain(|_, task| !task.is_finished());
+        if is_enabled(&node) {
+            for peer in node.bus.known_nodes() {
+                tasks.entry(peer).or_insert_with(|| tokio::spawn(compare_with(Weak::clone(&weak), peer)));
+            }
+        }
+        drop(node);
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn compare_with(weak: Weak<ClusterNode>, peer: NodeId) {
+    while let Some(node) = weak.upgrade().filter(|node| node.bus.address(peer).is_some()) {
+        let has_answered = exchange::compare(&node, peer).await;
+        drop(node);
+        tokio::time::sleep(if has_answered { ROUND } else { RETRY }).await;
+    }
+}
+
+/// Advances this directory's position while its log grows, so that a snapshot of the running node falls behind what peers
+/// remember. An idle node writes nothing.
+pub(super) async fn save_forever(weak: Weak<ClusterNode>) {
+    let (mut saved_progress, mut has_failed) = (0, false);
+    while let Some(node) = weak.upgrade().filter(|node| !node.is_ending()) {
+        if is_enabled(&node) {
+            let progress = log_progress(&node);
+            match save(&node, progress != saved_progress).await {
+                Ok(()) => (saved_progress, has_failed) = (progress, false),
+                Err(_) if has_failed => {}
+                Err(error) => {
+                    has_failed = true;
+                    tracing::warn!(%error, "cannot write the file 'history'; a restore may go unnoticed until it is written");
+                }
+            }
+        }
+        restart_if_metadata_diverged(&node).await;
+        drop(tokio::time::timeout(ROUND, node.verifier.urgent.notified()).await);
+    }
+}
+
+/// A number that changes when any group's log grows.
+fn log_progress(node: &ClusterNode) -> u64 {
+    let groups: Vec<_> = node.shards.read().keys().copied().chain([METADATA_GROUP]).collect();
+    groups.into_iter().filter_map(|group| node.log.view(group).last_index()).map(|index| index.0).sum()
+}
+
+/// Saves the history if anything is new. `advances` asks for a new position.
+pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<()> {
+    let Some(record) = node.verifier.next_record(node.process, advances) else { return Ok(()) };
+    let dir = node.factory.dir.clone();
+    let saved = tokio::task::spawn_blocking(move || record.save(&dir).map(|()| record.own)).await;
+    let saved = saved.map_err(std::io::Error::other).and_then(|saved| saved);
+    node.verifier.note_saved(saved.as_ref().ok().cloned());
+    saved.map(drop)
+}
+
+/// When all nodes are restored, one that does not vote may have kept newer metadata than the voters. They cannot be closed
+/// while the process runs.
+async fn restart_if_metadata_diverged(node: &ClusterNode) {
+    let has_diverged =
+        node.metadata().map(|metadata| metadata.group().status()).is_some_and(|it| it.contradicted && it.untrusted);
+    if has_diverged && !node.verifier.is_trusted() {
+        let dir = node.dir_of_group(METADATA_GROUP);
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || restored::mark(&dir)).await {
+            exchange::stop(node, Stop::RolledBack);
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! What this process has concluded about its data directory. It does no I/O.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::history::{History, Position, Record};
+use crate::types::NodeId;
+
+/// Why a data directory is taken for an older copy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Evidence {
+    #[error("it is marked as restored")]
+    Marked,
+    #[error("its files are copies of those that this node wrote")]
+    Copied,
+    #[error("its file 'history' is damaged")]
+    Damaged,
+    #[error("node {:016x} has seen a later state of it", .0.0)]
+    Peer(NodeId),
+}
+
+/// Why this process must not go on.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Stop {
+    /// The node runs twice.
+    #[error(
+        "another process is already running as this node, with its bus at {0}: this data directory is a clone. To add a \
+         node, start it with an empty directory; to move this one, stop the other process first"
+    )]
+    Duplicate(String),
+    /// The replicas were opened before a peer could tell.
+    #[error("this data directory was restored from an older copy: the node restarts and rebuilds its replicas")]
+    RolledBack,
+    /// An empty node took this one's place at its address, and is gone.
+    #[error("this node was replaced while its data directory was missing: it restarts and joins again as a new node")]
+    Replaced,
+}
+
+impl Stop {
+    /// Whether the next start of the process resolves it.
+    pub fn needs_restart(&self) -> bool {
+        !matches!(self, Self::Duplicate(_))
+    }
+}
+
+/// What follows when a peer remembers a position that this directory has not reached.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// No replica is open yet, so the finding is only collected.
+    Starting(Option<Evidence>),
+    /// The replicas were opened as they are, so the process has to stop.
+    Trusted,
+    /// Nothing from before this start is trusted anyway: the directory was empty or is being recovered.
+    #[default]
+    Distrusted,
+}
+
+#[derive(Default)]
+struct State {
+    phase: Phase,
+    /// The own history as it is on disk, and the newest known positions of peers.
+    record: Record,
+    /// The era that the next save has to reach.
+    wanted_era: u64,
+    has_unsaved_peers: bool,
+    /// What each peer remembered of this node when the two first compared.
+    first_heard: BTreeMap<NodeId, Option<Position>>,
+    /// For each peer, the process that is known to be its only one.
+    processes: BTreeMap<NodeId, u64>,
+    stop: Option<Stop>,
+}
+
+/// Compares this directory's history with what peers remember of it, and remembers theirs.
+#[derive(Default)]
+pub(in crate::cluster) struct Verifier {
+    state: Mutex<State>,
+    /// Signalled when something should be saved without delay.
+    pub(super) urgent: Notify,
+}
+
+impl Verifier {
+    /// Begins the check of a directory that has data.
+    pub(super) fn begin(&self, record: Record, evidence: Option<Evidence>) {
+        let mut state = self.state.lock();
+        (state.record, state.phase) = (record, Phase::Starting(evidence));
+    }
+
+    /// Drops the evidence that the files are copies. A peer can still find the directory restored, now or later.
+    pub(super) fn tolerate_copy(&self) -> Option<Evidence> {
+        let Phase::Starting(evidence) = &mut self.state.lock().phase else { return None };
+        evidence.take_if(|evidence| matches!(evidence, Evidence::Copied | Evidence::Damaged))
+    }
+
+    /// Ends that check, and returns the evidence of a restore if there is any.
+    pub(super) fn conclude(&self, now_ms: u64, has_replicas: bool) -> Option<Evidence> {
+        let mut state = self.state.lock();
+        let Phase::Starting(evidence) = state.phase.clone() else { return None };
+        if evidence.is_some() {
+            // The clock makes it later than eras that only absent peers remember.
+            state.wanted_era = state.wanted_era.max(now_ms).max(state.record.own.era() + 1);
+        }
+        state.phase = if evidence.is_some() || !has_replicas { Phase::Distrusted } else { Phase::Trusted };
+        evidence
+    }
+
+    /// Whether the replicas were opened as they were found.
+    pub(super) fn is_trusted(&self) -> bool {
+        self.state.lock().phase == Phase::Trusted
+    }
+
+    /// Whether this node or a peer keeps a history, which proves that the feature level is in force.
+    pub(super) fn has_histories(&self) -> bool {
+        let state = self.state.lock();
+        state.record.own.position().is_some() || !state.record.peers.is_empty()
+    }
+
+    /// This directory's history, and what this node remembers of a peer's.
+    pub(super) fn tell(&self, peer: NodeId) -> (History, Option<Position>) {
+        let state = self.state.lock();
+        (state.record.own.clone(), state.record.peers.get(&peer).copied())
+    }
+
+    /// Whether a process is known to be the only one of a peer.
+    pub(super) fn knows(&self, peer: NodeId, process: u64) -> bool {
+        self.state.lock().processes.get(&peer) == Some(&process)
+    }
+
+    /// Notes a peer's history. One that has lost its remembered position is not noted: the peer has yet to learn that.
+    pub(super) fn note_peer(&self, peer: NodeId, process: u64, history: &History) {
+        let mut state = self.state.lock();
+        state.processes.insert(peer, process);
+        let known = state.record.peers.get(&peer).copied();
+        let Some(position) = history.position().filter(|position| known != Some(*position)) else { return };
+        if known.is_none_or(|known| history.covers(known)) {
+            state.record.peers.insert(peer, position);
+            state.has_unsaved_peers = true;
+            if known.is_none_or(|known| known.token != position.token) {
+                self.urgent.notify_one();
+            }
+        }
+    }
+
+    /// Judges what a peer remembers of this directory, and calls `admit` if raft may talk to that peer. Returns `false` if the
+    /// process has to stop.
+    pub(super) fn judge(&self, peer: NodeId, remembered: Option<Position>, admit: impl FnOnce()) -> bool {
+        let mut state = self.state.lock();
+        let is_from_before = *state.first_heard.entry(peer).or_insert(remembered) == remembered;
+        if let Some(position) = remembered.filter(|position| !state.record.own.covers(*position)) {
+            match &mut state.phase {
+                Phase::Starting(evidence) => drop(evidence.get_or_insert(Evidence::Peer(peer))),
+                Phase::Distrusted if is_from_before => {}
+                Phase::Distrusted | Phase::Trusted => return false,
+            }
+            state.wanted_era = state.wanted_era.max(position.era.saturating_add(1));
+            self.urgent.notify_one();
+        }
+        if state.stop.is_none() {
+            admit();
+        }
+        true
+    }
+
+    /// The record to save next, if there is anything new. `advances` asks for a new position of this directory.
+    pub(super) fn next_record(&self, process: u64, advances: bool) -> Option<Record> {
+        let mut state = self.state.lock();
+        let own = &state.record.own;
+        let advances = advances || state.wanted_era > own.era() || own.position().is_none_or(|at| at.token != process);
+        let own = if advances { own.advanced(process, state.wanted_era) } else { own.clone() };
+        let is_due = std::mem::take(&mut state.has_unsaved_peers) || advances;
+        (is_due && state.stop.is_none()).then(|| Record { own, peers: state.record.peers.clone() })
+    }
+
+    /// Notes the outcome of a save. Peers are told only positions that are on disk, so a crash never looks like a restore.
+    pub(super) fn note_saved(&self, saved: Option<History>) {
+        let mut state = self.state.lock();
+        match saved {
+            Some(history) => state.record.own = history,
+            None => state.has_unsaved_peers = true,
+        }
+    }
+
+    /// Notes why the process has to stop, and calls `fence`. No peer is admitted afterwards.
+    pub(super) fn stop(&self, why: Stop, fence: impl FnOnce()) {
+        let mut state = self.state.lock();
+        state.stop.get_or_insert(why);
+        fence();
+    }
+
+    /// Why the process has to stop, if it has to.
+    pub(super) fn stop_reason(&self) -> Option<Stop> {
+        self.state.lock().stop.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+    const PROCESS: u64 = 9;
+
+    /// A verifier of an old copy, and the position that the original reached later.
+    fn of_old_copy() -> (Verifier, Option<Position>) {
+        let own = History::default().advanced(1, 0);
+        let later = own.advanced(2, 0).position();
+        let verifier = Verifier::default();
+        verifier.begin(Record { own, ..Record::default() }, None);
+        (verifier, later)
+    }
+
+    fn save(verifier: &Verifier) -> History {
+        verifier.note_saved(verifier.next_record(PROCESS, false).map(|record| record.own));
+        verifier.tell(PEER).0
+    }
+
+    #[test]
+    fn a_restore_found_at_startup_begins_a_new_era() {
+        let (verifier, later) = of_old_copy();
+        assert!(verifier.judge(PEER, later, || {}));
+        assert_eq!(verifier.conclude(0, true), Some(Evidence::Peer(PEER)));
+        assert!(verifier.judge(PEER, later, || {}), "the same finding again, while the disk is full");
+        assert!(save(&verifier).covers(later.unwrap()));
+    }
+
+    #[test]
+    fn a_restore_found_later_stops_the_process() {
+        let (verifier, later) = of_old_copy();
+        assert_eq!(verifier.conclude(0, true), None);
+        save(&verifier);
+        assert!(!verifier.judge(PEER, later, || panic!("admitted")));
+    }
+
+    #[test]
+    fn a_recovering_node_stops_when_another_process_has_taken_its_place() {
+        let (verifier, later) = of_old_copy();
+        assert!(verifier.judge(PEER, later, || {}));
+        verifier.conclude(0, true);
+        let other = save(&verifier).advanced(77, 1000).position();
+        assert!(!verifier.judge(PEER, other, || panic!("admitted")));
+    }
+
+    #[test]
+    fn a_fork_does_not_replace_what_is_remembered_of_a_peer() {
+        let verifier = Verifier::default();
+        let copy = History::default().advanced(1, 0);
+        let original = copy.advanced(2, 0);
+        verifier.note_peer(PEER, 2, &original);
+        let fork = copy.advanced(3, 0).advanced(3, 0);
+        verifier.note_peer(PEER, 3, &fork);
+        assert_eq!(verifier.tell(PEER).1, original.position());
+        let recovered = fork.advanced(3, 1);
+        verifier.note_peer(PEER, 3, &recovered);
+        assert_eq!(verifier.tell(PEER).1, recovered.position());
+    }
+
+    #[test]
+    fn an_idle_node_saves_nothing() {
+        let (verifier, _) = of_old_copy();
+        save(&verifier);
+        assert_eq!(verifier.next_record(PROCESS, false), None);
+        assert!(verifier.next_record(PROCESS, true).is_some());
+    }
+}
