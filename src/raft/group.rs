@@ -174,6 +174,7 @@ pub struct Group {
     id: ShardId,
     pub(super) dir: PathBuf,
     pub(super) log: GroupView,
+    pub(super) shared_log: Arc<SharedLog>,
     raft: Raft<TypeConfig, Adapter>,
     gate: Arc<Gate>,
     failure: Failure,
@@ -211,7 +212,7 @@ impl Group {
 
     async fn open_here(options: GroupOptions, machine: impl StateMachine) -> Result<Self, GroupError> {
         let GroupOptions { id, node, dir, log, cluster } = options;
-        let view = log.view(id);
+        let (view, shared_log) = (log.view(id), Arc::clone(&log));
         let half_empty = rebuild::is_half_empty(&log, id, &dir).await;
         if half_empty.map_err(|source| GroupError::Io { path: dir.clone(), source })? {
             return Err(GroupError::HalfEmpty { dir });
@@ -272,6 +273,7 @@ impl Group {
             id,
             dir,
             log: view,
+            shared_log,
             raft,
             gate,
             failure,

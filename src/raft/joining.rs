@@ -23,6 +23,7 @@ impl Group {
                 node: NodeId(*self.raft().node_id()),
                 dir: self.dir.clone(),
                 bus,
+                log: Arc::clone(&self.shared_log),
                 raft: self.raft().clone(),
                 gate: Arc::clone(&self.peers.gate),
                 votes,

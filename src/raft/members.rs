@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 
 use super::Role;
+use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::copies::CopyProgress;
 use super::group::Group;
@@ -149,7 +150,7 @@ impl Group {
     }
 
     /// Makes the first members of a new group: voters, with the addresses of their buses. To be called on one
-    /// of them, or on several with the same members.
+    /// of them, or on several with the same members. When it returns, they are on disk.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -157,7 +158,11 @@ impl Group {
         let members: BTreeMap<u64, PeerNode> =
             members.iter().map(|(node, address)| (node.0, PeerNode { bus_address: address.clone() })).collect();
         match self.raft().initialize(members).await {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                // openraft answers before the first membership is flushed.
+                let log = Arc::clone(&self.shared_log);
+                blocking(move || log.sync()).await.and_then(|synced| synced).map_err(|_| MembershipError::Unknown)
+            }
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(MembershipError::Initialized),
             Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => Err(invalid(error)),
             Err(RaftError::Fatal(_)) => Err(MembershipError::Stopped),

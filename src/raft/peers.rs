@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::copies::Copies;
 use super::lease::Gate;
+use super::log::SharedLog;
 use super::reads::ReadIndex;
 use super::receive::Receiver;
 use super::screen::{NOT_ADMITTED, Screen};
@@ -34,6 +35,7 @@ pub(crate) struct Member {
     pub(super) node: NodeId,
     pub(super) dir: PathBuf,
     pub(super) bus: Arc<Bus>,
+    pub(super) log: Arc<SharedLog>,
     pub(super) raft: Raft<TypeConfig, Adapter>,
     pub(super) gate: Arc<Gate>,
     pub(super) votes: Votes,

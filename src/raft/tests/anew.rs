@@ -14,7 +14,7 @@ use crate::bus::{Class, services};
 const ELECTION: Duration = Duration::from_millis(2000);
 
 /// The first nodes have founded a group, which has applied the number 0.
-async fn founded(founders: u64, count: u64) -> Cluster {
+pub(super) async fn founded(founders: u64, count: u64) -> Cluster {
     let cluster = Cluster::empty(count, USUAL).await;
     let members = (1..=founders).map(|node| (NodeId(node), format!("node-{node}:1"))).collect();
     cluster.group(1).initialize(&members).await.expect("initializes");
@@ -29,7 +29,7 @@ async fn founded(founders: u64, count: u64) -> Cluster {
 
 impl Cluster {
     /// Makes all nodes voters, and has one of them lead. It applies the number 1.
-    async fn grow(&self, leader: u64) {
+    pub(super) async fn grow(&self, leader: u64) {
         let voters: BTreeSet<NodeId> = self.nodes.keys().copied().map(NodeId).collect();
         self.group(self.leader().await).change_voters(&voters, true).await.expect("changed");
         while self.leader().await != leader {
@@ -40,12 +40,12 @@ impl Cluster {
         self.agree_on(&[0, 1]).await;
     }
 
-    fn path(&self, node: u64, name: &str) -> std::path::PathBuf {
+    pub(super) fn path(&self, node: u64, name: &str) -> std::path::PathBuf {
         self.dir.path().join(format!("node-{node}")).join(name)
     }
 
     /// Works on the log of a node that is stopped.
-    async fn with_log<T>(&self, node: u64, work: impl AsyncFnOnce(&Arc<SharedLog>) -> io::Result<T>) -> T {
+    pub(super) async fn with_log<T>(&self, node: u64, work: impl AsyncFnOnce(&Arc<SharedLog>) -> io::Result<T>) -> T {
         let log = SharedLog::open(&self.path(node, "log"), LogOptions::new(FsyncPolicy::Always)).expect("it opens");
         let done = work(&log).await.expect("the log works");
         log.close().expect("closes");
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Asserts that the replicas elect nobody, and catch up when they reach their leader again.
-    async fn wait_for_their_leader(&self, nodes: &[u64], leader: u64) {
+    pub(super) async fn wait_for_their_leader(&self, nodes: &[u64], leader: u64) {
         tokio::time::sleep(ELECTION).await;
         for node in nodes {
             let status = self.group(*node).status();

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Proposes an entry that reaches both followers. Their answers are held, and so is all that the leader sends after it.
-/// Answers the leader, the followers, when the entry was sent at the earliest, and what becomes of it.
+/// Answers the leader, the followers, since when the followers hear nothing, and what becomes of it.
 async fn cut_off_with_answers_on_their_way(
     cluster: &Cluster,
 ) -> (u64, [u64; 2], Instant, oneshot::Receiver<Result<LogIndex, ProposeError>>) {
@@ -11,14 +11,13 @@ async fn cut_off_with_answers_on_their_way(
     let followers = cluster.followers(leader);
     let before = propose(cluster.group(leader), 1).await.expect("applied");
     followers.iter().for_each(|follower| cluster.hold(leader, *follower, false, true));
-    let sent = Instant::now();
     let outcome = propose_later(cluster.group(leader), 2).await;
     eventually("both have the entry", || {
         followers.iter().all(|follower| cluster.group(*follower).status().last_log_index > Some(before.0))
     })
     .await;
     followers.iter().for_each(|follower| cluster.hold(leader, *follower, true, true));
-    (leader, [followers[0], followers[1]], sent, outcome)
+    (leader, [followers[0], followers[1]], Instant::now(), outcome)
 }
 
 /// One answer arrives, so that the leader commits, and sends the other follower what it has committed, in vain. Then
@@ -38,11 +37,11 @@ async fn answers_arrive(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lease_rests_on_requests_that_arrived() {
     let cluster = Cluster::three().await;
-    let (leader, followers, sent, outcome) = cut_off_with_answers_on_their_way(&cluster).await;
-    tokio::time::sleep(Duration::from_millis(400).saturating_sub(sent.elapsed())).await;
+    let (leader, followers, cut, outcome) = cut_off_with_answers_on_their_way(&cluster).await;
+    tokio::time::sleep(Duration::from_millis(400).saturating_sub(cut.elapsed())).await;
     answers_arrive(&cluster, leader, followers, outcome).await;
-    // The followers have heard nothing since, and are free 600 ms after they heard the entry.
-    tokio::time::sleep(Duration::from_millis(640).saturating_sub(sent.elapsed())).await;
+    // The followers have heard nothing since, and are free 600 ms later at most.
+    tokio::time::sleep(Duration::from_millis(640).saturating_sub(cut.elapsed())).await;
     assert!(!cluster.group(leader).read_gate(), "another may lead now");
 }
 

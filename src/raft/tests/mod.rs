@@ -3,10 +3,13 @@
 //! Each node reaches each other node through a proxy of its own, so every direction can be cut.
 
 mod anew;
+mod disk;
 mod elections;
 mod leases;
 mod membership;
+mod openraft_bugs;
 mod reads;
+mod restored;
 pub(super) mod simulation;
 mod snapshots;
 mod votes;
@@ -26,6 +29,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 
+use self::disk::Disk;
 use super::*;
 use crate::bus::{Bus, BusOptions};
 use crate::limits::LOG_TAIL_KEPT_ENTRIES;
@@ -158,16 +162,17 @@ struct Held {
 
 struct Proxy {
     address: SocketAddr,
-    target: Arc<Mutex<SocketAddr>>,
+    /// `None` while the node is down: another test may be given its port.
+    target: Arc<Mutex<Option<SocketAddr>>>,
     wire: watch::Sender<Wire>,
     held: watch::Sender<Held>,
 }
 
 impl Proxy {
-    async fn start(target: SocketAddr) -> Self {
+    async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
-        let target = Arc::new(Mutex::new(target));
+        let target = Arc::new(Mutex::new(None));
         let wire = watch::Sender::new(Wire::Open);
         let held = watch::Sender::new(Held::default());
         let (to, state, keep) = (Arc::clone(&target), wire.clone(), held.clone());
@@ -197,9 +202,15 @@ async fn pass(
     }
 }
 
-async fn carry(mut from: TcpStream, to: SocketAddr, mut wire: watch::Receiver<Wire>, held: watch::Receiver<Held>) {
+async fn carry(
+    mut from: TcpStream,
+    to: Option<SocketAddr>,
+    mut wire: watch::Receiver<Wire>,
+    held: watch::Receiver<Held>,
+) {
     let now = *wire.borrow_and_update();
     if now == Wire::Open
+        && let Some(to) = to
         && let Ok(mut to) = TcpStream::connect(to).await
     {
         from.set_nodelay(true).expect("sets");
@@ -224,6 +235,7 @@ struct Node {
     log: Arc<SharedLog>,
     group: Arc<Group>,
     machine: Machine,
+    disk: Disk,
 }
 
 /// How a node is opened.
@@ -253,8 +265,7 @@ impl Cluster {
         let mut cluster = Self { dir, nodes: BTreeMap::new(), proxies: BTreeMap::new() };
         for node in 1..=count {
             for other in (1..=count).filter(|other| *other != node) {
-                let nowhere = SocketAddr::from(([127, 0, 0, 1], 9));
-                cluster.proxies.insert((node, other), Proxy::start(nowhere).await);
+                cluster.proxies.insert((node, other), Proxy::start().await);
             }
         }
         for node in 1..=count {
@@ -294,7 +305,7 @@ impl Cluster {
             if *from == node {
                 bus.override_address(NodeId(*to), Some(proxy.address.to_string()));
             } else if *to == node {
-                *proxy.target.lock() = bus.local_address();
+                *proxy.target.lock() = Some(bus.local_address());
             }
         }
         bus
@@ -303,7 +314,8 @@ impl Cluster {
     async fn open(&mut self, node: u64, how: How) {
         let bus = self.start_bus(node).await;
         let dir = self.dir.path().join(format!("node-{node}"));
-        let log = SharedLog::open(&dir.join("log"), LogOptions::new(FsyncPolicy::Always)).expect("the log opens");
+        let disk = Disk::default();
+        let log = SharedLog::open(&dir.join("log"), disk.log_options()).expect("the log opens");
         let options = ClusterOptions {
             pre_vote: how.pre_vote,
             quiet_after_start: how.quiet_after_start,
@@ -320,10 +332,13 @@ impl Cluster {
         };
         let machine = Machine::default();
         let group = Arc::new(Group::open(options, machine.clone()).await.expect("the group opens"));
-        self.nodes.insert(node, Node { bus, log, group, machine });
+        self.nodes.insert(node, Node { bus, log, group, machine, disk });
     }
 
     async fn stop(&mut self, node: u64) {
+        for (_, proxy) in self.proxies.iter().filter(|((_, to), _)| *to == node) {
+            *proxy.target.lock() = None;
+        }
         let node = self.nodes.remove(&node).expect("it runs");
         // First the bus: nobody is told good-bye.
         node.bus.shutdown();

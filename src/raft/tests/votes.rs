@@ -189,7 +189,7 @@ async fn of_two_one_that_lost_nothing_is_enough() {
 }
 
 /// Copies a directory that holds files and such directories.
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("made");
     for entry in fs::read_dir(from).expect("listed") {
         let entry = entry.expect("listed");

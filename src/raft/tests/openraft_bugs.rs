@@ -1,0 +1,89 @@
+//! Bugs of the pinned openraft that its release 0.10.2 fixes, and that this module has to keep from mattering.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::super::send::Sender;
+use super::anew::founded;
+use super::*;
+use crate::bus::services;
+
+/// Long enough for an answer that does not wait for the disk.
+const EARLY: Duration = Duration::from_millis(700);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_skipped_snapshot_is_acknowledged_only_when_its_entries_are_on_disk() {
+    let cluster = founded(1, 2).await;
+    let held = cluster.nodes[&2].disk.hold_syncs();
+    let written = propose(cluster.group(1), 1).await.expect("applied");
+    let knows_commit = async || {
+        let committed = cluster.group(2).raft().with_raft_state(|state| state.local_committed().map(|id| id.index));
+        committed.await.expect("runs") >= Some(written.0)
+    };
+    let begun = Instant::now();
+    while !knows_commit().await {
+        assert!(begun.elapsed() < LONG, "the learner does not hear of the commit");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let index = cluster.group(1).snapshot().await.expect("written");
+    let (file, _) = snapshot::open(&snapshot::path(&cluster.path(1, "group"), index.0)).expect("it opens");
+    let sender = Sender { bus: &cluster.nodes[&1].bus, target: &NodeId(2).into(), group: GROUP.0, sending: None };
+    let vote = cluster.nodes[&1].log.view(GROUP).vote().expect("it has voted");
+    let mut sending = std::pin::pin!(sender.send(vote, &file));
+    assert!(tokio::time::timeout(EARLY, &mut sending).await.is_err(), "acknowledged before the sync");
+    drop(held);
+    assert_eq!(sending.await.expect("sent"), vote);
+    assert_eq!(cluster.nodes[&2].machine.seen.lock().restored, None, "the snapshot was skipped");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn initialize_returns_only_when_the_first_members_are_on_disk() {
+    let cluster = Cluster::empty(1, USUAL).await;
+    let held = cluster.nodes[&1].disk.hold_syncs();
+    let members = BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]);
+    let mut initializing = std::pin::pin!(cluster.group(1).initialize(&members));
+    assert!(tokio::time::timeout(EARLY, &mut initializing).await.is_err(), "it returned before the sync");
+    drop(held);
+    initializing.await.expect("initializes");
+}
+
+/// openraft does not back off when a stream fails to open. So opening never fails here, and the stream reports the error.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replication_backs_off_from_a_peer_that_refuses_it() {
+    let mut cluster = founded(1, 2).await;
+    cluster.stop(2).await;
+    let (bus, requests) = (cluster.start_bus(2).await, Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&requests);
+    bus.serve(
+        services::APPEND,
+        Arc::new(move |_| {
+            counted.fetch_add(1, Relaxed);
+            Box::pin(std::future::ready(Err("refused".to_owned())))
+        }),
+    );
+    propose(cluster.group(1), 1).await.expect("applied");
+    eventually("it is asked", || requests.load(Relaxed) > 0).await;
+    let begun = Instant::now();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let count = requests.load(Relaxed) as u128;
+    assert!(count < 10 + begun.elapsed().as_millis() / 50, "{count} requests in {:?}", begun.elapsed());
+}
+
+/// openraft purges entries that a stream is about to read. The log then returns none, and the stream has to end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_ends_when_its_entries_are_purged() {
+    use futures_util::StreamExt as _;
+    use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2};
+
+    let cluster = founded(1, 2).await;
+    let prev_log_id = cluster.group(1).gate().applied_id();
+    propose(cluster.group(1), 1).await.expect("applied");
+    cluster.agree_on(&[0, 1]).await;
+    let vote = cluster.nodes[&1].log.view(GROUP).vote().expect("it has voted");
+    eventually("it counts as applied", || cluster.group(1).gate().applied_id() > prev_log_id).await;
+    let leader_commit = cluster.group(1).gate().applied_id();
+    let endless = futures_util::stream::repeat(wire::Append { vote, prev_log_id, entries: Vec::new(), leader_commit });
+    let mut peer = cluster.group(1).peers.clone().new_client(2, &types::PeerNode::default()).await;
+    let answers = RaftNetworkV2::stream_append(&mut peer, endless, RPCOption::new(LONG)).await.expect("it opens");
+    assert_eq!(answers.take(10).count().await, 1);
+}
