@@ -8,6 +8,7 @@ use super::header::{Declaration, ScriptFlags, flags_of_script, name_of_library};
 use super::host::IsLate;
 use super::interpreter::compile;
 use super::source::{Sha1, Source, sha1_hex};
+use crate::level::Level;
 use crate::limits::{SCRIPT_CACHE_MAX_BYTES, SCRIPT_TEXT_MAX_BYTES};
 
 /// A script or a function.
@@ -39,7 +40,8 @@ impl Program {
     /// The reply to a text that is none.
     pub fn script(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, flags) = (source_of(text)?, flags_of_script(text)?);
-        compile(&source, false, is_late)?;
+        // The image is kept, so it is made for the level that calls will most likely have.
+        compile(&source, (false, Level::newest()), is_late)?;
         let name = String::from_utf8_lossy(&sha1_hex(text)).into_owned();
         Ok(Arc::new(Self { source, name, function: 0, flags, only_reads: only_reads(text) }))
     }
@@ -64,7 +66,8 @@ impl Library {
     /// The reply to a text that is none.
     pub fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, name) = (source_of(text)?, name_of_library(text)?);
-        let functions = compile(&source, true, is_late)?;
+        // Libraries are stored, so every build and level has to accept the same ones.
+        let functions = compile(&source, (true, Level::PROGRAMS), is_late)?;
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());
         }

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use super::host::{Abort, Environment, Event, Host};
 use super::invocation::Invocation;
+use super::memory::Claim;
 use crate::acl::Permissions;
 use crate::command::error::{CommandResult, NOT_INTEGER, OUT_OF_MEMORY, arity_error};
 use crate::command::{
-    CommandError, CommandOutcome, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, database, find,
+    Access, CommandError, CommandOutcome, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, database, find,
     find_subcommand, keys_of,
 };
-use crate::limits::SCRIPT_SLEEP_MAX;
+use crate::level::Level;
+use crate::limits::{SCRIPT_SLEEP_MAX, SCRIPT_UNCLAIMED_REPLY_BYTES};
 use crate::resp::{Protocol, Reply, ReplyBuffer, samples};
 use crate::types::Slot;
 use crate::types::number::{parse_f64, parse_i64};
@@ -35,11 +37,13 @@ pub(super) struct Commands<'c> {
     /// The protocol in which the script gets replies.
     pub(super) protocol: Protocol,
     invocation: Invocation<'c>,
-    environment: Environment,
+    environment: Environment<'c>,
     permissions: Option<Arc<Permissions>>,
     /// The slot of the keys, if the shard has not all of them.
     slot: Option<Slot>,
     pub(super) has_written: bool,
+    /// Full keyspaces refuse writes. That ends when the script has removed data, which it may be moving there.
+    is_bounded: bool,
     /// The last error. It is counted when it is known not to end the script.
     last_error: Option<String>,
     spare: Vec<u8>,
@@ -48,13 +52,14 @@ pub(super) struct Commands<'c> {
 impl<'c> Commands<'c> {
     pub(super) fn new(
         host: &'c mut dyn Host,
-        (invocation, environment): (Invocation<'c>, Environment),
+        (invocation, environment): (Invocation<'c>, Environment<'c>),
         permissions: Option<Arc<Permissions>>,
         keys: &[&[u8]],
     ) -> Self {
         let slot = keys.first().filter(|_| !invocation.may_cross_slots).map(|key| slot_of(key));
         let (protocol, has_written, last_error, spare) = (Protocol::Resp2, false, None, Vec::new());
-        Self { host, protocol, invocation, environment, permissions, slot, has_written, last_error, spare }
+        let is_bounded = invocation.obeys_keyspace_limits && !environment.full_keyspaces.is_empty();
+        Self { host, protocol, invocation, environment, permissions, slot, has_written, is_bounded, last_error, spare }
     }
 
     /// The command with a name. One of a later feature level is unknown, and costs what it costs in a build that lacks it.
@@ -63,8 +68,10 @@ impl<'c> Commands<'c> {
     }
 
     /// The price of a command. Each byte that it may store is a step.
-    pub(super) fn steps(spec: Option<&CommandSpec>, args: &[&[u8]]) -> usize {
+    pub(super) fn steps(&self, spec: Option<&CommandSpec>, args: &[&[u8]]) -> usize {
         let of_command = match spec.map_or(Growth::Arguments, |spec| spec.growth) {
+            // The shard measures what such a command really does.
+            _ if self.environment.level >= Level::INTEGRITY => 0,
             Growth::Arguments => 0,
             Growth::Copy => 10_000,
             offset @ Growth::Offset(_) => offset.bytes(args).min(1 << 29) as usize / 1024,
@@ -73,30 +80,37 @@ impl<'c> Commands<'c> {
     }
 
     /// Executes a command, or refuses it. Answers the reply.
-    pub(super) fn call(&mut self, spec: Option<&'static CommandSpec>, args: &[&[u8]]) -> Result<Vec<u8>, Abort> {
-        /// Where exactly a buffer cuts a reply must not matter.
-        const SLACK_BYTES: usize = 16 << 20;
+    pub(super) fn call(
+        &mut self,
+        spec: Option<&'static CommandSpec>,
+        args: &[&[u8]],
+        claim: &Claim,
+    ) -> Result<Vec<u8>, Abort> {
         const TYPICAL_BYTES: usize = 256;
-        let max_bytes = self.invocation.budget.memory_bytes;
         let mut buffer = ReplyBuffer::default();
-        buffer.limit(max_bytes.saturating_add(SLACK_BYTES));
         *buffer.open() = std::mem::take(&mut self.spare);
         buffer.open().reserve(TYPICAL_BYTES);
-        let reply = &mut buffer.reply(self.protocol);
         let outcome = match spec.ok_or(UNKNOWN).and_then(|spec| self.check(spec, args).map(|()| spec)) {
-            Ok(spec) => self.execute(spec, args, reply)?,
+            Ok(spec) => self.execute(spec, args, &mut buffer, claim)?,
             Err(error) => {
                 spec.inspect(|spec| self.host.note(Event::Rejected(spec)));
                 CommandOutcome::Failed(error)
             }
         };
         if let Some(text) = outcome.error().map(CommandError::to_string) {
+            let reply = &mut buffer.reply(self.protocol);
             reply.truncate(0);
             reply.error(&text);
             self.count_error(None);
             self.last_error = Some(text);
         }
-        if buffer.is_cut() || buffer.len() > max_bytes { Err(Abort::Memory) } else { Ok(buffer.into_vec()) }
+        if buffer.is_cut() || buffer.len() > self.invocation.budget.memory_bytes {
+            return Err(Abort::Memory);
+        }
+        claim.cover_buffer(buffer.len(), &mut || self.host.poll())?;
+        let reply = buffer.into_vec();
+        self.is_bounded = self.is_bounded && !spec.is_some_and(|spec| has_removed(spec, args, &reply));
+        Ok(reply)
     }
 
     /// Takes the memory of a reply back.
@@ -146,6 +160,9 @@ impl<'c> Commands<'c> {
         if self.invocation.is_over_memory && !self.has_written && flags.has(Flags::DENYOOM) {
             return Err(CommandError::Static(OUT_OF_MEMORY));
         }
+        if self.is_bounded && self.environment.full_keyspaces.refuses((spec, self.environment.db, args)) {
+            return Err(CommandError::Static(OUT_OF_MEMORY));
+        }
         if Waiting::of(spec, args).is_some() {
             let name = spec.name.to_ascii_lowercase();
             return Err(CommandError::Text(format!(
@@ -164,15 +181,32 @@ impl<'c> Commands<'c> {
         &mut self,
         spec: &'static CommandSpec,
         args: &[&[u8]],
-        reply: &mut Reply<'_>,
+        buffer: &mut ReplyBuffer,
+        claim: &Claim,
     ) -> Result<CommandOutcome, Abort> {
-        let db = self.environment.db;
+        /// Where exactly a buffer cuts a reply must not matter.
+        const SLACK_BYTES: usize = 16 << 20;
+        let (db, max_bytes) = (self.environment.db, self.invocation.budget.memory_bytes.saturating_add(SLACK_BYTES));
         self.has_written |= spec.is_write();
+        buffer.limit(max_bytes);
         let outcome = match spec.handler {
             Handler::Server(command) if !spec.flags.has(Flags::MAY_REPLICATE) => {
-                self.answer(command, args, reply).map_or_else(CommandOutcome::Failed, |()| CommandOutcome::Done)
+                let answered = self.answer(command, args, &mut buffer.reply(self.protocol));
+                answered.map_or_else(CommandOutcome::Failed, |()| CommandOutcome::Done)
             }
-            _ => self.host.execute(spec, db, args, reply)?,
+            // A script that cannot write may repeat a command. So it does not hold a large reply while it waits for memory.
+            _ if self.invocation.is_read_only && !claim.is_exclusive() => {
+                buffer.limit(SCRIPT_UNCLAIMED_REPLY_BYTES);
+                let mut outcome = self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?;
+                if buffer.is_cut() {
+                    *buffer = ReplyBuffer::default();
+                    buffer.limit(max_bytes);
+                    claim.cover_buffer(max_bytes, &mut || self.host.poll())?;
+                    outcome = self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?;
+                }
+                outcome
+            }
+            _ => self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?,
         };
         self.host.note(Event::Executed(spec, db, args, outcome.error().is_some()));
         Ok(outcome)
@@ -217,4 +251,11 @@ fn flags_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<Flags, CommandError> {
         None => (spec.arity, spec.flags),
     };
     if arity.accepts(args.len()) { Ok(flags) } else { Err(ARITY) }
+}
+
+/// Whether a command that deletes or pops has found something, as far as its reply tells.
+fn has_removed(spec: &CommandSpec, args: &[&[u8]], reply: &[u8]) -> bool {
+    const NOTHING: [&[u8]; 6] = [b"-", b":0\r", b"$-1", b"*-1", b"*0\r", b"_"];
+    let removes = |&(_, access): &(usize, Access)| matches!(access, Access::Take | Access::Remove | Access::Delete);
+    keys_of(spec, args).is_ok_and(|keys| keys.iter().any(removes)) && !NOTHING.iter().any(|it| reply.starts_with(it))
 }

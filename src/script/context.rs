@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use super::commands::Commands;
 use super::header::Declaration;
 use super::host::{Abort, IsLate};
+use super::memory::Claim;
 
 /// Deepest nesting of JSON, whatever a script asks for: each level takes a frame of the thread's stack.
 pub(super) const JSON_DEPTH_MAX: usize = 1000;
@@ -21,6 +22,8 @@ pub(crate) struct Context<'c> {
     pub(super) json: JsonOptions,
     /// The budget of memory.
     pub(super) memory_bytes: usize,
+    /// The call's share of the memory of all scripts.
+    pub(super) claim: Claim,
     /// Where the error was raised that ends the script, in words.
     pub(super) error_position: Cell<String>,
     buffered_bytes: Cell<usize>,
@@ -40,7 +43,7 @@ pub(super) struct JsonOptions {
 }
 
 impl<'c> Context<'c> {
-    pub(super) fn new(commands: Option<Commands<'c>>, seed: u64, memory_bytes: usize) -> Self {
+    pub(super) fn new(commands: Option<Commands<'c>>, seed: u64, memory_bytes: usize, claim: Claim) -> Self {
         let json = JsonOptions {
             encode_depth: JSON_DEPTH_MAX.into(),
             decode_depth: JSON_DEPTH_MAX.into(),
@@ -61,6 +64,7 @@ impl<'c> Context<'c> {
             random_state,
             json,
             memory_bytes,
+            claim,
             error_position,
             buffered_bytes,
         }

@@ -1,7 +1,9 @@
 //! What a script needs of its shard.
 
+use std::io;
+
 use crate::acl::Denial;
-use crate::command::{CommandOutcome, CommandSpec, Shared};
+use crate::command::{CommandError, CommandOutcome, CommandSpec, FullKeyspaces, Shared};
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageError;
@@ -20,22 +22,57 @@ pub enum Abort {
     Storage(StorageError),
 }
 
+/// Why this process cannot finish a script that other replicas may finish. Its stored data is intact.
+#[derive(Debug, thiserror::Error)]
+pub enum Fault {
+    /// The system refused a memory mapping.
+    #[error(
+        "cannot map memory for a Lua interpreter: {0}; raise the server's address space limit (ulimit -v) or free memory"
+    )]
+    NoAddressSpace(io::Error),
+    /// A logged script has exceeded its CPU time on a replica among others.
+    #[error("a script took far more CPU time than script-max-steps stands for; the replica restarts without it")]
+    CutOff,
+}
+
+impl Fault {
+    /// The fault that an error carries, if any.
+    pub fn of(error: &StorageError) -> Option<&Self> {
+        if let StorageError::Io(error) = error { error.get_ref()?.downcast_ref() } else { None }
+    }
+
+    /// Words an error for a client whose script is not in the log, so that no replica has to stop.
+    pub fn to_reply(error: CommandError) -> CommandError {
+        let fault = if let CommandError::Storage(error) = &error { Self::of(error) } else { None };
+        fault.map(|fault| CommandError::Text(format!("ERR {fault}"))).unwrap_or(error)
+    }
+}
+
+/// In the log, a fault stops the replica like an I/O error that is not damage.
+impl From<Fault> for StorageError {
+    fn from(fault: Fault) -> Self {
+        Self::Io(io::Error::other(fault))
+    }
+}
+
 /// Answers true when a client's text has taken too long to load. A text that was accepted once must never be late.
 pub type IsLate<'l> = &'l dyn Fn() -> bool;
 
 /// The circumstances of a call.
 #[derive(Clone, Copy)]
-pub struct Environment {
+pub struct Environment<'e> {
     /// The selected database.
     pub db: Db,
     /// The time, which stands still.
     pub now: UnixMs,
     /// The seed of `math.random`.
     pub seed: u64,
-    /// Commands of a later feature level are unknown.
+    /// Decides prices and the interpreter's behaviour. Commands of a later feature level are unknown.
     pub level: Level,
     /// Settings.
     pub shared: Shared,
+    /// The keyspaces that were at their `maxmemory` on the leader.
+    pub full_keyspaces: &'e FullKeyspaces,
 }
 
 /// Something for statistics, MONITOR or ACL LOG.
@@ -63,6 +100,9 @@ pub trait Host {
         args: &[&[u8]],
         reply: &mut Reply<'_>,
     ) -> Result<CommandOutcome, Abort>;
+
+    /// Whether the shard's writes wait for this script, rather than one client.
+    fn is_urgent(&self) -> bool;
 
     /// Takes note of an event.
     fn note(&mut self, event: Event<'_>);

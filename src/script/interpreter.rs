@@ -9,14 +9,16 @@ use super::commands::Commands;
 use super::context::Context;
 use super::convert::{Writer, error_of};
 use super::header::{self, Declaration};
-use super::host::{Abort, Environment, Host, IsLate};
+use super::host::{Abort, Environment, Fault, Host, IsLate};
 use super::invocation::{Budget, Invocation};
 use super::libraries;
+use super::memory::Claim;
 use super::source::{Source, SourceId};
-use super::vm::{Image, Lua, Raise, Returned, Vm};
+use super::vm::{Edition, Image, Lua, Raise, Returned, Vm};
 use crate::acl::Permissions;
 use crate::command::error::CommandResult;
 use crate::command::{CommandError, split_keys};
+use crate::level::Level;
 use crate::limits::{IDLE_INTERPRETERS_MAX, IMAGES_MAX_BYTES, SCRIPT_LOAD_MAX_BYTES, SCRIPT_LOAD_MAX_STEPS};
 use crate::resp::{Protocol, Reply};
 use crate::storage::StorageError;
@@ -32,17 +34,23 @@ const PERMISSIONS_MAX: usize = 64;
 /// Interpreters that nobody uses now. Any of them gives the same result.
 static IDLE: Mutex<Vec<Interpreter>> = Mutex::new(Vec::new());
 
-struct Interpreter {
-    vm: Vm,
-    /// By the text, and by whether it is taken as a library.
-    images: BTreeMap<(SourceId, bool), Image>,
-    image_bytes: usize,
-    permissions: BTreeMap<Vec<u8>, Arc<Permissions>>,
+/// The budget in which a client's text has to load.
+const LOAD: Budget = Budget { steps: SCRIPT_LOAD_MAX_STEPS, memory_bytes: SCRIPT_LOAD_MAX_BYTES };
+
+/// The budget for loading a text that was accepted before. The first edition may have accepted it, with slightly other costs.
+fn reload_budget(edition: Edition) -> Budget {
+    match edition {
+        Edition::First => LOAD,
+        Edition::Second => Budget { steps: 2 * LOAD.steps, memory_bytes: 2 * LOAD.memory_bytes },
+    }
 }
 
-/// An error of this process alone. In the log it stops the replica.
-fn failure(detail: String) -> CommandError {
-    StorageError::Corrupt { what: "script", detail }.into()
+struct Interpreter {
+    vm: Vm,
+    /// By the text, by whether it is taken as a library, and by the edition.
+    images: BTreeMap<(SourceId, bool, Edition), Image>,
+    image_bytes: usize,
+    permissions: BTreeMap<Vec<u8>, Arc<Permissions>>,
 }
 
 fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandError>) -> Result<T, CommandError> {
@@ -50,7 +58,7 @@ fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandE
     let mut interpreter = match idle {
         Some(interpreter) => interpreter,
         None => {
-            let vm = Vm::new().map_err(|error| failure(format!("no addresses for an interpreter: {error}")))?;
+            let vm = Vm::new().map_err(|error| StorageError::from(Fault::NoAddressSpace(error)))?;
             Interpreter { vm, images: BTreeMap::new(), image_bytes: 0, permissions: BTreeMap::new() }
         }
     };
@@ -63,28 +71,36 @@ fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandE
 }
 
 /// Checks a text. Answers the functions of a library.
-pub(super) fn compile(source: &Source, is_library: bool, is_late: IsLate<'_>) -> Result<Vec<Declaration>, String> {
-    with_interpreter(|interpreter| interpreter.compile(source, is_library, is_late)).map_err(|error| error.to_string())
+pub(super) fn compile(
+    source: &Source,
+    (is_library, level): (bool, Level),
+    is_late: IsLate<'_>,
+) -> Result<Vec<Declaration>, String> {
+    with_interpreter(|interpreter| interpreter.compile(source, is_library, (LOAD, Edition::of(level)), is_late))
+        .map_err(|error| Fault::to_reply(error).to_string())
 }
 
 /// Runs the script of a request that ends with an [`Invocation`].
 ///
 /// # Errors
 /// The script's error. Unlike a command, a script that fails may have written.
-pub fn run(args: &[&[u8]], environment: Environment, host: &mut dyn Host, reply: &mut Reply<'_>) -> CommandResult {
+pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, reply: &mut Reply<'_>) -> CommandResult {
     let (invocation, request) = Invocation::split(args).ok_or(CommandError::Static("ERR the script is not named"))?;
     if !invocation.refusal.is_empty() {
         return Err(CommandError::Text(String::from_utf8_lossy(invocation.refusal).into_owned()));
     }
     let (keys, values) = split_keys(request)?;
     with_interpreter(|interpreter| {
-        let key = (invocation.source, invocation.kind.is_function());
+        let edition = Edition::of(environment.level);
+        let key = (invocation.source, invocation.kind.is_function(), edition);
         if !interpreter.images.contains_key(&key) {
-            let source = Source::find(&key.0).ok_or_else(|| failure("its text is missing".to_owned()))?;
-            interpreter.compile(&source, key.1, &|| false)?;
+            let missing = || StorageError::Corrupt { what: "script", detail: "its text is missing".to_owned() };
+            let source = Source::find(&key.0).ok_or_else(missing)?;
+            interpreter.compile(&source, key.1, (reload_budget(edition), edition), &|| false)?;
         }
+        let claim = Claim::new(host.is_urgent());
         let commands = Commands::new(host, (invocation, environment), interpreter.permissions(invocation.rules)?, keys);
-        let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes);
+        let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes, claim);
         let result = interpreter.vm.run(&interpreter.images[&key], &context, invocation.budget, |lua| {
             call(lua, &invocation, keys, values).map_err(|_| describe(lua, request[1]))?;
             answer(lua, reply)
@@ -110,13 +126,13 @@ impl Interpreter {
         &mut self,
         source: &Source,
         is_library: bool,
+        (budget, edition): (Budget, Edition),
         is_late: IsLate<'_>,
     ) -> Result<Vec<Declaration>, CommandError> {
-        let budget = Budget { steps: SCRIPT_LOAD_MAX_STEPS, memory_bytes: SCRIPT_LOAD_MAX_BYTES };
-        let mut context = Context::new(None, 0, budget.memory_bytes);
+        let mut context = Context::new(None, 0, budget.memory_bytes, Claim::new(true));
         context.is_late = is_late;
         let code = header::split(&source.text).map_or(&*source.text, |(_, code)| code);
-        let prepared = self.vm.prepare(&context, budget, |lua| {
+        let prepared = self.vm.prepare(&context, (budget, edition), |lua| {
             libraries::open(lua, code);
             lua.push_closure(locate, 0);
             if is_library {
@@ -129,17 +145,19 @@ impl Interpreter {
             Ok(())
         });
         let (image, loaded) = prepared.map_err(|why| match why {
+            Abort::Storage(error) => error.into(),
             Abort::Steps if is_library => CommandError::Static("ERR FUNCTION LOAD timeout"),
             _ => CommandError::Static("ERR the code is too large to be loaded"),
         })?;
         loaded.map_err(CommandError::Text)?;
         while self.image_bytes + image.bytes() > IMAGES_MAX_BYTES && !self.images.is_empty() {
             // The neighbour of a digest is as good as a random choice.
-            let mut keys = self.images.range((source.id, false)..).chain(&self.images).map(|(key, _)| *key);
+            let mut keys =
+                self.images.range((source.id, false, Edition::First)..).chain(&self.images).map(|(key, _)| *key);
             self.image_bytes -= keys.next().and_then(|key| self.images.remove(&key)).map_or(0, |old| old.bytes());
         }
         self.image_bytes += image.bytes();
-        self.image_bytes -= self.images.insert((source.id, is_library), image).map_or(0, |old| old.bytes());
+        self.image_bytes -= self.images.insert((source.id, is_library, edition), image).map_or(0, |old| old.bytes());
         Ok(context.declared.into_inner())
     }
 

@@ -7,6 +7,7 @@
 //! invocation = kind u8 | flags u8 | source: 32 bytes | function | steps | memory_bytes | user | rules | refusal
 //! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO
 //! flags      = 1 read-only | 2 over maxmemory | 4 DEBUG is allowed | 8 keys of any slot
+//!            | 16 full keyspaces refuse writes; since level 5
 //! function, steps, memory_bytes = varint
 //! user, rules, refusal = length varint | bytes
 //! ```
@@ -71,6 +72,8 @@ pub struct Invocation<'a> {
     pub may_debug: bool,
     /// The shard has all keys, and the script may use them.
     pub may_cross_slots: bool,
+    /// Commands that add to a full keyspace are refused, until the script has removed data.
+    pub obeys_keyspace_limits: bool,
     /// The text.
     pub source: SourceId,
     /// The number of the function in its library, from 1.
@@ -91,7 +94,8 @@ impl<'a> Invocation<'a> {
         let flags = u8::from(self.is_read_only)
             | u8::from(self.is_over_memory) << 1
             | u8::from(self.may_debug) << 2
-            | u8::from(self.may_cross_slots) << 3;
+            | u8::from(self.may_cross_slots) << 3
+            | u8::from(self.obeys_keyspace_limits) << 4;
         let mut out = Vec::with_capacity(64);
         out.extend([self.kind.0, flags]);
         out.extend(self.source);
@@ -121,6 +125,7 @@ impl<'a> Invocation<'a> {
             is_over_memory: flags & 2 != 0,
             may_debug: flags & 4 != 0,
             may_cross_slots: flags & 8 != 0,
+            obeys_keyspace_limits: flags & 16 != 0,
             source: reader.array()?,
             function: reader.varint()? as usize,
             budget: Budget { steps: reader.varint()?, memory_bytes: reader.varint()? as usize },

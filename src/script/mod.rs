@@ -6,7 +6,7 @@
 //! # Invariants
 //! - A call depends on its text, its request, the time, the seed and the replies of its host, and on nothing else.
 //! - That includes the step at which a budget ends it. So the price of a step, and the contents of an image, change only with
-//!   a feature level.
+//!   a feature level, and the old behaviour stays for the entries of earlier levels.
 
 mod analysis;
 mod catalog;
@@ -18,12 +18,13 @@ mod host;
 mod interpreter;
 mod invocation;
 mod libraries;
+mod memory;
 mod source;
 mod vm;
 
 pub use catalog::{Catalog, Libraries, Library, Program};
 pub use header::{Declaration, ScriptFlags};
-pub use host::{Abort, Environment, Event, Host, IsLate};
+pub use host::{Abort, Environment, Event, Fault, Host, IsLate};
 pub use interpreter::run;
 pub use invocation::{Budget, Invocation, Kind, as_sent};
 pub use source::{Sha1, Source, SourceId};

@@ -364,8 +364,15 @@ impl Shard {
         Ok(match spec.handler {
             _ if spec.flags.has(Flags::SCRIPT) => {
                 let mut rng = Rng::new(seed);
-                let environment =
-                    Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared: *shared };
+                let full_keyspaces = &self.counters.budget.full_keyspaces();
+                let environment = Environment {
+                    db,
+                    now,
+                    seed: rng.next_u64(),
+                    level: Level::in_force(),
+                    shared: *shared,
+                    full_keyspaces,
+                };
                 let mut growth = ScriptGrowth::new(args, &environment);
                 let how = (environment, Occasion::DryRun);
                 let ran = self.run_script(args, how, reply, &mut |spec, db, args, reply| {

@@ -48,6 +48,8 @@ pub const ROWS_OF: &[u8] = b"rows-of";
 pub const PLANTED_PANIC: &[u8] = b"planted-panic";
 /// Not a setting: the text of a script that this entry or a later one runs. See `script_texts`.
 pub const SCRIPT_TEXT: &[u8] = b"script";
+/// Not a setting: the keyspaces that the entry's scripts may not add to, since level 5. See [`FullKeyspaces`](crate::command::FullKeyspaces).
+pub const FULL_KEYSPACES: &[u8] = b"full-keyspaces";
 /// What errors call the bytes that are read here.
 const ENTRY: &str = "log entry";
 /// Bytes before the first record.
@@ -236,10 +238,10 @@ pub fn set_fence(entry: &mut [u8], term: u64) {
     }
 }
 
-/// Adds the texts of scripts to an entry.
-pub fn insert_texts<'t>(entry: &mut Vec<u8>, texts: impl Iterator<Item = &'t [u8]>) {
+/// Adds a setting to an entry, once for each value.
+pub fn insert_settings<'t>(entry: &mut Vec<u8>, name: &[u8], values: impl Iterator<Item = &'t [u8]>) {
     let records = entry.split_off(HEADER_BYTES + fence_of(entry).map_or(0, |term| 1 + size_of_val(&term)));
-    texts.for_each(|text| Encoder(entry).setting(SCRIPT_TEXT, text));
+    values.for_each(|value| Encoder(entry).setting(name, value));
     entry.extend(records);
 }
 

@@ -3,11 +3,30 @@
 use crate::command::error::CommandResult;
 use crate::command::{CommandError, CommandOutcome};
 use crate::resp::Reply;
-use crate::storage::StorageResult;
+use crate::script::Fault;
+use crate::storage::{StorageError, StorageResult};
 
 /// The answer to a command that panicked before it changed anything.
 pub(super) const LEFT_OUT: &str =
     "ERR the command was not executed: it fails because of a defect of the server, see its log";
+
+/// The answer to commands that were in the log when the shard stopped.
+pub(super) const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped after a storage error";
+
+/// The same answer with the true cause.
+pub(super) fn stopped_by(error: &StorageError) -> &'static str {
+    match Fault::of(error) {
+        Some(Fault::CutOff) => {
+            "ERR outcome unknown: the shard stopped because a script took far more CPU time than script-max-steps stands for; \
+             split the script's work into several calls"
+        }
+        Some(Fault::NoAddressSpace(_)) => {
+            "ERR outcome unknown: the shard stopped because it cannot map memory for a Lua interpreter; \
+             raise the server's address space limit (ulimit -v) or free memory"
+        }
+        None => STOPPED_UNKNOWN,
+    }
+}
 
 /// Turns what a handler returned into what became of its command. Errors of the command go into the reply.
 #[inline]

@@ -67,6 +67,8 @@ pub(super) async fn propose_forever(shard: Arc<Shard>) {
             }
             // Should this replica begin to lead just now, the entry does not count.
             let term = if role == Role::Leader { term } else { 0 };
+            let full_keyspaces = shard.counters.budget.full_keyspaces();
+            shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
             sequence += 1;
             if shard.queue.in_flight() == 0 {
                 // What was applied says how late it is; another leader may have let the time go back since.

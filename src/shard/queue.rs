@@ -15,8 +15,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::command_batch::{CommandBatch, Mailbox, Op, Step, Submitted};
 use super::log_entry::{
-    BULK_MAX_BYTES, DATABASES, Encoder, HEADER_BYTES, Header, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, insert_texts,
-    remove_guards, set_fence, settings_of,
+    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, HEADER_BYTES, Header, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT,
+    insert_settings, remove_guards, set_fence, settings_of,
 };
 use super::script_texts::{ScriptTexts, Sources};
 use super::slots::Answer;
@@ -24,6 +24,7 @@ use super::waits::Moments;
 use super::watch::WatchId;
 use super::{Needs, PlantedPanic, Refusal, Replies};
 use crate::clock;
+use crate::command::FullKeyspaces;
 use crate::command::events::Notification;
 use crate::level::Level;
 use crate::limits::{
@@ -165,6 +166,8 @@ pub(crate) struct Settings {
     pub(crate) rows_of: Option<NodeId>,
     /// The texts of scripts that the entry brings.
     pub(crate) sources: Vec<Arc<Source>>,
+    /// The keyspaces that are at their limit on the leader. Only entries with scripts carry them.
+    pub(crate) full_keyspaces: FullKeyspaces,
     /// A defect that tests plant.
     pub(crate) planted: Option<PlantedPanic>,
 }
@@ -177,6 +180,7 @@ impl Default for Settings {
             encoding: EncodingSettings::DEFAULT,
             rows_of: None,
             sources: Vec::new(),
+            full_keyspaces: FullKeyspaces::default(),
             planted: None,
         }
     }
@@ -185,7 +189,7 @@ impl Default for Settings {
 impl Settings {
     /// The settings that an entry is executed with.
     pub(crate) fn of(entry: &[u8]) -> StorageResult<Self> {
-        let mut settings = Self::default();
+        let (mut settings, mut full_keyspaces) = (Self::default(), Ok(FullKeyspaces::default()));
         settings_of(entry, |name, value| {
             if name == BULK_MAX_BYTES {
                 settings.bulk_max_bytes = parse_i64(value).unwrap_or(settings.bulk_max_bytes);
@@ -193,6 +197,8 @@ impl Settings {
                 settings.rows_of = parse_u64(value).map(NodeId);
             } else if name == SCRIPT_TEXT {
                 settings.sources.push(Source::of(value));
+            } else if name == FULL_KEYSPACES {
+                full_keyspaces = FullKeyspaces::decode(value);
             } else if name == PLANTED_PANIC {
                 settings.planted = PlantedPanic::decode(value);
             } else if name == DATABASES {
@@ -202,7 +208,7 @@ impl Settings {
                 settings.encoding.set(name, value);
             }
         })?;
-        Ok(settings)
+        Ok(Self { full_keyspaces: full_keyspaces?, ..settings })
     }
 
     pub(super) fn write(&self, encoder: &mut Encoder<'_>) {
@@ -549,9 +555,15 @@ impl Queue {
         let new = sources.filter(|source| !self.texts.lock().will_have(&source.id));
         let new: Sources = new.map(|source| (source.id, Arc::clone(source))).collect();
         if !new.is_empty() {
-            insert_texts(&mut log, new.values().map(|source| &*source.text));
+            insert_settings(&mut log, SCRIPT_TEXT, new.values().map(|source| &*source.text));
         }
         let level = Level::in_force();
+        if level >= Level::INTEGRITY && proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {
+            let full = self.settings.lock().full_keyspaces.encode();
+            if !full.is_empty() {
+                insert_settings(&mut log, FULL_KEYSPACES, [&full[..]].into_iter());
+            }
+        }
         if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
             let guarded = proposal.batches.iter_mut().map(|batch| std::mem::take(&mut batch.is_guarded));
             if guarded.filter(|&was_guarded| was_guarded).count() > 0 {

@@ -5,15 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::{Shard, guard};
+use parking_lot::RwLockReadGuard;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::{CommandBatch, Shard, guard};
 use crate::clock::{self, processor_time};
 use crate::command::error::CommandResult;
 use crate::command::{
-    CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, ServerCommand, keys_of,
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, Handler, ReadContext, ServerCommand,
+    keys_of,
 };
+use crate::limits::READING_SCRIPTS_MAX;
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
-use crate::script::{self, Abort, Environment, Event, Host, Invocation};
+use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
 use crate::stats::counters::Tally;
 use crate::stats::scripts::LongScript;
 use crate::storage::EngineKind;
@@ -37,6 +42,9 @@ const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const TOO_SLOW: &str = "ERR the script was ended: it takes far more time than script-max-steps stands for";
 const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
+
+/// Bounds the interpreters that batches of reads use. A leader's own clients are held up while a script runs long.
+static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
 
 /// Executes a read, a write, PUBLISH or SPUBLISH of a script.
 pub(super) type Execute<'e> =
@@ -89,7 +97,7 @@ impl Shard {
     pub(super) fn run_script(
         &self,
         args: &[&[u8]],
-        (environment, occasion): (Environment, Occasion),
+        (environment, occasion): (Environment<'_>, Occasion),
         reply: &mut Reply<'_>,
         execute: &mut Execute<'_>,
     ) -> Ran {
@@ -115,6 +123,7 @@ impl Shard {
             seed: seed(),
             level: context.level,
             shared: *context.shared,
+            full_keyspaces: FullKeyspaces::NONE,
         };
         self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {
             if let Some(error) = guard::refusal_in_script(context.store, spec, args) {
@@ -125,6 +134,26 @@ impl Shard {
             self.execute_read(spec, &context, args, reply, tally).map_err(Abort::Storage)
         })
         .result
+        .map_err(Fault::to_reply)
+    }
+
+    /// The store for a batch of reads. A batch with scripts also needs a permit, for which it waits without a lock or a thread.
+    pub(super) async fn wait_for_batch(
+        &self,
+        batch: &CommandBatch,
+    ) -> (Option<SemaphorePermit<'static>>, RwLockReadGuard<'_, Store>) {
+        if batch.sources.is_empty() {
+            return (None, self.wait_for_read().await);
+        }
+        loop {
+            let permit = READING_SCRIPTS.acquire().await.ok();
+            if let Some(store) = self.lock_for_read() {
+                return (permit, store);
+            }
+            // One busy shard must not hold the permits of all.
+            drop(permit);
+            drop(self.wait_for_read().await);
+        }
     }
 
     /// Sends the message of a script's PUBLISH or SPUBLISH.
@@ -206,6 +235,10 @@ impl Host for Run<'_> {
         let outcome = (self.execute)(spec, db, args, reply);
         self.command_ns = begun.map_or(0, |begun| begun.elapsed().as_nanos() as u64);
         outcome
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.occasion != Occasion::Read
     }
 
     fn note(&mut self, event: Event<'_>) {

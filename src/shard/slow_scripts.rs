@@ -27,7 +27,7 @@ use super::scripts::{ESCAPE_MIN, Execute, Occasion};
 use crate::command::CommandError;
 use crate::command::error::CommandResult;
 use crate::resp::Reply;
-use crate::script::{Abort, Environment};
+use crate::script::{Abort, Environment, Fault};
 use crate::storage::{StorageError, StorageResult};
 use crate::types::LogIndex;
 
@@ -113,7 +113,7 @@ impl Shard {
     pub(super) fn run_logged_script(
         &self,
         (place, args): (Place, &[&[u8]]),
-        (environment, occasion): (Environment, Occasion),
+        (environment, occasion): (Environment<'_>, Occasion),
         reply: &mut Reply<'_>,
         execute: &mut Execute<'_>,
     ) -> CommandResult {
@@ -137,7 +137,7 @@ impl Shard {
         }
         self.applied_bytes.fetch_add(ran.took.as_millis() as u64 * REPLAYED_BYTES_PER_MS, Relaxed);
         if ran.interruption.is_some() {
-            self.note_cut_off(place, args[1], writes).map_err(StorageError::Io)?;
+            self.note_cut_off(place, args[1], writes)?;
             return Err(CommandError::Static(CUT_OFF));
         }
         if ran.took >= ESCAPE_MIN {
@@ -157,13 +157,13 @@ impl Shard {
 
     /// An error stops the replica.
     #[cold]
-    fn note_cut_off(&self, place: Place, name: &[u8], writes: u64) -> io::Result<()> {
+    fn note_cut_off(&self, place: Place, name: &[u8], writes: u64) -> StorageResult<()> {
         let (shard, entry, script) = (self.id.0, place.0.0, name.escape_ascii());
         tracing::error!(shard, entry, %script, "a script takes far more time than its steps stand for; it is cut off");
         let writes = if self.is_replicated() { 0 } else { writes };
         self.slow_scripts.note(|notes| notes.cut_off.extend([(place, writes)]))?;
         if self.is_replicated() {
-            return Err(io::Error::other("the replica has to be read again without a script that was cut off"));
+            return Err(Fault::CutOff.into());
         }
         self.note_left_out(place.0);
         Ok(())

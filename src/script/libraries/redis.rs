@@ -90,8 +90,9 @@ fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
 fn call(lua: Lua<'_>) -> Returned {
     let args = request(lua)?;
     let spec = commands(lua)?.find(args[0]);
-    lua.charge(Commands::steps(spec, &args));
-    let reply = commands(lua)?.call(spec, &args).unwrap_or_else(|why| abort(why));
+    let steps = commands(lua)?.steps(spec, &args);
+    lua.charge(steps);
+    let reply = commands(lua)?.call(spec, &args, &lua.context().claim).unwrap_or_else(|why| abort(why));
     lua.truncate(0);
     push_reply(lua, &mut &reply[..])?;
     let is_error = reply.starts_with(b"-");
@@ -101,7 +102,8 @@ fn call(lua: Lua<'_>) -> Returned {
 
 fn acl_check_cmd(lua: Lua<'_>) -> Returned {
     let args = request(lua)?;
-    lua.charge(Commands::steps(None, &args));
+    let steps = commands(lua)?.steps(None, &args);
+    lua.charge(steps);
     let is_allowed = commands(lua)?.is_allowed(&args);
     lua.return_bool(is_allowed.map_err(|text| error(lua, text))?)
 }

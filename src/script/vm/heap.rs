@@ -1,9 +1,9 @@
-//! The memory of a Lua state: one range of addresses, which can be saved and put back.
-//!
-//! The range begins at a multiple of 2^32. Lua hashes tables and functions by the low 32 bits of their addresses, so even a
-//! table with such keys has the same order in every process.
+//! The allocator of a Lua state. Its memory is one [`Region`], which can be saved and put back.
 //!
 //! A block has the size of its class. A free block holds the offset of the next free block of its class.
+//!
+//! Without *reuse*, a free block only serves its own class. With it, a larger block is split, and adjacent free blocks are
+//! merged before the heap grows much. Scripts see offsets, so every choice here is part of an [`Edition`](super::Edition).
 
 #![expect(unsafe_code, reason = "an allocator for a C library")]
 
@@ -11,26 +11,41 @@ use std::cell::Cell;
 use std::io;
 use std::ptr::null_mut;
 
+use super::region::{Region, UNIT_BYTES};
 use crate::limits::SCRIPT_MEMORY_MAX_BYTES;
+use crate::script::host::{Abort, Fault};
 
-const ALIGNMENT: usize = 1 << 32;
 /// Up to this size, classes are [`STEP_BYTES`] apart. Above it, four classes double the size.
 const SMALL_MAX_BYTES: usize = 256;
 const STEP_BYTES: usize = 8;
+const SMALL_CLASSES: usize = SMALL_MAX_BYTES / STEP_BYTES;
 const CLASSES: usize = 128;
-/// Memory that stays with the process after a call.
-const KEPT_BYTES: usize = 1 << 20;
+/// Free blocks are merged when a quarter of the heap, and at least this much, was freed since the last time.
+const MERGE_MIN_BYTES: usize = 256 << 10;
 
 // Lua counts the bytes of a text in an `int` (CVE-2025-46819), and raises an error for a table of 2^27 fields.
 const _: () = assert!(SCRIPT_MEMORY_MAX_BYTES < i32::MAX as usize);
 
+/// Is asked before the heap grows to so many bytes. It may wait.
+pub(super) type Admit<'a> = &'a dyn Fn(usize) -> Result<(), Abort>;
+
 pub(super) struct Heap {
-    base: *mut u8,
-    /// Nothing from this offset on was handed out.
+    region: Region,
+    /// Nothing from this offset on is in use.
     top: Cell<usize>,
     limit: Cell<usize>,
+    /// Bytes that are mapped, and admitted for the current call.
+    usable_bytes: Cell<usize>,
     /// The offset of the first free block of each class, or 0.
     free: Cell<[u32; CLASSES]>,
+    /// A bit for each class that has a free block.
+    stocked: Cell<u128>,
+    free_bytes: Cell<usize>,
+    reuses: Cell<bool>,
+    /// Bytes freed since the last merge.
+    unmerged_bytes: Cell<usize>,
+    /// The work of merges that was not charged yet.
+    steps: Cell<usize>,
 }
 
 /// The contents of a heap. They hold addresses, so they fit only that heap.
@@ -38,6 +53,8 @@ pub(super) struct Saved {
     base: *mut u8,
     pub(super) bytes: Box<[u8]>,
     free: [u32; CLASSES],
+    stocked: u128,
+    free_bytes: usize,
 }
 
 /// The class of a size, and the size of its blocks.
@@ -50,118 +67,286 @@ fn class_of(bytes: usize) -> (usize, usize) {
     let power = (bytes - 1).ilog2();
     let quarters = ((bytes - 1) >> (power - 2)) + 1;
     let doublings = (power - SMALL_MAX_BYTES.ilog2()) as usize;
-    (SMALL_MAX_BYTES / STEP_BYTES + doublings * 4 + quarters - 4, quarters << (power - 2))
+    (SMALL_CLASSES + doublings * 4 + quarters - 4, quarters << (power - 2))
+}
+
+fn size_of_class(class: usize) -> usize {
+    match class.checked_sub(SMALL_CLASSES) {
+        Some(above) => ((4 + above % 4) * SMALL_MAX_BYTES / 4) << (above / 4),
+        None => class * STEP_BYTES,
+    }
 }
 
 impl Heap {
-    /// Reserves the addresses. Only pages that are used take memory.
     pub(super) fn new() -> io::Result<Self> {
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
-        // SAFETY: the mapping is new, and all ranges are parts of it.
-        unsafe {
-            let start = libc::mmap(null_mut(), ALIGNMENT + SCRIPT_MEMORY_MAX_BYTES, libc::PROT_NONE, flags, -1, 0);
-            if start == libc::MAP_FAILED {
-                return Err(io::Error::last_os_error());
-            }
-            let before = start.addr().next_multiple_of(ALIGNMENT) - start.addr();
-            let base = start.byte_add(before);
-            libc::munmap(start, before);
-            libc::munmap(base.byte_add(SCRIPT_MEMORY_MAX_BYTES), ALIGNMENT - before);
-            let heap = Self { base: base.cast(), top: 0.into(), limit: 0.into(), free: [0; CLASSES].into() };
-            if libc::mprotect(base, SCRIPT_MEMORY_MAX_BYTES, libc::PROT_READ | libc::PROT_WRITE) != 0 {
-                return Err(io::Error::last_os_error());
-            }
-            Ok(heap)
-        }
+        let (top, limit, usable_bytes, stocked, free_bytes, reuses, unmerged_bytes, steps) = Default::default();
+        let (region, free) = (Region::new()?, [0; CLASSES].into());
+        Ok(Self { region, top, limit, usable_bytes, free, stocked, free_bytes, reuses, unmerged_bytes, steps })
     }
 
-    /// Forgets all blocks.
-    pub(super) fn clear(&self) {
-        self.top.set(STEP_BYTES);
+    /// Starts a call with an empty heap, which may grow by `budget_bytes` and does not reuse.
+    pub(super) fn clear(&self, budget_bytes: usize) {
         self.free.set([0; CLASSES]);
+        self.stocked.set(0);
+        self.free_bytes.set(0);
+        self.begin(STEP_BYTES, budget_bytes, false);
     }
 
-    /// Lets the heap grow by so many bytes.
-    pub(super) fn allow(&self, bytes: usize) {
-        self.limit.set(self.top.get().saturating_add(bytes).min(SCRIPT_MEMORY_MAX_BYTES));
+    /// Starts a call with saved contents, which may grow by `budget_bytes`.
+    pub(super) fn restore(
+        &self,
+        saved: &Saved,
+        budget_bytes: usize,
+        reuses: bool,
+        admit: Admit<'_>,
+    ) -> Result<(), Abort> {
+        assert_eq!(saved.base, self.region.base(), "an image belongs to one heap");
+        self.make_usable(saved.bytes.len(), admit)?;
+        // SAFETY: the bytes came from this place, which is mapped.
+        unsafe { saved.base.copy_from_nonoverlapping(saved.bytes.as_ptr(), saved.bytes.len()) };
+        self.free.set(saved.free);
+        self.stocked.set(saved.stocked);
+        self.free_bytes.set(saved.free_bytes);
+        self.begin(saved.bytes.len(), budget_bytes, reuses);
+        Ok(())
+    }
+
+    fn begin(&self, top: usize, budget_bytes: usize, reuses: bool) {
+        self.top.set(top);
+        self.limit.set(top.saturating_add(budget_bytes).min(SCRIPT_MEMORY_MAX_BYTES));
+        self.reuses.set(reuses);
+        self.unmerged_bytes.set(0);
+        self.steps.set(0);
     }
 
     pub(super) fn save(&self) -> Saved {
+        let base = self.region.base();
         // SAFETY: mapped memory is initialised, and `top` is inside it.
-        let bytes = unsafe { std::slice::from_raw_parts(self.base, self.top.get()) }.into();
-        Saved { base: self.base, bytes, free: self.free.get() }
+        let bytes = unsafe { std::slice::from_raw_parts(base, self.top.get()) }.into();
+        Saved { base, bytes, free: self.free.get(), stocked: self.stocked.get(), free_bytes: self.free_bytes.get() }
     }
 
-    pub(super) fn restore(&self, saved: &Saved) {
-        assert_eq!(saved.base, self.base, "an image belongs to one heap");
-        // SAFETY: the bytes came from this place.
-        unsafe { self.base.copy_from_nonoverlapping(saved.bytes.as_ptr(), saved.bytes.len()) };
-        self.top.set(saved.bytes.len());
-        self.free.set(saved.free);
-    }
-
-    /// Gives the pages of a large state back to the system. The state is gone.
+    /// Ends a call, and returns the pages of a large state to the system.
     pub(super) fn release(&self) {
-        if let Some(beyond @ 1..) = self.top.get().checked_sub(KEPT_BYTES) {
-            // SAFETY: the range is inside the mapping, and stays mapped.
-            unsafe { libc::madvise(self.base.add(KEPT_BYTES).cast(), beyond, libc::MADV_DONTNEED) };
-        }
+        self.region.shrink(self.usable_bytes.take());
     }
 
-    /// C's `realloc`, with the old size given. `None` at the limit.
+    /// Bytes that could still be allocated if there were no fragmentation.
+    pub(super) fn room_bytes(&self) -> usize {
+        self.limit.get() - self.top.get() + self.free_bytes.get()
+    }
+
+    /// The steps that merges have cost since the last call of this function.
+    #[inline]
+    pub(super) fn take_steps(&self) -> usize {
+        self.steps.take()
+    }
+
+    /// C's `realloc`, with the old size given.
     ///
     /// # Safety
     /// `old` is null, or a block of this heap that was asked for with `old_bytes`.
     #[inline]
-    pub(super) unsafe fn resize(&self, old: *mut u8, old_bytes: usize, bytes: usize) -> Option<*mut u8> {
+    pub(super) unsafe fn resize(
+        &self,
+        (old, old_bytes): (*mut u8, usize),
+        bytes: usize,
+        admit: Admit<'_>,
+    ) -> Result<*mut u8, Abort> {
         if bytes > SCRIPT_MEMORY_MAX_BYTES {
-            return None;
+            return Err(Abort::Memory);
         }
-        let ((class, size), (old_class, _)) = (class_of(bytes), class_of(old_bytes));
+        let ((class, size), (old_class, old_size)) = (class_of(bytes), class_of(old_bytes));
         if class == old_class {
-            return Some(old);
+            return Ok(old);
         }
-        let free = self.free.as_array_of_cells();
         let mut new = null_mut::<u8>();
-        // SAFETY: all offsets are below `top`. Blocks are aligned, have room for an offset, and do not overlap.
-        unsafe {
-            if let offset @ 1.. = free[class].get() {
-                new = self.base.add(offset as usize);
-                free[class].set(new.cast::<u32>().read());
-            } else if bytes > 0 {
-                let top = Some(self.top.get() + size).filter(|&top| top <= self.limit.get())?;
-                new = self.base.add(self.top.replace(top));
+        if bytes > 0 {
+            let offset = self.pop(class, size).map_or_else(|| self.allocate(class, size, admit), Ok)?;
+            new = self.region.base().wrapping_add(offset);
+        }
+        if !old.is_null() {
+            if bytes > 0 {
+                // SAFETY: both blocks are that large, and blocks do not overlap.
+                unsafe { new.copy_from_nonoverlapping(old, old_bytes.min(bytes)) };
             }
-            if !old.is_null() {
-                if bytes > 0 {
-                    new.copy_from_nonoverlapping(old, old_bytes.min(bytes));
+            self.push(old_class, old_size, old.addr() as u32 as usize);
+            self.unmerged_bytes.update(|unmerged| unmerged + old_size);
+        }
+        Ok(new)
+    }
+
+    #[inline]
+    fn push(&self, class: usize, size: usize, offset: usize) {
+        let next = self.free.as_array_of_cells()[class].replace(offset as u32);
+        // SAFETY: the block is below `top`, unused, aligned, and has room for an offset.
+        unsafe { self.region.base().add(offset).cast::<u32>().write(next) };
+        self.stocked.update(|stocked| stocked | 1 << class);
+        self.free_bytes.update(|free| free + size);
+    }
+
+    #[inline]
+    fn pop(&self, class: usize, size: usize) -> Option<usize> {
+        let first = &self.free.as_array_of_cells()[class];
+        let offset @ 1.. = first.get() as usize else { return None };
+        // SAFETY: `push` has written the link.
+        first.set(unsafe { self.region.base().add(offset).cast::<u32>().read() });
+        if first.get() == 0 {
+            self.stocked.update(|stocked| stocked & !(1 << class));
+        }
+        self.free_bytes.update(|free| free - size);
+        Some(offset)
+    }
+
+    /// Finds a block for a class that has no free one.
+    #[inline]
+    fn allocate(&self, class: usize, size: usize, admit: Admit<'_>) -> Result<usize, Abort> {
+        let fits = || self.top.get() + size <= self.limit.get();
+        if self.reuses.get() {
+            if let Some(offset) = self.split(class, size) {
+                return Ok(offset);
+            }
+            let worthwhile_bytes = if fits() { MERGE_MIN_BYTES.max(self.top.get() / 4) } else { 1 };
+            if self.unmerged_bytes.get() >= worthwhile_bytes {
+                self.merge();
+                if let Some(offset) = self.split(class, size) {
+                    return Ok(offset);
                 }
-                old.cast::<u32>().write(free[old_class].replace(old.addr() as u32));
             }
         }
-        Some(new)
+        if !fits() {
+            return Err(Abort::Memory);
+        }
+        self.make_usable(self.top.get() + size, admit)?;
+        Ok(self.top.replace(self.top.get() + size))
     }
-}
 
-impl Drop for Heap {
-    fn drop(&mut self) {
-        // SAFETY: the mapping is this heap's own.
-        unsafe { libc::munmap(self.base.cast(), SCRIPT_MEMORY_MAX_BYTES) };
+    #[inline]
+    fn make_usable(&self, bytes: usize, admit: Admit<'_>) -> Result<(), Abort> {
+        if bytes > self.usable_bytes.get() {
+            let bytes = bytes.next_multiple_of(UNIT_BYTES);
+            admit(bytes)?;
+            self.region.extend(bytes).map_err(|error| Abort::Storage(Fault::NoAddressSpace(error).into()))?;
+            self.usable_bytes.set(bytes);
+        }
+        Ok(())
+    }
+
+    /// Takes the beginning of the smallest free block that is large enough.
+    #[inline]
+    fn split(&self, class: usize, size: usize) -> Option<usize> {
+        let sufficient @ 1.. = self.stocked.get() >> class else { return None };
+        let found = class + sufficient.trailing_zeros() as usize;
+        let found_size = size_of_class(found);
+        let offset = self.pop(found, found_size)?;
+        self.push_range(offset + size, offset + found_size);
+        Some(offset)
+    }
+
+    /// Frees a range as blocks that are as large as possible.
+    fn push_range(&self, mut start: usize, end: usize) {
+        while start < end {
+            let (above, size) = class_of(end - start);
+            let class = if size > end - start { above - 1 } else { above };
+            self.push(class, size_of_class(class), start);
+            start += size_of_class(class);
+        }
+    }
+
+    /// Merges adjacent free blocks.
+    #[cold]
+    fn merge(&self) {
+        // Each block flips the bits of its two ends. Neighbours cancel out, which leaves the ends of the free ranges.
+        let mut ends = vec![0u64; self.top.get() / STEP_BYTES / 64 + 1];
+        let mut steps = ends.len();
+        for class in 1..CLASSES {
+            let size = size_of_class(class);
+            while let Some(offset) = self.pop(class, size) {
+                for bit in [offset / STEP_BYTES, (offset + size) / STEP_BYTES] {
+                    ends[bit / 64] ^= 1 << (bit % 64);
+                }
+                steps += 8;
+            }
+        }
+        let mut start = None;
+        for (position, mut word) in ends.into_iter().enumerate() {
+            while word != 0 {
+                let offset = (position * 64 + word.trailing_zeros() as usize) * STEP_BYTES;
+                word &= word - 1;
+                match start.take() {
+                    None => start = Some(offset),
+                    Some(start) if offset == self.top.get() => self.top.set(start),
+                    Some(start) => self.push_range(start, offset),
+                }
+            }
+        }
+        self.unmerged_bytes.set(0);
+        self.steps.update(|earlier| earlier + steps);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::rng::Rng;
+
+    const ANY: Admit<'static> = &|_| Ok(());
+
+    fn heap(budget_bytes: usize, reuses: bool) -> Heap {
+        let heap = Heap::new().unwrap();
+        heap.clear(budget_bytes);
+        heap.restore(&heap.save(), budget_bytes, reuses, ANY).unwrap();
+        heap
+    }
+
+    fn resize(heap: &Heap, old: (*mut u8, usize), bytes: usize) -> Option<(*mut u8, usize)> {
+        // SAFETY: the tests pass what this function has returned, once.
+        unsafe { heap.resize(old, bytes, ANY) }.ok().map(|new| (new, bytes))
+    }
 
     #[test]
     fn each_class_has_one_size_that_holds_its_requests() {
-        let mut sizes = [None; CLASSES];
         let large = (12..=SCRIPT_MEMORY_MAX_BYTES.ilog2()).flat_map(|power| [(1 << power) - 1, 1 << power]);
         for bytes in (0..70_000).chain(large) {
             let (class, size) = class_of(bytes);
             assert!(size >= bytes && size <= bytes + bytes / 4 + STEP_BYTES && size % STEP_BYTES == 0, "{bytes}");
-            assert_eq!(*sizes[class].get_or_insert(size), size, "{bytes}");
+            assert_eq!(size_of_class(class), size, "{bytes}");
         }
+    }
+
+    #[test]
+    fn small_free_blocks_serve_a_large_request_only_with_reuse() {
+        for reuses in [false, true] {
+            let heap = heap(1 << 20, reuses);
+            let mut blocks: Vec<_> = std::iter::from_fn(|| resize(&heap, (null_mut(), 0), 64)).collect();
+            blocks.pop();
+            blocks.into_iter().for_each(|block| _ = resize(&heap, block, 0));
+            assert_eq!(resize(&heap, (null_mut(), 0), 800 << 10).is_some(), reuses);
+        }
+    }
+
+    #[test]
+    fn reused_blocks_never_overlap_and_no_byte_is_lost() {
+        const BUDGET_BYTES: usize = 4 << 20;
+        let (heap, mut rng) = (heap(BUDGET_BYTES, true), Rng::new(1));
+        let mut blocks = [(null_mut::<u8>(), 0); 200];
+        let mut merge_steps = 0;
+        for round in 0..20_000 {
+            let at = rng.next_u64() as usize % blocks.len();
+            let bytes = rng.next_u64() as usize % (8 << (round / 500 % 13));
+            let kept = bytes.min(blocks[at].1);
+            blocks[at] = resize(&heap, blocks[at], bytes).filter(|_| bytes > 0).unwrap_or((null_mut(), 0));
+            assert_eq!(blocks[at].1, bytes, "round {round}");
+            if bytes > 0 {
+                // SAFETY: the block has that size.
+                let block = unsafe { std::slice::from_raw_parts_mut(blocks[at].0, bytes) };
+                assert!(block[..kept] == vec![at as u8; kept], "round {round}");
+                block.copy_from_slice(&vec![at as u8; bytes]);
+            }
+            merge_steps += heap.take_steps();
+        }
+        assert!(merge_steps > 0);
+        let used_bytes: usize = blocks.iter().map(|&(_, bytes)| class_of(bytes).1).sum();
+        assert_eq!(heap.room_bytes(), BUDGET_BYTES - used_bytes);
     }
 }

@@ -11,7 +11,10 @@
 #![expect(unsafe_code, reason = "Lua is a C library")]
 
 mod heap;
+mod layout;
+mod region;
 mod stack;
+mod strings;
 
 use std::cell::Cell;
 use std::ffi::c_void;
@@ -23,7 +26,9 @@ use mlua_sys as ffi;
 use super::context::Context;
 use super::host::Abort;
 use super::invocation::Budget;
+use crate::level::Level;
 use heap::{Heap, Saved};
+use layout::{Global, global_of};
 pub(super) use stack::{GLOBALS, Lua, ORIGINAL, Raise, Returned, Standard, Type, format_number, upvalue};
 
 /// Instructions that are counted at once.
@@ -34,6 +39,25 @@ const STEPS_PER_POLL: u64 = 150;
 /// Steps of one allocation, besides those for its bytes.
 const ALLOCATION_STEPS: usize = 8;
 
+/// Collections near the memory limit are at least this part of the live data apart.
+const COLLECTION_GAP_DIVISOR: usize = 32;
+
+/// The behaviour of the interpreter, which a script can observe. A log entry runs in the edition of its feature level.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Edition {
+    /// Up to level 4: Lua's own string hash and incremental collector. A free block only serves its own size class.
+    #[default]
+    First,
+    /// From level 5 on: all bytes of a string are hashed, collections run to their end, and freed memory serves any size.
+    Second,
+}
+
+impl Edition {
+    pub(super) fn of(level: Level) -> Self {
+        if level >= Level::INTEGRITY { Self::Second } else { Self::First }
+    }
+}
+
 /// What Lua's callbacks reach through the allocator's argument.
 struct Core {
     heap: Heap,
@@ -42,9 +66,50 @@ struct Core {
     poll_at: Cell<u64>,
     /// The [`Context`] of the call under way.
     context: Cell<*const c_void>,
+    edition: Cell<Edition>,
+    /// The state whose collector is [paced](Self::pace_collector), or null.
+    paced: Cell<*mut Global>,
+    /// Its threshold when it was last paced.
+    threshold_bytes: Cell<usize>,
 }
 
 impl Core {
+    #[inline]
+    fn context(&self) -> &Context<'_> {
+        // SAFETY: Lua runs only inside `Vm::guarded`, which borrows the context.
+        unsafe { &*self.context.get().cast() }
+    }
+
+    fn admit_heap(&self, bytes: usize) -> Result<(), Abort> {
+        self.context().claim.cover_heap(bytes, &mut || self.context().poll())
+    }
+
+    /// After a collection Lua waits until its memory has doubled. This brings the next one forward if the limit would come
+    /// first: Lua 5.1 cannot collect inside an allocation.
+    #[inline]
+    fn pace_collector(&self) {
+        // SAFETY: the state is that of the call under way, and Lua does not run while the reference exists.
+        let Some(global) = (unsafe { self.paced.get().as_mut() }) else { return };
+        if global.threshold_bytes == self.threshold_bytes.get() {
+            return;
+        }
+        let live_bytes = global.total_bytes;
+        let latest_bytes = live_bytes + (self.heap.room_bytes() / 2).max(live_bytes / COLLECTION_GAP_DIVISOR);
+        let is_early = latest_bytes < global.threshold_bytes;
+        global.threshold_bytes = global.threshold_bytes.min(latest_bytes);
+        self.threshold_bytes.set(global.threshold_bytes);
+        if is_early {
+            // The allocations in between pay only for collections at the usual pace.
+            self.charge(live_bytes / 16);
+        }
+    }
+
+    /// Whether garbage should be collected before a block of this size is allocated.
+    #[inline]
+    fn lacks_room_for(&self, bytes: usize) -> bool {
+        bytes >= region::UNIT_BYTES / 16 && !self.paced.get().is_null() && bytes > self.heap.room_bytes() / 2
+    }
+
     #[inline]
     fn charge(&self, steps: usize) {
         self.steps.set(self.steps.get().saturating_add(steps as u64));
@@ -59,8 +124,7 @@ impl Core {
             abort(Abort::Steps);
         }
         self.poll_at.set(self.steps.get().saturating_add(STEPS_PER_POLL).min(self.steps_max.get()));
-        // SAFETY: steps are charged only inside `Vm::guarded`, which borrows the context.
-        if let Err(why) = unsafe { &*self.context.get().cast::<Context<'_>>() }.poll() {
+        if let Err(why) = self.context().poll() {
             abort(why);
         }
     }
@@ -78,8 +142,10 @@ unsafe extern "C-unwind" fn allocate(core: *mut c_void, old: *mut c_void, had: u
     // SAFETY: Lua passes what `Vm::prepare` gave it, and its own blocks with their sizes.
     unsafe {
         let core = &*core.cast::<Core>();
-        let new = core.heap.resize(old.cast(), had, bytes).unwrap_or_else(|| abort(Abort::Memory));
-        core.charge(ALLOCATION_STEPS + bytes / 16);
+        core.pace_collector();
+        let new = core.heap.resize((old.cast(), had), bytes, &|bytes| core.admit_heap(bytes));
+        let new = new.unwrap_or_else(|why| abort(why));
+        core.charge(ALLOCATION_STEPS + bytes / 16 + core.heap.take_steps());
         new.cast()
     }
 }
@@ -102,6 +168,7 @@ unsafe impl Send for Vm {}
 pub(super) struct Image {
     saved: Saved,
     state: *mut ffi::lua_State,
+    edition: Edition,
 }
 
 // SAFETY: its addresses are used only by the interpreter that made it.
@@ -115,19 +182,20 @@ impl Image {
 
 impl Vm {
     pub(super) fn new() -> io::Result<Self> {
-        let (steps, steps_max, poll_at, context) = Default::default();
-        Ok(Self { core: Core { heap: Heap::new()?, steps, steps_max, poll_at, context }.into() })
+        let (steps, steps_max, poll_at, context, edition, paced, threshold_bytes) = Default::default();
+        let core = Core { heap: Heap::new()?, steps, steps_max, poll_at, context, edition, paced, threshold_bytes };
+        Ok(Self { core: core.into() })
     }
 
-    /// Makes an image of an empty state after `work`.
+    /// Makes an image of an empty state after `work`. The image does not depend on the budget.
     pub(super) fn prepare<T>(
         &mut self,
         context: &Context<'_>,
-        budget: Budget,
+        (budget, edition): (Budget, Edition),
         work: impl FnOnce(Lua<'_>) -> T,
     ) -> Result<(Image, T), Abort> {
-        self.core.heap.clear();
-        self.guarded(context, budget, |core| {
+        self.guarded(context, (budget, edition), |core| {
+            core.heap.clear(budget.memory_bytes);
             // SAFETY: only C calls the allocator, and C lets it unwind. The core outlives the state.
             let (state, lua) = unsafe {
                 let allocate = std::mem::transmute::<Allocate, ffi::lua_Alloc>(allocate);
@@ -136,7 +204,7 @@ impl Vm {
                 (state, Lua::of(state))
             };
             let result = work(lua);
-            (Image { saved: core.heap.save(), state }, result)
+            (Image { saved: core.heap.save(), state, edition }, result)
         })
     }
 
@@ -148,14 +216,31 @@ impl Vm {
         budget: Budget,
         work: impl FnOnce(Lua<'_>) -> T,
     ) -> Result<T, Abort> {
-        self.core.heap.restore(&image.saved);
-        // SAFETY: the heap is as it was when the state was saved.
-        self.guarded(context, budget, |_| work(unsafe { Lua::of(image.state) }))
+        self.guarded(context, (budget, image.edition), |core| {
+            let (is_second, admit) = (image.edition == Edition::Second, |bytes| core.admit_heap(bytes));
+            core.heap.restore(&image.saved, budget.memory_bytes, is_second, &admit).unwrap_or_else(|why| abort(why));
+            // SAFETY: the heap is as it was when the state was saved.
+            work(unsafe {
+                if is_second {
+                    // A step of Lua's collector does a fixed amount of work, and falls behind large allocations. 0 is no limit.
+                    ffi::lua_gc(image.state, ffi::LUA_GCSETSTEPMUL, 0);
+                    core.paced.set(global_of(image.state));
+                }
+                Lua::of(image.state)
+            })
+        })
     }
 
-    fn guarded<T>(&self, context: &Context<'_>, budget: Budget, work: impl FnOnce(&Core) -> T) -> Result<T, Abort> {
+    fn guarded<T>(
+        &self,
+        context: &Context<'_>,
+        (budget, edition): (Budget, Edition),
+        work: impl FnOnce(&Core) -> T,
+    ) -> Result<T, Abort> {
         let core = &*self.core;
-        core.heap.allow(budget.memory_bytes);
+        core.edition.set(edition);
+        core.paced.set(std::ptr::null_mut());
+        core.threshold_bytes.set(0);
         core.steps.set(0);
         core.steps_max.set(budget.steps);
         core.poll_at.set(FIRST_POLL_STEPS.min(budget.steps));

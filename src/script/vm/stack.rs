@@ -137,7 +137,7 @@ impl<'l> Lua<'l> {
     }
 
     pub(crate) fn context(self) -> &'l Context<'l> {
-        unsafe { &*self.core.context.get().cast() }
+        self.core.context()
     }
 
     /// Takes steps from the budget. It aborts the call when none are left.
@@ -146,11 +146,13 @@ impl<'l> Lua<'l> {
         self.core.charge(steps);
     }
 
-    /// Aborts the call if a buffer outside of Lua would be larger than the budget.
+    /// Claims memory for a buffer outside of Lua. Aborts the call if that would be larger than the budget.
     pub(crate) fn check_size(self, bytes: usize) {
-        if bytes > self.context().memory_bytes {
+        let context = self.context();
+        if bytes > context.memory_bytes {
             super::abort(super::Abort::Memory);
         }
+        context.claim.cover_buffer(bytes, &mut || context.poll()).unwrap_or_else(|why| super::abort(why));
     }
 
     pub(crate) fn top(self) -> i32 {
@@ -267,6 +269,9 @@ impl<'l> Lua<'l> {
 
     pub(crate) fn push_bytes(self, bytes: &[u8]) {
         self.charge(bytes.len() / 16);
+        if self.core.lacks_room_for(bytes.len()) {
+            self.collect_garbage();
+        }
         unsafe { ffi::lua_pushlstring_(self.state, bytes.as_ptr().cast(), bytes.len()) }
     }
 

@@ -12,6 +12,7 @@ use super::transaction::{Queued, Transaction};
 use crate::cluster::router::{Route, Router};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find, find_subcommand, split_keys};
+use crate::level::Level;
 use crate::resp::ReplyBuffer;
 use crate::script::{Invocation, Kind, Program, ScriptFlags};
 use crate::server::Server;
@@ -155,6 +156,7 @@ impl Server {
             may_debug: self.scripts.may_debug.load(Relaxed),
             // Clients that are redirected expect the rules of Redis Cluster.
             may_cross_slots: router.is_undivided() && !(self.cluster.is_some() && self.limits.redirects.load(Relaxed)),
+            obeys_keyspace_limits: !has(ScriptFlags::ALLOW_OOM) && Level::INTEGRITY.is_in_force(),
             source: program.source.id,
             function: program.function,
             budget: self.scripts.budget(),
