@@ -352,6 +352,16 @@ pub const LIBRARY_FUNCTIONS_MAX: usize = 4096;
 pub const IMAGES_MAX_BYTES: usize = 16 << 20;
 /// Interpreters that are kept between calls.
 pub const IDLE_INTERPRETERS_MAX: usize = 16;
+/// Batches of reads with scripts that a process executes at once.
+pub const READING_SCRIPTS_MAX: usize = 16;
+/// Memory that a running script has without asking.
+pub const SCRIPT_ALLOWANCE_BYTES: usize = 2 << 20;
+/// Memory beyond their allowances that all running scripts share, except one that only its own budget bounds.
+pub const SCRIPT_POOL_BYTES: usize = 96 << 20;
+/// Scripts that only read wait when this much of the pool is in use.
+pub const SCRIPT_POOL_FOR_READS_BYTES: usize = 32 << 20;
+/// Longest reply of a command that a read-only script gets before it has claimed memory for it.
+pub const SCRIPT_UNCLAIMED_REPLY_BYTES: usize = 4 << 20;
 
 /// Bytes of the slots of one migration, unless a single slot has more.
 pub const MIGRATION_MAX_BYTES: u64 = 256 << 20;

@@ -133,8 +133,9 @@ pub(super) fn refusal(node: &ClusterNode, shard: &Shard, batch: &CommandBatch) -
     if shard.lacks_scope(batch) {
         return Some(STILL_MIGRATING);
     }
-    let is_over = node.factory.counters.budget.is_full() || shard.writes_to_full_keyspace(batch);
-    (is_over && batch.takes_memory() && shard.is_leader()).then_some(OUT_OF_MEMORY)
+    let is_over =
+        (node.factory.counters.budget.is_full() && batch.takes_memory()) || shard.writes_to_full_keyspace(batch);
+    (is_over && shard.is_leader()).then_some(OUT_OF_MEMORY)
 }
 
 /// What is refused is sent to another leader. So writes that were cut off, as when the process ends, are not refused: they may be

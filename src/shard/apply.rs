@@ -22,7 +22,7 @@ use super::key_events::{KeyEvent, changed_keys};
 use super::log_entry::{Header, Record, Records, fence_of};
 use super::moving::KEYS_ARE_MOVING;
 use super::notifications::AbsentKeys;
-use super::outcome::{LEFT_OUT, conclude, fail};
+use super::outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail, stopped_by};
 use super::panics::Part;
 use super::queue::{Proposal, Settings};
 use super::script_growth::ScriptGrowth;
@@ -35,7 +35,8 @@ use crate::clock;
 use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
 use crate::command::{
-    CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, Shared, WriteContext, table,
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, Handler, ReadContext, Shared,
+    WriteContext, table,
 };
 use crate::level::Level;
 use crate::pubsub::TrackerId;
@@ -59,9 +60,6 @@ const TYPICAL_REPLY_BYTES: usize = 8;
 
 /// What a log entry takes in memory besides its payload, about.
 const MEMORY_ENTRY_OVERHEAD_BYTES: u64 = 192;
-
-/// The answer to commands that were in the log when the shard stopped.
-const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped after a storage error";
 
 /// The answer to a script's command that tells how one replica keeps a key.
 const OF_ONE_REPLICA: &str =
@@ -150,7 +148,7 @@ fn apply(
     let mut done = Vec::new();
     if let Some(mut proposal) = proposal {
         done = std::mem::take(&mut proposal.done);
-        proposer::refuse(proposal, STOPPED_UNKNOWN);
+        proposer::refuse(proposal, result.as_ref().err().map_or(STOPPED_UNKNOWN, stopped_by));
     }
     if let Some(node) = settings.rows_of {
         shard.note_rows_of(node, index);
@@ -197,6 +195,7 @@ fn execute(
         shard,
         store: &mut store,
         shared,
+        full_keyspaces: &settings.full_keyspaces,
         header,
         commands: Commands::new(records),
         index,
@@ -306,6 +305,7 @@ pub(super) struct Execution<'a, 'p> {
     pub(super) shard: &'a Shard,
     pub(super) store: &'a mut Store,
     pub(super) shared: Shared,
+    full_keyspaces: &'p FullKeyspaces,
     header: Header,
     commands: Commands<'p>,
     index: LogIndex,
@@ -383,8 +383,8 @@ impl<'p> Execution<'_, 'p> {
                 if let Op::Transaction { .. } = op {
                     outcome = CommandOutcome::Done;
                 }
-                if failure.is_some() {
-                    outcome = fail(CommandError::Static(STOPPED_UNKNOWN), &mut replies.reply(batch.protocol), start);
+                if let Some(error) = &failure {
+                    outcome = fail(CommandError::Static(stopped_by(error)), &mut replies.reply(batch.protocol), start);
                 } else {
                     self.send_effects();
                 }
@@ -413,8 +413,8 @@ impl<'p> Execution<'_, 'p> {
             messages.iter().for_each(|step| self.shard.publish_for_script(step.spec, &step.borrowed()));
         }
         for (batch, mut replies) in std::mem::take(answers) {
-            if result.is_err() {
-                replies = Replies::error(STOPPED_UNKNOWN, 1, batch.protocol);
+            if let Err(error) = &result {
+                replies = Replies::error(stopped_by(error), 1, batch.protocol);
             }
             batch.mailbox.put_ends(replies.ends);
             wakers.extend(batch.deliver(replies.bytes, replies.outcome));
@@ -549,7 +549,14 @@ impl<'p> Execution<'_, 'p> {
     fn script(&mut self, db: Db, args: &[&[u8]], seed: u64, reply: &mut Reply<'_>) -> Result<(), CommandError> {
         let (shard, Header { now, level, .. }) = (self.shard, self.header);
         let (mut rng, mut engine, is_own) = (Rng::new(seed), OneEngine::default(), shard.queue.is_own(&self.header));
-        let environment = Environment { db, now, seed: rng.next_u64(), level, shared: self.shared };
+        let environment = Environment {
+            db,
+            now,
+            seed: rng.next_u64(),
+            level,
+            shared: self.shared,
+            full_keyspaces: self.full_keyspaces,
+        };
         let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
         let place = (self.index, self.ordinal);

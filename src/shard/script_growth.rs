@@ -24,6 +24,8 @@ const REFUND_MIN_BYTES: u64 = 4096;
 const BYTES_PER_STEP: u64 = 16;
 const STEPS_PER_READ_ELEMENT: u64 = 4;
 const STEPS_PER_STORED_ELEMENT: u64 = 16;
+/// A merge visits all registers, however short the value is.
+const STEPS_PER_HYPERLOGLOG: u64 = 2048;
 
 type Command<'c> = (&'c CommandSpec, Db, &'c [&'c [u8]]);
 
@@ -157,7 +159,8 @@ impl<'s> ScriptGrowth<'s> {
         let each = sources.map(|(at, _)| self.scan_steps(store, db, args[at]));
         let all = || each.collect::<StorageResult<Vec<u64>>>();
         Ok(match spec.name {
-            "SUNIONSTORE" | "ZUNIONSTORE" | "SORT" | "BITOP" | "PFMERGE" => all()?.iter().sum(),
+            "SUNIONSTORE" | "ZUNIONSTORE" | "SORT" | "BITOP" => all()?.iter().sum(),
+            "PFMERGE" => (args.len() as u64 - 1) * STEPS_PER_HYPERLOGLOG,
             // These walk one source, and look each element up in the others.
             "SINTERSTORE" | "ZINTERSTORE" => all()?.into_iter().min().unwrap_or(0),
             "SDIFFSTORE" | "ZDIFFSTORE" => all()?.first().copied().unwrap_or(0),

@@ -16,7 +16,7 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::Notify;
 
 use crate::clock;
-use crate::command::{Access, CommandSpec, Databases, Flags, keys_of};
+use crate::command::{CommandSpec, Flags, FullKeyspaces, adds_to_full_keyspace};
 use crate::limits::{EVICTION_HOLD, EVICTION_SLACK_MAX_BYTES, EVICTION_TIMEOUT};
 use crate::types::eviction::{Amount, MeteredKeyspace, Policy};
 use crate::types::{Db, NodeId};
@@ -197,16 +197,25 @@ impl Budget {
     /// Is true if a command may need memory in a keyspace that is full.
     #[inline]
     pub fn refuses(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
-        spec.flags.has(Flags::DENYOOM) && self.has_full_keyspace() && self.writes_to_full_keyspace(spec, db, args)
+        spec.flags.has(Flags::WRITE) && self.has_full_keyspace() && self.writes_to_full_keyspace(spec, db, args)
     }
 
     #[cold]
     fn writes_to_full_keyspace(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
-        let db =
-            if let Databases::Destination(of) = spec.databases { of(db, u16::MAX, args).unwrap_or(db) } else { db };
-        let keys = keys_of(spec, args).unwrap_or_default();
-        let mut written = keys.iter().filter(|(_, access)| !matches!(access, Access::Read | Access::ReadMeta));
-        written.any(|&(index, _)| self.state.lock().scopes[self.keyspace_of(db, args[index])].is_exhausted)
+        adds_to_full_keyspace((spec, db, args), |db, key| {
+            let keyspace = self.keyspace_of(db, key);
+            (keyspace < self.keyspaces.len() && self.state.lock().scopes[keyspace].is_exhausted).then_some(keyspace)
+        })
+    }
+
+    /// The keyspaces that refuse writes now, for scripts, whose commands are not known beforehand.
+    pub fn full_keyspaces(&self) -> FullKeyspaces {
+        if !self.has_full_keyspace() {
+            return FullKeyspaces::default();
+        }
+        let state = self.state.lock();
+        let all = self.keyspaces.iter().zip(&state.scopes);
+        FullKeyspaces::of(all.map(|(keyspace, scope)| (keyspace.db, &keyspace.prefix[..], scope.is_exhausted)))
     }
 
     /// By so much the process is below `maxmemory`; [`u64::MAX`] without a limit.

@@ -102,7 +102,7 @@ def test_a_long_list_of_similar_jobs_is_read_before_the_cut_off(server):
 
 
 LITTLE_LIVE_DATA = {
-    "joined names": "local s = '' for i = 1, 3000 do s = s .. cjson.decode('{\"name\":\"name-' .. i .. '\"}').name end",
+    "joined names": "local s = '' for i = 1, 1500 do s = s .. cjson.decode(cjson.encode({('n'):rep(99) .. i}))[1] end",
     "growing sizes": "for i = 1, 200 do local s = string.rep('x', i * 8000) end",
     "small objects, then a large one": "local t = {} for i = 1, 50000 do t[i] = {i} end t = nil local s = ('x'):rep(5e6)",
     "garbage beside much live data": "local t = {} for i = 1, 50000 do t[i] = {i} end "
@@ -130,8 +130,8 @@ PROBES = {
 PROBE_SETTINGS = {"script-max-steps": 1_000_000, "script-max-memory": "2mb"}
 # Changing one of these makes replicas of two builds differ. Level 4 has the results of the released build.
 PROBE_RESULTS = {
-    4: [],
-    5: [],
+    4: [b"f6d7eb02485581931b5a4f194ffa39f302140c53table: 0x00009df0", b"82table: 0x0000a8b8 257", b"736", b"49"],
+    5: [b"4827353e7aeede9f0f8eb6951a050984f9343725table: 0x000064b0", b"114table: 0x00004ab0 295", b"1150", b"639"],
 }
 
 
@@ -168,10 +168,12 @@ def peak_growth_bytes(node, clients, requests):
     return node.resident_bytes("VmHWM") - before
 
 
-@pytest.mark.parametrize("holder", ["heap", pytest.param("reply", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("holder", HOLDERS)
 def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
     follower = not_the_leader(cluster())
-    follower.call("SETRANGE", "large", 40_000_000 if holder == "reply" else 0, "x")
+    for _ in range(40 if holder == "reply" else 0):
+        follower.call("APPEND", "large", "x" * 1_000_000)
     clients = [follower.client(120) for _ in range(20)]
     for client in clients:
         client.call("CLIENT", "READ-POLICY", "follower")
@@ -181,9 +183,9 @@ def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
 
 @pytest.mark.slow
 def test_logged_scripts_of_many_shards_share_the_bound(cluster):
-    made = cluster(shards=12)
+    made = cluster(shards=12, settings={"busy-reply-threshold": 0})
     node = made.nodes[0]
-    script = HOLDERS["heap"] + " redis.call('set', KEYS[1], tostring({})) for i = 1, 2e7 do end return 1"
+    script = HOLDERS["heap"] + " redis.call('set', KEYS[1], tostring({}))" + BUSY_FOR_A_WHILE
     requests = [["EVAL", script, 1, f"key{number}"] for number in range(24)]
     assert peak_growth_bytes(node, [node.client(120) for _ in requests], requests) < 250 * MIB
     made.check_replicas(120)
