@@ -59,7 +59,11 @@ pub(super) fn each(settings: &EncodingSettings, check: impl Fn(&str, AnyEngine, 
     };
     open("hash", |_| AnyEngine::Hash(Box::new(HashEngine::new(EncodingSettings::default()))));
     open("lsm", |path| AnyEngine::Lsm(Box::new(RowEngine::open_lsm_with(path, &options()).unwrap())));
-    open("btree", |path| AnyEngine::BTree(Box::new(RowEngine::open_btree_with(path, &options()).unwrap())));
+    open("btree", |path| {
+        let mut engine = RowEngine::open_btree_with(path, &options()).unwrap();
+        engine.add_checksums(1).unwrap();
+        AnyEngine::BTree(Box::new(engine))
+    });
 }
 
 /// A whole snapshot.

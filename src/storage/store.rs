@@ -5,6 +5,7 @@ mod portion;
 mod slot_image;
 mod slots;
 mod space;
+mod verify;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

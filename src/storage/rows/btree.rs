@@ -1,49 +1,69 @@
 //! Rows in LMDB.
 //!
+//! LMDB has no checksums and trusts its file, so it only writes. Reads parse the pages here (`page`, `cursor`, `tree`) and
+//! verify each row (`checksum`), and the pages that a write needs are checked before LMDB sees them. Damage is therefore an
+//! error that names the file, not a wrong row, a missing row or a signal (`map`).
+//!
 //! `NO_META_SYNC` without `WRITE_MAP`: a commit waits until its pages are on the disk, but not for the page that
 //! points to them. So a crash of the machine costs at most the last commit, which the raft log has, and the
 //! file is sound whatever happens. Without any sync a crash of the machine could leave a file of which nothing
 //! is readable, and the log before the last snapshot is gone by then.
 //!
 //! The file is read through a map without read-ahead: what is in memory is up to the kernel, and it may be a small
-//! part of the file.
-//!
-//! Read transactions are not bound to threads, so that a read may be on any thread, and are kept for the
-//! next read until something is written: opening one costs more than looking up a row. A kept
-//! transaction would stop LMDB from reusing pages, hence all are dropped before a write.
+//! part of the file. A view needs no read transaction, because nothing is written while it lives.
 
-use std::io;
+mod audit;
+mod checksum;
+mod cursor;
+mod header;
+mod map;
+mod page;
+mod sync;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::fs::File;
+use std::io::{self, Write};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use heed::types::Bytes;
-use heed::{CommitOrAbort, Database, Env, MdbError, RoTxn, WithoutTls};
-use parking_lot::Mutex;
+use heed::{CommitOrAbort, Database, Env, MdbError, RoTxn, RwTxn, WithoutTls};
+use parking_lot::{Mutex, RwLock};
 
+use super::damage::DamageReport;
 use super::format::RowRange;
-use super::frozen::BTreeRows;
+use super::frozen::PinnedRows;
 use super::lmdb::open_environment;
 use super::options::{LogSync, RowOptions};
-use super::pinned;
+use super::pinned::{Pinned, PinnedStore};
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
+use crate::disk;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
+use checksum::{Coverage, FIRST_ROW, MARKER_ROW};
+use page::META_PAGES;
+use sync::SyncedFile;
+use tree::{Origin, Tree};
 
-pub(super) type RowTable = Database<'static, Bytes, Bytes>;
-type ReadTransaction = RoTxn<'static, WithoutTls>;
-
-/// Most read transactions kept for later reads.
-const KEPT_READS_MAX: usize = 16;
-
+const DATA_FILE: &str = "data.mdb";
 /// With less room than this a write that was cut short was cut short for lack of room.
 const FULL_DISK_BYTES: u64 = 8 << 20;
+/// Checksums make the file grow. Adding them to a large file pauses when the disk has less room than this.
+const CONVERSION_RESERVE_BYTES: u64 = 256 << 20;
+/// What a row costs to convert besides its bytes.
+const CONVERSION_ROW_BYTES: usize = 64;
 
 /// An LMDB directory.
 pub(super) struct BTreeStore {
-    // First, so that it is dropped first: the environment must outlive its transactions.
-    kept_reads: Mutex<Vec<ReadTransaction>>,
     env: Env<WithoutTls>,
-    table: RowTable,
+    table: Database<'static, Bytes, Bytes>,
+    file: Arc<SyncedFile>,
+    /// The last commit.
+    tree: RwLock<Arc<Tree>>,
+    damage: DamageReport,
     directory: PathBuf,
     log: LogSync,
 }
@@ -51,24 +71,40 @@ pub(super) struct BTreeStore {
 impl BTreeStore {
     /// Opens or creates the environment in a directory.
     pub(super) fn open(path: &Path, options: &RowOptions) -> StorageResult<Self> {
-        std::fs::create_dir_all(path)?;
+        disk::create_dir_all(path)?;
+        let damage = DamageReport::default();
+        let origin = Origin { path: path.join(DATA_FILE).into(), report: damage.clone() };
+        let existing = match File::open(&origin.path) {
+            Ok(file) if file.metadata()?.len() > 0 => Some(Tree::open(&file, origin.clone())?),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+            _ => None,
+        };
         let env = open_environment(path, options)?;
+        let file = env.try_clone_inner_file()?;
+        let tree = existing.map_or_else(|| Tree::open(&file, origin.clone()), Ok)?;
+        if options.durable {
+            // The file may be new, or stem from a process that died before this point.
+            disk::sync_dir(path)?;
+        }
         let table = env
             .open_databases_and_commit(env.read_txn()?, |opener, read| {
                 opener.open_database::<Bytes, Bytes>(read, None).map(CommitOrAbort::<_, ()>::Commit)
             })?
             .commit()
             .flatten()
-            .ok_or_else(|| StorageError::Corrupt {
-                what: "B+ tree engine",
-                detail: "the environment has no main table".to_owned(),
-            })?;
-        Ok(Self { kept_reads: Mutex::default(), env, table, directory: path.to_owned(), log: options.log.clone() })
+            .ok_or_else(|| origin.damaged("the environment has no main table"))?;
+        let file = Arc::new(SyncedFile::new(file, META_PAGES as usize * tree.page_bytes(), options.durable));
+        let tree = RwLock::new(Arc::new(tree));
+        Ok(Self { env, table, file, tree, damage, directory: path.to_owned(), log: options.log.clone() })
+    }
+
+    fn tree(&self) -> Arc<Tree> {
+        Arc::clone(&self.tree.read())
     }
 
     fn explain(&self, error: heed::Error) -> StorageError {
         if matches!(&error, heed::Error::Io(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
-            && self.disk_is_full()
+            && self.has_less_room_than(FULL_DISK_BYTES)
         {
             // LMDB's word for a write that the disk took only a part of.
             return StorageError::Io(io::Error::from(io::ErrorKind::StorageFull));
@@ -81,19 +117,27 @@ impl BTreeStore {
         StorageError::Io(io::Error::new(io::ErrorKind::StorageFull, text))
     }
 
-    fn disk_is_full(&self) -> bool {
-        rustix::fs::statvfs(&self.directory)
-            .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_DISK_BYTES)
+    fn has_less_room_than(&self, bytes: u64) -> bool {
+        disk::free_bytes(&self.directory).is_some_and(|free| free < bytes)
     }
 
-    fn write_in_transaction(&self, rows: &Rows, removed: &[RowRange]) -> heed::Result<()> {
+    fn put(&self, write: &mut RwTxn<'_>, row: &[u8], value: &[u8]) -> heed::Result<()> {
+        let trailer = checksum::trailer(row, value);
+        self.table.put_reserved(write, row, value.len() + trailer.len(), |space| {
+            space.write_all(value)?;
+            space.write_all(&trailer)
+        })
+    }
+
+    fn write_in_transaction(&self, rows: &Rows, removed: &[RowRange], coverage: &Coverage) -> heed::Result<()> {
         let mut write = self.env.write_txn()?;
         for range in removed {
-            let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
+            let bounds = (Bound::Included(range.start.as_slice().max(FIRST_ROW)), Bound::Excluded(&range.end[..]));
             self.table.delete_range(&mut write, &bounds)?;
         }
         for (row, value) in rows {
             match value {
+                Some(value) if coverage.covers(row) => self.put(&mut write, row, value)?,
                 Some(value) => self.table.put(&mut write, row, value)?,
                 None => {
                     self.table.delete(&mut write, row)?;
@@ -102,28 +146,35 @@ impl BTreeStore {
         }
         // The log first, as late as may be.
         self.log.run().map_err(heed::Error::Io)?;
-        write.commit()
+        self.file.syncing(|| write.commit())
+    }
+
+    /// Commits a batch. The rows of `coverage` get a checksum.
+    fn commit(&self, rows: &Rows, removed: &[RowRange], coverage: &Coverage) -> StorageResult<()> {
+        let tree = self.tree();
+        tree.check_file(&self.file.file)?;
+        for range in removed {
+            tree.walk(&range.start, &range.end, false, &mut |_, _| Ok(true))?;
+        }
+        tree.check_before_writing(rows)?;
+        self.write_in_transaction(rows, removed, coverage).map_err(|error| self.explain(error))?;
+        *self.tree.write() = Arc::new(tree.reload(&self.file.file)?);
+        Ok(())
     }
 }
 
 impl OrderedStore for BTreeStore {
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>> {
-        let kept = self.kept_reads.lock().pop();
-        let read = match kept {
-            Some(read) => read,
-            None => self.env.clone().static_read_txn()?,
-        };
-        Ok(Box::new(BTreeView { store: self, read: Some(read) }))
+        Ok(Box::new(self.tree()))
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
-        self.kept_reads.lock().clear();
-        self.write_in_transaction(rows, removed).map_err(|error| self.explain(error))
+        self.commit(rows, removed, &self.tree().coverage)
     }
 
     fn sync_job(&self) -> SyncJob {
-        let env = self.env.clone();
-        Box::new(move || Ok(env.force_sync()?))
+        let file = Arc::clone(&self.file);
+        Box::new(move || Ok(file.syncing(|| file.file.sync_data())?))
     }
 
     fn reusable_bytes(&self) -> u64 {
@@ -136,100 +187,83 @@ impl OrderedStore for BTreeStore {
     }
 
     fn freeze(&self) -> StorageResult<Box<dyn FrozenRows>> {
-        Ok(Box::new(BTreeRows::freeze(&self.env, self.table)?))
+        Ok(Box::new(PinnedRows::new(self.pin()?)))
     }
 
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
-        pinned::pin_btree(&self.env, self.table)
+        let _read = Mutex::new(self.env.clone().static_read_txn()?);
+        Ok(Box::new(PinnedStore(PinnedTree { tree: self.tree(), _read })))
     }
 
     fn usage(&self) -> EngineUsage {
         // Pages are the kernel's cache, not this process' memory.
-        EngineUsage { memory_bytes: 0, disk_bytes: self.env.real_disk_size().unwrap_or(0) }
+        EngineUsage { memory_bytes: 0, disk_bytes: self.file.file.metadata().map_or(0, |file| file.len()) }
     }
-}
 
-struct BTreeView<'a> {
-    store: &'a BTreeStore,
-    read: Option<ReadTransaction>,
-}
-
-impl BTreeView<'_> {
-    fn read(&self) -> &ReadTransaction {
-        self.read.as_ref().expect("only drop takes it")
+    fn damage(&self) -> Option<&str> {
+        self.damage.first()
     }
-}
 
-impl Drop for BTreeView<'_> {
-    fn drop(&mut self) {
-        let mut kept = self.store.kept_reads.lock();
-        if kept.len() < KEPT_READS_MAX {
-            kept.extend(self.read.take());
+    fn verify_structure(&self) -> StorageResult<()> {
+        self.tree().check_file(&self.file.file)
+    }
+
+    fn lacks_checksums(&self) -> bool {
+        self.tree.read().coverage != Coverage::All
+    }
+
+    fn add_checksums(&self, bytes_max: usize) -> StorageResult<()> {
+        let tree = self.tree();
+        let start = match &tree.coverage {
+            Coverage::None => FIRST_ROW,
+            Coverage::Below(boundary) => boundary.as_slice(),
+            Coverage::All => return Ok(()),
+        };
+        let (mut rows, mut bytes, mut boundary) = (Rows::new(), 0, None);
+        tree.walk(start, &[0xff], false, &mut |row, value| {
+            if bytes >= bytes_max {
+                boundary = Some(row.to_vec());
+                return Ok(false);
+            }
+            bytes += row.len() + value.len() + CONVERSION_ROW_BYTES;
+            rows.insert(row.to_vec(), Some(value.to_vec()));
+            Ok(true)
+        })?;
+        if boundary.is_some() && self.has_less_room_than(CONVERSION_RESERVE_BYTES) {
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
+        // The rows and the boundary change in one transaction, so a crash leaves them in agreement.
+        rows.insert(MARKER_ROW.to_vec(), Some(Coverage::marker(boundary.as_deref())));
+        self.commit(&rows, &[], &Coverage::All)
     }
 }
 
-impl StoreView for BTreeView<'_> {
+impl StoreView for Arc<Tree> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        if let Some(value) = self.store.table.get(self.read(), row)? {
-            found(value);
-        }
-        Ok(())
+        Tree::get(self, row, found)
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        walk_table(&self.store.table, self.read(), (start, end), reverse, visit)
+        Tree::walk(self, start, end, reverse, visit)
     }
 }
 
-/// Visits the rows between two bounds.
-pub(super) fn walk_table(
-    table: &RowTable,
-    read: &ReadTransaction,
-    (start, end): (&[u8], &[u8]),
-    reverse: bool,
-    visit: &mut VisitRow<'_>,
-) -> StorageResult<()> {
-    let bounds = (Bound::Included(start), Bound::Excluded(end));
-    if reverse {
-        for item in table.rev_range(read, &bounds)? {
-            let (row, value) = item?;
-            if !visit(row, value)? {
-                break;
-            }
-        }
-    } else {
-        for item in table.range(read, &bounds)? {
-            let (row, value) = item?;
-            if !visit(row, value)? {
-                break;
-            }
-        }
-    }
-    Ok(())
+/// A commit whose pages a read transaction keeps from being reused. The file grows while it lives.
+struct PinnedTree {
+    tree: Arc<Tree>,
+    _read: Mutex<RoTxn<'static, WithoutTls>>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Pinned for PinnedTree {
+    fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        Tree::get(&self.tree, row, found)
+    }
 
-    #[test]
-    fn a_full_map_says_so_and_loses_nothing() {
-        let dir = tempfile::tempdir().unwrap();
-        let options = RowOptions { btree_map_bytes: 1 << 20, ..RowOptions::default() };
-        let store = BTreeStore::open(dir.path(), &options).unwrap();
-        let row = |key: &[u8], bytes: usize| Rows::from([(key.to_vec(), Some(vec![7; bytes]))]);
-        store.write(&row(b"small", 100), &[]).unwrap();
-        let error = store.write(&row(b"large", 2 << 20), &[]).unwrap_err();
-        assert!(error.to_string().contains("limit of 1048576 bytes"), "{error}");
-        store.write(&row(b"other", 100), &[]).unwrap();
-        let view = store.view().unwrap();
-        let mut rows = Vec::new();
-        view.walk(b"a", b"z", false, &mut |row, _| {
-            rows.push(row.to_vec());
-            Ok(true)
-        })
-        .unwrap();
-        assert_eq!(rows, [b"other".to_vec(), b"small".to_vec()]);
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        Tree::walk(&self.tree, start, end, reverse, visit)
+    }
+
+    fn verify_structure(&self) -> StorageResult<()> {
+        self.tree.audit()
     }
 }

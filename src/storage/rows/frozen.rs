@@ -4,21 +4,13 @@
 //! chunk = (row | value)*, each behind its length, as `codec::reader` has it
 //! ```
 
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, sync_channel};
-
-use heed::{Env, WithoutTls};
-use rocksdb::DB;
-
-use super::btree::RowTable;
-use super::store::{FrozenRows, Rows};
+use super::format::after_row;
+use super::store::{FrozenRows, OrderedStore, Rows};
 use crate::codec::{Reader, push_sized};
 use crate::storage::{StorageError, StorageResult};
 
 /// Bytes at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Chunks that are read ahead of whoever takes them.
-const CHUNKS_AHEAD: usize = 2;
 
 /// The rows of a chunk.
 pub(super) fn rows_of(chunk: &[u8]) -> StorageResult<Rows> {
@@ -32,86 +24,30 @@ pub(super) fn rows_of(chunk: &[u8]) -> StorageResult<Rows> {
     Ok(rows)
 }
 
-/// RocksDB's rows. Its iterator shows the database as it was when it was made, and borrows it: it lives on a
-/// thread of its own, which ends when nobody wants more.
-pub(super) struct LsmRows(Receiver<StorageResult<Vec<u8>>>);
+/// The rows of a pinned store, verified as they are read.
+pub(super) struct PinnedRows {
+    store: Box<dyn OrderedStore>,
+    /// Where the next chunk starts; `None` after the last.
+    next: Option<Vec<u8>>,
+}
 
-impl LsmRows {
-    /// Freezes what the database holds now.
-    pub(super) fn freeze(db: Arc<DB>) -> StorageResult<Self> {
-        let (chunks, taken) = sync_channel(CHUNKS_AHEAD);
-        let (ready, frozen) = sync_channel(0);
-        let read = move || {
-            let mut rows = db.raw_iterator();
-            rows.seek_to_first();
-            if ready.send(()).is_err() {
-                return;
-            }
-            let mut chunk = Vec::new();
-            while let Some((row, value)) = rows.item() {
-                push_sized(&mut chunk, row);
-                push_sized(&mut chunk, value);
-                if chunk.len() >= CHUNK_BYTES && chunks.send(Ok(std::mem::take(&mut chunk))).is_err() {
-                    return;
-                }
-                rows.next();
-            }
-            // Whoever took the chunks may be gone.
-            let _ = match rows.status() {
-                Ok(()) if chunk.is_empty() => Ok(()),
-                Ok(()) => chunks.send(Ok(chunk)),
-                Err(error) => chunks.send(Err(error.into())),
-            };
-        };
-        std::thread::Builder::new().name("kvorum-copy".to_owned()).spawn(read)?;
-        frozen.recv().map_err(|_| StorageError::Io(std::io::Error::other("the thread that copies rows is gone")))?;
-        Ok(Self(taken))
+impl PinnedRows {
+    pub(super) fn new(store: Box<dyn OrderedStore>) -> Self {
+        Self { store, next: Some(vec![0]) }
     }
 }
 
-impl FrozenRows for LsmRows {
+impl FrozenRows for PinnedRows {
     fn next(&mut self) -> StorageResult<Option<Vec<u8>>> {
-        self.0.recv().ok().transpose()
-    }
-}
-
-/// LMDB's rows: a read transaction, and how far it was read. The file grows while it lives, as the pages it sees
-/// are not used again.
-pub(super) struct BTreeRows {
-    read: heed::RoTxn<'static, WithoutTls>,
-    table: RowTable,
-    after: Option<Vec<u8>>,
-}
-
-impl BTreeRows {
-    /// Freezes what the file holds now.
-    pub(super) fn freeze(env: &Env<WithoutTls>, table: RowTable) -> StorageResult<Self> {
-        Ok(Self { read: env.clone().static_read_txn()?, table, after: None })
-    }
-}
-
-impl FrozenRows for BTreeRows {
-    fn next(&mut self) -> StorageResult<Option<Vec<u8>>> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let mut chunk = Vec::new();
-        let mut last: Option<Vec<u8>> = None;
-        let start = self.after.as_deref().map_or(Unbounded, Excluded);
-        for item in self.table.range(&self.read, &(start, Unbounded))? {
-            let (row, value) = item?;
+        let Some(start) = &self.next else { return Ok(None) };
+        let (mut chunk, mut next) = (Vec::new(), None);
+        self.store.view()?.walk(start, &[0xff], false, &mut |row, value| {
             push_sized(&mut chunk, row);
             push_sized(&mut chunk, value);
-            if chunk.len() >= CHUNK_BYTES {
-                last = Some(row.to_vec());
-                break;
-            }
-            // Only where a chunk ends does it matter which row was the last.
-            last = None;
-        }
-        if chunk.is_empty() {
-            return Ok(None);
-        }
-        // Nothing comes after the highest row there can be.
-        self.after = Some(last.unwrap_or_else(|| vec![0xff; super::format::ROW_KEY_MAX_BYTES]));
-        Ok(Some(chunk))
+            next = (chunk.len() >= CHUNK_BYTES).then(|| after_row(row));
+            Ok(next.is_none())
+        })?;
+        self.next = next;
+        Ok((!chunk.is_empty()).then_some(chunk))
     }
 }

@@ -24,8 +24,9 @@ use rocksdb::{
 };
 
 use super::dead_ranges::DeadRanges;
+use super::damage::DamageReport;
 use super::format::RowRange;
-use super::frozen::LsmRows;
+use super::frozen::PinnedRows;
 use super::options::{LogSync, RowOptions};
 use super::pinned;
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
@@ -118,12 +119,13 @@ pub(super) struct LsmStore {
     /// Ranges removed since the memtable was begun.
     ranges: AtomicU64,
     dead: DeadRanges,
+    damage: DamageReport,
 }
 
 impl LsmStore {
     /// Opens or creates the database in a directory.
     pub(super) fn open(path: &Path, options: &RowOptions) -> StorageResult<Self> {
-        std::fs::create_dir_all(path)?;
+        crate::disk::create_dir_all(path)?;
         let shared = shared(options);
         let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max), path)?);
         shared.open.fetch_add(1, Ordering::Relaxed);
@@ -134,6 +136,7 @@ impl LsmStore {
             closed: Arc::default(),
             ranges: AtomicU64::new(0),
             dead: DeadRanges::default(),
+            damage: DamageReport::default(),
         })
     }
 
@@ -214,7 +217,7 @@ impl Drop for LsmStore {
 
 impl OrderedStore for LsmStore {
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>> {
-        Ok(Box::new(LsmView { db: &self.db }))
+        Ok(Box::new(LsmView { db: &self.db, damage: &self.damage }))
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
@@ -266,11 +269,15 @@ impl OrderedStore for LsmStore {
     }
 
     fn freeze(&self) -> StorageResult<Box<dyn FrozenRows>> {
-        Ok(Box::new(LsmRows::freeze(Arc::clone(&self.db))?))
+        Ok(Box::new(PinnedRows::new(self.pin()?)))
     }
 
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
-        Ok(pinned::pin_lsm(Arc::clone(&self.db)))
+        Ok(pinned::pin_lsm(Arc::clone(&self.db), self.damage.clone()))
+    }
+
+    fn damage(&self) -> Option<&str> {
+        self.damage.first()
     }
 
     fn usage(&self) -> EngineUsage {
@@ -289,18 +296,19 @@ impl OrderedStore for LsmStore {
 /// Reads go to the database as it is: nothing is written while a view is alive.
 struct LsmView<'a> {
     db: &'a DB,
+    damage: &'a DamageReport,
 }
 
 impl StoreView for LsmView<'_> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        if let Some(value) = self.db.get_pinned(row)? {
+        if let Some(value) = self.damage.watch(self.db.get_pinned(row).map_err(StorageError::from))? {
             found(&value);
         }
         Ok(())
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        walk_rows(self.db, ReadOptions::default(), (start, end), reverse, visit)
+        self.damage.watch(walk_rows(self.db, ReadOptions::default(), (start, end), reverse, visit))
     }
 }
 

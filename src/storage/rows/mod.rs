@@ -42,6 +42,7 @@
 
 mod btree;
 mod counted_btree;
+mod damage;
 mod databases;
 mod dead_ranges;
 mod engine;
@@ -75,6 +76,7 @@ mod store;
 mod stream;
 mod streams;
 mod sweep;
+mod verify;
 mod walks;
 mod zset_view;
 mod zsets;
@@ -93,6 +95,7 @@ pub use list_view::RowList;
 pub use options::{LogSync, RowOptions};
 pub use set_view::RowSet;
 pub use store::FrozenRows;
+pub use verify::{FileCheck, Verified};
 pub use zset_view::RowZset;
 
 use btree::BTreeStore;

@@ -5,11 +5,9 @@
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
 
-use heed::{Env, RoTxn, WithoutTls};
-use parking_lot::ReentrantMutex;
 use rocksdb::{DB, ReadOptions, SnapshotWithThreadMode};
 
-use super::btree::{RowTable, walk_table};
+use super::damage::DamageReport;
 use super::format::RowRange;
 use super::lsm::walk_rows;
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
@@ -17,13 +15,16 @@ use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
 /// Reads of one moment.
-trait Pinned: Send + Sync {
+pub(super) trait Pinned: Send + Sync {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()>;
+    fn verify_structure(&self) -> StorageResult<()> {
+        Ok(())
+    }
 }
 
 /// A store that only shows what was there at one moment.
-struct PinnedStore<P>(P);
+pub(super) struct PinnedStore<P>(pub(super) P);
 
 impl<P: Pinned> OrderedStore for PinnedStore<P> {
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>> {
@@ -49,6 +50,10 @@ impl<P: Pinned> OrderedStore for PinnedStore<P> {
     fn usage(&self) -> EngineUsage {
         EngineUsage::default()
     }
+
+    fn verify_structure(&self) -> StorageResult<()> {
+        self.0.verify_structure()
+    }
 }
 
 fn read_only() -> StorageError {
@@ -72,16 +77,17 @@ impl<P: Pinned> StoreView for PinnedView<'_, P> {
 struct PinnedLsm {
     snapshot: ManuallyDrop<SnapshotWithThreadMode<'static, DB>>,
     db: Arc<DB>,
+    damage: DamageReport,
 }
 
 /// RocksDB as it is now.
-pub(super) fn pin_lsm(db: Arc<DB>) -> Box<dyn OrderedStore> {
+pub(super) fn pin_lsm(db: Arc<DB>, damage: DamageReport) -> Box<dyn OrderedStore> {
     let snapshot = db.snapshot();
     // SAFETY: only the lifetime changes. The snapshot refers to the DB on the heap behind the Arc that is stored
     // beside it, which nothing moves, and `drop` lets go of the snapshot before the Arc.
     let snapshot =
         unsafe { std::mem::transmute::<SnapshotWithThreadMode<'_, DB>, SnapshotWithThreadMode<'static, DB>>(snapshot) };
-    Box::new(PinnedStore(PinnedLsm { snapshot: ManuallyDrop::new(snapshot), db }))
+    Box::new(PinnedStore(PinnedLsm { snapshot: ManuallyDrop::new(snapshot), db, damage }))
 }
 
 impl Drop for PinnedLsm {
@@ -95,7 +101,7 @@ impl Pinned for PinnedLsm {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
-        if let Some(value) = self.db.get_pinned_opt(row, &options)? {
+        if let Some(value) = self.damage.watch(self.db.get_pinned_opt(row, &options).map_err(StorageError::from))? {
             found(&value);
         }
         Ok(())
@@ -106,32 +112,6 @@ impl Pinned for PinnedLsm {
         options.set_snapshot(&self.snapshot);
         // Everything is read once: what clients use stays in the cache.
         options.fill_cache(false);
-        walk_rows(&self.db, options, (start, end), reverse, visit)
-    }
-}
-
-/// A read transaction of LMDB. The file grows while it lives, as the pages it sees are not used again.
-struct PinnedBTree {
-    // Walks read other rows on their way, on the same thread.
-    read: ReentrantMutex<RoTxn<'static, WithoutTls>>,
-    table: RowTable,
-}
-
-/// LMDB as it is now.
-pub(super) fn pin_btree(env: &Env<WithoutTls>, table: RowTable) -> StorageResult<Box<dyn OrderedStore>> {
-    let read = ReentrantMutex::new(env.clone().static_read_txn()?);
-    Ok(Box::new(PinnedStore(PinnedBTree { read, table })))
-}
-
-impl Pinned for PinnedBTree {
-    fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        if let Some(value) = self.table.get(&self.read.lock(), row)? {
-            found(value);
-        }
-        Ok(())
-    }
-
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        walk_table(&self.table, &self.read.lock(), (start, end), reverse, visit)
+        self.damage.watch(walk_rows(&self.db, options, (start, end), reverse, visit))
     }
 }

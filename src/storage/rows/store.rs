@@ -48,6 +48,22 @@ pub(super) trait OrderedStore: Send + Sync {
     fn compaction_job(&self) -> SyncJob {
         self.sync_job()
     }
+    /// The first damage that any read has found.
+    fn damage(&self) -> Option<&str> {
+        None
+    }
+    /// Verifies what reading all rows would not. This is quick on a live store, and thorough on a pinned one.
+    fn verify_structure(&self) -> StorageResult<()> {
+        Ok(())
+    }
+    /// Whether some rows have no checksum.
+    fn lacks_checksums(&self) -> bool {
+        false
+    }
+    /// Adds checksums to about so many bytes of rows, atomically. To be called while nobody reads or writes.
+    fn add_checksums(&self, _bytes_max: usize) -> StorageResult<()> {
+        Ok(())
+    }
 }
 
 /// Reads of one engine call.

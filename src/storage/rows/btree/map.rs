@@ -1,0 +1,133 @@
+//! A read-only memory map of a file that survives truncation and unreadable sectors.
+//!
+//! The kernel raises SIGBUS when it cannot provide a mapped page (mmap(2)). If the address belongs to a [`FileMap`], the
+//! handler marks that map as faulted and replaces the page with zeros, so the read returns and its caller reports damage.
+//! A map is used instead of `pread` because a look-up would otherwise cost one system call for each level of the tree.
+#![allow(unsafe_code)]
+
+use std::ffi::{c_int, c_void};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::ptr::null_mut;
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+/// The addresses of one map. Regions form a list that only grows, so the signal handler reads it without a lock.
+#[derive(Default)]
+struct Region {
+    is_taken: AtomicBool,
+    /// Zero while the region describes no map.
+    start: AtomicUsize,
+    len: AtomicUsize,
+    has_faulted: AtomicBool,
+    next: OnceLock<Box<Region>>,
+}
+
+static REGIONS: OnceLock<Box<Region>> = OnceLock::new();
+/// The handler that was installed before ours, and the size of a memory page.
+static INSTALLED: OnceLock<(libc::sigaction, usize)> = OnceLock::new();
+
+impl Region {
+    fn take() -> &'static Self {
+        let mut region = REGIONS.get_or_init(Box::default);
+        while region.is_taken.swap(true, SeqCst) {
+            region = region.next.get_or_init(Box::default);
+        }
+        region
+    }
+
+    fn containing(address: usize) -> Option<&'static Self> {
+        let mut regions = std::iter::successors(REGIONS.get(), |region| region.next.get()).map(|region| &**region);
+        regions.find(|region| {
+            let start = region.start.load(SeqCst);
+            start != 0 && address.wrapping_sub(start) < region.len.load(SeqCst)
+        })
+    }
+}
+
+extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
+    let Some((previous, page_bytes)) = INSTALLED.get() else { return };
+    // SAFETY: with SA_SIGINFO the kernel passes a valid `siginfo_t`.
+    let (code, address) = unsafe { ((*info).si_code, (*info).si_addr() as usize) };
+    // Only a positive code is a fault; a signal from kill(2) has no address.
+    if let Some(region) = Region::containing(address).filter(|_| code > 0) {
+        region.has_faulted.store(true, SeqCst);
+        let page = (address & !(page_bytes - 1)) as *mut c_void;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
+        // SAFETY: the page belongs to a live `FileMap`, which the faulting thread is reading.
+        if unsafe { libc::mmap(page, *page_bytes, libc::PROT_READ, flags, -1, 0) } != libc::MAP_FAILED {
+            return;
+        }
+    }
+    // SAFETY: `previous` came from sigaction(2). The instruction faults again and reaches that handler.
+    unsafe { libc::sigaction(signal, previous, null_mut()) };
+}
+
+fn install_handler() {
+    INSTALLED.get_or_init(|| {
+        let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
+        // SAFETY: all zeros is a valid `sigaction`. The handler uses only atomics and system calls.
+        unsafe {
+            let (mut action, mut previous): (libc::sigaction, libc::sigaction) = std::mem::zeroed();
+            action.sa_sigaction = handler as usize;
+            action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
+            libc::sigaction(libc::SIGBUS, &raw const action, &raw mut previous);
+            (previous, rustix::param::page_size())
+        }
+    });
+}
+
+/// The beginning of a file, mapped for reading. The map may be longer than the file.
+pub(super) struct FileMap {
+    start: usize,
+    len: usize,
+    region: &'static Region,
+}
+
+impl FileMap {
+    pub(super) fn new(file: &File, len: usize) -> io::Result<Self> {
+        install_handler();
+        // SAFETY: the kernel chooses the address, so no existing memory is affected.
+        let start = unsafe { libc::mmap(null_mut(), len, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0) };
+        if start == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        // SAFETY: this is advice about the new map. A look-up needs single pages, so read-ahead would evict useful ones.
+        unsafe { libc::madvise(start, len, libc::MADV_RANDOM) };
+        let region = Region::take();
+        region.has_faulted.store(false, SeqCst);
+        region.len.store(len, SeqCst);
+        region.start.store(start as usize, SeqCst);
+        Ok(Self { start: start as usize, len, region })
+    }
+
+    pub(super) fn capacity(&self) -> usize {
+        self.len
+    }
+
+    /// A range of the file, if it lies inside the map. Callers read only pages of a committed tree that they keep alive.
+    #[inline]
+    pub(super) fn bytes(&self, offset: usize, len: usize) -> Option<&[u8]> {
+        // SAFETY: the range lies inside the map, which lives as long as `self`. LMDB never overwrites a page of a tree
+        // that is current or has a read transaction.
+        (offset.checked_add(len)? <= self.len)
+            .then(|| unsafe { std::slice::from_raw_parts((self.start + offset) as *const u8, len) })
+    }
+
+    /// Whether a read has returned zeros instead of the file's bytes.
+    #[inline]
+    pub(super) fn has_faulted(&self) -> bool {
+        self.region.has_faulted.load(SeqCst)
+    }
+}
+
+impl Drop for FileMap {
+    fn drop(&mut self) {
+        self.region.start.store(0, SeqCst);
+        // SAFETY: the map is ours, and no slice of it outlives `self`.
+        unsafe { libc::munmap(self.start as *mut c_void, self.len) };
+        self.region.is_taken.store(false, SeqCst);
+    }
+}

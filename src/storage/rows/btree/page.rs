@@ -1,0 +1,209 @@
+//! The pages of an LMDB file, parsed with bounds checks. The layout is that of `mdb.c` on 64-bit machines, in native byte order.
+//!
+//! ```text
+//! page     = number u64 | unused u16 | flags u16 | lower u16 | upper u16 | node offset u16 * | free space | node*
+//! branch   = child u48 | key length u16 | key                          the first node's key is ignored
+//! leaf     = value length u32 | flags u16 | key length u16 | key | value, or with flag 1 an overflow page u64
+//! overflow = number u64 | unused u16 | flags u16 | pages u32 | value
+//! ```
+//!
+//! The offsets end at `lower` and are sorted by key. The nodes are padded to even lengths and fill the page from `upper` on.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use super::map::FileMap;
+
+/// The meta pages come first.
+pub(super) const META_PAGES: u64 = 2;
+const HEADER_BYTES: usize = 16;
+const NODE_HEADER_BYTES: usize = 8;
+const BRANCH_FLAG: u16 = 0x01;
+const LEAF_FLAG: u16 = 0x02;
+const OVERFLOW_FLAG: u16 = 0x04;
+const VALUE_OVERFLOWS: u16 = 0x01;
+
+/// Damage to a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("page {page} {what}")]
+pub(super) struct Fault {
+    pub(super) page: u64,
+    pub(super) what: &'static str,
+}
+
+#[inline]
+pub(super) fn u16_at(bytes: &[u8], at: usize) -> u16 {
+    u16::from_ne_bytes([bytes[at], bytes[at + 1]])
+}
+
+#[inline]
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_ne_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+}
+
+#[inline]
+pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from_ne_bytes(bytes[at..at + 8].try_into().expect("the range has eight bytes"))
+}
+
+/// The pages of a file.
+#[derive(Clone)]
+pub(super) struct Pages {
+    pub(super) map: Arc<FileMap>,
+    pub(super) page_bytes: usize,
+    /// Pages that are both allocated and inside the file.
+    pub(super) count: u64,
+}
+
+impl Pages {
+    #[inline]
+    fn run(&self, first: u64, pages: u64, flags: u16) -> Result<&[u8], Fault> {
+        let is_inside = (META_PAGES..self.count).contains(&first) && pages <= self.count - first;
+        let bytes =
+            is_inside.then(|| self.map.bytes(first as usize * self.page_bytes, pages as usize * self.page_bytes));
+        match bytes.flatten() {
+            None => Err(Fault { page: first, what: "is missing: the file is truncated, or a page number is damaged" }),
+            Some(bytes) if u64_at(bytes, 0) == first && u16_at(bytes, 10) == flags => Ok(bytes),
+            Some(_) => Err(Fault { page: first, what: "has an invalid header" }),
+        }
+    }
+
+    /// A branch or a leaf with a plausible header.
+    #[inline]
+    pub(super) fn page(&self, number: u64, is_leaf: bool) -> Result<Page<'_>, Fault> {
+        let bytes = self.run(number, 1, if is_leaf { LEAF_FLAG } else { BRANCH_FLAG })?;
+        let (lower, upper) = (usize::from(u16_at(bytes, 12)), usize::from(u16_at(bytes, 14)));
+        if lower <= HEADER_BYTES || lower & 1 != 0 || lower > upper || upper > bytes.len() {
+            return Err(Fault { page: number, what: "has an invalid header" });
+        }
+        Ok(Page { bytes, number, is_leaf, len: (lower - HEADER_BYTES) / 2, upper })
+    }
+
+    /// The number of pages that an overflow page claims for its value.
+    pub(super) fn overflow_pages(&self, first: u64) -> Result<u64, Fault> {
+        Ok(u64::from(u32_at(self.run(first, 1, OVERFLOW_FLAG)?, 12)))
+    }
+
+    /// The number of overflow pages that a value needs.
+    pub(super) fn pages_for(&self, node: &Node<'_>) -> u64 {
+        (HEADER_BYTES + node.size as usize).div_ceil(self.page_bytes) as u64
+    }
+
+    /// The stored value of a leaf's node.
+    #[inline]
+    pub(super) fn value<'p>(&'p self, node: &Node<'p>) -> Result<&'p [u8], Fault> {
+        let Some(first) = node.overflow() else { return Ok(node.data) };
+        Ok(&self.run(first, self.pages_for(node), OVERFLOW_FLAG)?[HEADER_BYTES..][..node.size as usize])
+    }
+}
+
+/// An entry of a page.
+#[derive(Clone, Copy)]
+pub(super) struct Node<'p> {
+    pub(super) key: &'p [u8],
+    data: &'p [u8],
+    size: u32,
+    flags: u16,
+    offset: usize,
+}
+
+impl Node<'_> {
+    /// The page that a branch's node points to.
+    #[inline]
+    pub(super) fn child(&self) -> u64 {
+        u64::from(self.size) | u64::from(self.flags) << 32
+    }
+
+    /// The first page of a value that is not stored in its leaf.
+    #[inline]
+    pub(super) fn overflow(&self) -> Option<u64> {
+        (self.flags == VALUE_OVERFLOWS).then(|| u64_at(self.data, 0))
+    }
+
+    /// The bytes that the node takes in its page.
+    #[inline]
+    pub(super) fn stored_bytes(&self) -> usize {
+        (NODE_HEADER_BYTES + self.key.len() + self.data.len() + 1) & !1
+    }
+}
+
+/// A branch or a leaf. It has at least one node.
+#[derive(Clone, Copy)]
+pub(super) struct Page<'p> {
+    bytes: &'p [u8],
+    pub(super) number: u64,
+    pub(super) is_leaf: bool,
+    pub(super) len: usize,
+    upper: usize,
+}
+
+impl<'p> Page<'p> {
+    pub(super) fn fault(&self, what: &'static str) -> Fault {
+        Fault { page: self.number, what }
+    }
+
+    /// The bytes that the nodes take.
+    pub(super) fn used_bytes(&self) -> usize {
+        self.bytes.len() - self.upper
+    }
+
+    #[inline(always)]
+    pub(super) fn node(&self, index: usize) -> Result<Node<'p>, Fault> {
+        let bytes = self.bytes;
+        let offset = u16_at(bytes, HEADER_BYTES + 2 * index) as usize;
+        let key_at = offset + NODE_HEADER_BYTES;
+        if offset < self.upper || key_at > bytes.len() {
+            return Err(self.fault("has an invalid node offset"));
+        }
+        let (size, flags) = (u32_at(bytes, offset), u16_at(bytes, offset + 4));
+        let data_at = key_at + u16_at(bytes, offset + 6) as usize;
+        let end = match flags {
+            _ if !self.is_leaf => data_at,
+            0 => data_at + size as usize,
+            VALUE_OVERFLOWS => data_at + size_of::<u64>(),
+            _ => usize::MAX,
+        };
+        if end > bytes.len() {
+            return Err(self.fault("has an invalid node"));
+        }
+        Ok(Node { key: &bytes[key_at..data_at], data: &bytes[data_at..end], size, flags, offset })
+    }
+
+    /// In a leaf, the first node whose key is not below `key`, and whether it equals it. In a branch, the node to follow.
+    #[inline]
+    pub(super) fn search(&self, key: &[u8]) -> Result<(usize, bool), Fault> {
+        let skipped = usize::from(!self.is_leaf);
+        let (mut low, mut high) = (skipped, self.len);
+        while low < high {
+            let middle = (low + high) >> 1;
+            match self.node(middle)?.key.cmp(key) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok((middle, true)),
+                Ordering::Greater => high = middle,
+            }
+        }
+        Ok((low - skipped, false))
+    }
+
+    /// Checks that the nodes fill the page exactly, so that none is lost or listed twice. With `keys`, also their order.
+    pub(super) fn check(&self, keys: bool) -> Result<(), Fault> {
+        // Each node starts where another ends, so all boundaries but the outermost cancel out.
+        let (mut boundaries, mut bytes) = (self.upper ^ self.bytes.len(), 0);
+        let first_compared = if keys { 1 + usize::from(!self.is_leaf) } else { usize::MAX };
+        let mut previous: &[u8] = &[];
+        for index in 0..self.len {
+            let node = self.node(index)?;
+            let stored_bytes = node.stored_bytes();
+            boundaries ^= node.offset ^ (node.offset + stored_bytes);
+            bytes += stored_bytes;
+            if index >= first_compared && previous >= node.key {
+                return Err(self.fault("has keys out of order"));
+            }
+            previous = node.key;
+        }
+        if boundaries != 0 || bytes != self.used_bytes() {
+            return Err(self.fault("has lost or overlapping nodes"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,254 @@
+//! One committed version of the tree. Every row is verified before anybody sees it.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::audit::audit;
+use super::checksum::{self, Coverage, FIRST_ROW, MARKER_ROW};
+use super::cursor::Cursor;
+use super::header::Header;
+use super::map::FileMap;
+use super::page::{Fault, META_PAGES, Node, Page, Pages};
+use crate::storage::rows::damage::DamageReport;
+use crate::storage::rows::store::{Rows, VisitRow};
+use crate::storage::{StorageError, StorageResult};
+
+/// A map is at least this long, so that a small file is not mapped again each time it grows.
+const MAP_MIN_BYTES: usize = 16 << 20;
+/// Leaves on each side that LMDB may merge an underfull leaf with.
+const MERGED_LEAVES: usize = 2;
+const CHECKSUM_MISMATCH: &str = "has a row that does not match its checksum";
+
+/// The file that a tree is in, for errors.
+#[derive(Clone)]
+pub(super) struct Origin {
+    pub(super) path: Arc<Path>,
+    pub(super) report: DamageReport,
+}
+
+impl Origin {
+    #[cold]
+    pub(super) fn damaged(&self, what: impl Display) -> StorageError {
+        let error = StorageError::Corrupt { what: "B+ tree file", detail: format!("{}: {what}", self.path.display()) };
+        self.report.note(&error);
+        error
+    }
+}
+
+/// The rows as of one commit.
+pub(super) struct Tree {
+    origin: Origin,
+    header: Header,
+    pages: Pages,
+    pub(super) coverage: Coverage,
+}
+
+impl Tree {
+    /// The last commit of a file that was not read before.
+    pub(super) fn open(file: &File, origin: Origin) -> StorageResult<Self> {
+        let tree = Self::load(file, origin, None)?;
+        tree.audit()?;
+        tree.with_coverage()
+    }
+
+    /// The commit that has replaced this one.
+    pub(super) fn reload(&self, file: &File) -> StorageResult<Self> {
+        let tree = Self::load(file, self.origin.clone(), Some(&self.pages.map))?;
+        if self.coverage == Coverage::All { Ok(Self { coverage: Coverage::All, ..tree }) } else { tree.with_coverage() }
+    }
+
+    fn load(file: &File, origin: Origin, map: Option<&Arc<FileMap>>) -> StorageResult<Self> {
+        let header = Header::read(file)?.map_err(|fault| origin.damaged(fault))?;
+        let count = (file.metadata()?.len() / header.page_bytes as u64).min(header.last_page + 1);
+        if count < META_PAGES {
+            return Err(origin.damaged("the file is truncated"));
+        }
+        let bytes = count as usize * header.page_bytes;
+        let map = match map.filter(|map| map.capacity() >= bytes) {
+            Some(map) => Arc::clone(map),
+            // The address space may be limited.
+            None => {
+                Arc::new(FileMap::new(file, (bytes * 4).max(MAP_MIN_BYTES)).or_else(|_| FileMap::new(file, bytes))?)
+            }
+        };
+        Ok(Self {
+            origin,
+            header,
+            pages: Pages { map, page_bytes: header.page_bytes, count },
+            coverage: Coverage::None,
+        })
+    }
+
+    /// Reads the marker row, which is the first. If damage hides it, the checksums would be served as parts of values.
+    fn with_coverage(self) -> StorageResult<Self> {
+        let mut first = Vec::new();
+        self.walk_all(&[], &[0xff], false, &mut |row, stored| {
+            let marker = checksum::verified(MARKER_ROW, stored).map(<[u8]>::to_vec);
+            first.push((row == MARKER_ROW, marker, row < FIRST_ROW || checksum::is_key_intact(row, stored)));
+            Ok(first.len() < 2)
+        })?;
+        match first.first() {
+            Some((true, Some(marker), _)) => Ok(Self { coverage: Coverage::of_marker(marker)?, ..self }),
+            _ if first.iter().any(|(_, marker, is_checksummed)| marker.is_some() || *is_checksummed) => {
+                Err(self.origin.damaged("the row that describes the checksums is damaged"))
+            }
+            _ => Ok(self),
+        }
+    }
+
+    pub(super) fn page_bytes(&self) -> usize {
+        self.header.page_bytes
+    }
+
+    /// Turns a fault into an error that names the file. Zeros that replaced an unreadable page are no result either.
+    #[inline]
+    fn checked<T>(&self, result: Result<T, Fault>) -> StorageResult<T> {
+        if self.pages.map.has_faulted() {
+            return Err(self.origin.damaged("the file is truncated, or the disk cannot read it"));
+        }
+        result.map_err(|fault| self.origin.damaged(fault))
+    }
+
+    /// See [`audit`].
+    pub(super) fn audit(&self) -> StorageResult<()> {
+        self.checked(audit(&self.pages, &self.header))
+    }
+
+    /// Checks that the file still has this commit as its last, and all of its pages.
+    pub(super) fn check_file(&self, file: &File) -> StorageResult<()> {
+        if file.metadata()?.len() < self.pages.count * self.header.page_bytes as u64 {
+            return Err(self.origin.damaged("the file is truncated"));
+        }
+        if self.checked(Header::read(file)?)? != self.header {
+            return Err(self.origin.damaged("a meta page has changed"));
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn stored<'t>(&'t self, node: &Node<'t>) -> Result<&'t [u8], Fault> {
+        // LMDB frees as many pages as this header says.
+        if let Some(page) = node.overflow()
+            && self.pages.overflow_pages(page)? != self.pages.pages_for(node)
+        {
+            return Err(Fault { page, what: "has an invalid header" });
+        }
+        self.pages.value(node)
+    }
+
+    #[inline]
+    fn value<'t>(&'t self, leaf: &Page<'t>, node: &Node<'t>) -> Result<&'t [u8], Fault> {
+        let stored = self.stored(node)?;
+        if !self.coverage.covers(node.key) {
+            return Ok(stored);
+        }
+        checksum::verified(node.key, stored).ok_or(leaf.fault(CHECKSUM_MISMATCH))
+    }
+
+    fn verify_key<'t>(&'t self, leaf: &Page<'t>, node: &Node<'t>) -> Result<(), Fault> {
+        if self.coverage.covers(node.key) && !checksum::is_key_intact(node.key, self.stored(node)?) {
+            return Err(leaf.fault(CHECKSUM_MISMATCH));
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn find(&self, row: &[u8]) -> Result<Option<&[u8]>, Fault> {
+        let Some(mut cursor) = Cursor::new(&self.pages, self.header.rows)? else { return Ok(None) };
+        match cursor.seek(row)? {
+            Some(node) => self.value(&cursor.position().0, &node).map(Some),
+            None => cursor.check_gap(row, |leaf, node| self.verify_key(leaf, node)).map(|()| None),
+        }
+    }
+
+    /// Passes the value of a row to `found`, if the row exists.
+    pub(super) fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        self.checked(self.find(row).map(|value| value.into_iter().for_each(found)))
+    }
+
+    /// Visits the engine's rows from `start` to before `end`.
+    pub(super) fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        self.walk_all(start.max(FIRST_ROW), end, reverse, visit)
+    }
+
+    fn walk_all(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        let Some(mut cursor) = self.checked(Cursor::new(&self.pages, self.header.rows))? else { return Ok(()) };
+        let mut next = self.checked(self.first_of_walk(&mut cursor, if reverse { end } else { start }, reverse))?;
+        while let Some(node) = next {
+            let leaf = cursor.position().0;
+            if node.key < start || node.key >= end {
+                // Damage may have moved this key out of the range.
+                return self.checked(self.verify_key(&leaf, &node));
+            }
+            if !visit(node.key, self.checked(self.value(&leaf, &node))?)? {
+                break;
+            }
+            next = self.checked(cursor.step(!reverse))?;
+        }
+        self.checked(Ok(()))
+    }
+
+    fn first_of_walk<'t>(
+        &'t self,
+        cursor: &mut Cursor<'t>,
+        from: &[u8],
+        reverse: bool,
+    ) -> Result<Option<Node<'t>>, Fault> {
+        let found = cursor.seek(from)?;
+        cursor.check_leaf()?;
+        let (leaf, at) = cursor.position();
+        match found {
+            Some(node) => self.verify_key(&leaf, &node)?,
+            None => cursor.check_gap(from, |leaf, node| self.verify_key(leaf, node))?,
+        }
+        if reverse || at == leaf.len { cursor.step(!reverse) } else { leaf.node(at).map(Some) }
+    }
+
+    /// Checks the pages that LMDB will read to write these rows. LMDB trusts them: it could crash, or put a row in the wrong place.
+    pub(super) fn check_before_writing(&self, rows: &Rows) -> StorageResult<()> {
+        self.checked(self.check_paths(rows))
+    }
+
+    fn check_paths(&self, rows: &Rows) -> Result<(), Fault> {
+        let Some(mut cursor) = Cursor::new(&self.pages, self.header.rows)? else { return Ok(()) };
+        // The current leaf, the bytes that stay in it at least, and whether its neighbours are checked.
+        let (mut current, mut kept_bytes, mut has_neighbours) = (0, 0, false);
+        for (row, value) in rows {
+            let found = cursor.seek(row)?;
+            cursor.check_path()?;
+            let (leaf, at) = cursor.position();
+            if leaf.number != current {
+                (current, kept_bytes, has_neighbours) = (leaf.number, leaf.used_bytes(), false);
+            }
+            let Some(node) = found else {
+                if at == 0 || at == leaf.len {
+                    cursor.check_gap(row, |_, _| Ok(()))?;
+                }
+                continue;
+            };
+            if node.overflow().is_some() {
+                self.stored(&node)?;
+                self.verify_key(&leaf, &node)?;
+            }
+            kept_bytes -= node.stored_bytes();
+            // LMDB rebalances a leaf that a removal leaves less than a quarter full.
+            if value.is_none() && kept_bytes <= self.header.page_bytes / 4 && !has_neighbours {
+                has_neighbours = true;
+                Self::check_neighbours(&cursor)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_neighbours(cursor: &Cursor<'_>) -> Result<(), Fault> {
+        for forward in [false, true] {
+            let mut neighbour = cursor.clone();
+            for _ in 0..MERGED_LEAVES {
+                neighbour.cross(forward)?;
+            }
+        }
+        Ok(())
+    }
+}
