@@ -111,7 +111,7 @@ impl Shard {
 
     /// Whether nobody must get a copy of the state: it is of another history than the log, and nobody has accepted it instead.
     pub(super) fn withholds_state(&self) -> bool {
-        self.history.is_foreign.load(Ordering::Acquire) && !self.history.accepts_loss()
+        self.history.is_foreign.load(Ordering::Acquire) && (!self.history.accepts_loss() || self.damage().is_some())
     }
 
     /// Notes whether the state is of another history than the log.
@@ -190,6 +190,9 @@ impl Shard {
                 Ok(true) => return Ok(()),
                 Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
                 _ => {}
+            }
+            if self.damage().is_some() {
+                return Err("this replica is damaged, and no intact one takes over".to_owned());
             }
             self.claim_rows().await?;
         }

@@ -158,10 +158,15 @@ pub fn digest_engine(engine: &dyn Engine, db: Db, now: UnixMs) -> StorageResult<
 /// Adds a key to a digest, if it is live.
 fn fold_key(all: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
     if let Some((object, expires_at)) = engine.object(at, now)? {
-        let bytes = [&at.db.0.to_le_bytes(), at.key, &digest_value(&object, expires_at)].concat();
-        fold(all, &mix(Domain::Key, &bytes));
+        fold_object(all, at, &object, expires_at);
     }
     Ok(())
+}
+
+/// Adds a key with its value to a digest.
+pub(super) fn fold_object(all: &mut Digest, at: Address<'_>, object: &Object, expires_at: Option<UnixMs>) {
+    let bytes = [&at.db.0.to_le_bytes(), at.key, &digest_value(object, expires_at)].concat();
+    fold(all, &mix(Domain::Key, &bytes));
 }
 
 /// The digest of the keys of some slots that are live at `now`, hidden or not; zero when there are none.

@@ -36,6 +36,7 @@ pub mod rows;
 pub mod rules;
 pub mod sets;
 pub mod settings;
+pub mod slot_digest;
 pub mod store;
 pub mod streams;
 pub mod value;

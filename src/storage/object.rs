@@ -56,7 +56,7 @@ impl Object {
         bytes
     }
 
-    fn each_string(&self, mut visit: impl FnMut(&Vec<u8>)) {
+    pub(super) fn each_string(&self, mut visit: impl FnMut(&Vec<u8>)) {
         match self {
             Self::String(string) => visit(string),
             Self::Hash(pairs) => pairs.iter().flat_map(|(field, value)| [field, value]).for_each(visit),

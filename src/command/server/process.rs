@@ -1,6 +1,7 @@
 //! Declarations of the commands about the process: its settings, its state, its snapshots.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
+use crate::level::Level;
 
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
@@ -291,6 +292,18 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Takes a snapshot and waits for it.",
         complexity: "O(N)",
         handler: Handler::Server(ServerCommand::Save),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
+        name: "SCRUB",
+        since: "0.1.0",
+        level: Level::INTEGRITY,
+        group: Group::Server,
+        arity: Arity::exactly(1),
+        flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+        summary: "Verifies stored data and compares replicas in the background.",
+        complexity: "O(1)",
+        handler: Handler::Server(ServerCommand::Scrub),
         ..CommandSpec::BASE
     },
     CommandSpec {

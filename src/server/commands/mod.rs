@@ -33,6 +33,7 @@ mod persistence;
 mod pubsub;
 mod replication;
 pub(super) mod scripts;
+mod scrub;
 mod slot_stats;
 mod slowlog;
 mod transaction;
@@ -101,6 +102,7 @@ pub fn execute(
         ServerCommand::Role => replication::role(call),
         ServerCommand::Save => persistence::save(call),
         ServerCommand::Script => scripts::script(call),
+        ServerCommand::Scrub => scrub::scrub(call),
         ServerCommand::Select => connection::select(call),
         ServerCommand::Shutdown => persistence::shutdown(call),
         ServerCommand::Slowlog => slowlog::slowlog(call),

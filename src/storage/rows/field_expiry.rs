@@ -103,7 +103,7 @@ impl RowEngine {
     ) -> StorageResult<usize> {
         let missing = || StorageError::Corrupt {
             what: "index of fields that expire",
-            detail: format!("no hash with such fields at key {}", at.key.escape_ascii()),
+            detail: format!("no hash with such fields at a key of slot {}", at.slot.0),
         };
         let known = self.known(at)?.ok_or_else(missing)?;
         let (mut times, (version, len)) = known.times.zip(known.collection).ok_or_else(missing)?;

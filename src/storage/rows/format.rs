@@ -100,8 +100,8 @@ pub(super) enum KeyOrder {
 }
 
 pub(super) fn corrupt(what: &'static str, bytes: &[u8]) -> StorageError {
-    let shown = &bytes[..bytes.len().min(48)];
-    StorageError::Corrupt { what, detail: format!("{} bytes: {}", bytes.len(), shown.escape_ascii()) }
+    // The bytes are user data, and the error reaches logs and other clients.
+    StorageError::Corrupt { what, detail: format!("{} bytes that cannot be decoded", bytes.len()) }
 }
 
 /// The hash that orders names within a slot or a collection.

@@ -12,6 +12,7 @@ use super::known::is_live;
 use super::overlay::Merged;
 use crate::storage::{Address, Kind, ScanCursor, StorageError, StorageResult, VisitKey};
 use crate::types::rng::Rng;
+use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
 /// Bounds of a range of keys.
@@ -151,7 +152,7 @@ impl RowEngine {
                 let going = reads.get_with(&row, |value| visit(position, key, &Meta::decode(value)?))?;
                 going.ok_or_else(|| StorageError::Corrupt {
                     what: "slot index",
-                    detail: format!("no row for key {}", key.escape_ascii()),
+                    detail: format!("no row for a key of slot {}", slot_of(key).0),
                 })
             }
         }
@@ -322,7 +323,7 @@ impl RowEngine {
             let at = Address::new(*db, key);
             let old = self.known(at)?;
             if old.is_none() {
-                let detail = format!("no row for key {}", key.escape_ascii());
+                let detail = format!("no row for a key of slot {}", at.slot.0);
                 return Err(StorageError::Corrupt { what: "expiry index", detail });
             }
             self.replace(at, old, None)?;

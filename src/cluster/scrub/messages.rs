@@ -1,0 +1,98 @@
+//! What the scrubs of two nodes tell each other. Since feature level 5.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use futures_util::future::join_all;
+
+use crate::clock;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::services;
+use crate::level::Level;
+use crate::shard::DigestState;
+use crate::stats::scrub::Topic;
+use crate::types::{NodeId, ShardId};
+
+/// How long a question about a digest waits for the result.
+const DIGEST_WAIT: Duration = Duration::from_secs(1);
+const DIGEST_LOOK: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) enum Request {
+    /// Begin a pass.
+    Start,
+    /// How far is the digest with this id?
+    Digest(ShardId, u64),
+    /// A majority has another digest than this one; the text says where.
+    Outvoted(ShardId, u64, String),
+    /// The replicas differ without a majority, or no longer do.
+    Conflict(ShardId, Option<String>),
+    /// To the leader: write an entry without effect, so that a new snapshot can be taken.
+    Advance(ShardId),
+}
+
+/// Sends a request to another node or to this one. Only [`Request::Digest`] has a meaningful answer.
+pub(super) async fn send(node: &ClusterNode, to: NodeId, request: Request) -> Option<DigestState> {
+    if to == node.number {
+        return Some(answer(node, request).await);
+    }
+    if !Level::INTEGRITY.is_in_force() {
+        return None;
+    }
+    node.call(to, services::SCRUB, &request).await.ok()
+}
+
+/// Asks all nodes for a pass, and returns the addresses of those that did not answer.
+pub async fn start_everywhere(node: &ClusterNode) -> Vec<String> {
+    let state = node.state().unwrap_or_default();
+    let nodes: Vec<NodeId> = state.nodes.keys().copied().collect();
+    let answers = join_all(nodes.iter().map(|&other| send(node, other, Request::Start))).await;
+    nodes
+        .into_iter()
+        .zip(answers)
+        .filter(|(_, answer)| answer.is_none())
+        .map(|(other, _)| state.address(other))
+        .collect()
+}
+
+/// Answers the scrubs of other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(services::SCRUB, node.handler(|node, _, request| async move { Ok(answer(&node, request).await) }));
+}
+
+async fn answer(node: &ClusterNode, request: Request) -> DigestState {
+    let stats = &node.factory.counters.scrub;
+    match request {
+        Request::Start => stats.is_requested.store(true, SeqCst),
+        Request::Digest(shard, id) => return wait_for_digest(node, shard, id).await,
+        Request::Outvoted(shard, id, reason) => {
+            // A replica that was rebuilt meanwhile does not know the digest.
+            if let Some(shard) = node.shard(shard).filter(|it| matches!(it.digest_state(id), DigestState::Done(..))) {
+                shard.report_damage(&reason);
+            }
+        }
+        Request::Conflict(shard, text) => stats.set_problem(shard, Topic::Conflict, text),
+        Request::Advance(shard) => {
+            if let Some(shard) = node.shard(shard) {
+                shard.apply_all().await;
+            }
+        }
+    }
+    DigestState::Unknown
+}
+
+async fn wait_for_digest(node: &ClusterNode, shard: ShardId, id: u64) -> DigestState {
+    let begun = clock::instant();
+    loop {
+        let state = match node.shard(shard) {
+            Some(shard) if !shard.has_failed() => shard.digest_state(id),
+            _ => DigestState::Unavailable,
+        };
+        if matches!(state, DigestState::Done(..) | DigestState::Unavailable) || begun.elapsed() >= DIGEST_WAIT {
+            return state;
+        }
+        tokio::time::sleep(DIGEST_LOOK).await;
+    }
+}

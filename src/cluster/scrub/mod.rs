@@ -1,0 +1,175 @@
+//! The background scrub: finds damage that no client has met yet, and has it repaired.
+//!
+//! In a pass, a node reads the engines' files and the newest snapshot of each of its replicas (`snapshots`), and compares the
+//! replicas of each shard that it leads (`compare`). A standalone server does the same without the comparison. The engines' files
+//! are also read once after a replica is opened. All reading on a node shares one rate limit.
+//!
+//! | finding | repair |
+//! |---|---|
+//! | damaged engine files | the replica is rebuilt from another, if there is one |
+//! | a damaged snapshot | a new snapshot replaces it |
+//! | a replica differs from a majority | it is rebuilt |
+//! | replicas differ, and no majority agrees | none: it is reported, and the comparison is repeated |
+
+mod compare;
+mod messages;
+mod snapshots;
+
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::metadata::{METADATA_GROUP, Metadata};
+use super::node::{ClusterNode, OptionalNode};
+use super::subscriber::Subscriber;
+use crate::clock;
+use crate::settings::{Setting, Settings};
+use crate::shard::Shard;
+use crate::stats::Counters;
+use crate::stats::scrub::Topic;
+pub(super) use messages::serve;
+pub use messages::start_everywhere;
+use snapshots::{DamagedSnapshots, Owner};
+
+/// How often the scrub looks for work.
+const LOOK: Duration = Duration::from_millis(200);
+/// How often damaged snapshots are replaced.
+const REPAIR_LOOK: Duration = Duration::from_secs(1);
+/// The first pass comes no later than this after the start, so that a server which restarts often is scrubbed too.
+const FIRST_PASS_AFTER: Duration = Duration::from_secs(3600);
+/// The pause before replicas without a majority are compared again.
+const CONFLICT_RETRY: Duration = Duration::from_secs(10);
+
+/// The scrub of a node or a standalone server.
+pub struct Scrubber {
+    settings: Arc<Settings>,
+    counters: Arc<Counters>,
+    cluster: OptionalNode,
+    /// The metadata of a standalone server.
+    alone: Option<Weak<Metadata>>,
+    server: Weak<dyn Subscriber>,
+    damaged_snapshots: DamagedSnapshots,
+}
+
+impl Scrubber {
+    /// A scrubber for the replicas of `server`. `alone` is the metadata of a standalone server.
+    pub fn new(
+        (settings, counters): (Arc<Settings>, Arc<Counters>),
+        cluster: OptionalNode,
+        alone: Option<&Arc<Metadata>>,
+        server: Weak<dyn Subscriber>,
+    ) -> Self {
+        let alone = alone.map(Arc::downgrade);
+        Self { settings, counters, cluster, alone, server, damaged_snapshots: DamagedSnapshots::default() }
+    }
+
+    /// Scrubs until the server is gone.
+    pub async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.follow_settings() => {}
+            () = self.scrub_forever() => {}
+            () = self.repair_forever() => {}
+        }
+    }
+
+    fn node(&self) -> Option<&ClusterNode> {
+        self.cluster.as_deref()
+    }
+
+    fn replicas(&self) -> Vec<Arc<Shard>> {
+        match self.node() {
+            Some(node) => node.shards.read().values().cloned().collect(),
+            None => self.server.upgrade().map(|server| server.router().shards().cloned().collect()).unwrap_or_default(),
+        }
+    }
+
+    /// The replicas, without keeping them alive during a long pass.
+    fn each_replica(&self) -> impl Iterator<Item = Arc<Shard>> + use<> {
+        let replicas: Vec<_> = self.replicas().iter().map(Arc::downgrade).collect();
+        replicas.into_iter().flat_map(|shard| shard.upgrade())
+    }
+
+    fn metadata(&self) -> Option<Owner> {
+        let metadata = match self.node() {
+            Some(node) => Arc::clone(node.metadata()?),
+            None => self.alone.as_ref()?.upgrade()?,
+        };
+        Some(Owner::Metadata(metadata, self.settings.dir().join("metadata")))
+    }
+
+    async fn follow_settings(&self) {
+        while self.server.strong_count() > 0 {
+            self.counters.scrub.set_rate(self.settings.unsigned(Setting::ScrubBytesPerSecond));
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    async fn scrub_forever(&self) {
+        let stats = &self.counters.scrub;
+        let (mut passed_at, mut compared_at) = (clock::instant(), clock::instant());
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let interval = Duration::from_secs(self.settings.unsigned(Setting::ScrubInterval));
+            let pause = if stats.passes.load(Relaxed) == 0 { interval.min(FIRST_PASS_AFTER) } else { interval };
+            if stats.is_requested.load(SeqCst) || (!interval.is_zero() && passed_at.elapsed() >= pause) {
+                // In this order, so that INFO shows no gap between the request and the pass.
+                stats.is_running.store(true, SeqCst);
+                stats.is_requested.store(false, SeqCst);
+                self.pass().await;
+                stats.last_pass_ms.store(clock::now().0, Relaxed);
+                stats.passes.fetch_add(1, Relaxed);
+                stats.is_running.store(false, SeqCst);
+                (passed_at, compared_at) = (clock::instant(), clock::instant());
+            } else if compared_at.elapsed() >= CONFLICT_RETRY {
+                for shard in self.each_replica() {
+                    if stats.has_problem(shard.id(), Topic::Conflict) {
+                        self.compare(&shard).await;
+                    }
+                }
+                compared_at = clock::instant();
+            } else if !interval.is_zero() {
+                for shard in self.each_replica() {
+                    if !stats.is_requested.load(SeqCst) && shard.take_unverified() {
+                        shard.verify_engines().await;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn pass(&self) {
+        // Without a log on disk no restart reads a snapshot.
+        let needs_snapshots = self.settings.bool(Setting::Appendonly);
+        if let Some(metadata) = self.metadata().filter(|_| needs_snapshots) {
+            self.damaged_snapshots.verify(&metadata, &self.counters).await;
+        }
+        for shard in self.each_replica() {
+            shard.take_unverified();
+            shard.verify_engines().await;
+            if needs_snapshots {
+                self.damaged_snapshots.verify(&Owner::Shard(Arc::clone(&shard)), &self.counters).await;
+            }
+            self.compare(&shard).await;
+        }
+    }
+
+    async fn compare(&self, shard: &Arc<Shard>) {
+        if let Some(node) = self.node() {
+            compare::compare(node, shard).await;
+        }
+    }
+
+    async fn repair_forever(&self) {
+        loop {
+            tokio::time::sleep(REPAIR_LOOK).await;
+            let replicas = self.replicas();
+            let is_here = |id| id == METADATA_GROUP || replicas.iter().any(|shard| shard.id() == id);
+            self.counters.scrub.retain_problems(is_here);
+            self.damaged_snapshots.retain(is_here);
+            for owner in replicas.into_iter().map(Owner::Shard).chain(self.metadata()) {
+                self.damaged_snapshots.repair(&owner, self.node(), &self.counters).await;
+            }
+        }
+    }
+}

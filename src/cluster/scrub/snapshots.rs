@@ -1,0 +1,129 @@
+//! Verifies the snapshot files that a restart would read, and replaces damaged ones while the state is still in memory.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::messages::{Request, send};
+use crate::cluster::metadata::{METADATA_GROUP, Metadata, Transaction};
+use crate::cluster::node::ClusterNode;
+use crate::raft::{Group, Role, snapshot};
+use crate::shard::Shard;
+use crate::stats::Counters;
+use crate::stats::scrub::Topic;
+use crate::types::ShardId;
+
+/// How long an entry without effect may take.
+const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A raft group that has snapshots.
+#[derive(Clone)]
+pub(super) enum Owner {
+    Shard(Arc<Shard>),
+    Metadata(Arc<Metadata>, PathBuf),
+}
+
+impl Owner {
+    fn group(&self) -> &Group {
+        match self {
+            Self::Shard(shard) => shard.group(),
+            Self::Metadata(metadata, _) => metadata.group(),
+        }
+    }
+
+    fn dir(&self) -> &Path {
+        match self {
+            Self::Shard(shard) => shard.dir(),
+            Self::Metadata(_, dir) => dir,
+        }
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.group().leadership().borrow().role == Role::Stopped
+    }
+
+    fn snapshot_index(&self) -> Option<u64> {
+        self.group().status().snapshot_index
+    }
+
+    /// Has an entry without effect written. A group takes no second snapshot at the same entry.
+    async fn advance(&self, node: Option<&ClusterNode>) {
+        let nothing = || Transaction::new(None, Vec::new());
+        match (self, node) {
+            (Self::Shard(shard), None) => shard.apply_all().await,
+            (Self::Shard(shard), Some(node)) => {
+                if let Some(leader) = shard.leader() {
+                    send(node, leader, Request::Advance(shard.id())).await;
+                }
+            }
+            // The next attempt repeats what fails here.
+            (Self::Metadata(metadata, _), None) => drop(metadata.transact(nothing()).await),
+            (Self::Metadata(..), Some(node)) => drop(node.commit(nothing(), Instant::now() + ADVANCE_TIMEOUT).await),
+        }
+    }
+
+    async fn take_snapshot(&self) -> Result<(), String> {
+        match self {
+            Self::Shard(shard) => shard.snapshot().await.map(drop).map_err(|error| error.to_string()),
+            Self::Metadata(metadata, _) => metadata.snapshot().await.map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// The index of each group's snapshot, if that is damaged.
+#[derive(Default)]
+pub(super) struct DamagedSnapshots(Mutex<BTreeMap<ShardId, u64>>);
+
+impl DamagedSnapshots {
+    /// Reads a group's newest snapshot at the scrub's rate.
+    pub(super) async fn verify(&self, owner: &Owner, counters: &Arc<Counters>) {
+        let Some(index) = owner.snapshot_index() else { return };
+        let (read, paced) = (owner.clone(), Arc::clone(counters));
+        let verify = move || {
+            // Reading on would keep a replaced file on the disk.
+            let is_cancelled = || read.is_stopped() || read.snapshot_index() != Some(index);
+            snapshot::verify_paced(read.dir(), index, &mut |bytes| paced.scrub.pace(bytes, is_cancelled))
+        };
+        let Ok(Err(error)) = tokio::task::spawn_blocking(verify).await else { return };
+        let id = owner.group().id();
+        if owner.is_stopped() || owner.snapshot_index() != Some(index) {
+            return;
+        }
+        if !error.is_damage() {
+            tracing::warn!(shard = id.0, %error, "the scrub cannot read a snapshot; the next pass tries again");
+            return;
+        }
+        let group = if id == METADATA_GROUP { "the metadata".to_owned() } else { format!("shard {}", id.0) };
+        let text =
+            format!("a file of {group} is damaged ({error}); do not restart before a new snapshot has replaced it");
+        counters.scrub.set_problem(id, Topic::Snapshot, Some(text));
+        self.0.lock().insert(id, index);
+    }
+
+    pub(super) fn retain(&self, is_here: impl Fn(ShardId) -> bool) {
+        self.0.lock().retain(|id, _| is_here(*id));
+    }
+
+    /// Makes one attempt to replace a group's snapshot, if that is damaged.
+    pub(super) async fn repair(&self, owner: &Owner, node: Option<&ClusterNode>, counters: &Counters) {
+        let id = owner.group().id();
+        let Some(damaged) = self.0.lock().get(&id).copied() else { return };
+        if owner.snapshot_index() == Some(damaged) {
+            if owner.group().status().applied <= Some(damaged) {
+                owner.advance(node).await;
+            }
+            if let Err(error) = owner.take_snapshot().await {
+                tracing::debug!(shard = id.0, %error, "a damaged snapshot cannot be replaced yet");
+            }
+        }
+        if owner.snapshot_index() != Some(damaged) {
+            tracing::warn!(shard = id.0, "a new snapshot has replaced the damaged one");
+            self.0.lock().remove(&id);
+            counters.scrub.set_problem(id, Topic::Snapshot, None);
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! `SCRUB`: starts a pass of the background scrub now.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::call::{Call, Executed, late_error, late_ok};
+use crate::cluster::scrub::start_everywhere;
+
+/// `SCRUB`. In a cluster all nodes start a pass. A node that is in the middle of one starts another after it.
+pub(super) fn scrub(call: &mut Call<'_>) -> Executed {
+    let Some(node) = call.server.cluster.as_ref().map(Arc::clone) else {
+        call.server.counters.scrub.is_requested.store(true, SeqCst);
+        return call.ok();
+    };
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let silent = start_everywhere(&node).await;
+        if silent.is_empty() {
+            return late_ok();
+        }
+        let text = format!("ERR the scrub has started, except on nodes that do not answer: {}", silent.join(", "));
+        late_error(&server, protocol, &text)
+    })))
+}

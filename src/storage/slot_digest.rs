@@ -1,0 +1,119 @@
+//! The digest of some slots as of one log entry, computed while later entries are applied.
+
+use super::digest::{Digest, fold_object};
+use super::hash::{HashEngine, HashSnapshot, SlotCursor};
+use super::rows::RowEngine;
+use super::store::{Store, WithStore};
+use super::{Address, EncodingSettings, Engine, EngineKind, StorageResult};
+use crate::types::{SlotSet, UnixMs};
+
+/// What a key costs to digest besides its bytes: it takes several look-ups.
+const KEY_COST_BYTES: usize = 256;
+/// The same for a field, a member or an element.
+const ELEMENT_COST_BYTES: usize = 32;
+
+/// Told the cost of each key in bytes, and whether it should return at once. An error cancels the digest.
+pub type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
+
+/// The keys of some slots as of one moment.
+pub struct SlotDigest {
+    slots: SlotSet,
+    now: UnixMs,
+    encoding: EncodingSettings,
+    hash: HashSnapshot,
+    rows: Vec<RowEngine>,
+    /// A B+ tree reuses no page until its rows are read.
+    pins_pages: bool,
+}
+
+impl SlotDigest {
+    /// Holds on to the keys that are live at `now` in those of `slots` that the store owns. It copies nothing. To be called
+    /// between entries.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be written or read.
+    pub fn begin(store: &mut Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Self> {
+        let slots = slots.intersection(store.owned());
+        Ok(Self {
+            rows: store.pin_rows()?,
+            pins_pages: store.engine_of_kind(EngineKind::BTree).is_some(),
+            hash: store.hash_engine_mut().begin_snapshot_of(&slots),
+            encoding: store.encoding().clone(),
+            slots,
+            now,
+        })
+    }
+
+    /// Reads the keys. The result is that of [`digest_slots`](super::digest::digest_slots) at the moment of [`begin`](Self::begin).
+    ///
+    /// # Errors
+    /// When an engine's files cannot be read, and those of `pace`.
+    pub fn finish(self, with_store: &WithStore<'_>, pace: &mut Pace<'_>) -> StorageResult<Digest> {
+        let Self { slots, now, encoding, hash, rows, pins_pages } = self;
+        let mut digest = Digest::default();
+        let mut add = |engine: &dyn Engine, at: Address<'_>, is_urgent: bool| -> StorageResult<()> {
+            let mut bytes = KEY_COST_BYTES + at.key.len();
+            if let Some((object, expires_at)) = engine.object(at, now)? {
+                fold_object(&mut digest, at, &object, expires_at);
+                object.each_string(|string| bytes += string.len() + ELEMENT_COST_BYTES);
+            }
+            pace(bytes, is_urgent)
+        };
+        for engine in rows {
+            engine.for_each_key_in(&slots, &mut |db, key| add(&engine, Address::new(db, key), pins_pages))?;
+        }
+        // Each chunk is loaded into an engine of its own, which can give out values.
+        let mut engine = HashEngine::new(encoding.clone());
+        let mut add_chunk = |chunk: Vec<u8>| -> StorageResult<()> {
+            engine.load_chunk(&chunk)?;
+            if HashSnapshot::is_unfinished(&chunk) {
+                return Ok(());
+            }
+            let loaded = std::mem::replace(&mut engine, HashEngine::new(encoding.clone()));
+            loaded.for_each_key_in(&slots, &mut |db, key| add(&loaded, Address::new(db, key), false))
+        };
+        let mut next = Some(SlotCursor::default());
+        while let Some(cursor) = next {
+            with_store(&mut |store| next = hash.serialise_slot(store.hash_engine(), cursor));
+            hash.drain().try_for_each(&mut add_chunk)?;
+        }
+        hash.finish().try_for_each(&mut add_chunk)?;
+        Ok(digest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::storage::digest::digest_slots;
+    use crate::storage::{Expiry, KeyspaceRules};
+    use crate::types::{Db, Slot};
+
+    #[test]
+    fn all_engines_agree_and_later_writes_do_not_count() {
+        let (slots, now) = (SlotSet::range(Slot(0), Slot(8000)), UnixMs(1000));
+        let digests = EngineKind::ALL.map(|kind| {
+            let (dir, rules) = (tempfile::tempdir().unwrap(), Arc::new(KeyspaceRules::new(kind, Vec::new())));
+            let mut store = Store::open(dir.path(), rules, &EncodingSettings::default(), &Default::default()).unwrap();
+            let write = |store: &mut Store, index: u64| {
+                for number in 0..200 {
+                    let key = format!("key:{number}").into_bytes();
+                    let at = Address::new(Db(number % 2), &key);
+                    let expiry = Expiry::At(UnixMs(990 + i64::from(number)));
+                    store.engine_mut(at.db, &key).set_string(at, &index.to_be_bytes(), expiry, UnixMs(0)).unwrap();
+                }
+                store.commit(index).unwrap();
+            };
+            write(&mut store, 1);
+            let expected = digest_slots(&store, &slots, now).unwrap();
+            let begun = SlotDigest::begin(&mut store, &slots, now).unwrap();
+            write(&mut store, 2);
+            assert_ne!(digest_slots(&store, &slots, now).unwrap(), expected);
+            assert_eq!(begun.finish(&|read| read(&store), &mut |_, _| Ok(())).unwrap(), expected, "{kind}");
+            expected
+        });
+        assert!(digests.iter().all(|digest| *digest == digests[0]));
+    }
+}
