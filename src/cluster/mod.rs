@@ -43,6 +43,7 @@
 //! | [`orders`] | an operator adds, removes, replaces or drains a node |
 //! | `coordinator` | decides for all nodes; `detector` finds failures for it, `scheduler` begins and ends moves |
 //! | [`balancing`] | gathers the load, and evens it out |
+//! | [`scrub`] | reads stored data in the background, and compares replicas |
 //! | [`status`] | what an operator is shown |
 //! | `controller` | makes this node what the metadata say, step by step; most steps have one of the files above |
 //! | [`start`] | begins all services and tasks |
@@ -98,6 +99,7 @@ pub mod ring;
 pub mod router;
 mod scheduler;
 mod scripts;
+pub mod scrub;
 mod services;
 pub mod settings;
 pub mod shard_factory;

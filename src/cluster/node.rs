@@ -280,7 +280,9 @@ impl ClusterNode {
     pub(super) fn troubles(&self) -> Vec<String> {
         let closed = self.closed.reasons().into_iter();
         let closed = closed.map(|(shard, why)| format!("its replica of shard {} is closed: {why}", shard.0));
-        self.troubles.lock().iter().cloned().chain(closed).collect()
+        let mut found = self.factory.counters.scrub.problems();
+        found.extend(self.shards.read().values().filter_map(|shard| shard.damage_problem()));
+        self.troubles.lock().iter().cloned().chain(closed).chain(found).collect()
     }
 
     pub(super) fn is_ending(&self) -> bool {

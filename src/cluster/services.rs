@@ -58,3 +58,5 @@ pub(super) const DELAYS: u8 = SERVICE_FIRST_FREE + 24;
 pub(super) const MIGRATION: u8 = SERVICE_FIRST_FREE + 23;
 /// Is my data directory the one that you know? See `restore`.
 pub(super) const VERIFY: u8 = SERVICE_FIRST_FREE + 40;
+/// Digests of slots, and what follows from them; see `scrub`.
+pub(super) const SCRUB: u8 = SERVICE_FIRST_FREE + 45;

@@ -102,6 +102,7 @@ impl ClusterNode {
         super::migration::serve(self);
         reports::serve(self);
         balancing::serve(self);
+        super::scrub::serve(self);
         super::census::serve(self);
         clocks::follow(self);
         super::full_disks::start(self);

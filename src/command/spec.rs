@@ -323,6 +323,7 @@ pub enum ServerCommand {
     Role,
     Save,
     Script,
+    Scrub,
     Select,
     Shutdown,
     Slowlog,

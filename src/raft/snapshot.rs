@@ -356,13 +356,24 @@ pub fn contained(dir: &Path) -> Option<LogId> {
 /// Reads a whole snapshot and compares its checksum. Blocking.
 pub(super) fn verify(path: &Path) -> Result<Described, SnapshotFileError> {
     let (mut file, described) = open(path)?;
-    match check_body(&mut file, described.body_offset) {
+    match check_body(&mut file, described.body_offset, &mut |_| true) {
         Ok(()) => Ok(described),
         Err(fault) => Err(SnapshotFileError { path: path.to_owned(), fault }),
     }
 }
 
-fn check_body(file: &mut SnapshotFile, body_offset: u64) -> Result<(), Fault> {
+/// Verifies the snapshot at `index` as the disk has it. `pace` is told the bytes read, and cancels with false. Blocking.
+///
+/// # Errors
+/// When the file is damaged or cannot be read.
+pub fn verify_paced(dir: &Path, index: u64, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), SnapshotFileError> {
+    let (mut file, described) = open(&path(dir, index))?;
+    // Only advice: without it the page cache answers instead of the disk.
+    let _ = rustix::fs::fadvise(&*file.file, 0, None, rustix::fs::Advice::DontNeed);
+    check_body(&mut file, described.body_offset, pace).map_err(|fault| SnapshotFileError { path: file.path, fault })
+}
+
+fn check_body(file: &mut SnapshotFile, body_offset: u64, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Fault> {
     let total = file.file.metadata()?.len();
     let incomplete = || Fault::damaged("the file is incomplete");
     let length = total.checked_sub(body_offset + FOOTER_BYTES).ok_or_else(incomplete)?;
@@ -376,6 +387,9 @@ fn check_body(file: &mut SnapshotFile, body_offset: u64) -> Result<(), Fault> {
         reader.read_exact(&mut buffer[..part])?;
         check.update(&buffer[..part]);
         left -= part as u64;
+        if !pace(part) {
+            return Ok(());
+        }
     }
     let mut footer = [0; FOOTER_BYTES as usize];
     reader.read_exact(&mut footer)?;

@@ -30,6 +30,7 @@ use crate::cluster::leaders;
 use crate::cluster::metadata::Metadata;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::router::{Router, Target, equal_ranges};
+use crate::cluster::scrub::Scrubber;
 use crate::cluster::shard_factory::{ShardFactory, check_databases};
 use crate::cluster::start::ClusterNodeOptions;
 use crate::cluster::subscriber::Subscriber;
@@ -134,6 +135,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
     let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
     tokio::spawn(evictor.run(Arc::downgrade(&subscriber)));
+    let shared = (Arc::clone(&server.settings), Arc::clone(&server.counters));
+    tokio::spawn(Scrubber::new(shared, server.cluster.share(), alone.as_ref(), Arc::downgrade(&subscriber)).run());
     if let Some(node) = server.cluster.as_ref() {
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {

@@ -222,6 +222,10 @@ settings! {
         /// Takes a snapshot after so many entries of log, once it has a quarter of the bytes after which one is taken anyway. With 0 only
         /// the bytes count.
         SnapshotLogEntries: "snapshot-log-entries", COUNT, "1000000", RUNTIME;
+        /// Seconds between the end of one pass of the background scrub and the start of the next. With 0 only SCRUB starts one.
+        ScrubInterval: "scrub-interval", SMALL_COUNT, "86400", RUNTIME;
+        /// Bytes per second that the scrub reads on this node.
+        ScrubBytesPerSecond: "scrub-bytes-per-second", Kind::Bytes { min: 64 * 1024, max: i64::MAX }, "4mb", RUNTIME;
     }
     Memory {
         /// Bytes of memory for this node; 0 sets no limit. Beyond it `maxmemory-policy` decides.

@@ -161,6 +161,7 @@ fn apply(
     for call in done {
         call(result.is_ok());
     }
+    shard.digest_if_asked(index, header.now, payload);
     result.map_err(|error| {
         shard.fail("applying a log entry failed", &error);
         io::Error::other(error)

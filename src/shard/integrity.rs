@@ -107,7 +107,9 @@ impl Shard {
         }
         match self.damage() {
             Some(reason) => self.withdraw(reason),
-            None if is_conversion_due && Level::INTEGRITY.is_in_force() => block_in_place(|| self.add_checksums()),
+            None if is_conversion_due && !self.is_full() && Level::INTEGRITY.is_in_force() => {
+                block_in_place(|| self.add_checksums())
+            }
             None => {}
         }
     }

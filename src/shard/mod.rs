@@ -27,6 +27,7 @@ mod full_disk;
 mod guard;
 mod history;
 mod image;
+mod integrity;
 mod invalidations;
 mod joining;
 mod key_events;
@@ -44,6 +45,7 @@ mod replica;
 mod script_growth;
 mod script_texts;
 mod scripts;
+mod scrub;
 pub mod slots;
 mod slow_scripts;
 mod snapshot;
@@ -76,6 +78,7 @@ pub use proposer::DISK_FULL;
 pub use reads::Read;
 pub use remedy::{Remedy, ShardError};
 pub use replica::{ExecuteOptions, Executed};
+pub use scrub::DigestState;
 pub use slots::{Claim, Holdings};
 pub use transactions::Watched;
 pub use watch::{REMOTE_WATCH_LASTS, WatchId};
@@ -204,6 +207,7 @@ pub struct Shard {
     /// After an error that says nothing of its files.
     stopped_in_passing: AtomicBool,
     history: History,
+    integrity: integrity::Integrity,
     panics: Panics,
     slow_scripts: SlowScripts,
     /// One of the two: it has stopped, or its rows are foreign.
@@ -290,6 +294,7 @@ impl Shard {
             stopped_in_passing: AtomicBool::new(false),
             out_of_service: AtomicBool::new(history.is_foreign.load(Ordering::Relaxed)),
             history,
+            integrity: integrity::Integrity::open(&options.dir, options.cluster.is_some()),
             panics,
             slow_scripts,
             busy: AtomicBool::new(false),

@@ -218,6 +218,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         }
         answer_those_who_wait(&shard, &mut stalled_since);
         give_up_leading(&shard, &mut cut_off_since);
+        shard.maintain_integrity();
         shard.settle_rows_if_due();
         sweep_expired(&shard);
         sweep_garbage(&shard);

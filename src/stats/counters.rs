@@ -87,6 +87,8 @@ pub struct Counters {
     pub import: ImportHold,
     /// Migrations of slots.
     pub migrations: MigrationStats,
+    /// The background scrub.
+    pub scrub: super::scrub::ScrubStats,
     /// Whether durations are counted (`latency-tracking`).
     track_latency: AtomicBool,
     /// The data in memory, beside their limits.
@@ -159,6 +161,7 @@ impl Default for Counters {
             errors: ErrorStats::default(),
             import: ImportHold::default(),
             migrations: MigrationStats::default(),
+            scrub: Default::default(),
             track_latency: AtomicBool::new(true),
             budget: Budget::new(Vec::new()),
             hits: AtomicU64::default(),

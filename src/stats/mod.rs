@@ -16,6 +16,7 @@ pub mod machine;
 pub mod migrations;
 pub mod process;
 pub mod scripts;
+pub mod scrub;
 pub mod slowlog;
 pub mod traffic;
 pub mod waits;

@@ -98,7 +98,7 @@ mod tests {
             let (dir, rules) = (tempfile::tempdir().unwrap(), Arc::new(KeyspaceRules::new(kind, Vec::new())));
             let mut store = Store::open(dir.path(), rules, &EncodingSettings::default(), &Default::default()).unwrap();
             let write = |store: &mut Store, index: u64| {
-                for number in 0..200 {
+                for number in 0..200u16 {
                     let key = format!("key:{number}").into_bytes();
                     let at = Address::new(Db(number % 2), &key);
                     let expiry = Expiry::At(UnixMs(990 + i64::from(number)));

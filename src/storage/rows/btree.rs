@@ -178,8 +178,7 @@ impl OrderedStore for BTreeStore {
     }
 
     fn reusable_bytes(&self) -> u64 {
-        let used = self.env.read_txn().and_then(|read| self.table.stat(&read));
-        used.map_or(0, |used| self.usage().disk_bytes.saturating_sub(used.non_free_page_size() as u64))
+        self.usage().disk_bytes.saturating_sub(self.tree().used_bytes())
     }
 
     fn removes_ranges_cheaply(&self) -> bool {
@@ -191,6 +190,8 @@ impl OrderedStore for BTreeStore {
     }
 
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
+        // LMDB reads the meta pages through its own map.
+        self.tree().check_file(&self.file.file)?;
         let _read = Mutex::new(self.env.clone().static_read_txn()?);
         Ok(Box::new(PinnedStore(PinnedTree { tree: self.tree(), _read })))
     }
@@ -202,10 +203,6 @@ impl OrderedStore for BTreeStore {
 
     fn damage(&self) -> Option<&str> {
         self.damage.first()
-    }
-
-    fn verify_structure(&self) -> StorageResult<()> {
-        self.tree().check_file(&self.file.file)
     }
 
     fn lacks_checksums(&self) -> bool {

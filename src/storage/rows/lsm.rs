@@ -23,8 +23,8 @@ use rocksdb::{
     WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
 };
 
-use super::dead_ranges::DeadRanges;
 use super::damage::DamageReport;
+use super::dead_ranges::DeadRanges;
 use super::format::RowRange;
 use super::frozen::PinnedRows;
 use super::options::{LogSync, RowOptions};

@@ -155,6 +155,9 @@ impl RowEngine {
             KeyOrder::Slot => Self::open_lsm_with(path, options)?,
             KeyOrder::Bytes => Self::open_btree_with(path, options)?,
         };
+        if !self.lacks_checksums() {
+            copy.add_checksums(0)?;
+        }
         if !self.has_no_keys() {
             self.databases.write(&mut self.overlay);
             let (mut rows, mut bytes) = (Rows::new(), 0);

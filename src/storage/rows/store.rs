@@ -52,7 +52,7 @@ pub(super) trait OrderedStore: Send + Sync {
     fn damage(&self) -> Option<&str> {
         None
     }
-    /// Verifies what reading all rows would not. This is quick on a live store, and thorough on a pinned one.
+    /// Verifies what reading all rows of a pinned store would not.
     fn verify_structure(&self) -> StorageResult<()> {
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Verifying an engine's files in small steps, and adding checksums to files that lack them.
 
 use super::RowEngine;
+use super::reclaim::Users;
 use super::store::OrderedStore;
 use crate::storage::StorageResult;
 
@@ -8,7 +9,10 @@ use crate::storage::StorageResult;
 const ROW_COST_BYTES: usize = 32;
 
 /// An engine's files as of one moment. It should be dropped soon, because a B+ tree reuses no page while it lives.
-pub struct FileCheck(Box<dyn OrderedStore>);
+pub struct FileCheck {
+    files: Box<dyn OrderedStore>,
+    _user: Users,
+}
 
 /// The outcome of one step of verification.
 pub struct Verified {
@@ -26,10 +30,10 @@ impl FileCheck {
     /// When the files are damaged or cannot be read.
     pub fn verify(self, start: &[u8], bytes_max: usize) -> StorageResult<Verified> {
         if start.is_empty() {
-            self.0.verify_structure()?;
+            self.files.verify_structure()?;
         }
         let (mut bytes, mut next) = (0, None);
-        self.0.view()?.walk(start.max(&[0][..]), &[0xff], false, &mut |row, value| {
+        self.files.view()?.walk(start.max(&[0][..]), &[0xff], false, &mut |row, value| {
             if bytes >= bytes_max {
                 next = Some(row.to_vec());
             } else {
@@ -52,8 +56,7 @@ impl RowEngine {
     /// # Errors
     /// When the files are damaged or cannot be read.
     pub fn check_files(&self) -> StorageResult<FileCheck> {
-        self.files.verify_structure()?;
-        Ok(FileCheck(self.files.pin()?))
+        Ok(FileCheck { files: self.files.pin()?, _user: self.users.clone() })
     }
 
     /// Whether some rows in the files have no checksum.

@@ -1,11 +1,12 @@
 //! `INFO`: sections of `field:value` lines, with the names that tools read.
 //!
 //! Fields of features that are not here are 0, so that tools find what they expect. What is ours alone
-//! stands in the sections `raft`, `engines` and `shards` and in the field `kvorum_version`.
+//! stands in the sections `raft`, `engines`, `scrub` and `shards` and in the field `kvorum_version`.
 
 mod counters;
 mod data;
 mod process;
+mod scrub;
 
 use std::fmt::{Display, Write as _};
 
@@ -42,6 +43,7 @@ const SECTIONS: &[Section] = &[
     section("keyspace", true, data::keyspace),
     section("raft", true, data::raft),
     section("engines", true, data::engines),
+    section("scrub", true, scrub::scrub),
     section("shards", true, data::shards),
 ];
 

@@ -50,6 +50,8 @@ pub(super) struct Header {
     pub(super) page_bytes: usize,
     pub(super) free_list: Root,
     pub(super) rows: Root,
+    /// Branch, leaf and overflow pages of the rows. Only an estimate may rely on it.
+    pub(super) row_pages: u64,
     pub(super) last_page: u64,
     pub(super) transaction: u64,
 }
@@ -76,6 +78,7 @@ impl Header {
             page_bytes: u32_at(bytes, FREE_LIST_AT) as usize,
             free_list: Root::parse(&bytes[FREE_LIST_AT..], FREE_LIST_FLAGS)?,
             rows: Root::parse(&bytes[ROWS_AT..], 0)?,
+            row_pages: [8, 16, 24].into_iter().map(|at| u64_at(bytes, ROWS_AT + at)).fold(0, u64::saturating_add),
             last_page: u64_at(bytes, 136),
             transaction: u64_at(bytes, 144),
         };

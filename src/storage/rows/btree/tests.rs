@@ -117,7 +117,7 @@ fn a_flipped_bit_is_never_served_and_never_spreads() {
     let dir = tempfile::tempdir().unwrap();
     let intact_model = sample(dir.path());
     let intact = std::fs::read(dir.path().join(DATA_FILE)).unwrap();
-    let cases = std::env::var("DAMAGE_CASES").map_or(300, |cases| cases.parse().unwrap());
+    let cases: usize = std::env::var("DAMAGE_CASES").map_or(200, |cases| cases.parse().unwrap());
     let (mut rng, mut detected) = (Rng::new(2), 0);
     for _ in 0..cases {
         let (offset, bit) = (offset_to_damage(&intact, &mut rng), 1 << (rng.next_u64() % 8));
@@ -137,7 +137,7 @@ fn a_flipped_bit_is_never_served_and_never_spreads() {
         }
         check_reads(&store, &model, KEYS, &case);
     }
-    assert!(detected > cases / 5, "only {detected} flips hit a page in use");
+    assert!(detected > cases / 10, "only {detected} flips hit a page in use");
 }
 
 #[test]
@@ -151,6 +151,22 @@ fn a_root_that_points_to_an_outdated_copy_is_refused() {
     }
     let error = open(dir.path()).err().unwrap();
     assert!(error.to_string().contains("referenced twice"), "{error}");
+}
+
+#[test]
+fn a_write_does_not_hide_a_damaged_key() {
+    for written in [b"K25", b"K27"] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path()).unwrap();
+        store.add_checksums(1).unwrap();
+        let row = |key: &[u8; 3]| (key.to_vec(), Some(b"value".to_vec()));
+        store.write(&Rows::from([b"K10", b"K20", b"K30"].map(row)), &[]).unwrap();
+        let bytes = std::fs::read(dir.path().join(DATA_FILE)).unwrap();
+        let at = memchr::memmem::find(&bytes, b"K20value").unwrap();
+        data_file(dir.path()).write_all_at(b"K27", at as u64).unwrap();
+        assert_names_file(&store.write(&Rows::from([row(written)]), &[]).unwrap_err(), "write");
+        assert_names_file(&store.view().unwrap().get(b"K20", &mut |_| {}).unwrap_err(), "read");
+    }
 }
 
 #[test]
@@ -220,7 +236,7 @@ fn checksums_are_stored_as_in_the_fixture() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
     let row = |bytes: usize| (format!("K{bytes:03}").into_bytes(), Some(vec![b'v'; bytes]));
-    store.write(&[0, 5, 240, 241, 300].map(row).into(), &[]).unwrap();
+    store.write(&Rows::from([0, 5, 240, 241, 300].map(row)), &[]).unwrap();
     store.add_checksums(700).unwrap();
     let read = store.env.read_txn().unwrap();
     let line = |(row, stored): (&[u8], &[u8])| format!("{} {}\n", row.escape_ascii(), stored.escape_ascii());

@@ -102,6 +102,11 @@ impl Tree {
         self.header.page_bytes
     }
 
+    /// The bytes of the pages that hold rows.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.header.row_pages.saturating_mul(self.header.page_bytes as u64)
+    }
+
     /// Turns a fault into an error that names the file. Zeros that replaced an unreadable page are no result either.
     #[inline]
     fn checked<T>(&self, result: Result<T, Fault>) -> StorageResult<T> {
@@ -218,20 +223,17 @@ impl Tree {
         for (row, value) in rows {
             let found = cursor.seek(row)?;
             cursor.check_path()?;
-            let (leaf, at) = cursor.position();
+            let leaf = cursor.position().0;
             if leaf.number != current {
                 (current, kept_bytes, has_neighbours) = (leaf.number, leaf.used_bytes(), false);
             }
+            // A write over or beside a row with a damaged key would hide that the row's true key is missing.
             let Some(node) = found else {
-                if at == 0 || at == leaf.len {
-                    cursor.check_gap(row, |_, _| Ok(()))?;
-                }
+                cursor.check_gap(row, |leaf, node| self.verify_key(leaf, node))?;
                 continue;
             };
-            if node.overflow().is_some() {
-                self.stored(&node)?;
-                self.verify_key(&leaf, &node)?;
-            }
+            self.stored(&node)?;
+            self.verify_key(&leaf, &node)?;
             kept_bytes -= node.stored_bytes();
             // LMDB rebalances a leaf that a removal leaves less than a quarter full.
             if value.is_none() && kept_bytes <= self.header.page_bytes / 4 && !has_neighbours {
