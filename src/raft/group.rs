@@ -16,7 +16,7 @@ use super::StateMachine;
 use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::lease::{Gate, Leadership, lease_of, watch_leadership};
-use super::log::{GroupLog, GroupView, LogError};
+use super::log::{GroupLog, GroupView, LogError, SharedLog};
 use super::network::BusPeers;
 use super::options::{ClusterOptions, GroupOptions, Timing};
 use super::peers::{Member, Registry};
