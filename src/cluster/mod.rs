@@ -30,6 +30,7 @@
 //! | [`settings`] | settings that all nodes share |
 //! | `addresses` | nodes find each other at new addresses |
 //! | `reports` | each node's word on how it is; `survey`, the reports beside the metadata |
+//! | `capacity` | the memory and disk of nodes, and the room that migrations reserve |
 //! | `census` | the cores of the nodes, and the shards that are done with; `resharding` adds and retires shards by it |
 //! | `founding` | the first members of a new shard; `membership`, all changes of them |
 //! | `surplus` | deletes replicas that have moved away |
@@ -53,6 +54,7 @@ pub mod access;
 mod addresses;
 pub mod ask;
 pub mod balancing;
+mod capacity;
 mod catch_up;
 mod census;
 mod clocks;

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+use super::capacity::CapacityState;
 use super::closed::Closed;
 use super::evidence::Evidence;
 use super::problems::Problems;
@@ -86,6 +87,8 @@ pub struct ClusterNode {
     pub(super) migrating: Mutex<BTreeSet<ShardId>>,
     /// The migrations from those shards that are held up.
     pub(super) failures: Mutex<Failures>,
+    /// The room that this node has promised to migrations, and the sizes of its replicas.
+    pub(super) capacity: CapacityState,
     /// Held while claims of a shard are written to the metadata.
     pub(super) claiming: tokio::sync::Mutex<()>,
     /// The metadata are being told which shards were founded.
@@ -163,6 +166,7 @@ impl ClusterNode {
             finished: Mutex::default(),
             migrating: Mutex::default(),
             failures: Mutex::default(),
+            capacity: CapacityState::default(),
             claiming: tokio::sync::Mutex::default(),
             telling_founded: AtomicBool::new(false),
             obeyed: Mutex::default(),

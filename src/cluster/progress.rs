@@ -1,9 +1,13 @@
 //! Jobs and plans for operators: how far they are, and how long they will take.
 
+mod shortfalls;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use self::shortfalls::Shortfall;
+pub(super) use self::shortfalls::describe_shortfalls;
 use super::census::Census;
 use super::plan::{plan_leaders, plan_moves};
 use super::records::{Job, JobKind, JobState, Move, ShardCount};
@@ -38,6 +42,9 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
     for (shard, leader) in plan_leaders(&view) {
         text += &format!("shard {}: {} leads it afterwards\n", shard.0, state.address(leader));
     }
+    for shortfall in Shortfall::all(state, survey, &plan) {
+        text += &format!("{}\n", shortfall.text);
+    }
     let work = Work::of(survey, &plan);
     let (bytes, time) = (human::bytes(work.bytes), human::duration(work.seconds));
     text + &format!(
@@ -54,13 +61,17 @@ pub(super) fn describe_resharding(state: &mut ClusterState, survey: &Survey, cen
     }
     resharding::change_number(state, survey, wanted);
     if state.staying_shards() != wanted {
-        return format!("{now} shards become {wanted} when enough nodes can take replicas\n");
+        return match shortfalls::of_new_shards(state, survey, wanted.saturating_sub(now)) {
+            Some(lack) => format!("{now} shards become {wanted} when there is room: {lack}\n"),
+            None => format!("{now} shards become {wanted} when enough nodes can take replicas\n"),
+        };
     }
     resharding::add_to_ring(state);
     let slots = state.owners.misplaced(&state.ring).len();
     let bytes =
         state.shards.keys().map(|id| survey.reports.bytes(*id)).sum::<u64>() / u64::from(SLOT_COUNT) * slots as u64;
     format!("{now} shards become {wanted}: {slots} slots migrate, about {}\n", human::bytes(bytes))
+        + &shortfalls::of_migrations(state, &survey.view(state))
 }
 
 fn bytes_left(survey: &Survey, planned: &Move) -> u64 {
@@ -118,6 +129,12 @@ impl JobProgress {
             job_of(state, planned).into_iter().for_each(|job| moves.entry(job).or_default().push(*planned));
         }
         let misplaced = state.owners.misplaced(&state.ring).len();
+        let mut lacks = BTreeMap::<u64, String>::new();
+        for Shortfall { planned, text } in Shortfall::all(state, survey, plan) {
+            if let Ok(job) = job_of(state, &planned) {
+                lacks.entry(job).or_insert(text);
+            }
+        }
         let progress = |(&number, job): (&u64, &Job)| {
             let moves = moves.remove(&number).unwrap_or_default();
             let waits = job.state == JobState::Running && state.waits_for_resharding(job.kind);
@@ -142,7 +159,7 @@ impl JobProgress {
                     JobKind::Replace(new) => format!("{} by {}", job.address, state.address(new)),
                     _ => job.address.clone(),
                 },
-                obstacle: obstacle(state, survey, job, &moves).or_else(|| {
+                obstacle: obstacle(state, survey, job, &moves, lacks.remove(&number)).or_else(|| {
                     waits.then(|| resharding_obstacle(state, survey, misplaced).or_else(|| delays.first().cloned()))?
                 }),
             }
@@ -192,8 +209,11 @@ fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) 
         let voters = &state.shards[id].replicas;
         voters.iter().filter(|node| survey.reports.has(**node)).count() * 2 <= voters.len()
     };
-    let lacks_shards =
-        matches!(state.sharding.count, ShardCount::Pinned(it) if usize::from(it) > state.staying_shards());
+    let missing = match state.sharding.count {
+        ShardCount::Pinned(count) => usize::from(count).saturating_sub(state.staying_shards()),
+        _ => 0,
+    };
+    let lack = (missing > 0).then(|| shortfalls::of_new_shards(state, survey, missing)).flatten();
     let takers =
         survey.view(state).nodes.iter().filter(|(id, it)| it.takes_replicas && survey.reports.has(**id)).count();
     let copies = state.replication_factor.min(state.view().staying());
@@ -201,14 +221,16 @@ fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) 
         _ if state.is_paused => "it waits for 'kvorum cluster resume'".to_owned(),
         _ if state.import.is_some() => "it waits for the end of the live import".to_owned(),
         Some(id) => format!("it waits for a majority of the replicas of shard {}", id.0),
-        None if lacks_shards && takers < copies => format!("it waits for {copies} nodes that can take replicas"),
+        None if lack.is_some() => format!("it waits for room for {missing} new shards: {}", lack?),
+        None if missing > 0 && takers < copies => format!("it waits for {copies} nodes that can take replicas"),
         None if !state.sharding.coming.is_empty() => "the new shards are being founded".to_owned(),
         None if misplaced == 0 && !state.sharding.going.is_empty() => "the emptied shards are being retired".to_owned(),
         None => return None,
     })
 }
 
-fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move]) -> Option<String> {
+/// The reason why a job stands still. `lack` describes one of its moves that does not fit.
+fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move], lack: Option<String>) -> Option<String> {
     if job.state != JobState::Running {
         return None;
     }
@@ -228,6 +250,9 @@ fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move]) ->
     };
     if let Some(planned) = moves.iter().find(lacks_majority) {
         return Some(format!("it waits for a majority of the replicas of shard {}", planned.shard.0));
+    }
+    if lack.is_some() {
+        return lack;
     }
     let node = job.node?;
     if job.kind == JobKind::AddNode && state.details(node).suspect_since_ms.is_some() {

@@ -307,10 +307,10 @@ impl ClusterState {
                     .to_owned(),
                 is_lost: details.is_lost,
                 takes_replicas: is_there && is_sound && job.is_none() && !details.is_cordoned,
-                is_full: false,
                 may_lead: self.may_lead(*id),
                 evacuated: leaving.or(details.is_lost.then_some(Reason::Lost)),
                 successor: if let Some(JobKind::Replace(new)) = job { Some(new) } else { None },
+                ..NodeView::default()
             };
             (*id, view)
         };

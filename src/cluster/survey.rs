@@ -1,5 +1,6 @@
 //! The metadata and the reports together: the planner's view, and the job that a move belongs to.
 
+use super::capacity::forecast;
 use super::plan::View;
 use super::records::{JobKind, Move, Reason};
 use super::reports::Reports;
@@ -60,6 +61,7 @@ impl Survey {
             shard.healthy = voters.iter().filter(|node| self.reports.is_healthy(*id, **node)).count();
             shard.bytes = self.reports.bytes(*id);
         }
+        forecast::add_capacity(&mut view, state, &self.reports);
         // The replicas of a shard that is about to go are copied only to repair it.
         view.shards.retain(|id, shard| {
             let is_dead =

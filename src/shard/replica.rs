@@ -171,6 +171,7 @@ impl Shard {
         for (kind, engine) in store.engines() {
             let usage = engine.usage();
             bytes += usage.memory_bytes.max(usage.disk_bytes);
+            total.compression_saved_bytes += usage.compression_saved_bytes;
             total.memory_bytes += usage.memory_bytes;
             match kind {
                 EngineKind::Hash => total.hash_bytes = usage.memory_bytes,

@@ -126,6 +126,8 @@ pub struct ReplicaUsage {
     pub lsm_bytes: u64,
     /// The file of the B+ tree engine.
     pub btree_bytes: u64,
+    /// About how much larger the files would be without compression.
+    pub compression_saved_bytes: u64,
 }
 
 /// Counters of one shard.

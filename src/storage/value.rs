@@ -61,6 +61,8 @@ pub struct EngineUsage {
     pub memory_bytes: u64,
     /// Bytes of its files.
     pub disk_bytes: u64,
+    /// About how much larger the files would be without compression.
+    pub compression_saved_bytes: u64,
 }
 
 /// The keys of one slot.

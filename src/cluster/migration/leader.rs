@@ -9,9 +9,12 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::state::ClusterState;
 use crate::shard::Shard;
 use crate::shard::slots::{Answer, Step};
+use crate::stats::migrations::Mistake;
 
 /// Pause after a round that has failed, and between two rounds of work that is not done.
 const RETRY: Duration = Duration::from_millis(250);
+/// How long a planted mistake lets things go wrong.
+pub(super) const MISTAKE_LASTS: Duration = Duration::from_millis(300);
 
 /// A shard's leader in one term.
 pub(super) struct Leader {
@@ -25,6 +28,11 @@ impl Leader {
     pub(super) async fn take_step(&self, step: Step) -> Result<Answer, String> {
         let answer = self.shard.take_step(self.term, &step, &[]).await;
         answer.ok_or_else(|| "the outcome of a step is unknown".to_owned())
+    }
+
+    /// Whether a test has planted this mistake.
+    pub(super) fn has_mistake(&self, mistake: Mistake) -> bool {
+        *self.node.factory.counters.migrations.planted.lock() == Some(mistake)
     }
 }
 

@@ -11,10 +11,13 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use crate::bus::{Body, Class};
+use crate::cluster::capacity::Admission;
+use crate::cluster::capacity::admission::Question;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::owners::Claims;
 use crate::cluster::services;
 use crate::codec::{Reader, push_sized};
+use crate::level::Level;
 use crate::shard::slots::{Answer, MigrationId, Step};
 use crate::storage::digest::Digest;
 use crate::types::{NodeId, ShardId, SlotSet};
@@ -23,6 +26,8 @@ use crate::types::{NodeId, ShardId, SlotSet};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// A second more is allowed for so many bytes of a request.
 const SLOWEST_BYTES_PER_SECOND: u64 = 4 << 20;
+/// The most nodes through which a message is relayed, one after the other.
+const RELAYS_MAX: usize = 2;
 
 /// What is asked. Times are Unix times in milliseconds.
 #[derive(Clone, Debug, Encode, Decode)]
@@ -37,6 +42,10 @@ pub(super) enum Message {
     Sync { index: u64 },
     /// To the metadata's leader: the shard owns these slots.
     Claim(Claims),
+    /// To any node: the data are a request for this other node, which the sender cannot reach. Needs feature level 5.
+    Relay(NodeId),
+    /// To a replica of the target: a question about room. Needs feature level 5.
+    Room(Question),
 }
 
 impl Message {
@@ -60,9 +69,13 @@ pub(super) enum Reply {
     Digest(Digest),
     /// Nothing was done. The leader, if it is known.
     NotLeader(Option<NodeId>),
+    /// To a [`Message::Relay`]: the request was not sent.
+    Unreachable,
+    Admission(Admission),
 }
 
-/// Sends a message to another node.
+/// Sends a message to another node, through a third one if the link is cut. Otherwise slots that are given would have no owner
+/// until the link is repaired, although both shards have a majority.
 pub(super) async fn send(
     node: &ClusterNode,
     (to, shard): (NodeId, ShardId),
@@ -70,14 +83,48 @@ pub(super) async fn send(
     message: &Message,
     data: Bytes,
 ) -> Result<Reply, String> {
+    for hop in first_hops(node, to) {
+        let mut head = Vec::new();
+        for part in (hop != to).then_some(&Message::Relay(to)).into_iter().chain([message]) {
+            push_sized(&mut head, &crate::codec::encode(part).map_err(|error| error.to_string())?);
+        }
+        match call(node, (hop, shard), class, head, data.clone()).await {
+            Ok(Reply::Unreachable) => {}
+            answered => return answered,
+        }
+    }
+    Ok(Reply::NotLeader(None))
+}
+
+/// Passes the request of a [`Message::Relay`] on.
+pub(super) async fn relay(node: &ClusterNode, to: (NodeId, ShardId), request: &[u8]) -> Result<Reply, String> {
+    call(node, to, Class::Forward, Vec::new(), Bytes::copy_from_slice(request)).await
+}
+
+/// The nodes to which a message for `to` is sent, until one is sent on. A link that drops everything fails no call at once, but
+/// `to` then misses its signs of life.
+fn first_hops(node: &ClusterNode, to: NodeId) -> Vec<NodeId> {
+    let Some(state) = node.state().filter(|_| Level::INTEGRITY.is_in_force()) else { return vec![to] };
+    let away = node.away.lock();
+    let relays = state.nodes.keys().filter(|other| ![to, node.number].contains(other) && !away.contains(other));
+    let mut hops: Vec<NodeId> = relays.copied().take(RELAYS_MAX).collect();
+    hops.insert(if away.contains(&to) { hops.len() } else { 0 }, to);
+    hops
+}
+
+async fn call(
+    node: &ClusterNode,
+    (to, shard): (NodeId, ShardId),
+    class: Class,
+    head: Vec<u8>,
+    data: Bytes,
+) -> Result<Reply, String> {
     let timeout = TIMEOUT + Duration::from_secs(data.len() as u64 / SLOWEST_BYTES_PER_SECOND);
-    let mut head = Vec::new();
-    push_sized(&mut head, &crate::codec::encode(message).map_err(|error| error.to_string())?);
     let mut body = Body::from(head);
     body.push(data);
     match node.bus.call(&to.into(), class, services::MIGRATION, shard.0, body, timeout).await {
         Ok(answer) => crate::codec::decode(&answer).map_err(|error| error.to_string()),
-        Err(error) if error.is_unsent() => Ok(Reply::NotLeader(None)),
+        Err(error) if error.is_unsent() => Ok(Reply::Unreachable),
         Err(error) => Err(error.to_string()),
     }
 }

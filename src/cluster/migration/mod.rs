@@ -4,12 +4,13 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `source` | migrates the slots that the ring wants elsewhere, and settles what an earlier leader has left open |
+//! | `source` | migrates the slots that the ring wants elsewhere; `settling` closes migrations, also those of an earlier leader |
 //! | `claims` | writes the shard's claims into the metadata |
 //! | `cleanup` | declines arrivals that stand still, and removes the keys of leftover slots |
 //!
 //! `leader` has what they share. `target` answers the `messages` of sources. `durable` has a majority sync a step.
 //! `delays` tells why a migration is held up, and withdraws it. `pace` sizes the parts of a catch-up.
+//! `reservation` sizes a migration by the room on the target's nodes.
 
 mod claims;
 mod cleanup;
@@ -18,6 +19,8 @@ mod durable;
 mod leader;
 mod messages;
 mod pace;
+mod reservation;
+mod settling;
 mod source;
 mod target;
 

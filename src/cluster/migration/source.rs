@@ -3,33 +3,31 @@
 //! No part is sent twice. An answer that is lost before `Give` ends the attempt, and the next one begins anew. After `Give` only the
 //! target's answer to `Settle` brings the slots back, however long that takes.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::durable;
-use super::leader::{Leader, Rounds};
-use super::messages::{Message, Reply, TIMEOUT};
+use super::leader::{Leader, MISTAKE_LASTS, Rounds};
+use super::messages::{Message, Reply};
 use super::pace::{Pace, Progress};
+use super::reservation::{NoRoom, Reservation};
+use super::settling::{close_when_claimed, settle};
 use super::target::send_to_leader;
 use crate::bus::Class;
 use crate::clock;
 use crate::cluster::state::ClusterState;
 use crate::fail_point::FailPoint;
+use crate::level::Level;
 use crate::limits::MIGRATION_MAX_BYTES;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{Answer, CopyEnded, Migration, SlotCopy, Step};
 use crate::stats::migrations::Mistake;
 use crate::types::{SLOT_COUNT, ShardId, SlotSet, UnixMs};
 
-/// How long a planted mistake lets things go wrong.
-const MISTAKE_LASTS: Duration = Duration::from_millis(300);
-
 pub(super) async fn migrate_forever(leader: &Leader) {
-    let mut driver = Driver { leader, slots_max: usize::from(SLOT_COUNT), last_target: ShardId(0) };
+    let mut driver = Driver { leader, slots_max: usize::from(SLOT_COUNT), error_factor: 1, last_target: ShardId(0) };
     let mut rounds = Rounds::new(leader, "a migration of slots");
     loop {
         let state = rounds.begin().await;
@@ -45,6 +43,8 @@ struct Driver<'a> {
     leader: &'a Leader,
     /// The most slots of the next migration.
     slots_max: usize,
+    /// Slots are taken to be so many times their estimated size. Compressed rows are larger in the target's log.
+    error_factor: u64,
     /// Targets have their turns, so that one which cannot be reached holds up no other.
     last_target: ShardId,
 }
@@ -73,25 +73,55 @@ impl Driver<'_> {
             return Ok(false);
         };
         // An old ring would send slots back to where they have come from.
-        let Some((target, slots)) = self.choose(&*node.current_state().await?) else { return Ok(false) };
+        let state = node.current_state().await?;
+        let Some((target, slots)) = self.choose(&state) else { return Ok(false) };
         self.last_target = target;
-        let (count, stats) = (slots.len(), &node.factory.counters.migrations);
-        let outcome = migrate(self.leader, target, slots, keyspaces).await;
+        let outcome = match Reservation::make(self.leader, &state, (target, slots), self.error_factor).await {
+            Ok((reservation, slots)) => self.attempt(target, slots, keyspaces, reservation).await,
+            // Taking turns is no failure.
+            Err(NoRoom::Busy) => {
+                self.leader.note_outcome(target, &Ok(()));
+                return Ok(false);
+            }
+            Err(lack) => Err(lack.into()),
+        };
+        let stats = &node.factory.counters.migrations;
         self.leader.note_outcome(target, &outcome.as_ref().copied().map_err(Failure::to_string));
         match outcome {
             Ok(()) => {
                 stats.done.fetch_add(1, Relaxed);
-                self.slots_max = usize::from(SLOT_COUNT).min(self.slots_max * 2);
                 Ok(false)
             }
             Err(failure) => {
                 stats.failed.fetch_add(1, Relaxed);
-                if let Failure::Ended(CopyEnded::TooSlow) = failure {
-                    self.slots_max = count.div_ceil(2);
-                }
                 Err(format!("to shard {}: {failure}", target.0))
             }
         }
+    }
+
+    /// Migrates slots, and learns from the outcome how many the next attempt should have.
+    async fn attempt(
+        &mut self,
+        target: ShardId,
+        slots: SlotSet,
+        keyspaces: Vec<u8>,
+        mut reservation: Reservation,
+    ) -> Result<(), Failure> {
+        let count = slots.len();
+        let outcome = migrate(self.leader, target, slots, keyspaces, &mut reservation).await;
+        match &outcome {
+            Ok(()) => {
+                self.slots_max = usize::from(SLOT_COUNT).min(self.slots_max * 2);
+                self.error_factor = self.error_factor.min(reservation.error_factor());
+            }
+            Err(Failure::Ended(CopyEnded::TooSlow)) => self.slots_max = count.div_ceil(2),
+            Err(Failure::NoRoom(_)) => {
+                self.slots_max = count.div_ceil(2);
+                self.error_factor = 2 * reservation.error_factor();
+            }
+            Err(_) => {}
+        }
+        outcome
     }
 
     /// The next target, and some of the slots that the ring wants there.
@@ -126,6 +156,8 @@ fn is_halted(state: &ClusterState) -> bool {
 enum Failure {
     #[error(transparent)]
     Ended(#[from] CopyEnded),
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
     #[error("{0}")]
     Other(String),
 }
@@ -142,9 +174,17 @@ impl From<&str> for Failure {
     }
 }
 
-async fn migrate(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: Vec<u8>) -> Result<(), Failure> {
+async fn migrate(
+    leader: &Leader,
+    target: ShardId,
+    slots: SlotSet,
+    keyspaces: Vec<u8>,
+    reservation: &mut Reservation,
+) -> Result<(), Failure> {
     let Leader { node, shard, .. } = leader;
-    let (source, generation) = (shard.id(), shard.holdings().next_generation(&slots));
+    // The generation in between is left to an earlier source that takes the slots back, so that its claim loses to this one.
+    let skipped = u64::from(Level::INTEGRITY.is_in_force());
+    let (source, generation) = (shard.id(), shard.holdings().next_generation(&slots) + skipped);
     let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
     let expected = send_to_leader(node, target, Class::Forward, &expect, keyspaces.clone().into()).await?;
     let Reply::Answer(Answer::Expected(id)) = expected else {
@@ -156,7 +196,7 @@ async fn migrate(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: Ve
         let copy = copy.filter(|_| shard.settled_keyspaces() == Some(keyspaces));
         let copy = copy.ok_or("the shard's slots or keyspaces have changed")?;
         FailPoint::ImageBegun.reach();
-        let mut attempt = Attempt { leader, target, migration: &migration, copy, parts: 0 };
+        let mut attempt = Attempt { leader, target, migration: &migration, reservation, copy, parts: 0 };
         attempt.send_image().await?;
         attempt.catch_up().await?;
         attempt.hand_over().await
@@ -174,7 +214,7 @@ async fn migrate(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: Ve
         }
         Err(failure) => {
             let is_given = shard.holdings().given().get(&target) == Some(&migration);
-            if is_given && has_mistake(leader, Mistake::TakesBackOnNo) {
+            if is_given && leader.has_mistake(Mistake::TakesBackOnNo) {
                 leader.take_step(Step::Close { target, id, is_taken: false }).await?;
             } else if let Err(why) = settle(leader, target, &migration).await {
                 tracing::debug!(shard = source.0, %why, "a migration that has failed is not settled yet");
@@ -189,6 +229,7 @@ struct Attempt<'a> {
     leader: &'a Leader,
     target: ShardId,
     migration: &'a Migration,
+    reservation: &'a mut Reservation,
     copy: SlotCopy,
     /// The parts that the target has executed.
     parts: u64,
@@ -199,6 +240,7 @@ impl Attempt<'_> {
         while let Some(data) = block_in_place(|| self.copy.next_of_image()).map_err(|error| error.to_string())? {
             self.copy.check()?;
             self.leader.node.bus.take_snapshot_turn(data.len() as u64).await;
+            self.reservation.spend(data.len()).await?;
             self.send_parts(vec![data], Class::Bulk).await?;
             FailPoint::LoadSent.reach();
         }
@@ -213,7 +255,9 @@ impl Attempt<'_> {
         let mut pace = Pace::new(self.leader.shard.has_row_engines());
         loop {
             let (part, lag_bytes) = self.copy.next_of_captured(pace.part_args())?;
-            let progress = pace.note_part(part.as_ref().map_or(0, Vec::len), lag_bytes, Instant::now());
+            let bytes = part.as_ref().map_or(0, Vec::len);
+            let progress = pace.note_part(bytes, lag_bytes, Instant::now());
+            self.reservation.spend(bytes).await?;
             self.send_parts(Vec::from_iter(part), Class::Bulk).await?;
             match progress {
                 Progress::CaughtUp => return Ok(()),
@@ -233,7 +277,7 @@ impl Attempt<'_> {
         self.send_parts(self.copy.take_captured()?, Class::Forward).await?;
         FailPoint::BeforeGive.reach();
         let give = Step::Give { target: self.target, migration: self.migration.clone() };
-        if has_mistake(self.leader, Mistake::TakesEarly) {
+        if self.leader.has_mistake(Mistake::TakesEarly) {
             self.have_taken(UnixMs(0)).await?;
             tokio::time::sleep(MISTAKE_LASTS).await;
             return Ok(self.leader.take_step(give).await.map(drop)?);
@@ -301,57 +345,4 @@ impl Attempt<'_> {
     async fn ask(&mut self, message: &Message) -> Result<Reply, String> {
         send_to_leader(&self.leader.node, self.target, Class::Forward, message, Bytes::new()).await
     }
-}
-
-fn has_mistake(leader: &Leader, mistake: Mistake) -> bool {
-    *leader.node.factory.counters.migrations.planted.lock() == Some(mistake)
-}
-
-/// Has the target decide a migration for good, and closes it if it was given.
-async fn settle(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
-    let (Leader { node, shard, .. }, id) = (leader, migration.id);
-    let is_gone = |state: &ClusterState| !state.shards.contains_key(&target);
-    let is_taken = if node.state().is_some_and(|state| is_gone(&state))
-        && let state = node.current_state().await?
-        && is_gone(&state)
-    {
-        // A shard is retired only when the slots that it has passed on are claimed.
-        is_claimed(&state, migration)
-    } else {
-        let settle = Message::step(Step::Settle { source: shard.id(), id });
-        let asking = send_to_leader(node, target, Class::Forward, &settle, Bytes::new());
-        let reply = if has_mistake(leader, Mistake::TakesBackOnTimeout) {
-            let reply = tokio::time::timeout(MISTAKE_LASTS, asking).await;
-            reply.ok().and_then(Result::ok).unwrap_or(Reply::Answer(Answer::NotTaken))
-        } else {
-            asking.await?
-        };
-        match reply {
-            Reply::Answer(Answer::Taken) => true,
-            Reply::Answer(Answer::NotTaken) => false,
-            _ => return Err(format!("shard {} has changed its leader", target.0)),
-        }
-    };
-    if is_taken {
-        close_when_claimed(leader, target, migration).await
-    } else {
-        leader.take_step(Step::Close { target, id, is_taken }).await.map(drop)
-    }
-}
-
-/// Whether the metadata know that the slots were taken.
-fn is_claimed(state: &ClusterState, migration: &Migration) -> bool {
-    migration.slots.iter().all(|slot| state.owners.claim(slot).is_some_and(|it| it.generation >= migration.generation))
-}
-
-/// Closes a migration that was taken. Until the metadata know that, the target could lose its `Take` without a trace.
-async fn close_when_claimed(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
-    let mut metadata = leader.node.metadata().ok_or("this node has no metadata")?.watch();
-    let claimed = metadata.wait_for(|state: &Arc<ClusterState>| is_claimed(state, migration));
-    if !tokio::time::timeout(TIMEOUT, claimed).await.is_ok_and(|claimed| claimed.is_ok()) {
-        return Err(format!("the metadata do not know yet that shard {} has taken slots", target.0));
-    }
-    leader.take_step(Step::Close { target, id: migration.id, is_taken: true }).await?;
-    FailPoint::Closed.reach();
-    Ok(())
 }

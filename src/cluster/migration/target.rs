@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::messages::{Message, Reply, TIMEOUT, send};
+use super::messages::{Message, Reply, TIMEOUT, relay, send};
 use super::{claims, durable};
 use crate::bus::Class;
 use crate::clock;
+use crate::cluster::capacity::admission;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::router::Target;
 use crate::cluster::services;
@@ -42,11 +43,13 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     );
 }
 
-async fn answer(node: &ClusterNode, id: ShardId, message: Message, data: &[u8]) -> Result<Reply, String> {
+async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[u8]) -> Result<Reply, String> {
     let done = Reply::Answer(Answer::Done);
     let shard = node.shard(id);
     match (message, &shard) {
         (Message::Claim(claims), _) => claims::record(node, id, claims).await,
+        (Message::Relay(to), _) => relay(node, (to, id), data).await,
+        (Message::Room(question), _) => Ok(Reply::Admission(admission::answer(node, id, question))),
         (_, None) => Ok(Reply::NotLeader(None)),
         (Message::Sync { index }, Some(shard)) => durable::sync_here(node, shard, index).await.map(|()| done),
         (_, Some(shard)) if !shard.leads() => Ok(Reply::NotLeader(shard.leader())),
@@ -108,7 +111,7 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
 
 /// Sends a message to the leader of a shard. It is sent again only if it surely had no effect.
 pub(super) async fn send_to_leader(
-    node: &ClusterNode,
+    node: &Arc<ClusterNode>,
     shard: ShardId,
     class: Class,
     message: &Message,

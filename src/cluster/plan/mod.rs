@@ -5,9 +5,11 @@
 //!
 //! | file | question |
 //! |---|---|
+//! | `space` | what data needs of memory and disk, and what a node has to spare |
 //! | `view` | what the planner is told |
 //! | `paths` | which chain of shifts evens two nodes out |
 //! | `replicas` | which replicas move where |
+//! | `shortfalls` | which moves do not fit |
 //! | `leaders` | which replica of each shard should lead |
 //! | `shards` | how many shards there should be, where new ones go, and which are retired |
 //! | [`balance`] | which leaders, replicas and slots move to even out the load |
@@ -20,6 +22,8 @@ mod members;
 mod paths;
 mod replicas;
 mod shards;
+mod shortfalls;
+mod space;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -28,6 +32,8 @@ mod voters;
 pub use leaders::plan_leaders;
 pub use members::{Step, next_step};
 pub use replicas::plan_moves;
-pub use shards::{Capacity, choose_retiring, ideal_shards, place_shards, wanted_shards};
+pub use shards::{Capacity, choose_retiring, ideal_shards, place_shards, room_for_new_shards, wanted_shards};
+pub use shortfalls::{UnmetMove, unmet_moves};
+pub use space::{DataSize, Purpose, Room, Space, memory_to_load};
 pub use view::{NodeView, ShardView, View};
 pub use voters::{METADATA_VOTERS_MAX, plan_voters};

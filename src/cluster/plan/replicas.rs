@@ -1,12 +1,16 @@
 //! Plans the moves of replicas: first those that must be, then zones, then equal counts, then equal sizes.
 //!
 //! A later pass redirects a planned move rather than adding one. So no replica is planned to move twice.
+//!
+//! A move is planned only if it fits beside the others. The room that a move frees counts when the node reports it: a node
+//! keeps its replica until the move is done.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::paths::{Shift, augmenting_path};
-use super::view::{NodeView, ShardView, View};
+use super::space::{Purpose, Space};
+use super::view::{NodeView, ShardView, View, purpose_of};
 use crate::cluster::records::{Move, Reason};
 use crate::types::NodeId;
 
@@ -21,7 +25,10 @@ const RELIEF_DIVISOR: u64 = 10;
 pub fn plan_moves(view: &View) -> Vec<Move> {
     let mut layout = Layout::of(view);
     let staying = view.staying();
-    for shard in 0..layout.shards.len() {
+    // The shards that are closest to losing their majority get the room first.
+    let mut order: Vec<usize> = (0..layout.shards.len()).collect();
+    order.sort_by_key(|&shard| layout.shards[shard].healthy);
+    for shard in order {
         layout.complete(shard, view.replication_factor, staying);
         layout.spread_over_zones(shard);
     }
@@ -47,6 +54,8 @@ struct Planned {
     from: Option<usize>,
     to: Option<usize>,
     reason: Reason,
+    /// The room that it takes on `to`.
+    needed: Space,
 }
 
 /// The replicas after all moves that are planned so far. Nodes and shards are positions in the view.
@@ -62,6 +71,8 @@ struct Layout<'a> {
     held: Vec<BTreeSet<usize>>,
     /// By node, the sum of their sizes.
     sizes: Vec<u64>,
+    /// By node, the room that the planned moves take.
+    incoming: Vec<Space>,
     /// The nodes that take replicas, the emptiest first: count, size, node.
     takers: BTreeSet<(usize, u64, usize)>,
     /// By shard.
@@ -85,6 +96,7 @@ impl<'a> Layout<'a> {
             replicas: vec![Vec::new(); view.shards.len()],
             held: vec![BTreeSet::new(); nodes.len()],
             sizes: vec![0; nodes.len()],
+            incoming: vec![Space::default(); nodes.len()],
             takers: (0..nodes.len()).filter(|&node| nodes[node].takes_replicas).map(|node| (0, 0, node)).collect(),
             planned: view.shards.keys().map(|_| Vec::new()).collect(),
             steps: 0,
@@ -129,10 +141,20 @@ impl<'a> Layout<'a> {
         self.steps += 1;
         from.into_iter().for_each(|node| self.set(shard, node, false));
         to.into_iter().for_each(|node| self.set(shard, node, true));
+        let needed = self.shards[shard].needs(purpose_of(reason));
+        to.into_iter().for_each(|node| self.incoming[node] = self.incoming[node] + needed);
         match self.planned[shard].iter_mut().find(|earlier| from.is_some() && earlier.to == from) {
-            Some(earlier) => earlier.to = to,
-            None => self.planned[shard].push(Planned { number: self.steps, from, to, reason }),
+            Some(earlier) => {
+                from.into_iter().for_each(|node| self.incoming[node] = self.incoming[node] - earlier.needed);
+                (earlier.to, earlier.needed) = (to, needed);
+            }
+            None => self.planned[shard].push(Planned { number: self.steps, from, to, reason, needed }),
         }
+    }
+
+    /// Whether a node has room for a replica, beside those that are planned for it.
+    fn fits(&self, shard: usize, node: usize, purpose: Purpose) -> bool {
+        (self.incoming[node] + self.shards[shard].needs(purpose)).fits_in(self.nodes[node].room.spare(purpose))
     }
 
     fn is_planned_for(&self, shard: usize, node: usize) -> bool {
@@ -152,12 +174,15 @@ impl<'a> Layout<'a> {
 
     /// Whether a shift is possible and leaves the shard as well spread over zones.
     fn allows(&self, &Shift { shard, from, to }: &Shift) -> bool {
-        self.is_free(shard, to) && self.in_zone(shard, to, Some(from)) <= self.in_zone(shard, from, Some(from))
+        self.is_free(shard, to)
+            && self.fits(shard, to, Purpose::Optional)
+            && self.in_zone(shard, to, Some(from)) <= self.in_zone(shard, from, Some(from))
     }
 
-    /// The emptiest node in the zone that has the fewest replicas of a shard.
+    /// The emptiest node with room in the zone that has the fewest replicas of a shard.
     fn best_target(&self, shard: usize, from: Option<usize>) -> Option<usize> {
-        let free = || self.emptiest_first().filter(|&node| self.is_free(shard, node));
+        let can_take = |&node: &usize| self.is_free(shard, node) && self.fits(shard, node, Purpose::Required);
+        let free = || self.emptiest_first().filter(can_take);
         let crowd = |node: &usize| self.in_zone(shard, *node, from);
         free().find(|node| crowd(node) == 0).or_else(|| free().min_by_key(crowd))
     }
@@ -180,7 +205,9 @@ impl<'a> Layout<'a> {
         for (reason, node) in going.collect::<BTreeSet<_>>() {
             let successor = self.nodes[node].successor.and_then(|id| self.ids.binary_search(&id).ok());
             let to = match successor.filter(|&next| self.is_free(shard, next) && self.nodes[next].evacuated.is_none()) {
-                Some(next) if self.nodes[next].takes_replicas => Some(next),
+                Some(next) if self.nodes[next].takes_replicas && self.fits(shard, next, Purpose::Required) => {
+                    Some(next)
+                }
                 // The successor is waited for as long as a repair would wait.
                 Some(_) if !self.nodes[node].is_lost => None,
                 _ => self.best_target(shard, Some(node)),

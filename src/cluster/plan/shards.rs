@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::replicas::plan_moves;
-use super::view::{ShardView, View};
+use super::space::{DataSize, EMPTY_REPLICA_MEMORY_BYTES, Purpose, Room, Space};
+use super::view::{NodeView, ShardView, View};
 use crate::cluster::records::Reason;
 use crate::limits::SHARDS_MAX;
 use crate::types::{NodeId, ShardId};
@@ -43,8 +44,29 @@ pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
     if are_too_few || are_too_many { ideal } else { now }
 }
 
-/// The replicas of shards that the view does not have yet, each with its leader first. `None` if too few nodes take replicas:
-/// slots must not migrate to fewer copies than they have.
+/// What each of `count` new shards needs on a node, and by node the room for them.
+///
+/// A new shard gets an equal share of all data, and the node gets back what its other replicas give up. But the memory of the
+/// empty replicas has to be free now.
+pub fn room_for_new_shards(view: &View, count: usize) -> (Space, BTreeMap<NodeId, Space>) {
+    let (count, all) = (count as u64, (view.shards.len() + count) as u64);
+    let share = |of: fn(DataSize) -> Space, shard: &ShardView| of(shard.data).scaled(1, all);
+    let data: Space = view.shards.values().map(|shard| share(DataSize::occupied, shard)).sum();
+    let each = data + DataSize::default().to_copy();
+    let room_of = |(id, node): (&NodeId, &NodeView)| {
+        let held = view.shards.values().filter(|shard| shard.replicas.contains(id));
+        let released = held.map(|shard| share(DataSize::released, shard)).sum::<Space>().scaled(count, 1);
+        let spare = node.room.spare(Purpose::Temporary);
+        let mut room = spare + released;
+        let empty_replicas = spare.memory_bytes / EMPTY_REPLICA_MEMORY_BYTES;
+        room.memory_bytes = room.memory_bytes.min(each.scaled(empty_replicas, 1).memory_bytes);
+        (*id, room)
+    };
+    (each, view.nodes.iter().map(room_of).collect())
+}
+
+/// The replicas of shards that the view does not have yet, each with its leader first. `None` if too few nodes take replicas and
+/// have room for them: slots must not migrate to fewer copies than they have.
 pub fn place_shards(mut view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
     let mut placed: BTreeMap<ShardId, Vec<NodeId>> = new.iter().map(|id| (*id, Vec::new())).collect();
     let mut led = BTreeMap::<NodeId, usize>::new();
@@ -52,6 +74,16 @@ pub fn place_shards(mut view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId,
         .values()
         .filter_map(|shard| shard.replicas.first())
         .for_each(|node| *led.entry(*node).or_default() += 1);
+    // The new shards are of one size, so a node's room is a number of them. The planner takes them for empty.
+    let (each, rooms) = room_for_new_shards(&view, new.len());
+    for (node, room) in view.nodes.values_mut().zip(rooms.into_values()) {
+        let counts = room.zip(each, |room, each| room.checked_div(each).unwrap_or(u64::MAX));
+        let count = counts.memory_bytes.min(counts.disk_bytes);
+        let limited = Room::exactly(DataSize::default().to_copy().scaled(count, 1));
+        node.room = if count < new.len() as u64 { limited } else { Room::default() };
+    }
+    // Shards without a healthy replica are planned first, and only the new ones are to be among them.
+    view.shards.values_mut().for_each(|shard| shard.healthy = shard.healthy.max(1));
     view.shards.extend(new.iter().map(|id| (*id, ShardView::default())));
     for planned in plan_moves(&view) {
         placed.entry(planned.shard).and_modify(|replicas| *replicas = planned.applied_to(replicas));

@@ -7,6 +7,8 @@ use crate::cluster::records::{Move, Reason};
 use crate::raft::Members;
 use crate::types::{NodeId, ShardId};
 
+mod capacity;
+
 fn add_node(view: &mut View, number: u64, zones: u64) {
     let zone = number.checked_rem(zones).map(|zone| zone.to_string()).unwrap_or_default();
     view.nodes.insert(NodeId(number), NodeView { zone, takes_replicas: true, may_lead: true, ..NodeView::default() });

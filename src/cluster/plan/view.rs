@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::space::{DataSize, Purpose, Room, Space};
 use crate::cluster::records::Reason;
 use crate::types::{NodeId, ShardId};
 
@@ -33,6 +34,8 @@ pub struct NodeView {
     pub is_lost: bool,
     /// The node that is to get its replicas.
     pub successor: Option<NodeId>,
+    /// Its memory and disk.
+    pub room: Room,
 }
 
 /// A shard.
@@ -48,6 +51,23 @@ pub struct ShardView {
     pub healthy: usize,
     /// The size of one replica.
     pub bytes: u64,
+    /// The same by engine; zero where it is unknown.
+    pub data: DataSize,
+    /// By how much a replica grows when all slots are where the ring wants them.
+    pub growth: Space,
+}
+
+impl ShardView {
+    /// What a node needs to get a replica.
+    pub fn needs(&self, purpose: Purpose) -> Space {
+        let copy = self.data.to_copy();
+        if purpose == Purpose::Optional { copy + self.growth } else { copy }
+    }
+}
+
+/// The purpose for which a move takes room.
+pub(super) fn purpose_of(reason: Reason) -> Purpose {
+    if reason <= Reason::Zone { Purpose::Required } else { Purpose::Optional }
 }
 
 impl View {

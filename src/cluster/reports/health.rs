@@ -12,6 +12,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
 use crate::cluster::node::ClusterNode;
+use crate::cluster::plan::Space;
 use crate::cluster::problems::Problem;
 use crate::settings::Setting;
 use crate::shard::Shard;
@@ -27,6 +28,8 @@ pub(in crate::cluster) struct Health {
     /// The open replicas of shards.
     pub(in crate::cluster) replicas: BTreeMap<ShardId, ReplicaHealth>,
     pub(in crate::cluster) problems: Vec<Problem>,
+    /// The free memory and disk that are promised to migrations.
+    pub(in crate::cluster) reserved: Space,
 }
 
 /// The memory of a node's process.
@@ -65,6 +68,8 @@ pub(in crate::cluster) struct ReplicaHealth {
     pub(in crate::cluster) lsm_bytes: u64,
     /// The file of its B+ tree engine.
     pub(in crate::cluster) btree_bytes: u64,
+    /// About how much larger the files would be without compression.
+    pub(in crate::cluster) compression_saved_bytes: u64,
     pub(in crate::cluster) refusal: Option<WriteRefusal>,
 }
 
@@ -85,6 +90,7 @@ impl Health {
             disk: Disk::of(node),
             replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
             problems: node.problems.all(),
+            reserved: node.capacity.reserved(&shards),
         }
     }
 }
@@ -116,7 +122,8 @@ impl Disk {
 
 impl ReplicaHealth {
     fn of(node: &ClusterNode, shard: &Shard) -> Self {
-        let ReplicaUsage { memory_bytes, hash_bytes, lsm_bytes, btree_bytes } = shard.usage_about();
+        let ReplicaUsage { memory_bytes, hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes } =
+            shard.usage_about();
         let cause = if node.log.is_disk_full() { WriteRefusal::LogFull } else { WriteRefusal::EngineFull };
         Self {
             memory_bytes,
@@ -124,6 +131,7 @@ impl ReplicaHealth {
             hash_bytes,
             lsm_bytes,
             btree_bytes,
+            compression_saved_bytes,
             refusal: shard.is_full().then_some(cause),
         }
     }
@@ -134,8 +142,8 @@ impl Encode for Health {
         if *self == Self::default() {
             return Ok(());
         }
-        let Self { memory, disk, replicas, problems } = self;
-        (memory, disk, replicas, problems).encode(encoder)
+        let Self { memory, disk, replicas, problems, reserved } = self;
+        (memory, disk, replicas, problems, reserved).encode(encoder)
     }
 }
 
@@ -145,8 +153,8 @@ impl<Context> Decode<Context> for Health {
             Err(DecodeError::UnexpectedEnd { .. }) => return Ok(Self::default()),
             memory => memory?,
         };
-        let (disk, replicas, problems) = Decode::decode(decoder)?;
-        Ok(Self { memory, disk, replicas, problems })
+        let (disk, replicas, problems, reserved) = Decode::decode(decoder)?;
+        Ok(Self { memory, disk, replicas, problems, reserved })
     }
 }
 

@@ -34,6 +34,7 @@ fn report() -> Report {
         disk: Some(Disk { free_bytes: 3, total_bytes: 4 }),
         replicas: BTreeMap::from([(ShardId(1), replica)]),
         problems: problems.all(),
+        ..Health::default()
     };
     Report { process: 7, clock_ahead_ms: -8, health, ..Report::default() }
 }

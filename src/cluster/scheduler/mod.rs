@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::capacity::forecast;
 use super::metadata::METADATA_GROUP;
-use super::plan::{View, plan_leaders, plan_moves, plan_voters};
+use super::plan::{View, plan_leaders, plan_moves, plan_voters, unmet_moves};
 use super::records::{Job, JobKind, JobState, Move, MoveRecord, Reason};
 use super::state::ClusterState;
 use super::survey::{Survey, job_of};
@@ -20,9 +21,14 @@ pub(super) fn schedule(state: &mut ClusterState, survey: &Survey) {
     end_moves(state, survey);
     abort_moves(state, survey);
     let view = survey.view(state);
-    let plan = plan_moves(&view);
+    let mut plan = plan_moves(&view);
     if !state.is_paused {
-        begin_moves(state, survey, &plan);
+        begin_moves(state, survey, &view, &plan);
+    }
+    // A repair is not done while a replica waits for room.
+    if state.running_jobs().any(|(_, job)| job.kind == JobKind::Repair) {
+        let unmet = unmet_moves(&view, &plan).into_iter().map(|unmet| unmet.planned);
+        plan.extend(unmet.filter(|planned| planned.reason <= Reason::Broken));
     }
     choose_leaders(state, view);
     end_jobs(state, survey, &plan);
@@ -42,8 +48,8 @@ fn end_moves(state: &mut ClusterState, survey: &Survey) {
     }
 }
 
-/// Gives up moves whose target has failed or leaves, repairs of replicas that are healthy again, and moves that
-/// keep a repair of their shard waiting.
+/// Gives up moves whose target has failed, leaves or has run out of room, repairs of replicas that are healthy again, and
+/// moves that keep a repair of their shard waiting.
 fn abort_moves(state: &mut ClusterState, survey: &Survey) {
     let plan = std::cell::LazyCell::new(|| plan_moves(&survey.view(state)));
     let is_in_vain = |under_way: &Move| match under_way.to {
@@ -56,7 +62,13 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
             let is_needless = under_way.reason <= Reason::Broken
                 && under_way.from.is_some_and(is_back)
                 && !survey.reports.is_healthy(under_way.shard, to);
-            details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to) || is_needless
+            // Deleting the copy lets the node take writes again. Without its figures the move would only begin anew.
+            let is_full = survey
+                .reports
+                .nodes
+                .get(&to)
+                .is_some_and(|it| it.health.memory.is_some() && (it.is_over_memory || it.is_disk_full));
+            details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to) || is_needless || is_full
         }
         // The voters that are to stay may be no healthy majority before that.
         None => plan.iter().any(|planned| planned.shard == under_way.shard && planned.reason <= Reason::Broken),
@@ -69,7 +81,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
 }
 
 /// Begins the first moves of the plan for which shard, sender and receiver are free.
-fn begin_moves(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
+fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[Move]) {
     let reports = &survey.reports;
     let (mut sending, mut receiving) = (BTreeMap::<NodeId, usize>::new(), BTreeMap::<NodeId, usize>::new());
     // A move without a leader stands still, and must not hold up others.
@@ -90,7 +102,9 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
         }
         if let Some(to) = planned.to {
             let (sent, received) = (sending.entry(leader).or_default(), receiving.entry(to).or_default());
-            if !reports.has(to) || (*sent).max(*received) >= NODE_MOVES_MAX {
+            let can_send = forecast::sender(view, reports, planned)
+                .is_none_or(|(_, needed, spare)| needed.scaled(*sent as u64 + 1, 1).fits_in(spare));
+            if !reports.has(to) || (*sent).max(*received) >= NODE_MOVES_MAX || !can_send {
                 continue;
             }
             (*sent, *received) = (*sent + 1, *received + 1);

@@ -6,11 +6,12 @@ use crate::cluster::census::Census;
 use crate::cluster::detector::Detector;
 use crate::cluster::orders::Order;
 use crate::cluster::records::NodeRecord;
-use crate::cluster::reports::{LedGroup, Report, Reports};
+use crate::cluster::reports::{Health, LedGroup, Report, Reports};
 use crate::cluster::resharding::reshard;
 use crate::cluster::state::{Changes, Map, founded_name, lay_out};
 use crate::types::ShardId;
 
+mod capacity;
 mod shards;
 
 const TIMEOUT_S: usize = 10;
@@ -27,6 +28,8 @@ struct Cluster {
     others_reach_all: bool,
     closed: BTreeSet<(ShardId, NodeId)>,
     over_memory: BTreeSet<NodeId>,
+    /// The nodes that report their memory and disk.
+    health: BTreeMap<NodeId, Health>,
     census: Census,
 }
 
@@ -64,6 +67,7 @@ impl Cluster {
         let report =
             |id| Report { away: away.clone(), is_over_memory: self.over_memory.contains(id), ..Report::default() };
         let mut nodes: BTreeMap<_, _> = answering.map(|id| (*id, report(id))).collect();
+        nodes.iter_mut().for_each(|(id, report)| report.health = self.health.get(id).cloned().unwrap_or_default());
         let metadata =
             (METADATA_GROUP, plan_voters(&state.view(), &BTreeSet::new()), state.nodes.keys().copied().collect());
         let shards = state.shards.iter().map(|(id, shard)| (*id, shard.replicas.clone(), state.holders(*id)));

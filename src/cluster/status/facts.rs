@@ -11,7 +11,7 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::migration::describe_delays;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::{plan_moves, plan_voters};
-use crate::cluster::progress::JobProgress;
+use crate::cluster::progress::{JobProgress, describe_shortfalls};
 use crate::cluster::records::{JobKind, Move, NodeRecord, ShardCount, ShardRecord};
 use crate::cluster::reports::Reports;
 use crate::cluster::state::ClusterState;
@@ -198,6 +198,7 @@ impl Facts {
             let raised = reports.nodes.get(node).into_iter().flat_map(|report| &report.health.problems);
             problems.extend(raised.filter(|it| it.degrades).map(|it| format!("node {label}: {}", it.text)));
         }
+        problems.extend(describe_shortfalls(state, &self.survey, &self.plan).0);
         let mut behind = BTreeMap::<NodeId, usize>::new();
         for (group, voters) in self.groups_in_use() {
             for node in voters.iter().filter(|node| reports.has(**node) && !reports.is_healthy(*group, **node)) {
@@ -270,6 +271,7 @@ impl Facts {
         if let more @ 1.. = self.delays.len().saturating_sub(DELAYS_SHOWN_MAX) {
             notes.push(format!("{more} more migrations are held up"));
         }
+        notes.extend(describe_shortfalls(state, &self.survey, &self.plan).1);
         let shares_a_zone = |shard: &&ShardRecord| {
             let mut seen = BTreeSet::new();
             shard

@@ -118,6 +118,16 @@ pub enum Step {
     },
     /// The shard expects nothing any more, if it has no slots.
     Retire,
+    /// The source ends a migration that the target took and then lost from its log. It owns the slots again, except those
+    /// that the target had passed on. Needs feature level 5.
+    Reclaim {
+        /// The target.
+        target: ShardId,
+        /// The migration.
+        id: MigrationId,
+        /// The slots that have a newer claim than the migration's. They become leftover.
+        passed_on: SlotSet,
+    },
 }
 
 /// The result of a step.
@@ -214,7 +224,7 @@ impl Holdings {
         given.or_else(|| Some(self.claims.get(&slot.0)?.owner).filter(|owner| *owner != self.shard))
     }
 
-    /// The generation that slots have after their next hand-over.
+    /// The lowest generation that slots may have after their next hand-over.
     pub fn next_generation(&self, slots: &SlotSet) -> u64 {
         slots.iter().filter_map(|slot| self.claims.get(&slot.0)).map(|claim| claim.generation).max().unwrap_or(0) + 1
     }
@@ -238,7 +248,9 @@ impl Holdings {
                 }
                 if self.taken.get(&source) == Some(&id) { Answer::Taken } else { Answer::NotTaken }
             }
-            Step::Close { target, id, is_taken } => done_if(self.close(target, id, is_taken)),
+            Step::Close { target, id, is_taken: true } => done_if(self.close(target, id, &SlotSet::all())),
+            Step::Close { target, id, is_taken: false } => done_if(self.close(target, id, &SlotSet::new())),
+            Step::Reclaim { target, id, ref passed_on } => done_if(self.close(target, id, passed_on)),
             Step::Clear { .. } => Answer::Done,
             Step::Cleared { ref slots } => {
                 done_if(slots.is_subset(&self.leftover).then(|| self.leftover.remove_all(slots)).is_some())
@@ -290,7 +302,7 @@ impl Holdings {
     fn give(&mut self, target: ShardId, migration: &Migration) -> bool {
         let may_give = migration.slots.is_subset(&self.owned)
             && !self.given.contains_key(&target)
-            && migration.generation == self.next_generation(&migration.slots);
+            && migration.generation >= self.next_generation(&migration.slots);
         if may_give {
             self.owned.remove_all(&migration.slots);
             self.given.insert(target, migration.clone());
@@ -309,19 +321,18 @@ impl Holdings {
         if self.taken.get(&source) == Some(&id) { Answer::Taken } else { Answer::Refused }
     }
 
-    fn close(&mut self, target: ShardId, id: MigrationId, is_taken: bool) -> bool {
+    /// Ends a migration. Its slots in `gone` become leftover, and the others are owned again.
+    fn close(&mut self, target: ShardId, id: MigrationId, gone: &SlotSet) -> bool {
         let is_open = self.given.get(&target).is_some_and(|migration| migration.id == id);
         let Some(Migration { slots, generation, .. }) = is_open.then(|| self.given.remove(&target)).flatten() else {
             return false;
         };
-        if is_taken {
-            self.leftover.insert_all(&slots);
-            self.note(&slots, Claim { generation, owner: target });
-        } else {
-            // A target that has lost its log may have claimed them before. The keys are here.
-            self.owned.insert_all(&slots);
-            self.note(&slots, Claim { generation: generation + 1, owner: self.shard });
-        }
+        let (gone, kept) = (slots.intersection(gone), slots.difference(gone));
+        self.leftover.insert_all(&gone);
+        self.note(&gone, Claim { generation, owner: target });
+        // A target that has lost its log may have claimed them before. The keys are here.
+        self.owned.insert_all(&kept);
+        self.note(&kept, Claim { generation: generation + 1, owner: self.shard });
         true
     }
 
@@ -340,5 +351,49 @@ impl Holdings {
 
     fn note(&mut self, slots: &SlotSet, claim: Claim) {
         self.claims.extend(slots.iter().map(|slot| (slot.0, claim)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TARGET: ShardId = ShardId(2);
+    const ID: MigrationId = MigrationId(1, 1);
+
+    fn slots(first: u16, last: u16) -> SlotSet {
+        SlotSet::range(Slot(first), Slot(last))
+    }
+
+    /// Shard 3, which has given its ten slots away in generation 2.
+    fn after_give() -> Holdings {
+        let mut source = Holdings::new(ShardId(3), slots(0, 9));
+        let migration = Migration { id: ID, slots: slots(0, 9), generation: 2 };
+        assert_eq!(source.apply(&Step::Give { target: TARGET, migration }, ID), Answer::Done);
+        source
+    }
+
+    #[test]
+    fn slots_that_were_passed_on_are_not_reclaimed() {
+        let mut source = after_give();
+        let reclaim = Step::Reclaim { target: TARGET, id: ID, passed_on: slots(0, 3) };
+        assert_eq!(source.apply(&reclaim, ID), Answer::Done);
+        assert_eq!((source.owned(), source.leftover()), (&slots(4, 9), &slots(0, 3)));
+        assert_eq!(source.apply(&reclaim, ID), Answer::Refused, "the migration is closed");
+    }
+
+    #[test]
+    fn a_slot_that_is_taken_back_loses_to_the_next_hand_over() {
+        let mut source = after_give();
+        source.apply(&Step::Close { target: TARGET, id: ID, is_taken: false }, ID);
+        assert!(source.is_news(Slot(0), Claim { generation: 4, owner: ShardId(1) }));
+        assert!(!source.is_news(Slot(0), Claim { generation: 2, owner: TARGET }));
+    }
+
+    #[test]
+    fn the_encoding_of_steps_is_stable() {
+        let encode = |step| crate::codec::encode(&step).unwrap();
+        assert_eq!(encode(Step::Retire), [9]);
+        assert_eq!(encode(Step::Reclaim { target: TARGET, id: ID, passed_on: slots(0, 3) }), [10, 2, 1, 1, 1, 0, 3]);
     }
 }

@@ -156,6 +156,11 @@ impl Shard {
         self.slots.holdings.read().owned().clone()
     }
 
+    /// Whether this replica has keys of slots that are about to be removed.
+    pub fn has_leftover_slots(&self) -> bool {
+        !self.slots.holdings.read().leftover().is_empty()
+    }
+
     /// Whether the shard owns a slot, as far as this replica has applied its log.
     pub fn owns(&self, slot: Slot) -> bool {
         self.slots.holdings.read().owned().contains(slot)

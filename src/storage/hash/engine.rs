@@ -356,7 +356,7 @@ impl Engine for HashEngine {
 
     fn usage(&self) -> EngineUsage {
         let memory: usize = self.databases.iter().flatten().map(|database| database.bytes()).sum();
-        EngineUsage { memory_bytes: memory as u64, disk_bytes: 0 }
+        EngineUsage { memory_bytes: memory as u64, ..EngineUsage::default() }
     }
 
     fn remove(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {

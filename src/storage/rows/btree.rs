@@ -198,7 +198,7 @@ impl OrderedStore for BTreeStore {
 
     fn usage(&self) -> EngineUsage {
         // Pages are the kernel's cache, not this process' memory.
-        EngineUsage { memory_bytes: 0, disk_bytes: self.file.file.metadata().map_or(0, |file| file.len()) }
+        EngineUsage { disk_bytes: self.file.file.metadata().map_or(0, |file| file.len()), ..EngineUsage::default() }
     }
 
     fn damage(&self) -> Option<&str> {

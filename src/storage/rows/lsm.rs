@@ -285,7 +285,13 @@ impl OrderedStore for LsmStore {
         let memory = self.property(properties::CUR_SIZE_ALL_MEM_TABLES)
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
             + self.shared.cache.get_usage() as u64 / sharers;
-        EngineUsage { memory_bytes: memory, disk_bytes: self.property(properties::TOTAL_SST_FILES_SIZE) }
+        let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
+        // The deepest of RocksDB's seven levels has the most rows. A level without files answers -1.
+        let ratio_at =
+            |level| self.db.property_value(properties::compression_ratio_at_level(level)).ok()??.parse().ok();
+        let ratio = (0..7).rev().filter_map(ratio_at).find(|ratio: &f64| *ratio > 0.0).unwrap_or(1.0);
+        let compression_saved_bytes = (disk_bytes as f64 * (ratio - 1.0)) as u64;
+        EngineUsage { memory_bytes: memory, disk_bytes, compression_saved_bytes }
     }
 
     fn stored_bytes(&self) -> u64 {

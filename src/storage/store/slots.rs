@@ -96,6 +96,11 @@ impl Store {
         self.rows().map(|engine| engine.slot_usage(slot, held)).chain([self.hash.slot_usage(slot)]).sum()
     }
 
+    /// The part of a slot's bytes that the hash engine keeps in memory.
+    pub fn slot_memory_bytes(&self, slot: Slot) -> u64 {
+        self.hash.slot_usage(slot).bytes
+    }
+
     /// The exact number of keys in some slots of a database, hidden or not. A row engine walks each slot once after it has
     /// opened its files, and leaves out slots that it cannot read.
     pub fn keys_in_slots(&self, db: Db, slots: &SlotSet) -> u64 {

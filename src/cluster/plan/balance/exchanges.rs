@@ -2,6 +2,7 @@
 
 use super::layout::{Layout, SLACK_BYTES};
 use super::model::{Action, Decision, Why};
+use crate::cluster::plan::space::Purpose;
 use crate::cluster::records::{Move, Reason};
 use crate::types::ShardId;
 
@@ -128,6 +129,7 @@ impl Layout<'_> {
             && (!shard.is_led_by(from) || shard.replicas.len() == 1)
             && !shard.replicas.contains(&to)
             && shard.bytes <= self.nodes[to].budget_bytes
+            && shard.needs.fits_in(self.nodes[to].view.room.spare(Purpose::Optional))
             && crowd(to) <= crowd(from)
     }
 

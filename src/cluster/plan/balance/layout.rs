@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::model::{AIM, Decision, OVERLOAD, Plan, Policy, SlotLoad, SlotSize};
+use crate::cluster::plan::space::{Purpose, Space};
 use crate::cluster::plan::view::{NodeView, ShardView, View};
 use crate::types::{NodeId, ShardId};
 
@@ -33,6 +34,8 @@ pub(super) struct Shard {
     pub(super) busiest_slot: Option<usize>,
     pub(super) load: SlotLoad,
     pub(super) bytes: u64,
+    /// What a node needs to get a replica.
+    pub(super) needs: Space,
     /// One of its replicas moves, or is planned to. Nothing else of it changes then.
     pub(super) is_moving: bool,
 }
@@ -77,6 +80,7 @@ impl<'a> Layout<'a> {
             busiest_slot: None,
             load: SlotLoad::default(),
             bytes: 0,
+            needs: shard.needs(Purpose::Optional),
             is_moving: shard.is_moving,
         };
         let mut shards: Vec<Shard> = view.shards.iter().zip(view.positions()).map(shard).collect();
@@ -89,8 +93,11 @@ impl<'a> Layout<'a> {
                 shard.busiest_slot = Some(slot);
             }
         }
-        let budget_bytes = policy.budget_bytes;
-        let node = |(&id, view)| Node { id, view, held: Vec::new(), load: 0.0, load_before: 0.0, budget_bytes };
+        let node = |(&id, view): (_, &'a NodeView)| {
+            // What arrives is on the disk twice for a while: in the log or a copy, and in a snapshot or an engine.
+            let budget_bytes = policy.budget_bytes.min(view.room.spare(Purpose::Optional).disk_bytes / 2);
+            Node { id, view, held: Vec::new(), load: 0.0, load_before: 0.0, budget_bytes }
+        };
         let mut nodes: Vec<Node<'a>> = view.nodes.iter().map(node).collect();
         for (position, shard) in shards.iter().enumerate() {
             for &node in &shard.replicas {

@@ -1,0 +1,102 @@
+//! Answers the source of a migration, which asks every replica of its target for room.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+
+use super::compaction;
+use super::ledger::{Admission, Request};
+use super::resources::Resources;
+use crate::clock;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::plan::{Purpose, Space};
+use crate::cluster::reports::Health;
+use crate::types::ShardId;
+
+/// Memory of the parts that are on their way, and of the target's cached log entries.
+const PARTS_MEMORY_BYTES: u64 = 1 << 20;
+/// How long a released reservation waits for the local replica to apply the migration's parts.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Within this time the node's figure of its memory shows what was applied.
+const MEMORY_SAMPLE_AGE_MAX: Duration = Duration::from_millis(150);
+
+/// What a source asks of a node.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(in crate::cluster) enum Question {
+    /// Promise room.
+    Reserve(Request),
+    /// May the migration go on that was granted this much?
+    Check(Space),
+    /// The migration with this ticket has ended. The answer means nothing.
+    Release(u64),
+}
+
+pub(in crate::cluster) fn answer(node: &Arc<ClusterNode>, target: ShardId, question: Question) -> Admission {
+    match question {
+        Question::Reserve(request) => reserve(node, target, &request),
+        Question::Check(granted) => check(&Resources::of(&Health::of(node)), granted),
+        Question::Release(ticket) => {
+            release(node, target, ticket);
+            Admission::Busy
+        }
+    }
+}
+
+fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admission {
+    // A source runs one migration at a time, so its earlier ones have ended, be it with their leader.
+    let earlier = node.capacity.ledger.lock().of_source(request.source);
+    for (ticket, target) in earlier.into_iter().filter(|(ticket, _)| *ticket != request.ticket) {
+        release(node, target, ticket);
+    }
+    // Asked before the measurement, which then shows whatever was cleared or compacted.
+    let shards: Vec<_> = node.shards.read().values().cloned().collect();
+    let is_freeing = compaction::is_running(node) || shards.iter().any(|shard| shard.has_leftover_slots());
+    let resources = Resources::of(&Health::of(node));
+    let purpose = if node.shard(request.source).is_some() { Purpose::Temporary } else { Purpose::Required };
+    let spare = resources.room().spare(purpose) - Space { memory_bytes: PARTS_MEMORY_BYTES, disk_bytes: 0 };
+    let lacks_disk = request.most.disk_bytes > spare.disk_bytes / 2 && resources.reserved == Space::default();
+    let is_freeing = is_freeing || (lacks_disk && compaction::begin(node, &resources, spare.disk_bytes));
+    node.capacity.ledger.lock().admit((request, target), spare, is_freeing, clock::instant())
+}
+
+/// A migration goes on until half of the smallest margin is gone, because its estimate was wrong or clients took the room.
+fn check(resources: &Resources, granted: Space) -> Admission {
+    let margin = resources.room().margin(Purpose::Temporary).scaled(1, 2);
+    let needed = margin.zip(granted, |margin, granted| if granted > 0 { margin } else { 0 });
+    if needed.fits_in(resources.free) {
+        Admission::Granted { space: granted, spare: resources.free - needed }
+    } else {
+        Admission::Lacks { needed: granted, spare: granted.zip(resources.free - needed, u64::min) }
+    }
+}
+
+/// Ends a reservation as soon as the node's figures show the data that it stood for.
+fn release(node: &Arc<ClusterNode>, target: ShardId, ticket: u64) {
+    let node = Arc::clone(node);
+    tokio::spawn(async move {
+        if let Some(shard) = node.shard(target) {
+            // A replica that cannot catch up applies nothing either.
+            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, shard.catch_up()).await;
+        }
+        tokio::time::sleep(MEMORY_SAMPLE_AGE_MAX).await;
+        node.capacity.ledger.lock().release(ticket);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_migration_stops_when_a_resource_that_it_uses_runs_out() {
+        let limit = Space { memory_bytes: 1000, disk_bytes: 1000 };
+        let goes_on = |memory_bytes, disk_bytes, granted| {
+            let resources = Resources { limit, free: Space { memory_bytes, disk_bytes }, ..Resources::default() };
+            matches!(check(&resources, granted), Admission::Granted { .. })
+        };
+        assert!(goes_on(10, 25, limit));
+        assert!(!goes_on(9, 25, limit) && !goes_on(10, 24, limit));
+        assert!(goes_on(10, 0, Space { disk_bytes: 0, ..limit }));
+    }
+}

@@ -1,0 +1,132 @@
+//! Frees the disk that migrations leave occupied: their parts in the log, and the slots in the source's last snapshot.
+//!
+//! Left alone, both stay until clients have written as much again.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::resources::Resources;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::plan::Purpose;
+use crate::raft::Group;
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+use crate::types::LogIndex;
+use crate::{clock, disk};
+
+/// A compaction has to promise this fraction of the spare disk.
+const GAIN_DIVISOR: u64 = 4;
+/// And so much at least.
+const GAIN_MIN_BYTES: u64 = 256 << 10;
+/// After a compaction that has freed little, the next waits this many times as long as it took.
+const PAUSE_FACTOR: u32 = 20;
+/// The log deletes its segments within this time after a purge.
+const PURGE_DELAY: Duration = Duration::from_millis(100);
+
+/// When the next compaction may begin.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Schedule {
+    #[default]
+    Now,
+    Running,
+    After(Instant),
+}
+
+pub(super) fn is_running(node: &ClusterNode) -> bool {
+    *node.capacity.compaction.lock() == Schedule::Running
+}
+
+/// Begins a compaction if that is worth its cost. Answers whether one runs.
+pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes: u64) -> bool {
+    let mut schedule = node.capacity.compaction.lock();
+    match *schedule {
+        Schedule::Running => return true,
+        Schedule::After(instant) if clock::instant() < instant => return false,
+        Schedule::Now | Schedule::After(_) => {}
+    }
+    let plan = Plan::of(node, resources);
+    if plan.gain_bytes < GAIN_MIN_BYTES.max(spare_bytes / GAIN_DIVISOR) {
+        return false;
+    }
+    *schedule = Schedule::Running;
+    let (node, free_bytes) = (Arc::clone(node), resources.free.disk_bytes);
+    tokio::spawn(async move {
+        let begun = clock::instant();
+        plan.run(&node).await;
+        let freed_bytes = disk::free_bytes(&node.factory.dir).unwrap_or(0).saturating_sub(free_bytes);
+        tracing::info!(freed_bytes, "compacted the log and the snapshots to make room for a migration");
+        let has_helped = freed_bytes >= plan.gain_bytes / GAIN_DIVISOR;
+        let pause = Schedule::After(clock::instant() + begun.elapsed() * PAUSE_FACTOR);
+        *node.capacity.compaction.lock() = if has_helped { Schedule::Now } else { pause };
+    });
+    true
+}
+
+struct Plan {
+    /// The replicas that take a snapshot, each with its expected size. Those that free the most come first.
+    snapshots: Vec<(Arc<Shard>, u64)>,
+    gain_bytes: u64,
+    /// All replicas take a snapshot, so that the whole log can go.
+    frees_log: bool,
+    /// The disk that no snapshot may take.
+    margin_bytes: u64,
+}
+
+impl Plan {
+    fn of(node: &ClusterNode, resources: &Resources) -> Self {
+        let sized = resources.replicas.iter().filter_map(|(id, data)| Some((node.shard(*id)?, data.hash_bytes)));
+        let mut snapshots: Vec<(Arc<Shard>, u64)> = sized.collect();
+        let shrinkage = |(shard, bytes): &(Arc<Shard>, u64)| shard.stats.snapshot_bytes().saturating_sub(*bytes);
+        let growth = |(shard, bytes): &(Arc<Shard>, u64)| bytes.saturating_sub(shard.stats.snapshot_bytes());
+        let log = node.log.stats();
+        // A segment goes only when all groups have a snapshot behind it, and these may be larger than what they replace.
+        let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(growth).sum());
+        snapshots.retain(|replica| log_gain_bytes > 0 || shrinkage(replica) > 0);
+        snapshots.sort_by_cached_key(|replica| (std::cmp::Reverse(shrinkage(replica)), growth(replica)));
+        Self {
+            gain_bytes: log.spare_bytes + log_gain_bytes + snapshots.iter().map(shrinkage).sum::<u64>(),
+            frees_log: log_gain_bytes > 0,
+            margin_bytes: resources.room().margin(Purpose::Temporary).disk_bytes / 2,
+            snapshots,
+        }
+    }
+
+    async fn run(&self, node: &ClusterNode) {
+        if self.frees_log
+            && let Err(error) = block_in_place(|| node.log.seal_segment())
+        {
+            tracing::debug!(%error, "no new log segment for a compaction");
+        }
+        if let Some(metadata) = node.metadata()
+            && let Err(error) = metadata.snapshot().await
+        {
+            tracing::debug!(%error, "no snapshot of the metadata for a compaction");
+        }
+        release_log(node).await;
+        for (shard, bytes) in &self.snapshots {
+            if disk::free_bytes(&node.factory.dir).is_some_and(|free_bytes| free_bytes >= bytes + self.margin_bytes)
+                && let Err(error) = shard.snapshot().await
+            {
+                tracing::debug!(shard = shard.id().0, %error, "no snapshot for a compaction");
+            }
+        }
+        release_log(node).await;
+    }
+}
+
+/// Deletes the log that snapshots have replaced, also the tail that is usually kept for replicas that are a little behind.
+async fn release_log(node: &ClusterNode) {
+    let shards: Vec<_> = node.shards.read().values().cloned().collect();
+    let groups: Vec<&Group> = shards.iter().map(|it| it.group()).chain(node.metadata().map(|it| it.group())).collect();
+    for group in groups.into_iter().filter(|group| !group.sends_copies()) {
+        let (status, unheard) = (group.status(), group.unheard());
+        // A follower that answers would otherwise need a whole copy.
+        let followers = status.matched.iter().filter(|(node, _)| !unheard.contains(node)).map(|(_, index)| *index);
+        if let Some(index) = followers.fold(status.snapshot_index, Option::min) {
+            // A group that has stopped reports that elsewhere.
+            let _ = group.purge(LogIndex(index)).await;
+        }
+    }
+    tokio::time::sleep(PURGE_DELAY).await;
+    block_in_place(|| node.log.drop_spares());
+}

@@ -1,0 +1,102 @@
+//! The reported figures as the planner needs them: less what moves in flight will take, and with the growth that the ring asks for.
+//!
+//! A node that has reported no figures, as one of an older build, has unlimited room.
+
+use std::collections::BTreeMap;
+
+use super::resources::Resources;
+use crate::cluster::plan::{DataSize, Purpose, Room, Space, View};
+use crate::cluster::records::Move;
+use crate::cluster::reports::Reports;
+use crate::cluster::state::ClusterState;
+use crate::types::{NodeId, ShardId};
+
+type Nodes = BTreeMap<NodeId, Resources>;
+type Sizes = BTreeMap<ShardId, DataSize>;
+
+fn resources(reports: &Reports) -> Nodes {
+    reports.nodes.iter().map(|(id, report)| (*id, Resources::of(&report.health))).collect()
+}
+
+/// By shard, the size of its largest replica in each engine.
+fn data_sizes(nodes: &Nodes) -> Sizes {
+    let mut sizes = Sizes::new();
+    for (shard, data) in nodes.values().flat_map(|it| &it.replicas) {
+        let largest = sizes.entry(*shard).or_default();
+        largest.hash_bytes = largest.hash_bytes.max(data.hash_bytes);
+        largest.lsm_bytes = largest.lsm_bytes.max(data.lsm_bytes);
+        largest.btree_bytes = largest.btree_bytes.max(data.btree_bytes);
+        largest.compression_saved_bytes = largest.compression_saved_bytes.max(data.compression_saved_bytes);
+    }
+    sizes
+}
+
+/// By node, what the replicas that are moving to it still need.
+pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> BTreeMap<NodeId, Space> {
+    let nodes = resources(reports);
+    rest_of_moves(state, &nodes, &data_sizes(&nodes))
+}
+
+fn rest_of_moves(state: &ClusterState, nodes: &Nodes, sizes: &Sizes) -> BTreeMap<NodeId, Space> {
+    let mut moving = BTreeMap::<NodeId, Space>::new();
+    for Move { shard, to, .. } in state.moves.values().map(|record| record.planned) {
+        let Some(to) = to else { continue };
+        let arrived = nodes.get(&to).and_then(|it| it.replicas.get(&shard)).map(|data| data.to_copy());
+        let total = moving.entry(to).or_default();
+        *total = *total + (sizes.get(&shard).copied().unwrap_or_default().to_copy() - arrived.unwrap_or_default());
+    }
+    moving
+}
+
+/// By shard, what a replica gains and what it gives back until all slots are where the ring wants them. A shard's slots are taken
+/// to be of one size.
+fn migrations(state: &ClusterState, sizes: &Sizes) -> BTreeMap<ShardId, (Space, Space)> {
+    let mut flows = BTreeMap::<ShardId, (Space, Space)>::new();
+    let mut slots = BTreeMap::<ShardId, BTreeMap<ShardId, u64>>::new();
+    for (slot, claim) in state.owners.iter() {
+        *slots.entry(claim.owner).or_default().entry(state.ring.owner(slot).unwrap_or(claim.owner)).or_default() += 1;
+    }
+    for (source, targets) in slots {
+        let (data, owned) = (sizes.get(&source).copied().unwrap_or_default(), targets.values().sum());
+        for (target, count) in targets.into_iter().filter(|(target, _)| *target != source) {
+            let gained = &mut flows.entry(target).or_default().0;
+            *gained = *gained + data.occupied().scaled(count, owned);
+            let released = &mut flows.entry(source).or_default().1;
+            *released = *released + data.released().scaled(count, owned);
+        }
+    }
+    flows
+}
+
+/// Fills in the room of the nodes and the sizes of the shards.
+pub(in crate::cluster) fn add_capacity(view: &mut View, state: &ClusterState, reports: &Reports) {
+    let nodes = resources(reports);
+    let sizes = data_sizes(&nodes);
+    let (moving, flows) = (rest_of_moves(state, &nodes, &sizes), migrations(state, &sizes));
+    let mut node_flows = BTreeMap::<NodeId, (Space, Space)>::new();
+    for (id, shard) in &mut view.shards {
+        let (gained, released) = flows.get(id).copied().unwrap_or_default();
+        (shard.data, shard.growth) = (sizes.get(id).copied().unwrap_or_default(), gained - released);
+        for node in &shard.replicas {
+            let total = node_flows.entry(*node).or_default();
+            *total = (total.0 + gained, total.1 + released);
+        }
+    }
+    for (id, node) in &mut view.nodes {
+        let Some(resources) = nodes.get(id) else { continue };
+        let (room, (gained, released)) = (resources.room(), node_flows.get(id).copied().unwrap_or_default());
+        let free = room.free - resources.reserved - moving.get(id).copied().unwrap_or_default();
+        node.room = Room { free, growth: gained - released, ..room };
+    }
+}
+
+/// The node that would send the replica of a move, with what it needs for that and what it has to spare. A leader that gives its
+/// replica up hands over first.
+pub(in crate::cluster) fn sender(view: &View, reports: &Reports, planned: &Move) -> Option<(NodeId, Space, Space)> {
+    let shard = view.shards.get(&planned.shard).filter(|_| planned.to.is_some())?;
+    let candidates = reports.leader(planned.shard).into_iter().chain(shard.replicas.iter().copied());
+    let sender = candidates.filter(|node| reports.has(*node)).min_by_key(|node| Some(*node) == planned.from)?;
+    // The copy goes again, and may be what takes a replica off a crowded disk. So it may use half of the margin.
+    let room = view.nodes.get(&sender)?.room;
+    Some((sender, shard.data.to_send(), room.free - room.margin(Purpose::Temporary).scaled(1, 2)))
+}

@@ -1,0 +1,46 @@
+//! A node's report on its memory and disk, in the planner's terms.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::plan::{DataSize, Room, Space};
+use crate::cluster::reports::{Health, ReplicaHealth};
+use crate::types::ShardId;
+
+/// The figures of one node.
+#[derive(Debug, Default)]
+pub(super) struct Resources {
+    /// The memory limit, and the size of the disk.
+    pub(super) limit: Space,
+    /// What is free of that. A resource without figures is unlimited.
+    pub(super) free: Space,
+    /// The part of `free` that is promised to migrations.
+    pub(super) reserved: Space,
+    pub(super) replicas: BTreeMap<ShardId, DataSize>,
+}
+
+impl Resources {
+    pub(super) fn of(health: &Health) -> Self {
+        let memory = health.memory.map_or((0, u64::MAX), |memory| (memory.limit_bytes, memory.free_bytes()));
+        let disk = health.disk.map_or((0, u64::MAX), |disk| (disk.total_bytes, disk.free_bytes));
+        Self {
+            limit: Space { memory_bytes: memory.0, disk_bytes: disk.0 },
+            free: Space { memory_bytes: memory.1, disk_bytes: disk.1 },
+            reserved: health.reserved,
+            replicas: health.replicas.iter().map(|(id, replica)| (*id, data_size(replica))).collect(),
+        }
+    }
+
+    /// The node's room, with its promises to migrations still counted as free. The largest replica keeps the disk for its next
+    /// snapshot: without one the log only grows.
+    pub(super) fn room(&self) -> Room {
+        let snapshot_bytes = self.replicas.values().map(|data| data.hash_bytes).max().unwrap_or(0);
+        Room { free: self.free - Space::disk(snapshot_bytes), limit: self.limit, growth: Space::default() }
+    }
+}
+
+fn data_size(replica: &ReplicaHealth) -> DataSize {
+    let &ReplicaHealth { memory_bytes, hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes, .. } = replica;
+    // The other memory holds rows, most of which are still to be written.
+    let lsm_bytes = lsm_bytes + memory_bytes.saturating_sub(hash_bytes);
+    DataSize { hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes }
+}

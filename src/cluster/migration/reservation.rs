@@ -1,0 +1,200 @@
+//! A source reserves room on every replica of its target, and migrates as many slots as fit in it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::leader::Leader;
+use super::messages::{Message, Reply, send};
+use crate::bus::Class;
+use crate::clock;
+use crate::cluster::capacity::admission::{self, Question};
+use crate::cluster::capacity::{Admission, Request, forecast};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::plan::{Space, memory_to_load};
+use crate::cluster::reports::Reports;
+use crate::cluster::state::ClusterState;
+use crate::level::Level;
+use crate::raft::FsyncPolicy;
+use crate::types::{NodeId, ShardId, Slot, SlotSet};
+
+/// The nodes are asked again when this fraction of the least spare room has been sent.
+const CHECK_DIVISOR: u64 = 8;
+/// Or so much, if that is less: clients use room too.
+const CHECK_MAX_BYTES: u64 = 16 << 20;
+/// How long a node is waited for that has missed its last sign of life.
+const AWAY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The reason why a migration cannot begin or go on.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoRoom {
+    #[error("it waits for other migrations to free their room")]
+    Busy,
+    #[error("node {node} {}", needed.describe_lack(*spare))]
+    Lacks { node: String, needed: Space, spare: Space },
+    #[error("node {node} does not say whether it has room: {why}")]
+    Unanswered { node: String, why: String },
+}
+
+/// Room for one migration. It is released when it is dropped.
+pub(super) struct Reservation {
+    node: Arc<ClusterNode>,
+    target: ShardId,
+    ticket: u64,
+    /// The nodes that have granted it, or may have.
+    holders: Vec<NodeId>,
+    space: Space,
+    /// The size of the slots, as the engines estimate it.
+    estimated_bytes: u64,
+    sent_bytes: u64,
+    next_check_bytes: u64,
+}
+
+/// The first slots of a migration.
+struct Prefix {
+    last: Slot,
+    estimated_bytes: u64,
+    /// What each replica of the target needs for them.
+    needed: Space,
+}
+
+/// All prefixes of some slots, whose sizes are taken to be `error_factor` times the estimate.
+fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> {
+    // The data pass through the target's log. Those of the hash engine then go into a snapshot; rows go into the engine, which
+    // needs as much again to rewrite its files.
+    let hash_copies = if leader.node.log.policy() == FsyncPolicy::Memory { 0 } else { 2 };
+    let (store, mut hash_bytes, mut all_bytes) = (leader.shard.replica(), 0, 0);
+    let prefix = |last| {
+        hash_bytes += store.slot_memory_bytes(last);
+        all_bytes += store.slot_usage(last).bytes;
+        let (hash, rows) = (hash_bytes, all_bytes - hash_bytes);
+        let needed = Space { memory_bytes: memory_to_load(hash, rows), disk_bytes: hash_copies * hash + 3 * rows };
+        Prefix { last, estimated_bytes: all_bytes, needed: needed.scaled(error_factor, 1) }
+    };
+    slots.iter().map(prefix).collect()
+}
+
+impl Reservation {
+    /// Reserves room for the first of `slots`, and answers those that fit. Until all nodes know reservations, all do.
+    pub(super) async fn make(
+        leader: &Leader,
+        state: &ClusterState,
+        (target, slots): (ShardId, SlotSet),
+        error_factor: u64,
+    ) -> Result<(Self, SlotSet), NoRoom> {
+        let (node, prefixes) = (&leader.node, prefixes(leader, &slots, error_factor));
+        let mut reservation = Self {
+            node: Arc::clone(node),
+            target,
+            ticket: clock::entropy(),
+            holders: Vec::new(),
+            space: prefixes.last().map(|all| all.needed).unwrap_or_default(),
+            estimated_bytes: 0,
+            sent_bytes: 0,
+            next_check_bytes: CHECK_MAX_BYTES,
+        };
+        let Some(first) = prefixes.first().filter(|_| Level::INTEGRITY.is_in_force()) else {
+            return Ok((reservation, slots));
+        };
+        // All sources ask in the same order, so that no two wait for each other.
+        let mut holders = state.holders(target);
+        holders.sort_unstable();
+        holders.retain(|holder| state.details(*holder).suspect_since_ms.is_none());
+        let moving_in = if state.moves.values().any(|it| it.planned.to.is_some_and(|to| holders.contains(&to))) {
+            forecast::moving_in(state, &Reports::gather(node, state).await)
+        } else {
+            BTreeMap::new()
+        };
+        for holder in holders {
+            let request = Request {
+                ticket: reservation.ticket,
+                source: leader.shard.id(),
+                least: first.needed,
+                most: reservation.space,
+                moving_in: moving_in.get(&holder).copied().unwrap_or_default(),
+            };
+            reservation.holders.push(holder);
+            match ask(node, (holder, target), Question::Reserve(request)).await? {
+                Some((space, spare)) => {
+                    reservation.space = space;
+                    reservation.note_spare(spare);
+                }
+                None => _ = reservation.holders.pop(),
+            }
+        }
+        let fitting: Vec<&Prefix> = prefixes.iter().take_while(|it| it.needed.fits_in(reservation.space)).collect();
+        reservation.estimated_bytes = fitting.last().map_or(0, |all| all.estimated_bytes);
+        Ok((reservation, fitting.iter().map(|prefix| prefix.last).collect()))
+    }
+
+    /// Notes data that are about to be sent, and asks now and then whether the nodes still have room.
+    pub(super) async fn spend(&mut self, bytes: usize) -> Result<(), NoRoom> {
+        self.sent_bytes += bytes as u64;
+        if self.sent_bytes < self.next_check_bytes {
+            return Ok(());
+        }
+        let asking = self.holders.iter().map(|it| ask(&self.node, (*it, self.target), Question::Check(self.space)));
+        let answers = join_all(asking).await;
+        self.next_check_bytes = self.sent_bytes + CHECK_MAX_BYTES;
+        for answer in answers {
+            match answer {
+                Ok(Some((_, spare))) => self.note_spare(spare),
+                // A node that has failed meanwhile does not stop a migration.
+                Ok(None) | Err(NoRoom::Unanswered { .. }) => {}
+                Err(lack) => return Err(lack),
+            }
+        }
+        Ok(())
+    }
+
+    /// How many times the estimated size has been sent, once at least.
+    pub(super) fn error_factor(&self) -> u64 {
+        self.sent_bytes.checked_div(self.estimated_bytes).unwrap_or(0).max(1)
+    }
+
+    fn note_spare(&mut self, spare: Space) {
+        let disk_bytes = if self.space.disk_bytes > 0 { spare.disk_bytes } else { u64::MAX };
+        let unchecked_bytes = spare.memory_bytes.min(disk_bytes) / CHECK_DIVISOR;
+        self.next_check_bytes = self.next_check_bytes.min(self.sent_bytes + unchecked_bytes);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        for &holder in &self.holders {
+            let (node, to, release) = (Arc::clone(&self.node), (holder, self.target), Question::Release(self.ticket));
+            // A release that is lost is made up for by the source's next request, or by time.
+            self.node.workers.spawn(async move { drop(ask(&node, to, release).await) });
+        }
+    }
+}
+
+/// Answers the granted room and the node's spare room; `None` if the node is down, which must not hold migrations up.
+async fn ask(
+    node: &Arc<ClusterNode>,
+    (holder, target): (NodeId, ShardId),
+    question: Question,
+) -> Result<Option<(Space, Space)>, NoRoom> {
+    let (message, is_away) = (Message::Room(question), || node.away.lock().contains(&holder));
+    let sending = send(node, (holder, target), Class::Forward, &message, Bytes::new());
+    let reply = if holder == node.number {
+        Ok(Reply::Admission(admission::answer(node, target, question)))
+    } else if is_away() {
+        tokio::time::timeout(AWAY_TIMEOUT, sending).await.unwrap_or(Ok(Reply::Unreachable))
+    } else {
+        sending.await
+    };
+    let address = || node.state().map(|state| state.address(holder)).unwrap_or_default();
+    match reply {
+        Ok(Reply::Admission(Admission::Granted { space, spare })) => Ok(Some((space, spare))),
+        Ok(Reply::Admission(Admission::Busy)) => Err(NoRoom::Busy),
+        Ok(Reply::Admission(Admission::Lacks { needed, spare })) => {
+            Err(NoRoom::Lacks { node: address(), needed, spare })
+        }
+        Err(why) if !is_away() => Err(NoRoom::Unanswered { node: address(), why }),
+        _ => Ok(None),
+    }
+}

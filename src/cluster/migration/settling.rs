@@ -1,0 +1,90 @@
+//! Closes a migration at its source: the slots are gone for good, or the source owns them again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::leader::{Leader, MISTAKE_LASTS};
+use super::messages::{Message, Reply, TIMEOUT};
+use super::target::send_to_leader;
+use crate::bus::Class;
+use crate::cluster::state::ClusterState;
+use crate::fail_point::FailPoint;
+use crate::level::Level;
+use crate::shard::slots::{Answer, Claim, Migration, Step};
+use crate::stats::migrations::Mistake;
+use crate::types::{ShardId, SlotSet};
+
+/// Has the target decide a migration for good, and closes it if it was given.
+pub(super) async fn settle(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
+    let (Leader { node, shard, .. }, id) = (leader, migration.id);
+    let is_gone = |state: &ClusterState| !state.shards.contains_key(&target);
+    let is_taken = if node.state().is_some_and(|state| is_gone(&state))
+        && let state = node.current_state().await?
+        && is_gone(&state)
+    {
+        // A shard is retired only when the slots that it has passed on are claimed.
+        is_claimed(&state, migration)
+    } else {
+        let settle = Message::step(Step::Settle { source: shard.id(), id });
+        let asking = send_to_leader(node, target, Class::Forward, &settle, Bytes::new());
+        let reply = if leader.has_mistake(Mistake::TakesBackOnTimeout) {
+            let reply = tokio::time::timeout(MISTAKE_LASTS, asking).await;
+            reply.ok().and_then(Result::ok).unwrap_or(Reply::Answer(Answer::NotTaken))
+        } else {
+            asking.await?
+        };
+        match reply {
+            Reply::Answer(Answer::Taken) => true,
+            Reply::Answer(Answer::NotTaken) => false,
+            _ => return Err(format!("shard {} has changed its leader", target.0)),
+        }
+    };
+    if is_taken {
+        close_when_claimed(leader, target, migration).await
+    } else {
+        take_back(leader, target, migration).await
+    }
+}
+
+/// Closes a migration of which the target knows nothing. After an accepted loss of its log, the target may have forgotten that it
+/// took the slots and passed some on. Those stay with their new owner, which has acknowledged writes to them.
+async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
+    let id = migration.id;
+    let mut step = Step::Close { target, id, is_taken: false };
+    if leader.shard.holdings().given().get(&target) == Some(migration) {
+        let state = tokio::time::timeout(TIMEOUT, leader.node.current_state()).await;
+        let state = state.or(Err("the metadata group does not answer"))??;
+        let is_newer = |claim: Claim| claim.generation > migration.generation && claim.owner != leader.shard.id();
+        let passed_on: SlotSet =
+            migration.slots.iter().filter(|slot| state.owners.claim(*slot).is_some_and(is_newer)).collect();
+        if !passed_on.is_empty() {
+            let (shard, slots) = (leader.shard.id().0, &passed_on);
+            tracing::warn!(shard, target = target.0, %slots, "the target lost a hand-over of slots that it had passed on");
+            step = if Level::INTEGRITY.is_in_force() {
+                Step::Reclaim { target, id, passed_on }
+            } else {
+                // Older builds close a migration as a whole. The target adopts the other slots empty.
+                Step::Close { target, id, is_taken: is_claimed(&state, migration) }
+            };
+        }
+    }
+    leader.take_step(step).await.map(drop)
+}
+
+/// Whether the metadata know that the slots were taken.
+fn is_claimed(state: &ClusterState, migration: &Migration) -> bool {
+    migration.slots.iter().all(|slot| state.owners.claim(slot).is_some_and(|it| it.generation >= migration.generation))
+}
+
+/// Closes a migration that was taken. Until the metadata know that, the target could lose its `Take` without a trace.
+pub(super) async fn close_when_claimed(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
+    let mut metadata = leader.node.metadata().ok_or("this node has no metadata")?.watch();
+    let claimed = metadata.wait_for(|state: &Arc<ClusterState>| is_claimed(state, migration));
+    if !tokio::time::timeout(TIMEOUT, claimed).await.is_ok_and(|claimed| claimed.is_ok()) {
+        return Err(format!("the metadata do not know yet that shard {} has taken slots", target.0));
+    }
+    leader.take_step(Step::Close { target, id: migration.id, is_taken: true }).await?;
+    FailPoint::Closed.reach();
+    Ok(())
+}

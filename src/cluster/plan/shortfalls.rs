@@ -1,0 +1,46 @@
+//! The moves that a plan leaves out because they do not fit.
+
+use std::collections::BTreeMap;
+
+use super::replicas::plan_moves;
+use super::space::{Room, Space};
+use super::view::{View, purpose_of};
+use crate::cluster::records::{Move, Reason};
+use crate::types::NodeId;
+
+/// A move that would be planned if its receiver had more room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnmetMove {
+    /// The move.
+    pub planned: Move,
+    /// What it needs on the receiver.
+    pub needed: Space,
+    /// What the receiver has to spare after the moves before this one.
+    pub spare: Space,
+}
+
+/// The moves that are still wanted after `plan`, for which no node has room.
+pub fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
+    let mut unlimited = view.clone();
+    for node in unlimited.nodes.values_mut() {
+        (node.room, node.takes_replicas) = (Room::default(), node.takes_replicas || node.is_full);
+        node.is_full = false;
+    }
+    for planned in plan {
+        unlimited.shards.entry(planned.shard).and_modify(|shard| shard.replicas = planned.applied_to(&shard.replicas));
+    }
+    let mut used = BTreeMap::<NodeId, Space>::new();
+    let mut account = |planned: Move| {
+        let (to, purpose) = (planned.to?, purpose_of(planned.reason));
+        let (needed, used) = (view.shards[&planned.shard].needs(purpose), used.entry(to).or_default());
+        let spare = view.nodes[&to].room.spare(purpose) - *used;
+        *used = *used + needed;
+        (!needed.fits_in(spare)).then_some(UnmetMove { planned, needed, spare })
+    };
+    for planned in plan {
+        account(*planned);
+    }
+    // Nobody misses an exchange for size, and there is always another.
+    let wanted = plan_moves(&unlimited).into_iter().filter(|planned| planned.reason != Reason::Size);
+    wanted.filter_map(account).collect()
+}

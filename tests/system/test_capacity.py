@@ -1,0 +1,263 @@
+"""Repair, changes of nodes and resharding keep a cluster writable, and say what does not fit."""
+
+import itertools
+import os
+import shutil
+import subprocess
+
+import pytest
+from harness import ReplyError, free_port, info, wait_until
+
+MIB = 1 << 20
+QUICK_REPAIR = {"node-timeout": 2000, "replica-replacement-delay": 1000}
+SMALL_LOG = {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
+
+
+def fill(made, mib):
+    """Writes so many MiB in values of 10 kB, and returns the number of keys."""
+    with made.nodes[0].client() as client:
+        for batch in range(mib):
+            assert set(
+                client.pipeline(
+                    [
+                        ["SET", f"key-{batch}-{number}", os.urandom(10_000)]
+                        for number in range(100)
+                    ]
+                )
+            ) == {"OK"}
+    made.wait_healthy()
+    return mib * 100
+
+
+def fill_memory(made, mib):
+    """The same with values of 100 kB that cost the log nothing."""
+    with made.nodes[0].client() as client:
+        assert set(
+            client.pipeline(
+                [
+                    ["SETRANGE", f"key-{number}", 99_999, "x"]
+                    for number in range(mib * 10)
+                ]
+            )
+        ) == {100_000}
+    made.wait_healthy()
+    return mib * 10
+
+
+def figure(node, section, name):
+    with node.client() as client:
+        return int(info(client, section)[name])
+
+
+def limit_memory(nodes, free_mib):
+    for node in nodes:
+        node.call(
+            "CONFIG",
+            "SET",
+            "maxmemory",
+            figure(node, "memory", "used_memory") + free_mib * MIB,
+        )
+
+
+def limit_disk(node, used_share):
+    size = int(shutil.disk_usage(node.directory).used / used_share)
+    subprocess.run(["mount", "-o", f"remount,size={size}", node.directory], check=True)
+
+
+def cluster_on_small_disks(cluster, small_disk, shards, engine):
+    made = cluster(shards=shards, settings=SMALL_LOG, engine=engine, start=False)
+    for node in made.nodes:
+        small_disk(48, node.directory)
+    made.start().wait_healthy()
+    return made
+
+
+class Watch:
+    """Waits for a status while it writes to every node that runs. A write that is refused for lack of room fails the test."""
+
+    def __init__(self, made):
+        self.made, self.numbers = made, itertools.count()
+
+    def write(self):
+        for node in (node for node in self.made.nodes if node.alive):
+            try:
+                node.call("SET", f"probe-{next(self.numbers) % 16}", 1)
+            except ReplyError as error:
+                assert not str(error).startswith(("OOM", "MISCONF")), (
+                    f"{node.address}: {error}"
+                )
+
+    def until(self, what, condition, within_s=120):
+        def look():
+            self.write()
+            status = self.made.status()
+            return condition(status) and status
+
+        return wait_until(what, look, within_s)
+
+    def until_done(self):
+        return self.until(
+            "all jobs are done", lambda status: status["settled"] and status["jobs"]
+        )
+
+    def until_job_says(self, text):
+        return self.until(
+            f"a job says {text!r}",
+            lambda status: any(
+                text in (job["obstacle"] or "") for job in status["jobs"]
+            ),
+        )
+
+
+def order(made, *words):
+    return made.cli(*words, "--node", made.nodes[0].address)
+
+
+def count_keys(made):
+    return len(made.nodes[0].call("KEYS", "key-*"))
+
+
+def replicas_on(status, node):
+    name = next(it["id"] for it in status["nodes"] if it["port"] == node.port)
+    return sum(
+        replica["node"] == name
+        for shard in status["shards"]
+        for replica in shard["replicas"]
+    )
+
+
+@pytest.mark.parametrize(
+    "policy", ["noeviction", pytest.param("allkeys-lru", marks=pytest.mark.slow)]
+)
+def test_a_repair_waits_for_memory(cluster, policy):
+    made = cluster(
+        nodes=4, shards=2, settings={**QUICK_REPAIR, "maxmemory-policy": policy}
+    )
+    keys, watch = fill_memory(made, 20), Watch(made)
+    status = made.status()
+    lost = max(made.nodes[1:], key=lambda node: replicas_on(status, node))
+    survivors = [node for node in made.nodes if node is not lost]
+    limit_memory(survivors, free_mib=6)
+    lost.kill()
+
+    status = watch.until(
+        "the status names the lack",
+        lambda status: "lacks memory" in str(status["problems"]),
+        30,
+    )
+    assert not status["healthy"] and replicas_on(status, lost) == 2
+
+    limit_memory(survivors, free_mib=40)
+    watch.until(
+        "the replicas are rebuilt", lambda status: replicas_on(status, lost) == 0
+    )
+    assert count_keys(made) == keys
+
+
+@pytest.mark.slow
+def test_a_removal_waits_for_memory_and_its_dry_run_says_so(cluster):
+    made = cluster(nodes=4, shards=4)
+    keys, watch = fill_memory(made, 32), Watch(made)
+    limit_memory(made.nodes, free_mib=6)
+    assert "lacks memory" in order(
+        made, "remove-node", made.nodes[3].address, "--dry-run"
+    )
+    order(made, "remove-node", made.nodes[3].address, "--no-wait")
+    watch.until_job_says("lacks memory")
+
+    limit_memory(made.nodes, free_mib=40)
+    assert len(watch.until_done()["nodes"]) == 3
+    assert count_keys(made) == keys
+
+
+@pytest.mark.slow
+def test_a_small_new_node_gets_what_fits(cluster, server):
+    made = cluster(shards=4)
+    fill_memory(made, 32)
+    new = server({"cluster-enabled": "yes", "cluster-port": free_port()})
+    limit_memory([new], free_mib=22)
+    order(made, "add-node", new.address, "--no-wait")
+    made.nodes.append(new)
+    watch = Watch(made)
+    status = watch.until_done()
+    assert replicas_on(status, new) in (1, 2) and "lacks memory" in str(status["notes"])
+
+    new.call("CONFIG", "SET", "maxmemory", 0)
+    watch.until("the node has its share", lambda status: replicas_on(status, new) == 3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("policy", "before", "after"),
+    [("noeviction", 1, 2), ("allkeys-lru", 1, 2), ("noeviction", 4, 2)],
+)
+def test_a_resharding_finishes_with_less_free_memory_than_it_migrates(
+    cluster, policy, before, after
+):
+    made = cluster(shards=before, settings={"maxmemory-policy": policy})
+    keys = fill_memory(made, 20)
+    limit_memory(made.nodes, free_mib=9)
+    order(made, "shards", after, "--no-wait")
+    assert len(Watch(made).until_done()["shards"]) == after
+    assert count_keys(made) == keys and made.total("stats", "evicted_keys") == 0
+
+
+@pytest.mark.slow
+def test_a_migration_waits_for_a_follower_without_memory(cluster):
+    made = cluster(shards=2)
+    keys, watch = fill_memory(made, 20), Watch(made)
+    status = made.wait_leaders_at_home()
+    leaders = {shard["leader"] for shard in status["shards"]}
+    port = next(node["port"] for node in status["nodes"] if node["id"] not in leaders)
+    follower = next(node for node in made.nodes if node.port == port)
+    limit_memory([follower], free_mib=1)
+    order(made, "shards", 1, "--no-wait")
+    wait_until(
+        "the job names the follower",
+        lambda: f"node {follower.address} lacks memory" in order(made, "jobs"),
+        30,
+    )
+
+    limit_memory([follower], free_mib=8)
+    watch.until_done()
+    assert count_keys(made) == keys
+
+
+@pytest.mark.slow
+def test_more_shards_than_memory_holds_are_not_created(cluster):
+    made = cluster()
+    limit_memory(made.nodes, free_mib=20)
+    assert "lacks memory" in order(made, "shards", 64, "--dry-run")
+    order(made, "shards", 64, "--no-wait")
+    assert len(Watch(made).until_job_says("lacks memory")["shards"]) == 1
+
+
+@pytest.mark.root
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["hash", "lsm"])
+def test_a_resharding_finishes_on_disks_that_are_75_percent_full(
+    cluster, small_disk, engine
+):
+    made = cluster_on_small_disks(cluster, small_disk, 4, engine)
+    keys = fill(made, 8)
+    for node in made.nodes:
+        limit_disk(node, 0.75)
+    order(made, "shards", 8, "--no-wait")
+    assert len(Watch(made).until_done()["shards"]) == 8
+    assert count_keys(made) == keys
+
+
+@pytest.mark.root
+@pytest.mark.slow
+def test_a_resharding_waits_for_disk(cluster, small_disk):
+    made = cluster_on_small_disks(cluster, small_disk, 2, "btree")
+    keys, watch = fill(made, 8), Watch(made)
+    for node in made.nodes:
+        limit_disk(node, 0.85)
+    order(made, "shards", 1, "--no-wait")
+    watch.until_job_says("lacks disk space")
+
+    for node in made.nodes:
+        limit_disk(node, 0.5)
+    watch.until_done()
+    assert count_keys(made) == keys
