@@ -140,7 +140,7 @@ impl Scrubber {
 
     async fn pass(&self) {
         // Without a log on disk no restart reads a snapshot.
-        let needs_snapshots = self.settings.bool(Setting::Appendonly);
+        let needs_snapshots = self.settings.is_durable();
         if let Some(metadata) = self.metadata().filter(|_| needs_snapshots) {
             self.damaged_snapshots.verify(&metadata, &self.counters).await;
         }
