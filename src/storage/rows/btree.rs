@@ -81,6 +81,9 @@ impl BTreeStore {
         };
         let env = open_environment(path, options)?;
         let file = env.try_clone_inner_file()?;
+        if existing.is_none() && options.durable {
+            file.sync_all()?;
+        }
         let tree = existing.map_or_else(|| Tree::open(&file, origin.clone()), Ok)?;
         if options.durable {
             // The file may be new, or stem from a process that died before this point.
