@@ -154,7 +154,24 @@ impl<'a> Layout<'a> {
 
     /// Whether a node has room for a replica, beside those that are planned for it.
     fn fits(&self, shard: usize, node: usize, purpose: Purpose) -> bool {
-        (self.incoming[node] + self.shards[shard].needs(purpose)).fits_in(self.nodes[node].room.spare(purpose))
+        let needed = self.incoming[node] + self.shards[shard].needs(purpose);
+        let spare = self.nodes[node].room.spare(purpose);
+        let has_memory = needed.memory_bytes <= spare.memory_bytes
+            || (purpose == Purpose::Required && self.matches_a_peer(shard, node));
+        has_memory && needed.disk_bytes <= spare.disk_bytes
+    }
+
+    /// Whether a node takes another's place or mirrors it, and would have as much free memory as a replica of the shard has now.
+    /// It then needs no margin. Otherwise a full cache could never replace a node by an equal one.
+    fn matches_a_peer(&self, shard: usize, node: usize) -> bool {
+        let peers = || self.replicas[shard].iter().copied();
+        let is_successor = peers().any(|peer| self.nodes[peer].successor == Some(self.ids[node]));
+        let taken_bytes = self.incoming[node].memory_bytes + self.shards[shard].data.hash_bytes;
+        let Some(left_bytes) = self.nodes[node].room.free.memory_bytes.checked_sub(taken_bytes) else { return false };
+        peers().filter(|&peer| is_successor || self.held[node].is_subset(&self.held[peer])).any(|peer| {
+            let NodeView { is_full, room, .. } = self.nodes[peer];
+            !is_full && room.free.memory_bytes <= left_bytes
+        })
     }
 
     fn is_planned_for(&self, shard: usize, node: usize) -> bool {

@@ -88,6 +88,17 @@ fn a_successor_without_room_is_waited_for() {
 }
 
 #[test]
+fn a_full_cache_is_repaired_on_an_equal_new_node_only() {
+    for (free_mib, repaired) in [(105, 1), (102, 0)] {
+        let mut view = limited(3, 1, IN_MEMORY, (3, 900));
+        add_node(&mut view, 3, 0);
+        set_free(&mut view, 3, (free_mib, 900));
+        evacuate(&mut view, 0, Reason::Lost);
+        assert_eq!(plan_moves(&view).len(), repaired, "{free_mib} MiB free");
+    }
+}
+
+#[test]
 fn new_shards_are_placed_if_the_result_fits() {
     let are_placed = |data, free_mib, count| {
         let new: Vec<ShardId> = (5..).map(ShardId).take(count).collect();
