@@ -39,6 +39,8 @@ class Network:
         self.nodes = list(nodes)
         self.names = {}  # node id of the bus -> index
         self.blocked = set()  # ordered pairs of indexes
+        self.refused = set()  # (who dials, who is dialled)
+        self.diallers = {}  # connection -> such a pair
         self.held_back = False  # whether a cut has ever kept anything from arriving
         self.delay_s = 0.0
         self.loss = 0.0
@@ -97,6 +99,10 @@ class Network:
                     first += data
                     if (node := dialler(first)) is not None:
                         who[0] = self.names.get(node, -1)
+                        self.diallers[pair] = (who[0], index)
+                if (who[0], index) in self.refused:
+                    self.held_back = True
+                    break
                 direction = (who[0], index) if forward else (index, who[0])
                 if self.delay_s:
                     time.sleep(self.delay_s)
@@ -112,6 +118,7 @@ class Network:
             pass
         with self.lock:
             self.connections.discard(pair)
+            self.diallers.pop(pair, None)
         for end in pair:
             try:
                 end.shutdown(socket.SHUT_RDWR)
@@ -123,10 +130,15 @@ class Network:
         """Holds back everything between ordered pairs."""
         self.blocked = set(pairs)
 
-    def reset(self):
-        """Ends all connections."""
+    def refuse(self, pairs):
+        """Ends the connections that the first of an ordered pair dials to the second, now and from now on."""
+        self.refused = set(pairs)
+        self.reset(self.refused)
+
+    def reset(self, only=None):
+        """Ends all connections, or only those of these ordered pairs."""
         with self.lock:
-            pairs = list(self.connections)
+            pairs = [pair for pair in self.connections if only is None or self.diallers.get(pair) in only]
         for pair in pairs:
             for end in pair:
                 try:
@@ -136,7 +148,7 @@ class Network:
 
     def heal(self):
         """Lets everything pass at once."""
-        self.blocked = set()
+        self.blocked, self.refused = set(), set()
         self.delay_s = self.loss = 0.0
 
     def close(self):

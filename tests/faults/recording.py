@@ -28,7 +28,7 @@ EARLY_MS = 30
 # Elements that clients move between lists in different engines.
 ELEMENTS = 60
 # The beginnings of the errors which promise that a command had no effect.
-NOT_EXECUTED = ("CLUSTERDOWN", "LOADING", "MISCONF", "MOVED", "TRYAGAIN", "ERR the server is shutting down")
+NOT_EXECUTED = ("CLUSTERDOWN", "LOADING", "MISCONF", "MOVED", "OOM", "TRYAGAIN", "ERR the server is shutting down")
 # Sightings of leaders that are closer than this have no order.
 SIGHTINGS_S = 3.0
 

@@ -1,0 +1,173 @@
+"""Faults of operators and machines: restored copies, damaged engines, firewalls, and nodes near their limits."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import subprocess
+import time
+
+from harness import ReplyError, info, wait_until
+from kinds import Faults
+
+NODE_TIMEOUT_S = 2.0
+# These need a small disk under every node; a fourth node to repair to; data in memory.
+ON_SMALL_DISKS = ("near_disk",)
+WITH_SPARE_NODE = ("near_memory",)
+IN_MEMORY = ("near_memory",)
+SETTINGS = {
+    "near_disk": {"snapshot-log-bytes": "2mb", "log-segment-bytes": "1mb"},
+    "near_memory": {"replica-replacement-delay": 500},
+}
+
+
+def copy_data(source, target):
+    """Makes one directory a copy of another, but for the server's output."""
+    target.mkdir(exist_ok=True)
+    for path in target.iterdir():
+        if path.name != "server.log":
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+    paths = [path for path in source.iterdir() if path.name != "server.log"]
+    subprocess.run(["cp", "--archive", "--sparse=always", *paths, target], check=True)
+
+
+class Mishaps(Faults):
+    """Each leaves a cluster that heals by itself."""
+
+    def __init__(self, cluster, network, chance, planted, outages, recorder):
+        super().__init__(cluster, network, chance, planted)
+        self.outages, self.recorder = outages, recorder
+
+    def wait_served(self, for_s=0.0):
+        """Keeps the fault for at least so long, and until all clients are served in spite of it."""
+        time.sleep(for_s)
+        since = time.monotonic()
+        wait_until("clients are served in spite of the fault", lambda: self.outages.is_served_since(since), 30)
+
+    def back_up(self, node):
+        """Copies the directory of a stopped node, or of a frozen one as a snapshot of its volume does."""
+        copy = node.directory.with_name("copy")
+        if self.chance.random() < 0.5:
+            node.stop()
+            copy_data(node.directory, copy)
+            self.start(node)
+        else:
+            node.process.send_signal(signal.SIGSTOP)
+            os.waitpid(node.process.pid, os.WUNTRACED)
+            copy_data(node.directory, copy)
+            node.process.send_signal(signal.SIGCONT)
+        self.cluster.wait_healthy(lag=100)
+        return copy
+
+    def restored(self):
+        """One node comes back with an old copy of its directory."""
+        node = self.node()
+        copy = self.back_up(node)
+        time.sleep(self.chance.uniform(0.5, 2))
+        node.kill()
+        copy_data(copy, node.directory)
+        self.start(node)
+
+    def restored_majority(self):
+        """The restored node and one that was down are a majority, and both lack acknowledged writes."""
+        intact, restored, behind = self.chance.sample(self.cluster.nodes, 3)
+        copy = restored.directory.with_name("copy")
+        restored.stop()
+        copy_data(restored.directory, copy)
+        self.start(restored)
+        self.cluster.wait_healthy(lag=100)
+        behind.kill()
+        self.wait_served(1)
+        intact.kill()
+        restored.kill()
+        copy_data(copy, restored.directory)
+        restored.launch()
+        behind.launch()
+        time.sleep(self.chance.uniform(2, 4))
+        self.start(intact)
+
+    def stop_with_stored_data(self):
+        """Stops a node. Returns it, and the files of its engines and snapshots that hold clients' keys."""
+        node = self.node()
+        node.call("DEBUG", "RELOAD")
+        node.stop()
+        files = sorted(path for path in node.directory.glob("shard-*/**/*") if path.is_file())
+        files = [path for path in files if b"once:" in path.read_bytes()]
+        assert files, "no file of a shard holds keys"
+        return node, files
+
+    def flipped(self):
+        """Bits change in or next to stored keys and values."""
+        node, files = self.stop_with_stored_data()
+        for path in self.chance.sample(files, self.chance.randint(1, len(files))):
+            content = bytearray(path.read_bytes())
+            keys = [found.start() for found in re.finditer(rb"once:|count:|text:", content)]
+            for at in self.chance.sample(keys, min(len(keys), self.chance.choice([1, 3, 20]))):
+                content[min(len(content) - 1, at + self.chance.randint(-8, 40))] ^= 1 << self.chance.randrange(8)
+            path.write_bytes(content)
+        self.start(node)
+
+    def truncated(self):
+        """A file loses its end."""
+        node, files = self.stop_with_stored_data()
+        path = self.chance.choice(files)
+        size = path.stat().st_size
+        os.truncate(path, self.chance.choice([0, size // 2, size - 1, self.chance.randrange(size)]))
+        self.start(node)
+
+    def unreachable(self):
+        """A firewall resets all connections to one node, which can still dial the others."""
+        count = len(self.cluster.nodes)
+        target = self.chance.randrange(count)
+        self.network.refuse((other, target) for other in range(count) if other != target)
+        self.wait_served(NODE_TIMEOUT_S + 1)
+        self.network.heal()
+
+    def cut_link(self):
+        """Two nodes do not hear each other, for longer than `node-timeout`."""
+        one, other = self.chance.sample(range(len(self.cluster.nodes)), 2)
+        self.network.cut([(one, other), (other, one)])
+        self.wait_served(NODE_TIMEOUT_S + 1)
+        self.network.heal()
+
+    def fill(self, mib):
+        """Stores values that do not compress, and drops the log that wrote them."""
+        with self.cluster.nodes[0].client(60) as client:
+            for batch in range(mib):
+                client.pipeline([("SET", f"ballast:{batch}:{number}", os.urandom(4096)) for number in range(256)])
+        self.cluster.wait_healthy(lag=100)
+        for node in self.cluster.nodes:
+            node.call("DEBUG", "RELOAD")
+        time.sleep(1)
+
+    def check_no_refusal(self, *prefixes):
+        refusals = [error for error in list(self.recorder.errors) if error.startswith(prefixes)]
+        assert not refusals, f"the cluster made itself read-only: {refusals}"
+
+    def near_memory(self):
+        """A node dies, and the others have no memory for all of its replicas."""
+        self.fill(96)
+        for node in self.cluster.nodes:
+            with node.client() as client:
+                client.call("CONFIG", "SET", "maxmemory", int(int(info(client, "memory")["used_memory"]) / 0.87))
+        node = self.node()
+        node.kill()
+        self.wait_served(NODE_TIMEOUT_S + 5)
+        self.check_no_refusal("OOM")
+        self.start(node)
+
+    def near_disk(self):
+        """The number of shards doubles on disks that are three quarters full."""
+        self.fill(24)
+        for node in self.cluster.nodes:
+            size = int(shutil.disk_usage(node.directory).used / 0.75)
+            subprocess.run(["mount", "-o", f"remount,size={size}", node.directory], check=True)
+        node = self.node()
+        job = node.call("CLUSTER", "RESHARD", 2 * self.cluster.shards)[0]
+        self.wait_served(self.chance.uniform(4, 8))
+        self.check_no_refusal("MISCONF")
+        # The job may have ended already.
+        with contextlib.suppress(ReplyError):
+            node.call("CLUSTER", "CANCEL", job)
+        wait_until("the job ends", lambda: self.cluster.status()["settled"])

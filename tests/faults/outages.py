@@ -1,0 +1,90 @@
+"""Finds the outages that clients notice, and checks that `cluster status` admits them."""
+
+import binascii
+import itertools
+import json
+import threading
+import time
+
+from harness import Disconnected, ReplyError
+
+# A write that takes longer counts as failed.
+PATIENCE_S = 1.0
+PAUSE_S = 0.2
+
+
+def key_of_each_shard(node):
+    keys = []
+    for shard in node.call("CLUSTER", "SHARDS"):
+        bounds = shard[shard.index(b"slots") + 1]
+        slots = {slot for first, last in zip(bounds[::2], bounds[1::2], strict=True) for slot in range(first, last + 1)}
+        candidates = (f"probe:{number}" for number in itertools.count())
+        keys.append(next(key for key in candidates if binascii.crc_hqx(key.encode(), 0) % 16384 in slots))
+    return keys
+
+
+def spans_of_failure(attempts):
+    """From the start of the first to the start of the last attempt of each run of failures."""
+    runs = [list(run) for failed, run in itertools.groupby(attempts, lambda attempt: bool(attempt[1])) if failed]
+    return [(run[0][0], run[-1][0], run[-1][1]) for run in runs]
+
+
+class Outages:
+    """Writes to every shard through every node, and asks every node for the status."""
+
+    def __init__(self, nodes):
+        self.done = threading.Event()
+        # For each node and key: when a write began, and its error if it failed.
+        self.attempts = {(node, key): [] for key in key_of_each_shard(nodes[0]) for node in nodes}
+        # When a question began and ended that a node answered with `healthy`.
+        self.healthy, self.answers = [], 0
+        self.threads = [threading.Thread(target=self._write, args=pair, daemon=True) for pair in self.attempts]
+        self.threads += [threading.Thread(target=self._ask, args=(node,), daemon=True) for node in nodes]
+
+    def start(self):
+        for thread in self.threads:
+            thread.start()
+
+    def finish(self):
+        self.done.set()
+        for thread in self.threads:
+            thread.join()
+
+    def _write(self, node, key):
+        while not self.done.wait(PAUSE_S):
+            began, error = time.monotonic(), None
+            try:
+                node.call("SET", key, 1, timeout_s=PATIENCE_S)
+            except (OSError, Disconnected, ReplyError) as problem:
+                error = repr(problem)
+            self.attempts[node, key].append((began, error))
+
+    def _ask(self, node):
+        while not self.done.wait(2 * PAUSE_S):
+            began = time.monotonic()
+            try:
+                status = json.loads(node.call("CLUSTER", "STATUS", "JSON", timeout_s=3))
+            except (OSError, Disconnected, ReplyError):
+                continue
+            self.answers += 1
+            if status.get("healthy"):
+                self.healthy.append((began, time.monotonic(), node))
+
+    def is_served_since(self, moment):
+        """Whether the last write to each shard through each running node began after this moment, and succeeded."""
+        last = [attempts[-1] if attempts else (0, None) for (node, _), attempts in self.attempts.items() if node.alive]
+        return all(began > moment and not error for began, error in last)
+
+    def check(self, node_timeout_s):
+        """No node said `healthy` during an outage that was older than `node-timeout`. Returns the longest outage."""
+        assert self.answers, "no node has answered CLUSTER STATUS"
+        longest_s = 0.0
+        for (node, key), attempts in self.attempts.items():
+            for first, last, error in spans_of_failure(attempts):
+                longest_s = max(longest_s, last - first)
+                for began, ended, asked in self.healthy:
+                    assert not first + node_timeout_s < began < ended < last, (
+                        f"{asked.directory.name} said healthy when writes of {key} through {node.directory.name} "
+                        f"had failed for {began - first:.1f} s: {error}"
+                    )
+        return longest_s
