@@ -161,7 +161,7 @@ test-clusters:
 	$(step) "migrations of slots" tests/cluster/migration
 	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
 	$(step) "faults while slots migrate" tests/faults/slots --rounds 6
-	$(step) "faults" tests/faults/run --rounds 16
+	$(step) "faults" tests/faults/run --rounds 24
 	$(step) "clocks that jump" tests/faults/clocks
 	$(step) "planted defects" $(MAKE) faults-planted
 	$(step) "failover" tests/faults/failover kill --rounds 3 --no-limits
@@ -273,6 +273,10 @@ bench-values: setup-build build ## how long clients wait while a snapshot takes 
 .PHONY: bench-slots
 bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes; writes benches/slots/RESULTS.md
 	benches/slots/run.py $(ARGS)
+
+.PHONY: bench-integrity
+bench-integrity: setup build release-build ## what checksums and the scrub cost the B+ tree; writes benches/integrity/RESULTS.md
+	KVORUM_OLD_BIN=$(RELEASE_BIN) benches/integrity/run.py $(ARGS) | tee benches/integrity/RESULTS.md
 
 .PHONY: bench-planner
 bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md

@@ -17,7 +17,15 @@
 //! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
-//! | 5 | reads in logged scripts see the entry's level |
+//! | 5 | see below |
+//!
+//! Level 5 brought:
+//!
+//! - Scripts hash whole strings, reuse freed memory and pay for measured work. Their entries name the full keyspaces.
+//! - B+ tree rows have checksums. An entry can ask all replicas for a digest, which the scrub compares.
+//! - Nodes compare their histories to detect a restored directory, probe each other, and report memory, disk and problems.
+//! - Migrations reserve room, are relayed around a cut link, capture flushes and carry access clocks. The step `Reclaim`; a
+//!   hand-over raises a slot's generation by two.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
