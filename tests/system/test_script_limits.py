@@ -102,7 +102,8 @@ def test_a_long_list_of_similar_jobs_is_read_before_the_cut_off(server):
 
 
 LITTLE_LIVE_DATA = {
-    "joined names": "local s = '' for i = 1, 1500 do s = s .. cjson.decode(cjson.encode({('n'):rep(99) .. i}))[1] end",
+    "joined names": "local rows, s = {}, '' for i = 1, 4000 do rows[i] = cjson.decode('{\"name\":\"user-' .. i .. '\"}') end "
+    "for _, row in ipairs(rows) do s = s .. row.name end",
     "growing sizes": "for i = 1, 200 do local s = string.rep('x', i * 8000) end",
     "small objects, then a large one": "local t = {} for i = 1, 50000 do t[i] = {i} end t = nil local s = ('x'):rep(5e6)",
     "garbage beside much live data": "local t = {} for i = 1, 50000 do t[i] = {i} end "
@@ -153,7 +154,7 @@ def test_an_entry_runs_as_it_did_at_its_level(server):
     assert node.start().call("MGET", *PROBES) == PROBE_RESULTS[5]
 
 
-BUSY_FOR_A_WHILE = " for i = 1, 3e6 do end return 1"
+BUSY_FOR_A_WHILE = " local a, b = ('a'):rep(1e5) .. 1, ('a'):rep(1e5) .. 2 for i = 1, 4e4 do assert(a < b) end return 1"
 HOLDERS = {
     "heap": "local t = {} for i = 1, 40 do t[i] = ('x'):rep(1e6 + i) end",
     "reply": "local s = redis.call('get', KEYS[1])",
@@ -183,12 +184,12 @@ def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
 
 @pytest.mark.slow
 def test_logged_scripts_of_many_shards_share_the_bound(cluster):
-    made = cluster(shards=12, settings={"busy-reply-threshold": 0})
-    node = made.nodes[0]
+    [node] = cluster(nodes=1, shards=12, replicas=1, settings={"busy-reply-threshold": 0}).nodes
     script = HOLDERS["heap"] + " redis.call('set', KEYS[1], tostring({}))" + BUSY_FOR_A_WHILE
-    requests = [["EVAL", script, 1, f"key{number}"] for number in range(24)]
+    keys = [f"key{number:02}" for number in range(24)]
+    requests = [["EVAL", script, 1, key] for key in keys]
     assert peak_growth_bytes(node, [node.client(120) for _ in requests], requests) < 250 * MIB
-    made.check_replicas(120)
+    assert len(set(node.call("MGET", *keys))) == 1, "waiting has changed an address"
 
 
 KEYSPACES = """
