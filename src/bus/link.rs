@@ -27,6 +27,7 @@ use super::socket::Socket;
 use super::stream::{BusStream, FrameReader};
 use super::{BusError, Class, PANICKED, Shared, Target};
 use crate::limits::BUS_FRAME_MAX_BYTES;
+use crate::types::NodeId;
 
 /// How long connecting and greeting may take.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,6 +78,8 @@ struct State {
     retry_at: Option<Instant>,
     failures: u32,
     last_error: Option<BusError>,
+    /// The last wrong node that answered at the peer's address.
+    wrong_node: Option<NodeId>,
 }
 
 impl State {
@@ -192,6 +195,13 @@ impl Link {
         self.state.lock().connected.map(|(since, peer)| (since.elapsed(), peer))
     }
 
+    /// The node that answered the last attempt to connect, if it was not the one that was dialled.
+    pub(super) fn wrong_node(&self) -> Option<NodeId> {
+        let state = self.state.lock();
+        let is_current = state.connected.is_none() && matches!(state.last_error, Some(BusError::Stranger(_)));
+        state.wrong_node.filter(|_| is_current)
+    }
+
     pub(super) fn queued_bytes(&self) -> usize {
         self.outbox.queued_bytes()
     }
@@ -294,6 +304,7 @@ impl Link {
         if let Target::Node(wanted) = self.target
             && wanted != peer.node
         {
+            self.state.lock().wrong_node = Some(peer.node);
             return Err(stranger(format!("{address} is node {}, not {}", peer.node.0, wanted.0)));
         }
         reader.set_limit(peer.frame_max_bytes());

@@ -674,6 +674,11 @@ impl Bus {
         of_node.peek().is_some() && of_node.all(|(_, link)| link.connected().is_none())
     }
 
+    /// The other node that answers at a node's address, as the last call of a class has found.
+    pub fn found_instead_of(&self, node: NodeId, class: Class) -> Option<NodeId> {
+        self.shared.links.read().get(&(Target::Node(node), class))?.wrong_node()
+    }
+
     /// Whether there is a connection to a node, in either direction.
     pub fn is_connected(&self, node: NodeId) -> bool {
         let links = self.shared.links.read();

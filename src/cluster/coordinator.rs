@@ -70,7 +70,7 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
     if changes.is_empty() {
         return Ok(());
     }
-    metadata.transact(Transaction::new(Some(before.epoch), changes)).await?;
+    metadata.transact_with_timeout(Transaction::new(Some(before.epoch), changes)).await?;
     for (node, record) in &next.nodes {
         let (was, is, name) = (before.details(*node), next.details(*node), before.label(*node));
         if before.nodes.get(node) != Some(record) {

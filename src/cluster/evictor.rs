@@ -9,6 +9,7 @@
 //! A leader refuses a node whose policies or keyspaces differ from its own: a mistake on one node must not delete data.
 
 use std::cmp::Reverse;
+use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -119,6 +120,10 @@ impl Evictor {
         let budget = &self.counters.budget;
         loop {
             budget.demanded.notified().await;
+            if self.cluster.as_ref().is_some_and(|node| !node.has_current_settings.load(Acquire)) {
+                // The next sample of the memory repeats the demand.
+                continue;
+            }
             let Some(router) = server.upgrade().map(|server| server.router()) else { return };
             let mut freed = None;
             // The node comes last: the keyspaces' evictions may be enough for it.

@@ -15,7 +15,7 @@ use super::subscriber::Subscriber;
 use crate::cluster::keyspace_records::wanted_value;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::state::ClusterState;
-use crate::raft::Role;
+use crate::shard::Shard;
 use crate::storage::KeyspaceRules;
 use crate::types::NodeId;
 
@@ -27,10 +27,18 @@ pub(super) async fn follow(server: &dyn Subscriber, node: &Arc<ClusterNode>, sta
     let Some((first, wanted)) = &state.keyspaces else { return };
     // Connections know of a list before any key moves.
     server.know_keyspaces(&[Arc::clone(first), Arc::clone(wanted)]);
-    node.shards.read().values().for_each(|shard| shard.want_keyspaces(wanted));
+    let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
+    let differs = |shard: &Shard| !shard.keyspaces().iter().all(|list| list.places_as(wanted));
+    // After a restart or a partition, a shard's log may have a newer list than this node's metadata.
+    let may_begin = shards.iter().any(|shard| shard.is_leader() && differs(shard)) && is_current(node, wanted).await;
+    for shard in shards {
+        shard.allow_keyspace_change(false);
+        shard.want_keyspaces(wanted);
+        shard.allow_keyspace_change(may_begin && differs(&shard));
+    }
     let configured = &node.factory.rules;
     let Some(metadata) = node.metadata() else { return };
-    if configured.places_as(wanted) || metadata.group().status().state != Role::Leader {
+    if configured.places_as(wanted) || !metadata.group().read_gate() {
         return;
     }
     let statuses = ask_all(node, state).await;
@@ -38,11 +46,17 @@ pub(super) async fn follow(server: &dyn Subscriber, node: &Arc<ClusterNode>, sta
         return;
     }
     let (name, list) = wanted_value(configured);
-    match metadata.transact(Transaction::new(Some(state.epoch), vec![(name, Some(list))])).await {
+    match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(list))])).await {
         Ok(()) => tracing::info!("all nodes are configured with another list of keyspaces, which is carried out now"),
         // It is looked at again in the next round.
         Err(error) => tracing::debug!(%error, "the list of keyspaces was not changed"),
     }
+}
+
+/// Whether the leader of the metadata confirms that this is the cluster's list.
+async fn is_current(node: &ClusterNode, list: &KeyspaceRules) -> bool {
+    let Ok(Ok(state)) = tokio::time::timeout(TIMEOUT, node.current_state()).await else { return false };
+    state.keyspaces.as_ref().is_some_and(|(_, wanted)| wanted.places_as(list))
 }
 
 /// What all nodes say of their keyspaces; `None` of those that do not answer.

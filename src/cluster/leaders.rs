@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::node::ClusterNode;
+use super::reachability::Evidence;
 use crate::clock;
 use crate::cluster::state::ClusterState;
 use crate::raft::{Group, GroupStatus, MembershipError, Role};
@@ -43,8 +44,14 @@ pub(super) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &
         }
         let preferred = state.shards.get(&id).and_then(|record| record.replicas.first());
         let mut candidates = successors(node, &status);
+        // Leadership must not return to a node that would step down again.
+        let evidence = if may_lead { Evidence::Recent } else { Evidence::Suspected };
+        let members: Vec<NodeId> = status.matched.keys().copied().collect();
+        let impairment = |voter, evidence| node.reachability.lock().impairment(voter, id, &members, evidence);
         candidates.retain(|other| {
-            status.matched[other].is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
+            is_caught_up(&status, *other)
+                && impairment(*other, evidence) <= impairment(node.number, evidence)
+                && impairment(*other, Evidence::Suspected) <= impairment(node.number, Evidence::Suspected)
                 && state.may_lead(*other)
                 && under_way.is_none_or(|record| record.planned.from != Some(*other))
                 && (!may_lead || Some(other) == preferred)
@@ -69,8 +76,14 @@ pub(super) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &
     }
 }
 
+/// Whether a member has nearly all entries of this leader's log.
+pub(super) fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
+    let matched = status.matched.get(&member).copied().flatten();
+    matched.is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
+}
+
 /// Hands a group to the first of some nodes that is willing.
-async fn hand_over(group: &Group, candidates: Vec<NodeId>) {
+pub(super) async fn hand_over(group: &Group, candidates: Vec<NodeId>) {
     let id = group.id().0;
     for to in candidates {
         match group.transfer_leader(to).await {
@@ -92,14 +105,15 @@ pub async fn hand_everything_over(node: &Arc<ClusterNode>) {
     let state = metadata.state();
     let moving = shards.iter().map(|shard| shard.group()).chain([metadata.group()]).map(|group| {
         let mut candidates = successors(node, &group.status());
-        candidates.sort_by_key(|other| !state.may_lead(*other));
+        let impairment = |voter| node.reachability.lock().impairment(voter, group.id(), &[], Evidence::Suspected);
+        candidates.sort_by_cached_key(|other| (impairment(*other), !state.may_lead(*other)));
         hand_over(group, candidates)
     });
     let _ = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(moving)).await;
 }
 
 /// The other voters, if this node leads: whoever has most of what it has comes first.
-fn successors(node: &ClusterNode, status: &GroupStatus) -> Vec<NodeId> {
+pub(super) fn successors(node: &ClusterNode, status: &GroupStatus) -> Vec<NodeId> {
     if status.state != Role::Leader {
         return Vec::new();
     }

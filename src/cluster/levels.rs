@@ -15,7 +15,6 @@ use super::node::ClusterNode;
 use crate::cluster::metadata::{MetadataError, Transaction};
 use crate::cluster::state::{ClusterState, level_value};
 use crate::level::Level;
-use crate::raft::Role;
 use crate::types::NodeId;
 
 impl ClusterNode {
@@ -52,7 +51,7 @@ pub(super) async fn follow(node: &ClusterNode, state: &ClusterState) -> Result<(
 
 /// Where this node leads the metadata, raises the level when all nodes know a higher one.
 pub(super) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), String> {
-    let leading = node.metadata().filter(|metadata| metadata.group().status().state == Role::Leader);
+    let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };
     let asking = state.nodes.keys().map(|&other| async move {
         let asked = node.ask(other, &ask::Question::RequireLevel(level.0)).await;
@@ -61,7 +60,7 @@ pub(super) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<()
     join_all(asking).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let (name, value) = level_value(level);
     // Not if there is another node meanwhile.
-    match metadata.transact(Transaction::new(Some(state.epoch), vec![(name, Some(value))])).await {
+    match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(value))])).await {
         Ok(()) => tracing::info!(%level, "all nodes know a newer feature level, which is in force now"),
         Err(MetadataError::Conflict | MetadataError::NotLeader { .. }) => {}
         Err(error) => return Err(format!("feature level {level} is not in force yet: {error}")),

@@ -16,6 +16,9 @@ use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -99,6 +102,8 @@ struct Inner {
     /// Transactions proposed here, by ticket; whether they were accepted, once they are applied.
     outcomes: Mutex<HashMap<u64, Option<bool>>>,
     tickets: std::sync::atomic::AtomicU64,
+    /// The map is a copy from another node, and follows the log no more. Changed and read under the map's lock.
+    is_copy: AtomicBool,
 }
 
 impl Inner {
@@ -108,6 +113,7 @@ impl Inner {
             state: watch::Sender::new(Arc::default()),
             outcomes: Mutex::default(),
             tickets: std::sync::atomic::AtomicU64::new(first_ticket),
+            is_copy: AtomicBool::new(false),
         })
     }
 
@@ -119,7 +125,7 @@ impl Inner {
     fn commit(&self, transaction: &Transaction) -> bool {
         let mut map = self.map.write();
         let epoch = Self::epoch(&map);
-        if transaction.epoch.is_some_and(|expected| expected != epoch) {
+        if self.is_copy.load(Relaxed) || transaction.epoch.is_some_and(|expected| expected != epoch) {
             return false;
         }
         for (name, value) in &transaction.changes {
@@ -200,6 +206,24 @@ impl Metadata {
             .collect()
     }
 
+    /// All names and values.
+    pub(super) fn copy(&self) -> Map {
+        self.inner.map.read().clone()
+    }
+
+    /// Uses a member's newer copy instead of this replica, until the process ends. Only for a node that was removed.
+    pub(super) fn adopt(&self, copy: Map) -> io::Result<()> {
+        let mut map = self.inner.map.write();
+        if Inner::epoch(&copy) > Inner::epoch(&map) {
+            let state = ClusterState::read(&copy, Inner::epoch(&copy))?;
+            self.inner.is_copy.store(true, Relaxed);
+            *map = copy;
+            drop(map);
+            self.inner.state.send_replace(Arc::new(state));
+        }
+        Ok(())
+    }
+
     /// Sets a value on all nodes.
     ///
     /// # Errors
@@ -213,7 +237,7 @@ impl Metadata {
     /// # Errors
     /// When this node does not lead the group, the epoch is another, or the outcome is unknown.
     pub async fn transact(&self, mut transaction: Transaction) -> Result<(), MetadataError> {
-        transaction.ticket = self.inner.tickets.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        transaction.ticket = self.inner.tickets.fetch_add(1, Relaxed);
         let ticket = transaction.ticket;
         let mut payload = vec![TRANSACTION_VERSION];
         payload.extend(crate::codec::encode(&transaction).map_err(|error| raft_error(&error))?);
@@ -234,6 +258,13 @@ impl Metadata {
             Err(ProposeError::NotLeader { leader }) => Err(MetadataError::NotLeader { leader }),
             Err(error) => Err(raft_error(&error)),
         }
+    }
+
+    /// [`transact`](Self::transact) for tasks with other work: a leader without a majority would wait until it has one again.
+    pub(super) async fn transact_with_timeout(&self, transaction: Transaction) -> Result<(), MetadataError> {
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        let late = || raft_error(&"no majority of the voters answered in time; the outcome is unknown");
+        tokio::time::timeout(TIMEOUT, self.transact(transaction)).await.map_err(|_| late())?
     }
 
     /// The list of keyspaces with which the shards began. At the first start that is the configured one.
@@ -336,13 +367,21 @@ impl StateMachine for Machine {
     }
 
     fn begin_snapshot(&mut self) -> io::Result<Box<dyn SnapshotJob>> {
-        Ok(Box::new(Job(self.inner.map.read().clone())))
+        let map = self.inner.map.read();
+        if self.inner.is_copy.load(Relaxed) {
+            return Err(io::Error::other("a removed node keeps no snapshots of the metadata"));
+        }
+        Ok(Box::new(Job(map.clone())))
     }
 
     fn restore(&mut self, _: LogIndex, _: u64, body: &Path, body_offset: u64) -> io::Result<()> {
         let bytes = std::fs::read(body)?;
         let bytes = bytes.get(usize::try_from(body_offset).unwrap_or(usize::MAX)..).unwrap_or_default();
-        *self.inner.map.write() = crate::codec::decode(bytes)?;
+        let (restored, mut map) = (crate::codec::decode(bytes)?, self.inner.map.write());
+        if !self.inner.is_copy.load(Relaxed) {
+            *map = restored;
+        }
+        drop(map);
         self.inner.publish()
     }
 }

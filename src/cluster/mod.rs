@@ -15,6 +15,7 @@
 //! | [`router`] | where a command is executed; [`merge`], one reply out of several shards'; `errors`, those that clients are answered with |
 //! | [`subscriber`] | how the server of this node hears of changes |
 //! | [`access`] | what nodes demand of each other before they talk |
+//! | `reachability` | which nodes can connect to which |
 //! | [`node`] | this node's part in the cluster; [`shard_factory`], how it opens replicas; `closed`, those that are not open |
 //! | `services` | the numbers of the services on the bus |
 //! | [`reroute`] | divides a batch anew whose slots have migrated |
@@ -36,6 +37,8 @@
 //! | `surplus` | deletes replicas that have moved away |
 //! | [`leaders`] | hands leadership over: to where the layout has it, and before the node ends |
 //! | [`restore`] | detects a restored or cloned data directory |
+//! | `probes` | feeds `reachability`; by it, `step_down` takes leadership away from a node that cannot serve |
+//! | `removed` | a removed node follows the metadata |
 //! | `recovery` | mends replicas whose files, or whose memory of their votes, are lost |
 //! | `replicas` | opens the replicas that this node keeps |
 //! | [`join`] | how nodes become a cluster |
@@ -85,12 +88,14 @@ pub mod orders;
 
 pub mod owners;
 pub mod plan;
-mod problems;
+mod probes;
 mod progress;
 mod publishing;
+mod reachability;
 pub mod records;
 mod recovery;
 pub mod remote_wait;
+mod removed;
 mod replicas;
 pub mod replication;
 mod reports;
@@ -108,6 +113,7 @@ pub mod shard_factory;
 pub mod start;
 pub mod state;
 pub mod status;
+mod step_down;
 pub mod subscriber;
 mod subscriptions;
 mod surplus;

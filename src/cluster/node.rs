@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use super::capacity::CapacityState;
 use super::closed::Closed;
 use super::evidence::Evidence;
-use super::problems::Problems;
+use super::reachability::Reachability;
 use super::records::MoveRecord;
 use super::restore::verifier::Verifier;
 use super::router::{Heard, Target};
@@ -107,8 +107,10 @@ pub struct ClusterNode {
     pub rerouted: AtomicU64,
     /// What the controller could not do in its last round.
     pub(crate) troubles: Mutex<Vec<String>>,
-    /// What other tasks have raised for the status.
-    pub(super) problems: Problems,
+    /// What the probes have found.
+    pub(super) reachability: Mutex<Reachability>,
+    /// The node has applied current cluster settings since its start.
+    pub(super) has_current_settings: AtomicBool,
 }
 
 /// The node of a process, if it is one. A standalone server may become one; all copies have it then.
@@ -176,7 +178,8 @@ impl ClusterNode {
             forwarded: AtomicU64::new(0),
             rerouted: AtomicU64::new(0),
             troubles: Mutex::default(),
-            problems: Problems::default(),
+            reachability: Mutex::default(),
+            has_current_settings: AtomicBool::new(false),
         }
     }
 

@@ -21,7 +21,9 @@ use crate::level::Level;
 use crate::raft::{CopyProgress, Group, Role};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
-pub(super) use health::{Disk, Health, Memory, ReplicaHealth, WriteRefusal};
+#[cfg(test)]
+pub(super) use health::Memory;
+pub(super) use health::{Disk, Health, ReplicaHealth, WriteRefusal};
 
 /// How long a node is waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -103,19 +105,36 @@ impl Report {
             is_over_memory: node.factory.counters.budget.is_full(),
             is_disk_full: node.log.is_disk_full(),
             clock_ahead_ms: clock::ahead_ms(),
-            troubles: node.troubles(),
+            troubles: troubles(node),
             health: Health::of(node),
         }
     }
 
-    /// This report with only the fields of a feature level. Before level 5, problems are sent as troubles.
-    fn at_level(mut self, level: Level) -> Self {
-        if level < Level::INTEGRITY {
-            let problems = std::mem::take(&mut self.health).problems.into_iter();
-            self.troubles.extend(problems.filter(|problem| problem.degrades).map(|problem| problem.text));
-        }
-        self
+    /// This report with only the fields of a feature level.
+    fn at_level(self, level: Level) -> Self {
+        if level < Level::INTEGRITY { Self { health: Health::default(), ..self } } else { self }
     }
+}
+
+/// The node's lines for the status, each with the cause and the next step.
+fn troubles(node: &ClusterNode) -> Vec<String> {
+    let mut troubles = node.troubles();
+    if node.factory.counters.budget.has_full_keyspace() {
+        let text = "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit";
+        troubles.push(text.to_owned());
+    }
+    let node_timeout = Duration::from_millis(node.factory.settings.unsigned(Setting::NodeTimeout));
+    let failures = node.failures.lock();
+    let overdue: Vec<_> = failures.iter().filter(|(_, (since, _))| since.elapsed() >= node_timeout).collect();
+    if let Some(((source, target), (_, why))) = overdue.first() {
+        let others = if overdue.len() > 1 { format!(" (as do {} more)", overdue.len() - 1) } else { String::new() };
+        troubles.push(format!(
+            "the migration from shard {} to shard {} keeps failing{others}: {why}; remove the cause, or stop its job \
+             with 'kvorum cluster cancel'",
+            source.0, target.0
+        ));
+    }
+    troubles
 }
 
 /// The reports of all nodes that answered at one time.

@@ -60,3 +60,7 @@ pub(super) const MIGRATION: u8 = SERVICE_FIRST_FREE + 23;
 pub(super) const VERIFY: u8 = SERVICE_FIRST_FREE + 40;
 /// Digests of slots, and what follows from them; see `scrub`.
 pub(super) const SCRUB: u8 = SERVICE_FIRST_FREE + 45;
+/// Can I reach you, and how are you? See `probes`.
+pub(super) const PROBE: u8 = SERVICE_FIRST_FREE + 50;
+/// A copy of the metadata for a removed node; see `removed`.
+pub(super) const METADATA_COPY: u8 = SERVICE_FIRST_FREE + 51;

@@ -4,6 +4,8 @@
 //! controller of any other node obeys when that is back. Until somebody has set it so, a node has what its configuration
 //! file and command line say.
 
+use std::sync::Weak;
+use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -17,6 +19,8 @@ use crate::settings::Setting;
 
 /// How long a change may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two attempts to get current metadata after a start.
+const CONFIRM_RETRY: Duration = Duration::from_millis(50);
 /// The settings that nodes share before [`Level::PROGRAMS`].
 const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
 /// The settings that need [`Level::SLOTS`].
@@ -80,5 +84,19 @@ impl ClusterNode {
             obeyed.insert(name.clone(), value.clone());
         }
         Ok(())
+    }
+}
+
+/// Applies current settings once after a start, and then lets the node evict. Until then its `maxmemory-policy` may be one
+/// that the cluster has replaced.
+pub(super) async fn confirm(node: Weak<ClusterNode>, server: Weak<dyn Subscriber>) {
+    while let Some((node, server)) = node.upgrade().zip(server.upgrade()) {
+        if node.current_state().await.is_ok_and(|state| state.id.is_some()) {
+            // The controller reports a setting that this node refuses.
+            drop(node.obey_settings(&*server));
+            return node.has_current_settings.store(true, Release);
+        }
+        drop((node, server));
+        tokio::time::sleep(CONFIRM_RETRY).await;
     }
 }

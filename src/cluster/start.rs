@@ -107,6 +107,10 @@ impl ClusterNode {
         clocks::follow(self);
         super::full_disks::start(self);
         observer::serve(self);
+        super::probes::start(self);
+        super::removed::start(self);
+        tokio::spawn(super::step_down::step_down_forever(Arc::downgrade(self)));
+        tokio::spawn(super::settings::confirm(Arc::downgrade(self), server.clone()));
         self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));
         tokio::spawn(addresses::announce_forever(Arc::downgrade(self)));
         tokio::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));

@@ -296,8 +296,8 @@ impl Group {
         let timeout = Duration::from_millis(self.timing().election_max_ms) * TRANSFER_TIMEOUTS;
         let done =
             |now: &super::Leadership| now.role == Role::Stopped || (now.term > before.term && now.leader.is_some());
-        let outcome = tokio::time::timeout(timeout, leadership.wait_for(done)).await;
-        match outcome.map(|changed| changed.map(|now| *now)) {
+        let changed = async { leadership.wait_for(done).await.map(|now| *now) };
+        match tokio::time::timeout(timeout, self.following_successor(to, before.term, changed)).await {
             Ok(Ok(now)) if now.leader == Some(to) => Ok(()),
             Ok(Ok(now)) if now.role != Role::Stopped => Err(MembershipError::NotLeader { leader: now.leader }),
             Ok(Ok(_) | Err(_)) => Err(MembershipError::Stopped),

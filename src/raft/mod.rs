@@ -59,6 +59,7 @@ mod screen;
 mod send;
 pub mod snapshot;
 pub mod state_machine;
+mod successor;
 mod tally;
 pub mod types;
 mod votes;

@@ -53,6 +53,8 @@ pub(super) struct Keyspaces {
     /// Whether the leader knows that there is nothing to do.
     settled: AtomicBool,
     running: AtomicBool,
+    /// Whether a change may begin. One that has begun is always completed.
+    may_begin: AtomicBool,
     /// Why the last step failed.
     trouble: Mutex<Option<String>>,
 }
@@ -76,6 +78,7 @@ impl Keyspaces {
             wanted: Mutex::default(),
             settled: AtomicBool::new(true),
             running: AtomicBool::new(false),
+            may_begin: AtomicBool::new(true),
             trouble: Mutex::default(),
         }
     }
@@ -101,7 +104,7 @@ impl Keyspaces {
         let wanted = self.wanted.lock();
         let next = wanted.as_ref().filter(|wanted| !placement.lists().all(|rules| rules.places_as(wanted))).cloned();
         self.settled.store(next.is_none(), Ordering::Relaxed);
-        next
+        next.filter(|_| self.may_begin.load(Ordering::Relaxed))
     }
 }
 
@@ -119,6 +122,12 @@ impl Shard {
             *wanted = Some(Arc::clone(rules));
             self.keyspaces.settled.store(false, Ordering::Relaxed);
         }
+    }
+
+    /// Says whether a change to the wanted list may begin. A node that may have outdated metadata forbids it.
+    pub fn allow_keyspace_change(&self, may_begin: bool) {
+        let _wanted = self.keyspaces.wanted.lock();
+        self.keyspaces.may_begin.store(may_begin, Ordering::Relaxed);
     }
 
     /// The list by which keys are to be kept, if one was asked for.

@@ -1,4 +1,4 @@
-//! The part of a report that came with feature level 5: memory, disk space, refused writes and problems.
+//! The part of a report that came with feature level 5: memory, disk space, refused writes, links and slots.
 //!
 //! It is the last field of a report. Older builds ignore the bytes after the fields that they know, and their own reports
 //! end before it.
@@ -13,23 +13,43 @@ use bincode::{Decode, Encode};
 
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::Space;
-use crate::cluster::problems::Problem;
+use crate::cluster::reachability::Findings;
 use crate::settings::Setting;
 use crate::shard::Shard;
+use crate::shard::slots::MigrationId;
 use crate::stats::counters::ReplicaUsage;
 use crate::stats::machine;
 use crate::types::ShardId;
 
-/// A node's resources and problems. The default means that they are unknown, and is encoded as no bytes.
+/// A node's resources and findings. The default means that they are unknown, and is encoded as no bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct Health {
     pub(in crate::cluster) memory: Option<Memory>,
     pub(in crate::cluster) disk: Option<Disk>,
     /// The open replicas of shards.
     pub(in crate::cluster) replicas: BTreeMap<ShardId, ReplicaHealth>,
-    pub(in crate::cluster) problems: Vec<Problem>,
     /// The free memory and disk that are promised to migrations.
     pub(in crate::cluster) reserved: Space,
+    pub(in crate::cluster) network: Findings,
+    /// The slots of the shards that it leads.
+    pub(in crate::cluster) slots: BTreeMap<ShardId, Slots>,
+}
+
+/// The slots of a shard, according to its log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct Slots {
+    /// The number of slots that it serves.
+    pub(in crate::cluster) owned: usize,
+    /// Its open hand-overs, with their targets.
+    pub(in crate::cluster) given: Vec<(ShardId, MigrationId)>,
+}
+
+impl Slots {
+    fn of(shard: &Shard) -> Self {
+        let holdings = shard.holdings();
+        let given = holdings.given().iter().map(|(target, migration)| (*target, migration.id));
+        Self { owned: holdings.owned().len(), given: given.collect() }
+    }
 }
 
 /// The memory of a node's process.
@@ -85,12 +105,15 @@ pub(in crate::cluster) enum WriteRefusal {
 impl Health {
     pub(in crate::cluster) fn of(node: &ClusterNode) -> Self {
         let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
+        let state = node.state().unwrap_or_default();
+        let is_known = |peer| state.nodes.contains_key(&peer) || state.removed.contains(&peer);
         Self {
             memory: Some(Memory::of(node)),
             disk: Disk::of(node),
             replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
-            problems: node.problems.all(),
             reserved: node.capacity.reserved(&shards),
+            network: node.reachability.lock().findings(is_known),
+            slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(it))).collect(),
         }
     }
 }
@@ -142,8 +165,8 @@ impl Encode for Health {
         if *self == Self::default() {
             return Ok(());
         }
-        let Self { memory, disk, replicas, problems, reserved } = self;
-        (memory, disk, replicas, problems, reserved).encode(encoder)
+        let Self { memory, disk, replicas, reserved, network, slots } = self;
+        (memory, disk, replicas, reserved, network, slots).encode(encoder)
     }
 }
 
@@ -153,8 +176,8 @@ impl<Context> Decode<Context> for Health {
             Err(DecodeError::UnexpectedEnd { .. }) => return Ok(Self::default()),
             memory => memory?,
         };
-        let (disk, replicas, problems, reserved) = Decode::decode(decoder)?;
-        Ok(Self { memory, disk, replicas, problems, reserved })
+        let (disk, replicas, reserved, network, slots) = Decode::decode(decoder)?;
+        Ok(Self { memory, disk, replicas, reserved, network, slots })
     }
 }
 

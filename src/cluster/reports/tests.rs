@@ -1,5 +1,4 @@
 use super::*;
-use crate::cluster::problems::Problems;
 use crate::codec::{decode, encode};
 
 /// The report as builds of level 4 define it.
@@ -23,20 +22,14 @@ struct Level4Report {
 }
 
 fn report() -> Report {
-    let problems = Problems::default();
-    problems.raise("scrub", Some(ShardId(1)), "damaged");
-    problems.note("scrub", None, "running");
-    problems.raise("other", None, "over");
-    problems.clear("other", None);
     let replica = ReplicaHealth { disk_bytes: 6, refusal: Some(WriteRefusal::EngineFull), ..Default::default() };
     let health = Health {
         memory: Some(Memory { used_bytes: 1, limit_bytes: 2, is_maxmemory: true, ..Memory::default() }),
         disk: Some(Disk { free_bytes: 3, total_bytes: 4 }),
         replicas: BTreeMap::from([(ShardId(1), replica)]),
-        problems: problems.all(),
         ..Health::default()
     };
-    Report { process: 7, clock_ahead_ms: -8, health, ..Report::default() }
+    Report { process: 7, clock_ahead_ms: -8, troubles: vec!["damaged".into()], health, ..Report::default() }
 }
 
 #[test]

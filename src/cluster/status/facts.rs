@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::sample::{self, Unowned};
+use crate::bus::Class;
 use crate::clock;
 use crate::cluster::evidence::BusyKey;
 use crate::cluster::keyspaces;
@@ -22,10 +24,6 @@ use crate::types::{NodeId, ShardId, human};
 
 /// How long current metadata are waited for. Without them the node shows those that it has.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
-/// For so long the nodes are asked again while a group lacks its leader or a follower: it may just be handed over.
-const HAND_OVER_MAX: Duration = Duration::from_millis(400);
-/// Pause before they are.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// The most migrations of which the notes say why they are held up.
 const DELAYS_SHOWN_MAX: usize = 8;
 
@@ -45,7 +43,12 @@ pub(super) struct Facts {
     /// The migrations that are held up, in words.
     delays: Vec<String>,
     /// The moves that have not begun.
-    plan: Vec<Move>,
+    pub(super) plan: Vec<Move>,
+    /// The node that has gathered these facts.
+    pub(super) asked: NodeId,
+    pub(super) unowned: Option<Unowned>,
+    /// By node, another node that answers at its address.
+    pub(super) found_instead: BTreeMap<NodeId, NodeId>,
 }
 
 impl Facts {
@@ -54,20 +57,11 @@ impl Facts {
         let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
         let state = node.state().filter(|_| !node.is_removed())?;
         let busy_keys = tokio::time::timeout(METADATA_TIMEOUT, node.busy_keys());
-        let (mut reports, keyspaces, busy_keys) =
-            tokio::join!(Reports::gather(node, &state), keyspaces::summary(node), busy_keys);
+        let ((reports, unowned), keyspaces, busy_keys) =
+            tokio::join!(sample::gather(node, &state), keyspaces::summary(node), busy_keys);
         let mut voters: BTreeMap<ShardId, BTreeSet<NodeId>> =
             state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().collect())).collect();
         voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
-        let end = clock::instant() + HAND_OVER_MAX;
-        while reports.nodes.len() == state.nodes.len() && clock::instant() < end {
-            let mut in_use = voters.keys().filter(|group| !state.sharding.coming.contains(group));
-            if in_use.all(|group| reports.led(*group).is_some_and(|led| led.unheard.is_disjoint(&led.voters))) {
-                break;
-            }
-            tokio::time::sleep(LOOK_AGAIN).await;
-            reports = Reports::gather(node, &state).await;
-        }
         for (group, voters) in &mut voters {
             reports.led(*group).inspect(|led| voters.clone_from(&led.voters));
         }
@@ -76,6 +70,7 @@ impl Facts {
         let plan = plan_moves(&survey.view(&state));
         let mut slots = BTreeMap::new();
         state.owners.iter().for_each(|(_, claim)| *slots.entry(claim.owner).or_default() += 1);
+        let found_instead = |other: &NodeId| Some((*other, node.bus.found_instead_of(*other, Class::Forward)?));
         Some(Self {
             routing: node.factory.settings.word(Setting::ClusterRouting).to_owned(),
             keyspaces,
@@ -87,6 +82,9 @@ impl Facts {
             busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),
             delays,
             plan,
+            asked: node.number,
+            unowned,
+            found_instead: state.nodes.keys().filter_map(found_instead).collect(),
             survey,
             state,
         })
@@ -97,7 +95,7 @@ impl Facts {
     }
 
     /// The voters by group, without the new shards: they have no data yet, and are not expected to have a leader.
-    fn groups_in_use(&self) -> impl Iterator<Item = (&ShardId, &BTreeSet<NodeId>)> {
+    pub(super) fn groups_in_use(&self) -> impl Iterator<Item = (&ShardId, &BTreeSet<NodeId>)> {
         self.voters.iter().filter(|(group, _)| !self.state.sharding.coming.contains(group))
     }
 
@@ -120,7 +118,7 @@ impl Facts {
         }
     }
 
-    fn healthy_voters(&self, group: ShardId) -> impl Iterator<Item = NodeId> {
+    pub(super) fn healthy_voters(&self, group: ShardId) -> impl Iterator<Item = NodeId> {
         self.voters[&group].iter().copied().filter(move |node| self.reports().is_healthy(group, *node))
     }
 
@@ -176,81 +174,6 @@ impl Facts {
         states.into_iter().find(|(holds, _)| *holds).map_or("up", |(_, word)| word)
     }
 
-    /// All that is not well, each with its remedy. A cluster without problems is healthy.
-    pub(super) fn problems(&self) -> Vec<String> {
-        let (state, reports) = (&self.state, self.reports());
-        let mut problems = Vec::new();
-        for (group, _) in self.groups_in_use().filter(|(group, _)| reports.leader(**group).is_none()) {
-            let (healthy, all) = (self.healthy_voters(*group).count(), self.voters[group].len());
-            let remedy = if healthy * 2 > all { "they are electing one" } else { "start the nodes of the others" };
-            problems.push(format!("{} has no leader: {healthy} of {all} voters are healthy; {remedy}", name(*group)));
-        }
-        let is_held_back = self.survey.too_many_are_silent(state);
-        for node in state.nodes.keys() {
-            let label = state.label(*node);
-            if reports.nodes.get(node).is_some_and(|report| report.is_disk_full) {
-                problems.push(format!("the disk of node {label} is full; make room there"));
-            }
-            match reports.nodes.get(node) {
-                None => problems.push(format!("node {label} does not answer; {}", self.remedy(*node, is_held_back))),
-                Some(report) => problems.extend(report.troubles.iter().map(|why| format!("node {label}: {why}"))),
-            }
-            let raised = reports.nodes.get(node).into_iter().flat_map(|report| &report.health.problems);
-            problems.extend(raised.filter(|it| it.degrades).map(|it| format!("node {label}: {}", it.text)));
-        }
-        problems.extend(describe_shortfalls(state, &self.survey, &self.plan).0);
-        let mut behind = BTreeMap::<NodeId, usize>::new();
-        for (group, voters) in self.groups_in_use() {
-            for node in voters.iter().filter(|node| reports.has(**node) && !reports.is_healthy(*group, **node)) {
-                let Some(since_ms) = state.details(*node).broken_since_ms.get(group) else {
-                    *behind.entry(*node).or_default() += 1;
-                    continue;
-                };
-                let remedy = self.rebuilding(*node, *since_ms, is_held_back);
-                problems.push(format!("{} is broken on {}; {remedy}", name(*group), state.address(*node)));
-            }
-        }
-        for (node, count) in behind {
-            problems.push(format!(
-                "node {} has {count} replicas that are not open, behind, or cut off from their leader",
-                state.label(node)
-            ));
-        }
-        problems
-    }
-
-    /// The cluster's answer to a silent node.
-    fn remedy(&self, node: NodeId, is_held_back: bool) -> String {
-        if self.state.is_leaving(node) {
-            return "it is being removed".to_owned();
-        }
-        if self.state.held_by(node).next().is_none() {
-            let name = self.state.nodes[&node].short_name();
-            return format!("it keeps no replicas: start it, or run 'kvorum cluster remove-node {name} --dead'");
-        }
-        let since_ms = self.state.details(node).suspect_since_ms;
-        self.rebuilding(node, since_ms.unwrap_or(self.survey.now_ms + self.survey.node_timeout_ms), is_held_back)
-    }
-
-    /// The time at which the failed replicas of a node are built elsewhere, or the reason why they are not.
-    fn rebuilding(&self, node: NodeId, since_ms: i64, is_held_back: bool) -> String {
-        let state = &self.state;
-        let is_planned =
-            self.plan.iter().chain(state.moves.values().map(|it| &it.planned)).any(|it| it.from == Some(node));
-        let has_room = state.nodes.len() > state.replication_factor;
-        match self.survey.replaced_in_ms(since_ms) {
-            _ if state.level < Level::MEMBERSHIP => "nothing is rebuilt until all nodes are upgraded",
-            _ if is_held_back => "nothing is rebuilt while more than a third of the nodes is silent",
-            _ if state.is_paused => "nothing is rebuilt until 'kvorum cluster resume'",
-            _ if is_planned => "rebuilding on other nodes now",
-            ms @ 1.. if has_room => {
-                return format!("rebuilding on other nodes in {}", human::duration(ms as f64 / 1e3));
-            }
-            _ => "no node is free to rebuild on: bring this one back, or use 'kvorum cluster replace'",
-        }
-        .to_owned()
-    }
-
     /// Things that an operator should know although they make no cluster unhealthy.
     pub(super) fn notes(&self) -> Vec<String> {
         let state = &self.state;
@@ -289,8 +212,6 @@ impl Facts {
                 let left = human::duration((until_ms - self.survey.now_ms) as f64 / 1e3);
                 notes.push(format!("{address} was away, and leads nothing for another {left}"));
             }
-            let raised = report.health.problems.iter().filter(|problem| !problem.degrades);
-            notes.extend(raised.map(|problem| format!("node {}: {}", state.label(*node), problem.text)));
             if report.is_over_memory {
                 notes.push(format!("{address} is over maxmemory: it gets no new replicas"));
             }

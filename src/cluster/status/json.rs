@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 
 use super::facts::Facts;
+use super::problems::problems;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::types::{NodeId, ShardId};
 
 pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
-    let (state, problems, must_stay) = (&facts.state, facts.problems(), facts.must_stay());
+    let (state, problems, must_stay) = (&facts.state, problems(facts), facts.must_stay());
     json!({
         "healthy": problems.is_empty(),
         "may_reboot": must_stay.is_empty(),

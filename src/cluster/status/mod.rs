@@ -1,8 +1,12 @@
 //! `kvorum cluster status` and `kvorum cluster jobs`: first whether a machine may be rebooted, then what is not well and
-//! what is being done about it, then the tables. `facts` judges; `text` and `json` only show.
+//! what is being done about it, then the tables. `sample` and `facts` gather, `problems` and `network` judge, `text` and `json`
+//! only show.
 
 mod facts;
 mod json;
+mod network;
+mod problems;
+mod sample;
 mod text;
 
 use serde_json::json;

@@ -1,10 +1,12 @@
 //! The status for people.
 
 use super::facts::{Facts, name};
+use super::problems::problems;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::progress::describe_move;
 use crate::cluster::records::JobState;
 use crate::types::human::{self, table};
+use crate::types::text::one_line;
 use crate::types::{NodeId, ShardId};
 
 /// Nodes that the first line names, at most.
@@ -19,12 +21,12 @@ be lost.
 ";
 
 pub(super) fn status(facts: &Facts) -> String {
-    let (state, reports, problems) = (&facts.state, facts.reports(), facts.problems());
+    let (state, reports, problems) = (&facts.state, facts.reports(), problems(facts));
     let health = if problems.is_empty() { "healthy" } else { "DEGRADED" };
     let mut lines = vec![format!("{health}: {}", reboot_advice(facts))];
     let running = facts.jobs.iter().filter(|progress| progress.job.state == JobState::Running);
     let news = problems.into_iter().chain(running.map(|job| job.text())).chain(facts.notes());
-    lines.extend(news.chain(state.is_paused.then(|| PAUSED.to_owned())).map(|line| format!("- {line}")));
+    lines.extend(news.chain(state.is_paused.then(|| PAUSED.to_owned())).map(|line| format!("- {}", one_line(line))));
     let led = state.shards.keys().filter(|shard| reports.leader(**shard).is_some()).count();
     lines.push(format!(
         "\n{health}; {} of {} nodes answer, {led} of {} shards have a leader\n\

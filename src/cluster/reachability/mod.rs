@@ -1,0 +1,291 @@
+//! Which nodes can connect to which, and which replicas refuse writes, as this node has learned it from `probes`.
+//!
+//! A link is *broken* when one node cannot connect to another although both run. A node that is down breaks no link:
+//! elections deal with that. Nothing here reads a clock or is persisted, and no safety property depends on it.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use bincode::{Decode, Encode};
+
+use crate::types::{NodeId, ShardId};
+
+/// The probe interval of a small cluster.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// In a large cluster each node adds this much, up to [`INTERVAL_MAX`].
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// A link must stay broken this long before a leader acts on it. A node that has just started is briefly unreachable.
+const CONFIRMATION: Duration = Duration::from_millis(500);
+/// A repaired link still counts against a successor for this long: nodes notice a repair at different times.
+const LINGER: Duration = Duration::from_millis(1500);
+/// The shortest time for which leadership stays away from a node after its problem has ended.
+const HOLD_MIN: Duration = Duration::from_secs(5);
+/// A process is forgotten when it has sent no probe for this long.
+const PROCESS_SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Two processes of one node run together when their probes overlap by this much.
+const OVERLAP_MIN: Duration = Duration::from_secs(1);
+
+/// The time limits that follow from `node-timeout` and the number of nodes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    /// The time between two probes of a peer.
+    pub(super) interval: Duration,
+    /// A peer is unreachable when its last probe failed and none has succeeded for this long.
+    unreachable_after: Duration,
+    /// Leadership returns to a node when it has been free of problems for this long.
+    hold: Duration,
+}
+
+impl Timing {
+    pub(super) fn new(node_timeout: Duration, nodes: usize) -> Self {
+        let interval = (INTERVAL_PER_NODE * nodes as u32).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        let unreachable_after = (node_timeout / 2).clamp(interval * 4, interval * 8);
+        Self { interval, unreachable_after, hold: node_timeout.max(HOLD_MIN) }
+    }
+
+    /// How long a condition proves that its node runs. It is shorter than `unreachable_after`, so a node that has died
+    /// counts as down before anyone calls it unreachable.
+    fn lifetime(&self) -> Duration {
+        self.interval * 3
+    }
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self::new(Duration::ZERO, 0)
+    }
+}
+
+/// What a node says about itself in each probe and each answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Condition {
+    /// The nodes that it cannot connect to.
+    pub(super) unreachable: BTreeSet<NodeId>,
+    /// The groups whose replica there refuses writes.
+    pub(super) refusing: BTreeSet<ShardId>,
+    /// Its disk is so full that a replica may refuse the next writes.
+    pub(super) is_low_on_disk: bool,
+}
+
+/// The content of a probe or its answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Gossip {
+    pub(super) own: Condition,
+    /// The conditions of the nodes that cannot connect to the receiver, and so may be unable to tell it.
+    pub(super) relayed: Vec<(NodeId, Condition)>,
+}
+
+/// How badly a node would serve a group as its leader. Less is better; the default means no problem.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Impairment {
+    pub(super) refuses_writes: bool,
+    /// The nodes that cannot forward their clients' commands to it.
+    pub(super) unserved_nodes: usize,
+    /// The members of the group to which it cannot replicate.
+    pub(super) unreached_members: usize,
+}
+
+/// Which observations count towards an [`Impairment`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Evidence {
+    /// Only current and confirmed problems: for a leader that considers stepping down.
+    Confirmed,
+    /// Also those that have just begun or ended: for its successor.
+    Suspected,
+    /// Also those within the hold time, and a nearly full disk: for a transfer that only balances the leaders.
+    Recent,
+}
+
+/// The part of this knowledge that goes into the node's report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Findings {
+    /// Pairs of running nodes of which the first cannot connect to the second.
+    pub(super) broken_links: BTreeSet<(NodeId, NodeId)>,
+    /// The nodes that run more than once, with the client address of each process.
+    pub(super) duplicates: BTreeMap<NodeId, Vec<String>>,
+    /// The addresses of nodes that take this node for a peer, and are not in its metadata.
+    pub(super) unknown_peers: Vec<String>,
+}
+
+/// When something was first and last observed.
+#[derive(Clone, Copy)]
+struct Span {
+    first: Instant,
+    last: Instant,
+}
+
+impl Span {
+    fn at(now: Instant) -> Self {
+        Self { first: now, last: now }
+    }
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The last successful probe, or else the first failed one.
+    reached_at: Option<Instant>,
+    has_failed: bool,
+    direct: Option<(Instant, Condition)>,
+    relayed: Option<(Instant, Condition)>,
+}
+
+struct BrokenLink {
+    span: Span,
+    is_confirmed: bool,
+    /// The last update at which it was broken and confirmed.
+    confirmed_at: Option<Instant>,
+}
+
+/// This node's knowledge. [`update`](Self::update) draws the conclusions from what was noted before.
+#[derive(Default)]
+pub(super) struct Reachability {
+    timing: Timing,
+    peers: BTreeMap<NodeId, Peer>,
+    /// The processes that probe this node, with their client addresses.
+    processes: BTreeMap<(NodeId, u64), (Span, String)>,
+    own: Condition,
+    updated_at: Option<Instant>,
+    /// The members that were running at the last update, this node included.
+    running: BTreeMap<NodeId, Condition>,
+    /// The links that are broken, or were within the hold time.
+    links: BTreeMap<(NodeId, NodeId), BrokenLink>,
+    /// The nodes that were short of disk space within the hold time, and when last.
+    short_of_space: BTreeMap<NodeId, Instant>,
+}
+
+impl Reachability {
+    /// Notes the outcome of this node's probe of a peer.
+    pub(super) fn note_probe(&mut self, peer: NodeId, has_succeeded: bool, now: Instant) {
+        let peer = self.peers.entry(peer).or_default();
+        peer.has_failed = !has_succeeded;
+        if has_succeeded || peer.reached_at.is_none() {
+            peer.reached_at = Some(now);
+        }
+    }
+
+    /// Notes what a peer has said in a probe or an answer.
+    pub(super) fn note_gossip(&mut self, from: NodeId, gossip: Gossip, now: Instant) {
+        self.peers.entry(from).or_default().direct = Some((now, gossip.own));
+        for (node, condition) in gossip.relayed {
+            self.peers.entry(node).or_default().relayed = Some((now, condition));
+        }
+    }
+
+    /// Notes which process of a peer has sent a probe.
+    pub(super) fn note_process(&mut self, peer: NodeId, process: u64, address: String, now: Instant) {
+        self.processes.entry((peer, process)).or_insert((Span::at(now), address)).0.last = now;
+    }
+
+    /// What this node tells a peer.
+    pub(super) fn gossip_for(&self, receiver: NodeId, now: Instant) -> Gossip {
+        // Only first-hand conditions are relayed, so none can circulate after its node has died.
+        let direct = self.peers.iter().filter_map(|(node, peer)| Some((*node, self.fresh(&peer.direct, now)?)));
+        let relayed = direct.filter(|(_, condition)| condition.unreachable.contains(&receiver));
+        Gossip { own: self.own.clone(), relayed: relayed.map(|(node, condition)| (node, condition.clone())).collect() }
+    }
+
+    fn fresh<'a>(&self, heard: &'a Option<(Instant, Condition)>, now: Instant) -> Option<&'a Condition> {
+        let heard = heard.as_ref().filter(|(at, _)| now.duration_since(*at) <= self.timing.lifetime());
+        heard.map(|(_, condition)| condition)
+    }
+
+    /// Concludes which links are broken. This fills in `unreachable` of this node's own condition.
+    pub(super) fn update(
+        &mut self,
+        (own_id, mut own): (NodeId, Condition),
+        members: &BTreeSet<NodeId>,
+        timing: Timing,
+        now: Instant,
+    ) {
+        self.timing = timing;
+        self.peers.retain(|node, _| members.contains(node));
+        self.processes.retain(|_, (span, _)| now.duration_since(span.last) <= PROCESS_SILENCE_MAX);
+        let is_overdue = |at: Instant| now.duration_since(at) >= timing.unreachable_after;
+        let unreachable = self.peers.iter().filter(|(_, it)| it.has_failed && it.reached_at.is_some_and(is_overdue));
+        own.unreachable = unreachable.map(|(node, _)| *node).collect();
+        let running = self.peers.iter().filter_map(|(node, peer)| {
+            Some((*node, self.fresh(&peer.direct, now).or_else(|| self.fresh(&peer.relayed, now))?.clone()))
+        });
+        self.running = running.chain([(own_id, own.clone())]).collect();
+        self.own = own;
+        let previous = self.updated_at.replace(now);
+        for (from, condition) in &self.running {
+            for to in condition.unreachable.iter().filter(|to| self.running.contains_key(*to)) {
+                let new = BrokenLink { span: Span::at(now), is_confirmed: false, confirmed_at: None };
+                let link = self.links.entry((*from, *to)).or_insert(new);
+                let first = if Some(link.span.last) == previous { link.span.first } else { now };
+                link.span = Span { first, last: now };
+                link.is_confirmed = now.duration_since(first) >= CONFIRMATION;
+                link.confirmed_at = link.is_confirmed.then_some(now).or(link.confirmed_at);
+            }
+            if condition.is_low_on_disk || !condition.refusing.is_empty() {
+                self.short_of_space.insert(*from, now);
+            }
+        }
+        self.links.retain(|_, link| now.duration_since(link.span.last) <= timing.hold);
+        self.short_of_space.retain(|_, at| now.duration_since(*at) <= timing.hold);
+    }
+
+    fn broken_links(&self, evidence: Evidence) -> impl Iterator<Item = (NodeId, NodeId)> {
+        let age = |at: Instant| self.updated_at.map_or(Duration::ZERO, |now| now.duration_since(at));
+        let counts = move |link: &BrokenLink| {
+            let is_current = age(link.span.last).is_zero();
+            let was_confirmed_within = |limit: Duration| link.confirmed_at.is_some_and(|at| age(at) <= limit);
+            match evidence {
+                Evidence::Confirmed => is_current && link.is_confirmed,
+                Evidence::Suspected => is_current || was_confirmed_within(LINGER),
+                Evidence::Recent => is_current || was_confirmed_within(self.timing.hold),
+            }
+        };
+        self.links.iter().filter(move |(_, link)| counts(link)).map(|(pair, _)| *pair)
+    }
+
+    /// How badly a node would lead a group with these members.
+    pub(super) fn impairment(
+        &self,
+        node: NodeId,
+        group: ShardId,
+        members: &[NodeId],
+        evidence: Evidence,
+    ) -> Impairment {
+        let refuses = self.running.get(&node).is_some_and(|condition| condition.refusing.contains(&group));
+        let broken = || self.broken_links(evidence);
+        Impairment {
+            refuses_writes: refuses || (evidence == Evidence::Recent && self.short_of_space.contains_key(&node)),
+            unserved_nodes: broken().filter(|(_, to)| *to == node).count(),
+            unreached_members: broken().filter(|(from, to)| *from == node && members.contains(to)).count(),
+        }
+    }
+
+    /// Whether a node has a confirmed problem that may impair some group.
+    pub(super) fn is_impaired(&self, node: NodeId) -> bool {
+        self.running.get(&node).is_some_and(|condition| !condition.refusing.is_empty())
+            || self.broken_links(Evidence::Confirmed).any(|(from, to)| from == node || to == node)
+    }
+
+    /// Whether this node has a current condition of another.
+    pub(super) fn is_running(&self, node: NodeId) -> bool {
+        self.running.contains_key(&node)
+    }
+
+    /// What the status is to know. `is_known` tells the members and former members.
+    pub(super) fn findings(&self, is_known: impl Fn(NodeId) -> bool) -> Findings {
+        let current = self.links.iter().filter(|(_, link)| Some(link.span.last) == self.updated_at);
+        let mut findings = Findings { broken_links: current.map(|(pair, _)| *pair).collect(), ..Findings::default() };
+        for (&(node, process), (span, address)) in &self.processes {
+            let overlap = |other: &Span| span.last.min(other.last).duration_since(span.first.max(other.first));
+            let mut same_node = self.processes.range((node, 0)..=(node, u64::MAX));
+            if same_node.any(|((_, id), (other, _))| *id != process && overlap(other) >= OVERLAP_MIN) {
+                findings.duplicates.entry(node).or_default().push(address.clone());
+            }
+            if !is_known(node) && overlap(span) >= OVERLAP_MIN {
+                findings.unknown_peers.push(address.clone());
+            }
+        }
+        findings
+    }
+}

@@ -1,0 +1,54 @@
+//! A leader that has transferred its leadership sends no more heartbeats, and learns of the new term when its successor
+//! connects to it. If nobody can connect to it, it would stay in the leader role. So it asks.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use super::group::Group;
+use super::peers::Member;
+use super::types::{LeaderId, Vote};
+use super::wire;
+use crate::bus::{Class, services};
+use crate::types::NodeId;
+
+impl Group {
+    /// Waits for `until`, and meanwhile looks for the leader after `term` at `successor`.
+    pub(super) async fn following_successor<T>(
+        &self,
+        successor: NodeId,
+        term: u64,
+        until: impl Future<Output = T>,
+    ) -> T {
+        let Some(member) = self.member() else { return until.await };
+        let interval = Duration::from_millis(self.timing().heartbeat_ms);
+        tokio::select! {
+            biased;
+            output = until => output,
+            never = member.follow_successor(successor, term, interval) => match never {},
+        }
+    }
+}
+
+impl Member {
+    /// Asks `successor` at intervals whom it follows, and follows that leader if its term is above `term`.
+    async fn follow_successor(&self, successor: NodeId, term: u64, interval: Duration) -> Infallible {
+        loop {
+            tokio::time::sleep(interval).await;
+            let is_new_leader =
+                |vote: &Vote| vote.committed && vote.leader_id.term > term && vote.leader_id.node_id != self.node.0;
+            if let Some(vote) = self.vote_of(successor, interval).await.filter(is_new_leader) {
+                // A committed vote belongs to an elected leader, and this is the heartbeat that it would send first.
+                let heartbeat = wire::Append { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+                drop(self.raft.append_entries(heartbeat).await);
+            }
+        }
+    }
+
+    async fn vote_of(&self, node: NodeId, timeout: Duration) -> Option<Vote> {
+        // A pre-vote of term 0 changes nothing, and its answer has the voter's own vote.
+        let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.node.0 }, committed: false };
+        let question = wire::vote(&wire::VoteCall::new(vote, None));
+        let answer = self.bus.call(&node.into(), Class::Raft, services::PRE_BALLOT, self.id.0, question, timeout).await;
+        Some(wire::read_ballot(&answer.ok()?).ok()?.answer.vote)
+    }
+}

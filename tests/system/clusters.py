@@ -1,0 +1,105 @@
+"""What the system tests of clusters share: the status, waits for it, and a network that refuses connections."""
+
+import binascii
+import itertools
+import json
+import sys
+from types import SimpleNamespace
+
+from harness import ROOT, wait_until
+
+sys.path.append(str(ROOT / "tests" / "faults"))
+
+from network import Network, make
+
+NODE_TIMEOUT_S = 2
+
+
+class Firewall(Network):
+    """A network that can also reset the connections that one node makes to another, and leave the reverse ones alone."""
+
+    refused = frozenset()
+
+    def refuse(self, pairs):
+        self.refused = {(self.nodes.index(dialler), self.nodes.index(dialled)) for dialler, dialled in pairs}
+
+    def _copy(self, source, sink, who, index, forward, pair):
+        def recv(size):
+            data = source.recv(size)
+            return b"" if (who[0], index) in self.refused else data
+
+        super()._copy(SimpleNamespace(recv=recv), sink, who, index, forward, pair)
+
+
+def start_behind_proxies(cluster, request):
+    """Starts a cluster whose bus goes through a `Firewall`, and returns that."""
+    network = Firewall(cluster.nodes)
+    request.addfinalizer(network.close)
+    make(cluster, network)
+    cluster.wait_leaders_at_home()
+    return network
+
+
+def status(node):
+    return json.loads(node.call("CLUSTER", "STATUS", "JSON"))
+
+
+def problems(node):
+    report = status(node)
+    assert report["healthy"] == (not report["problems"])
+    return report["problems"]
+
+
+def identity(node):
+    fields = node.call("CLUSTER", "DESCRIBE")
+    return dict(zip(fields[::2], fields[1::2], strict=True))[b"id"].decode()
+
+
+def leaders(node):
+    """The id of each shard's leader by number, and that of the metadata's under "metadata"."""
+    report = status(node)
+    of_metadata = next((member["id"] for member in report["nodes"] if member["metadata_leader"]), None)
+    return {shard["shard"]: shard["leader"] for shard in report["shards"]} | {"metadata": of_metadata}
+
+
+def terms(node):
+    return {shard["shard"]: shard["term"] for shard in status(node)["shards"]}
+
+
+def keys_by_leader(node):
+    """For each node that leads a shard, a key of that shard, by the node's id."""
+    keys = {}
+    for first, last, leader, *_ in node.call("CLUSTER", "SLOTS"):
+        names = (f"key:{number}" for number in itertools.count())
+        if leader[2].decode() not in keys:
+            in_range = (name for name in names if first <= binascii.crc_hqx(name.encode(), 0) % 16384 <= last)
+            keys[leader[2].decode()] = next(in_range)
+    return keys
+
+
+def wait_healthy(node):
+    wait_until("the cluster is healthy and settled", lambda: (now := status(node))["healthy"] and now["settled"])
+
+
+def wait_for_problem(node, *words):
+    """Waits until one problem in a node's status has all these words."""
+    seen = []
+
+    def is_named():
+        seen[:] = problems(node)
+        return any(all(word in line for word in words) for line in seen)
+
+    try:
+        wait_until(f"{node.address} names a problem with {words}", is_named, 30)
+    except AssertionError as error:
+        raise AssertionError(f"{error}; it names {seen}") from None
+
+
+def wait_served(nodes, keys):
+    """Waits until every node writes and reads every key."""
+    for node, key in itertools.product(nodes, keys):
+
+        def is_served(node=node, key=key):
+            return node.call("SET", key, node.port) == "OK" and node.call("GET", key) == b"%d" % node.port
+
+        wait_until(f"{node.address} serves {key}", is_served, 30)

@@ -1,0 +1,121 @@
+"""A node that cannot serve stops leading, and the status names the cause."""
+
+import os
+import time
+
+import pytest
+from clusters import (
+    NODE_TIMEOUT_S,
+    identity,
+    keys_by_leader,
+    leaders,
+    problems,
+    start_behind_proxies,
+    status,
+    terms,
+    wait_for_problem,
+    wait_served,
+)
+from harness import ReplyError, wait_until
+
+SETTINGS = {"node-timeout": NODE_TIMEOUT_S * 1000}
+# Longer than a leader waits before it returns a shard to the preferred node.
+RETURN_DELAY_S = 7
+
+
+def assert_leaders_stay(observer, avoided, groups):
+    """For longer than it takes a leader to return, no avoided node leads and the status is never healthy."""
+    names, end = {identity(node) for node in avoided}, time.monotonic() + RETURN_DELAY_S
+    before = terms(observer)
+    while time.monotonic() < end:
+        assert names.isdisjoint(map(leaders(observer).get, groups))
+        assert problems(observer)
+        time.sleep(0.5)
+    # A loaded machine may cause an election; a flapping leader causes two terms in each round.
+    assert all(term - before[shard] <= 1 for shard, term in terms(observer).items())
+
+
+@pytest.mark.parametrize("group", ["metadata", pytest.param(1, marks=pytest.mark.slow)])
+def test_a_node_that_accepts_no_connections_stops_leading(cluster, request, group):
+    cluster = cluster(nodes=4, shards=4, settings=SETTINGS, start=False)
+    network = start_behind_proxies(cluster, request)
+    keys = keys_by_leader(cluster.nodes[0])
+    victim = next(node for node in cluster.nodes if identity(node) == leaders(cluster.nodes[0])[group])
+    others = [node for node in cluster.nodes if node is not victim]
+    network.refuse((other, victim) for other in others)
+
+    wait_until("others lead", lambda: not {identity(victim), None} & set(leaders(others[0]).values()))
+    wait_served(cluster.nodes, keys.values())
+    for node in cluster.nodes:
+        wait_for_problem(node, victim.address, "no other node can connect")
+    assert "electing" not in str(problems(others[0]))
+    assert others[0].call("CONFIG", "SET", "replica-replacement-delay", 400_000) == "OK"
+
+
+@pytest.mark.parametrize("is_watched", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_leadership_avoids_both_ends_of_a_cut_link(cluster, request, is_watched):
+    cluster = cluster(nodes=3, shards=3, settings=SETTINGS, start=False)
+    network = start_behind_proxies(cluster, request)
+    one, other, third = cluster.nodes
+    keys = keys_by_leader(one)
+    network.cut([(0, 1), (1, 0)])
+
+    wait_until("the third node leads all groups", lambda: set(leaders(third).values()) == {identity(third)})
+    wait_served(cluster.nodes, keys.values())
+    for node in cluster.nodes:
+        wait_for_problem(node, one.address, other.address, "is cut")
+        assert "replace" not in str(problems(node))
+    if is_watched:
+        assert_leaders_stay(third, [one, other], ["metadata", 1, 2, 3])
+        network.heal()
+        cluster.wait_leaders_at_home()
+
+
+@pytest.mark.slow
+def test_the_status_names_a_node_that_cannot_connect_to_others(cluster, request):
+    cluster = cluster(nodes=3, shards=1, settings=SETTINGS, start=False)
+    network = start_behind_proxies(cluster, request)
+    victim, *others = cluster.nodes
+    network.refuse((victim, other) for other in others)
+    for node in cluster.nodes:
+        wait_for_problem(node, victim.address, "cannot connect to any other node")
+    wait_served(others, ["key"])
+
+
+def write_until_refused(node):
+    for number in range(400):
+        try:
+            node.call("SET", f"large:{number}", os.urandom(100_000))
+        except ReplyError as error:
+            return str(error)
+    raise AssertionError("no write was refused")
+
+
+@pytest.mark.parametrize("is_watched", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_leader_whose_engine_is_full_stops_leading(cluster, is_watched):
+    cluster = cluster(nodes=3, shards=3, settings=SETTINGS, engine="btree", start=False)
+    victim, other, _ = cluster.nodes
+    victim.settings["btree-map-bytes"] = "16mb"
+    cluster.start().wait_leaders_at_home()
+    key = keys_by_leader(other)[identity(victim)]
+    shard = next(shard for shard, leader in leaders(other).items() if leader == identity(victim))
+
+    with other.client() as client:
+        for number in range(20):
+            client.pipeline([("SET", f"{{{key}}}{number}:{part}", os.urandom(100_000)) for part in range(10)])
+    wait_for_problem(other, victim.address, f"the engine of shard {shard} cannot grow")
+    wait_served(cluster.nodes, [key])
+    assert leaders(other)[shard] != identity(victim)
+    if is_watched:
+        assert_leaders_stay(other, [victim], [shard])
+
+
+@pytest.mark.slow
+def test_the_leader_stays_when_all_engines_are_full(cluster):
+    nodes = cluster(3, shards=1, settings={**SETTINGS, "btree-map-bytes": "16mb"}, engine="btree")
+    asked = nodes.nodes[0]
+    assert "MISCONF" in write_until_refused(asked)
+    wait_until("all are full", lambda: sum("cannot grow" in line for line in problems(asked)) == 3)
+    wait_for_problem(asked, "writes are refused")
+    assert_leaders_stay(asked, [], [1])
+    assert status(asked)["shards"][0]["leader"]

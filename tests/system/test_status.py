@@ -1,0 +1,92 @@
+"""`cluster status` is DEGRADED while clients suffer or redundancy is missing, and names the cause."""
+
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+from clusters import identity, problems, start_behind_proxies, status, wait_for_problem, wait_healthy
+from harness import ReplyError, free_port, wait_until
+
+SETTINGS = {"node-timeout": 1000, "enable-debug-command": "yes", "cluster-balance": "plan"}
+
+
+def test_a_node_over_maxmemory_and_a_migration_that_keeps_failing(cluster):
+    (node,) = cluster(nodes=1, shards=2, replicas=1, settings=SETTINGS).nodes
+    wait_healthy(node)
+    node.call("CONFIG", "SET", "maxmemory", 1)
+    wait_for_problem(node, node.address, "over maxmemory", "refuses writes")
+    with pytest.raises(ReplyError, match="OOM"):
+        node.call("SET", "key", "value")
+    node.call("DEBUG", "RING", 0, 99, 2)
+    wait_for_problem(node, "from shard 1 to shard 2 keeps failing", "memory")
+    node.call("CONFIG", "SET", "maxmemory", 0)
+    wait_healthy(node)
+
+
+@pytest.mark.slow
+def test_slots_that_were_given_and_not_taken(cluster, request):
+    cluster = cluster(nodes=3, shards=2, replicas=1, settings=SETTINGS, start=False)
+    network = start_behind_proxies(cluster, request)
+    by_id = {identity(node): node for node in cluster.nodes}
+    source, target = (by_id.pop(shard["leader"]) for shard in status(cluster.nodes[0])["shards"])
+    (third,) = by_id.values()
+    source.call("DEBUG", "FAIL", "give-applied", "STOP")
+    first = next(first for first, _, leader, *_ in third.call("CLUSTER", "SLOTS") if leader[1] == source.port)
+    third.call("DEBUG", "RING", first, first, 2)
+    stat = Path(f"/proc/{source.process.pid}/stat")
+    wait_until("the source stops", lambda: stat.read_text().rsplit(")", 1)[1].split()[0] == "T")
+    ends = [cluster.nodes.index(source), cluster.nodes.index(target)]
+    network.cut([tuple(ends), tuple(reversed(ends))])
+    source.process.send_signal(signal.SIGCONT)
+
+    wait_for_problem(third, "1 slots have no owner", "shard 1 has given")
+    network.heal()
+    wait_healthy(third)
+
+
+@pytest.mark.slow
+def test_a_replaced_node_that_returns_with_its_old_volume(cluster, tmp_path):
+    cluster = cluster(nodes=3, shards=1, settings=SETTINGS)
+    asked, _, victim = cluster.nodes
+    old_id = identity(victim)
+    victim.stop()
+    victim.directory.rename(tmp_path / "volume")
+    victim.directory.mkdir()
+    victim.start()
+    wait_until("the empty node replaces it", lambda: old_id not in {node["id"] for node in status(asked)["nodes"]})
+    wait_healthy(asked)
+    victim.stop()
+    shutil.rmtree(victim.directory)
+    (tmp_path / "volume").rename(victim.directory)
+    victim.start()
+    wait_for_problem(asked, victim.address, "removed or replaced", "empty its directory")
+
+
+@pytest.mark.slow
+def test_two_processes_of_one_node(cluster, server, tmp_path):
+    cluster = cluster(nodes=3, shards=1, settings={"node-timeout": 60_000})
+    asked, _, original = cluster.nodes
+    original.process.send_signal(signal.SIGSTOP)
+    shutil.copytree(original.directory, tmp_path / "copy")
+    # While the original is frozen, the copy looks like a node that has moved.
+    copy = server({**original.settings, "cluster-port": free_port()}, directory=tmp_path / "copy")
+    wait_until("the copy is accepted", lambda: copy.address in {node["address"] for node in status(asked)["nodes"]})
+    original.process.send_signal(signal.SIGCONT)
+
+    wait_for_problem(asked, "two processes", original.address, copy.address)
+    copy.kill()
+    wait_until("the line goes", lambda: "two processes" not in str(problems(asked)))
+
+
+@pytest.mark.slow
+def test_a_shard_with_fewer_voters_than_there_are_nodes_for(cluster, server):
+    cluster = cluster(nodes=1, shards=1, replicas=3, settings=SETTINGS)
+    (first,) = cluster.nodes
+    wait_healthy(first)
+    second = server({**first.settings, "cluster-port": free_port()})
+    cluster.cli("pause", "--node", first.address)
+    cluster.cli("add-node", second.address, "--node", first.address, "--no-wait")
+    wait_for_problem(first, "only 1 of 2 voters in shard 1", "resume")
+    cluster.cli("resume", "--node", first.address)
+    wait_healthy(first)
