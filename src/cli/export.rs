@@ -84,6 +84,11 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
     inherit_permissions(&file, &options.file).and_then(|()| file.sync_all()).map_err(in_file)?;
     let renamed = if options.force { part.persist(&options.file) } else { part.persist_noclobber(&options.file) };
     renamed.map_err(|error| in_file(error.error))?;
+    match crate::disk::sync_dir(directory) {
+        // A directory that can be written but not read cannot be synced.
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
+        synced => synced.map_err(in_file)?,
+    }
     let elapsed = human::duration(progress.elapsed().as_secs_f64());
     Ok(format!("exported {keys} keys, {}, in {elapsed}\n", human::bytes(bytes)))
 }

@@ -112,6 +112,11 @@ impl Reserve {
         self.held_bytes.load(Relaxed)
     }
 
+    /// The free space at the last refresh.
+    pub fn free_bytes(&self) -> u64 {
+        self.free_bytes.load(Relaxed)
+    }
+
     /// Whether the last refresh found so much free space that the next one is not urgent.
     pub fn is_ample(&self) -> bool {
         self.headroom_bytes.load(Relaxed) >= AMPLE_BYTES && !self.is_low()
@@ -119,7 +124,7 @@ impl Reserve {
 
     /// Whether the free space is down to twice the reserve, so that files kept for speed should go.
     pub fn is_tight(&self) -> bool {
-        self.is_low() || self.free_bytes.load(Relaxed) < 2 * self.size_bytes()
+        self.is_low() || self.free_bytes() < 2 * self.size_bytes()
     }
 
     /// Whether enough is left to log deletions by clients.

@@ -7,6 +7,9 @@ use super::{CommandBatch, Shard};
 use crate::command::{CommandSpec, Flags};
 use crate::storage::store::Footprint;
 
+/// Most live rows that are copied to shrink an engine's files while the shard still takes writes.
+const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
+
 impl Shard {
     /// Whether a write is refused for lack of disk space. As with `maxmemory`, commands that add no data are let through.
     #[inline]
@@ -79,7 +82,10 @@ impl Shard {
         let Some(store) = self.store.try_read() else { return };
         let (is_hollow, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
         drop(store);
-        if is_hollow || self.log.reserve().is_tight() {
+        let reserve = self.log.reserve();
+        if reserve.is_tight() {
+            self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(reserve.free_bytes() / 4));
+        } else if is_hollow {
             self.shrink_files(0);
         }
         if !has_dead_ranges {

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -14,6 +15,24 @@ def need(*programs):
     for program in programs:
         if not shutil.which(program):
             pytest.skip(f"needs {program}")
+
+
+def test_each_new_directory_is_synced_into_its_parent(server, engine, tmp_path):
+    need("strace")
+    trace, data = tmp_path / "trace", tmp_path / "new" / "data"
+    prefix = ["strace", "-Df", "--seccomp-bpf", "-y", "-o", trace, "-e", "trace=mkdir,mkdirat,fsync"]
+    node = server({"dir": data, "shards": 2}, engine, prefix=map(str, prefix))
+    node.call("SET", "key", 1)
+    unsynced, made = set(), set()
+    for line in trace.read_text().splitlines():
+        if (path := re.search(r'mkdir(?:at)?\(.*?"([^"]+)"', line)) and "EEXIST" not in line and path[1] not in made:
+            if "ENOENT" not in line:
+                made.add(path[1])
+                unsynced.add(os.path.dirname(path[1]))
+        elif path := re.search(r"fsync\(\d+<([^>]+)>", line):
+            unsynced.discard(path[1])
+    assert str(data / "shard-2") in made
+    assert unsynced == set()
 
 
 @pytest.fixture

@@ -54,6 +54,7 @@ def test_a_flush_during_a_migration_reaches_keys_that_were_sent(cluster, engine)
         assert sorted(client.call("KEYS", "*")) == sorted(b"later:%d" % number for number in range(50))
 
 
+@pytest.mark.slow
 def test_a_migration_keeps_lfu_counters(cluster):
     made = cluster(nodes=1, replicas=1, settings={"maxmemory-policy": "allkeys-lfu", "lfu-log-factor": 0, "lfu-decay-time": 0})
     keys = [f"key:{number}" for number in range(20)]
