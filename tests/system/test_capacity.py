@@ -126,13 +126,8 @@ def replicas_on(status, node):
     )
 
 
-@pytest.mark.parametrize(
-    "policy", ["noeviction", pytest.param("allkeys-lru", marks=pytest.mark.slow)]
-)
-def test_a_repair_waits_for_memory(cluster, policy):
-    made = cluster(
-        nodes=4, shards=2, settings={**QUICK_REPAIR, "maxmemory-policy": policy}
-    )
+def test_a_repair_waits_for_memory(cluster):
+    made = cluster(nodes=4, shards=2, settings=QUICK_REPAIR)
     keys, watch = fill_memory(made, 20), Watch(made)
     status = made.status()
     lost = max(made.nodes[1:], key=lambda node: replicas_on(status, node))
@@ -152,6 +147,24 @@ def test_a_repair_waits_for_memory(cluster, policy):
         "the replicas are rebuilt", lambda status: replicas_on(status, lost) == 0
     )
     assert count_keys(made) == keys
+
+
+@pytest.mark.slow
+def test_a_full_cache_is_repaired_and_resharded(cluster):
+    made = cluster(
+        nodes=4, shards=2, settings={**QUICK_REPAIR, "maxmemory-policy": "allkeys-lru"}
+    )
+    keys, watch = fill_memory(made, 8), Watch(made)
+    status = made.status()
+    lost = max(made.nodes[1:], key=lambda node: replicas_on(status, node))
+    limit_memory(made.nodes, free_mib=0)
+    lost.kill()
+    watch.until(
+        "the replicas are rebuilt", lambda status: replicas_on(status, lost) == 0
+    )
+    order(made, "shards", 1, "--no-wait")
+    watch.until("one shard is left", lambda status: len(status["shards"]) == 1)
+    assert count_keys(made) > keys // 4
 
 
 @pytest.mark.slow

@@ -16,6 +16,8 @@ use crate::types::ShardId;
 
 /// Memory of the parts that are on their way, and of the target's cached log entries.
 const PARTS_MEMORY_BYTES: u64 = 1 << 20;
+/// A full cache counts this fraction of its memory as spare. Each migration reuses what was evicted for the one before.
+const CACHE_STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Within this time the node's figure of its memory shows what was applied.
@@ -54,7 +56,11 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
     let is_freeing = compaction::is_running(node) || shards.iter().any(|shard| shard.has_leftover_slots());
     let resources = Resources::of(&Health::of(node));
     let purpose = if node.shard(request.source).is_some() { Purpose::Temporary } else { Purpose::Required };
-    let spare = resources.room().spare(purpose) - Space { memory_bytes: PARTS_MEMORY_BYTES, disk_bytes: 0 };
+    let mut spare = resources.room().spare(purpose) - Space { memory_bytes: PARTS_MEMORY_BYTES, disk_bytes: 0 };
+    if request.may_evict {
+        let step_bytes = (resources.limit.memory_bytes / CACHE_STEP_DIVISOR).max(request.least.memory_bytes);
+        spare.memory_bytes = spare.memory_bytes.max(step_bytes.min(resources.cache_intake_bytes));
+    }
     let lacks_disk = request.most.disk_bytes > spare.disk_bytes / 2 && resources.reserved == Space::default();
     let is_freeing = is_freeing || (lacks_disk && compaction::begin(node, &resources, spare.disk_bytes));
     node.capacity.ledger.lock().admit((request, target), spare, is_freeing, clock::instant())
@@ -64,10 +70,11 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
 fn check(resources: &Resources, granted: Space) -> Admission {
     let margin = resources.room().margin(Purpose::Temporary).scaled(1, 2);
     let needed = margin.zip(granted, |margin, granted| if granted > 0 { margin } else { 0 });
-    if needed.fits_in(resources.free) {
-        Admission::Granted { space: granted, spare: resources.free - needed }
+    let free = Space { memory_bytes: resources.free.memory_bytes.max(resources.cache_intake_bytes), ..resources.free };
+    if needed.fits_in(free) {
+        Admission::Granted { space: granted, spare: free - needed }
     } else {
-        Admission::Lacks { needed: granted, spare: granted.zip(resources.free - needed, u64::min) }
+        Admission::Lacks { needed: granted, spare: granted.zip(free - needed, u64::min) }
     }
 }
 

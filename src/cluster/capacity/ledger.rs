@@ -23,6 +23,8 @@ pub(in crate::cluster) struct Request {
     pub(in crate::cluster) most: Space,
     /// What the replicas that are moving to the node still need. The node does not know their sizes.
     pub(in crate::cluster) moving_in: Space,
+    /// A job waits for the migration, so a cache may evict keys for it.
+    pub(in crate::cluster) may_evict: bool,
 }
 
 /// A node's answer.
@@ -106,7 +108,7 @@ mod tests {
     /// Asks a node with 100 bytes to spare.
     fn ask(ledger: &mut Ledger, ticket: u64, least: u64, most: u64) -> Admission {
         let (least, most) = (memory(least), memory(most));
-        let request = Request { ticket, source: ShardId(1), least, most, moving_in: memory(20) };
+        let request = Request { ticket, source: ShardId(1), least, most, moving_in: memory(20), may_evict: false };
         ledger.admit((&request, ShardId(2)), memory(120), false, clock::instant())
     }
 

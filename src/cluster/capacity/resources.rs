@@ -15,6 +15,8 @@ pub(super) struct Resources {
     pub(super) free: Space,
     /// The part of `free` that is promised to migrations.
     pub(super) reserved: Space,
+    /// See [`Room::cache_intake_bytes`].
+    pub(super) cache_intake_bytes: u64,
     pub(super) replicas: BTreeMap<ShardId, DataSize>,
 }
 
@@ -22,10 +24,13 @@ impl Resources {
     pub(super) fn of(health: &Health) -> Self {
         let memory = health.memory.map_or((0, u64::MAX), |memory| (memory.limit_bytes, memory.free_bytes()));
         let disk = health.disk.map_or((0, u64::MAX), |disk| (disk.total_bytes, disk.free_bytes));
+        let cache = health.memory.filter(|memory| memory.evicts);
         Self {
             limit: Space { memory_bytes: memory.0, disk_bytes: disk.0 },
             free: Space { memory_bytes: memory.1, disk_bytes: disk.1 },
             reserved: health.reserved,
+            // Keys are evicted only after the data have arrived. Half of the machine's free memory is left to others.
+            cache_intake_bytes: cache.map_or(0, |memory| memory.available_bytes.unwrap_or(u64::MAX) / 2),
             replicas: health.replicas.iter().map(|(id, replica)| (*id, data_size(replica))).collect(),
         }
     }
@@ -34,7 +39,12 @@ impl Resources {
     /// snapshot: without one the log only grows.
     pub(super) fn room(&self) -> Room {
         let snapshot_bytes = self.replicas.values().map(|data| data.hash_bytes).max().unwrap_or(0);
-        Room { free: self.free - Space::disk(snapshot_bytes), limit: self.limit, growth: Space::default() }
+        Room {
+            free: self.free - Space::disk(snapshot_bytes),
+            limit: self.limit,
+            growth: Space::default(),
+            cache_intake_bytes: self.cache_intake_bytes,
+        }
     }
 }
 

@@ -115,6 +115,7 @@ impl Reservation {
                 least: first.needed,
                 most: reservation.space,
                 moving_in: moving_in.get(&holder).copied().unwrap_or_default(),
+                may_evict: state.is_resharding(),
             };
             reservation.holders.push(holder);
             match ask(node, (holder, target), Question::Reserve(request)).await? {

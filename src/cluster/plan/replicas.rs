@@ -161,8 +161,14 @@ impl<'a> Layout<'a> {
         has_memory && needed.disk_bytes <= spare.disk_bytes
     }
 
+    /// Whether a replica that is needed fits on a cache that evicts keys for it.
+    fn fits_by_evicting(&self, shard: usize, node: usize) -> bool {
+        let needed = self.incoming[node] + self.shards[shard].needs(Purpose::Required);
+        needed.fits_in(self.nodes[node].room.spare_by_evicting(Purpose::Required))
+    }
+
     /// Whether a node takes another's place or mirrors it, and would have as much free memory as a replica of the shard has now.
-    /// It then needs no margin. Otherwise a full cache could never replace a node by an equal one.
+    /// It then needs no margin. Otherwise a nearly full node could never be replaced by an equal one.
     fn matches_a_peer(&self, shard: usize, node: usize) -> bool {
         let peers = || self.replicas[shard].iter().copied();
         let is_successor = peers().any(|peer| self.nodes[peer].successor == Some(self.ids[node]));
@@ -196,10 +202,15 @@ impl<'a> Layout<'a> {
             && self.in_zone(shard, to, Some(from)) <= self.in_zone(shard, from, Some(from))
     }
 
-    /// The emptiest node with room in the zone that has the fewest replicas of a shard.
+    /// The node for a replica that is needed: one with room, else a cache that evicts keys for it.
     fn best_target(&self, shard: usize, from: Option<usize>) -> Option<usize> {
-        let can_take = |&node: &usize| self.is_free(shard, node) && self.fits(shard, node, Purpose::Required);
-        let free = || self.emptiest_first().filter(can_take);
+        let with_room = self.best_among(shard, from, &|node| self.fits(shard, node, Purpose::Required));
+        with_room.or_else(|| self.best_among(shard, from, &|node| self.fits_by_evicting(shard, node)))
+    }
+
+    /// Among some nodes, the emptiest in the zone that has the fewest replicas of a shard.
+    fn best_among(&self, shard: usize, from: Option<usize>, is_eligible: &dyn Fn(usize) -> bool) -> Option<usize> {
+        let free = || self.emptiest_first().filter(|&node| self.is_free(shard, node) && is_eligible(node));
         let crowd = |node: &usize| self.in_zone(shard, *node, from);
         free().find(|node| crowd(node) == 0).or_else(|| free().min_by_key(crowd))
     }
@@ -221,10 +232,9 @@ impl<'a> Layout<'a> {
         let going = self.replicas[shard].iter().filter_map(|&node| Some((self.must_go(shard, node)?, node)));
         for (reason, node) in going.collect::<BTreeSet<_>>() {
             let successor = self.nodes[node].successor.and_then(|id| self.ids.binary_search(&id).ok());
+            let has_room = |next| self.fits(shard, next, Purpose::Required) || self.fits_by_evicting(shard, next);
             let to = match successor.filter(|&next| self.is_free(shard, next) && self.nodes[next].evacuated.is_none()) {
-                Some(next) if self.nodes[next].takes_replicas && self.fits(shard, next, Purpose::Required) => {
-                    Some(next)
-                }
+                Some(next) if self.nodes[next].takes_replicas && has_room(next) => Some(next),
                 // The successor is waited for as long as a repair would wait.
                 Some(_) if !self.nodes[node].is_lost => None,
                 _ => self.best_target(shard, Some(node)),
@@ -246,7 +256,8 @@ impl<'a> Layout<'a> {
             let crowds =
                 self.replicas[shard].iter().map(|&node| (self.in_zone(shard, node, Some(node)), self.rank(node)));
             let Some((crowd @ 1.., (.., from))) = crowds.max() else { return };
-            let to = self.best_target(shard, Some(from)).filter(|&to| self.in_zone(shard, to, Some(from)) < crowd);
+            let to = self.best_among(shard, Some(from), &|node| self.fits(shard, node, Purpose::Required));
+            let to = to.filter(|&to| self.in_zone(shard, to, Some(from)) < crowd);
             if to.is_none() {
                 return;
             }

@@ -48,7 +48,7 @@ pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
 ///
 /// A new shard gets an equal share of all data, and the node gets back what its other replicas give up. But the memory of the
 /// empty replicas has to be free now.
-pub fn room_for_new_shards(view: &View, count: usize) -> (Space, BTreeMap<NodeId, Space>) {
+pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space, BTreeMap<NodeId, Space>) {
     let (count, all) = (count as u64, (view.shards.len() + count) as u64);
     let share = |of: fn(DataSize) -> Space, shard: &ShardView| of(shard.data).scaled(1, all);
     let data: Space = view.shards.values().map(|shard| share(DataSize::occupied, shard)).sum();
@@ -56,7 +56,11 @@ pub fn room_for_new_shards(view: &View, count: usize) -> (Space, BTreeMap<NodeId
     let room_of = |(id, node): (&NodeId, &NodeView)| {
         let held = view.shards.values().filter(|shard| shard.replicas.contains(id));
         let released = held.map(|shard| share(DataSize::released, shard)).sum::<Space>().scaled(count, 1);
-        let spare = node.room.spare(Purpose::Temporary);
+        let spare = if may_evict {
+            node.room.spare_by_evicting(Purpose::Temporary)
+        } else {
+            node.room.spare(Purpose::Temporary)
+        };
         let mut room = spare + released;
         let empty_replicas = spare.memory_bytes / EMPTY_REPLICA_MEMORY_BYTES;
         room.memory_bytes = room.memory_bytes.min(each.scaled(empty_replicas, 1).memory_bytes);
@@ -67,7 +71,11 @@ pub fn room_for_new_shards(view: &View, count: usize) -> (Space, BTreeMap<NodeId
 
 /// The replicas of shards that the view does not have yet, each with its leader first. `None` if too few nodes take replicas and
 /// have room for them: slots must not migrate to fewer copies than they have.
-pub fn place_shards(mut view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
+pub fn place_shards(view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
+    place(view.clone(), new, false).or_else(|| place(view, new, true))
+}
+
+fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
     let mut placed: BTreeMap<ShardId, Vec<NodeId>> = new.iter().map(|id| (*id, Vec::new())).collect();
     let mut led = BTreeMap::<NodeId, usize>::new();
     view.shards
@@ -75,7 +83,7 @@ pub fn place_shards(mut view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId,
         .filter_map(|shard| shard.replicas.first())
         .for_each(|node| *led.entry(*node).or_default() += 1);
     // The new shards are of one size, so a node's room is a number of them. The planner takes them for empty.
-    let (each, rooms) = room_for_new_shards(&view, new.len());
+    let (each, rooms) = room_for_new_shards(&view, new.len(), may_evict);
     for (node, room) in view.nodes.values_mut().zip(rooms.into_values()) {
         let counts = room.zip(each, |room, each| room.checked_div(each).unwrap_or(u64::MAX));
         let count = counts.memory_bytes.min(counts.disk_bytes);

@@ -159,6 +159,8 @@ pub struct Room {
     pub limit: Space,
     /// By how much the node grows when all slots are where the ring wants them.
     pub growth: Space,
+    /// The memory that a cache can take in by evicting keys; 0 on other nodes. Only the machine bounds it.
+    pub cache_intake_bytes: u64,
 }
 
 impl Default for Room {
@@ -170,7 +172,7 @@ impl Default for Room {
 impl Room {
     /// So much for any purpose.
     pub fn exactly(free: Space) -> Self {
-        Self { free, limit: Space::default(), growth: Space::default() }
+        Self { free, limit: Space::default(), growth: Space::default(), cache_intake_bytes: 0 }
     }
 
     /// What has to stay free.
@@ -181,6 +183,12 @@ impl Room {
             Purpose::Optional => Space { memory_bytes: 10, disk_bytes: 10 },
         };
         self.limit.zip(percent, |limit, percent| scale(limit.min(MARGIN_BASE_MAX_BYTES), percent, 100))
+    }
+
+    /// What may be used if nothing fits otherwise, at the price of evicted keys.
+    pub fn spare_by_evicting(&self, purpose: Purpose) -> Space {
+        let spare = self.spare(purpose);
+        Space { memory_bytes: spare.memory_bytes.max(self.cache_intake_bytes), ..spare }
     }
 
     /// What may be used.

@@ -58,7 +58,7 @@ pub(in crate::cluster) fn describe_shortfalls(
 pub(super) fn of_new_shards(state: &ClusterState, survey: &Survey, count: usize) -> Option<String> {
     let mut view = survey.view(state);
     view.shards.retain(|id, _| !state.sharding.going.contains(id));
-    let (each, rooms) = room_for_new_shards(&view, count);
+    let (each, rooms) = room_for_new_shards(&view, count, true);
     let takers = rooms.iter().filter(|(id, _)| view.nodes[*id].takes_replicas || view.nodes[*id].is_full);
     let replicas = (count * state.replication_factor).div_ceil(takers.clone().count().max(1)).min(count);
     let needed = each.scaled(replicas as u64, 1);
@@ -71,7 +71,9 @@ pub(super) fn of_migrations(state: &ClusterState, view: &View) -> String {
     let lines = view.nodes.iter().filter_map(|(id, node)| {
         let (needed, spare) = (node.room.growth, node.room.spare(Purpose::Required));
         let lack = (!needed.fits_in(spare)).then(|| needed.describe_lack(spare))?;
-        Some(format!("not all slots fit: node {} {lack}\n", state.address(*id)))
+        let evicts = needed.fits_in(node.room.spare_by_evicting(Purpose::Required));
+        let outcome = if evicts { "keys will be evicted" } else { "not all slots fit" };
+        Some(format!("{outcome}: node {} {lack}\n", state.address(*id)))
     });
     lines.collect()
 }

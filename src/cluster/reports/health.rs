@@ -63,7 +63,7 @@ pub(in crate::cluster) struct Memory {
     pub(in crate::cluster) available_bytes: Option<u64>,
     /// The limit is `maxmemory`. Beyond any other limit the kernel kills the process.
     pub(in crate::cluster) is_maxmemory: bool,
-    /// The node evicts keys at the limit.
+    /// At the limit the node may evict any key, so it keeps taking writes.
     pub(in crate::cluster) evicts: bool,
 }
 
@@ -127,7 +127,7 @@ impl Memory {
             limit_bytes: if is_maxmemory { maxmemory } else { machine::allowed_total() },
             available_bytes: machine::available(),
             is_maxmemory,
-            evicts: is_maxmemory && budget.policies().iter().any(|policy| policy.order().is_some()),
+            evicts: is_maxmemory && budget.policies().iter().all(|policy| policy.evicts(false)),
         }
     }
 

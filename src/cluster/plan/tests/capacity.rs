@@ -21,7 +21,7 @@ fn set_free(view: &mut View, number: u64, (memory_mib, disk_mib): (u64, u64)) {
     view.nodes.get_mut(&NodeId(number)).unwrap().room = Room {
         free: Space { memory_bytes: memory_mib * MIB, disk_bytes: disk_mib * MIB },
         limit: Space { memory_bytes: 1000 * MIB, disk_bytes: 1000 * MIB },
-        growth: Space::default(),
+        ..Room::default()
     };
 }
 
@@ -88,7 +88,7 @@ fn a_successor_without_room_is_waited_for() {
 }
 
 #[test]
-fn a_full_cache_is_repaired_on_an_equal_new_node_only() {
+fn a_nearly_full_node_is_replaced_by_an_equal_one() {
     for (free_mib, repaired) in [(105, 1), (102, 0)] {
         let mut view = limited(3, 1, IN_MEMORY, (3, 900));
         add_node(&mut view, 3, 0);
@@ -96,6 +96,20 @@ fn a_full_cache_is_repaired_on_an_equal_new_node_only() {
         evacuate(&mut view, 0, Reason::Lost);
         assert_eq!(plan_moves(&view).len(), repaired, "{free_mib} MiB free");
     }
+}
+
+#[test]
+fn a_cache_evicts_only_for_what_is_needed_and_fits_nowhere() {
+    let mut view = limited(4, 4, IN_MEMORY, (0, 900));
+    add_node(&mut view, 4, 0);
+    set_free(&mut view, 4, (0, 900));
+    view.nodes.values_mut().for_each(|node| node.room.cache_intake_bytes = 1000 * MIB);
+    assert_eq!(plan_moves(&view), [], "the balance evicts nothing");
+    assert!(place_shards(view.clone(), &[ShardId(5)]).is_some());
+    evacuate(&mut view, 0, Reason::Lost);
+    assert_eq!(plan_moves(&view).len(), 3);
+    set_free(&mut view, 4, (500, 900));
+    assert!(plan_moves(&view).iter().all(|planned| planned.to == Some(NodeId(4))));
 }
 
 #[test]
