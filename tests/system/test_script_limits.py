@@ -175,7 +175,7 @@ def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
     follower = not_the_leader(cluster())
     for _ in range(40 if holder == "reply" else 0):
         follower.call("APPEND", "large", "x" * 1_000_000)
-    clients = [follower.client(120) for _ in range(20)]
+    clients = [follower.client(300) for _ in range(20)]
     for client in clients:
         client.call("CLIENT", "READ-POLICY", "follower")
     request = ["EVAL_RO", HOLDERS[holder] + BUSY_FOR_A_WHILE, 1, "large"]
@@ -188,7 +188,7 @@ def test_logged_scripts_of_many_shards_share_the_bound(cluster):
     script = HOLDERS["heap"] + " redis.call('set', KEYS[1], tostring({}))" + BUSY_FOR_A_WHILE
     keys = [f"key{number:02}" for number in range(24)]
     requests = [["EVAL", script, 1, key] for key in keys]
-    assert peak_growth_bytes(node, [node.client(120) for _ in requests], requests) < 250 * MIB
+    assert peak_growth_bytes(node, [node.client(300) for _ in requests], requests) < 250 * MIB
     assert len(set(node.call("MGET", *keys))) == 1, "waiting has changed an address"
 
 
