@@ -81,22 +81,53 @@ class Subject:
         self.configure("scrub-bytes-per-second", "64kb")
 
     def measure(self, case: Case, requests: int, keys: int) -> Sample:
-        command = ["redis-benchmark", "-h", HOST, "-p", str(self.nodes[0].port), "--csv", "-c", str(CONNECTIONS)]
-        command += ["-P", str(case.pipeline), "-n", str(requests), "-r", str(keys), *case.request]
+        command = [
+            "redis-benchmark",
+            "-h",
+            HOST,
+            "-p",
+            str(self.nodes[0].port),
+            "--csv",
+            "-c",
+            str(CONNECTIONS),
+        ]
+        command += [
+            "-P",
+            str(case.pipeline),
+            "-n",
+            str(requests),
+            "-r",
+            str(keys),
+            *case.request,
+        ]
         with self.scrubbing():
             cpu_before = sum(node.cpu_seconds() for node in self.nodes)
-            output = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True).stdout
+            output = subprocess.run(
+                command, capture_output=True, text=True, timeout=300, check=True
+            ).stdout
             cpu_seconds = sum(node.cpu_seconds() for node in self.nodes) - cpu_before
         row = next(csv.DictReader(output.splitlines()))
-        return Sample(float(row["rps"]), cpu_seconds * 1e6 / requests, float(row["p99_latency_ms"]))
+        return Sample(
+            float(row["rps"]),
+            cpu_seconds * 1e6 / requests,
+            float(row["p99_latency_ms"]),
+        )
 
 
-def start(stack: contextlib.ExitStack, program: str | None, node_count: int, keys: int) -> Subject:
+def start(
+    stack: contextlib.ExitStack, program: str | None, node_count: int, keys: int
+) -> Subject:
     """Starts and fills one build. `program` is the old one, or None for this one."""
     directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-"))
     settings = {} if program else {"scrub-interval": 1}
-    cluster = Cluster(directory, node_count, 1, node_count, settings, "btree") if node_count > 1 else None
-    nodes = cluster.nodes if cluster else [Server("kvorum", directory, settings, "btree")]
+    cluster = (
+        Cluster(directory, node_count, 1, node_count, settings, "btree")
+        if node_count > 1
+        else None
+    )
+    nodes = (
+        cluster.nodes if cluster else [Server("kvorum", directory, settings, "btree")]
+    )
     for node in nodes:
         node.program = program
         stack.enter_context(node)
@@ -111,13 +142,21 @@ def start(stack: contextlib.ExitStack, program: str | None, node_count: int, key
         if client.call("DBSIZE") != keys:
             raise SystemExit("the server has not stored all keys")
     if subject.scrubs:
-        wait_until("all rows have checksums", lambda: subject.scrub_field("scrub_replicas_without_checksums") == 0)
+        wait_until(
+            "all rows have checksums",
+            lambda: subject.scrub_field("scrub_replicas_without_checksums") == 0,
+        )
     return subject
 
 
-def compare(old: Subject, new: Subject, case: Case, options: argparse.Namespace) -> tuple[float, list[str]]:
+def compare(
+    old: Subject, new: Subject, case: Case, options: argparse.Namespace
+) -> tuple[float, list[str]]:
     """The median cost in percent, and the cells of the case's row."""
-    rates = [subject.measure(case, CALIBRATION_REQUESTS, options.keys).rate for subject in (old, new)]
+    rates = [
+        subject.measure(case, CALIBRATION_REQUESTS, options.keys).rate
+        for subject in (old, new)
+    ]
     requests = max(CALIBRATION_REQUESTS, int(min(rates) * options.seconds))
     olds: list[Sample] = []
     news: list[Sample] = []
@@ -125,8 +164,14 @@ def compare(old: Subject, new: Subject, case: Case, options: argparse.Namespace)
         turns = [(old, olds), (new, news)]
         for subject, samples in reversed(turns) if number % 2 else turns:
             samples.append(subject.measure(case, requests, options.keys))
-    costs = [100 * (1 - after.rate / before.rate) for before, after in zip(olds, news, strict=True)]
-    before, after = (Sample(*map(statistics.median, zip(*samples, strict=True))) for samples in (olds, news))
+    costs = [
+        100 * (1 - after.rate / before.rate)
+        for before, after in zip(olds, news, strict=True)
+    ]
+    before, after = (
+        Sample(*map(statistics.median, zip(*samples, strict=True)))
+        for samples in (olds, news)
+    )
     cost = statistics.median(costs)
     return cost, [
         case.name,
@@ -139,11 +184,24 @@ def compare(old: Subject, new: Subject, case: Case, options: argparse.Namespace)
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="What checksums and a running scrub cost the B+ tree engine.")
-    parser.add_argument("--old", default=os.environ.get("KVORUM_OLD_BIN"), help="default: $KVORUM_OLD_BIN")
-    parser.add_argument("--nodes", type=int, default=1, help="more than 1 makes a cluster, which compares digests too")
+    parser = argparse.ArgumentParser(
+        description="What checksums and a running scrub cost the B+ tree engine."
+    )
+    parser.add_argument(
+        "--old",
+        default=os.environ.get("KVORUM_OLD_BIN"),
+        help="default: $KVORUM_OLD_BIN",
+    )
+    parser.add_argument(
+        "--nodes",
+        type=int,
+        default=1,
+        help="more than 1 makes a cluster, which compares digests too",
+    )
     parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--seconds", type=float, default=1.7, help="of each measurement")
+    parser.add_argument(
+        "--seconds", type=float, default=1.7, help="of each measurement"
+    )
     parser.add_argument("--keys", type=int, default=300_000)
     options = parser.parse_args()
     if not options.old:
@@ -153,12 +211,25 @@ def main() -> int:
     require("redis-benchmark")
 
     with contextlib.ExitStack() as stack:
-        old, new = (start(stack, program, options.nodes, options.keys) for program in (options.old, None))
+        old, new = (
+            start(stack, program, options.nodes, options.keys)
+            for program in (options.old, None)
+        )
         print("# Cost of checksums and the scrub\n")
-        print("Made by `benches/integrity/run.py`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine()))
-        print(f"B+ tree engine, {options.nodes} node(s), {options.keys:,} keys of {len(VALUE)} bytes, {CONNECTIONS} connections.")
-        print(f"Medians of {options.rounds} alternating rounds. Pairs are: without checksums / this build while it scrubs.\n")
-        print("| request | pipeline | requests/s | cost, % (range) | server CPU µs | p99 ms |\n|---|--:|--:|--:|--:|--:|")
+        print(
+            "Made by `benches/integrity/run.py`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(
+                **machine()
+            )
+        )
+        print(
+            f"B+ tree engine, {options.nodes} node(s), {options.keys:,} keys of {len(VALUE)} bytes, {CONNECTIONS} connections."
+        )
+        print(
+            f"Medians of {options.rounds} alternating rounds. Pairs are: without checksums / this build while it scrubs.\n"
+        )
+        print(
+            "| request | pipeline | requests/s | cost, % (range) | server CPU µs | p99 ms |\n|---|--:|--:|--:|--:|--:|"
+        )
         read_before, costs = new.scrub_field("scrub_bytes_read"), []
         for case in CASES:
             cost, cells = compare(old, new, case, options)
@@ -166,10 +237,19 @@ def main() -> int:
             print(f"| {' | '.join(cells)} |", flush=True)
         read = new.scrub_field("scrub_bytes_read") - read_before
         if read == 0 or new.scrub_field("scrub_findings") > 0:
-            raise SystemExit("the scrub did not run, or it reported damage: the figures are void")
-        sizes = " / ".join(f"{subject.nodes[0].disk_bytes('shard-1/btree') / 2**20:.0f}" for subject in (old, new))
-    print(f"\nThe scrub read {read / 2**20:.0f} MiB meanwhile. Size of the first shard's file: {sizes} MiB.")
-    print(f"The highest cost is {max(costs):.1f} %; the target is at most {TARGET_PERCENT:.0f} %.")
+            raise SystemExit(
+                "the scrub did not run, or it reported damage: the figures are void"
+            )
+        sizes = " / ".join(
+            f"{subject.nodes[0].disk_bytes('shard-1/btree') / 2**20:.0f}"
+            for subject in (old, new)
+        )
+    print(
+        f"\nThe scrub read {read / 2**20:.0f} MiB meanwhile. Size of the first shard's file: {sizes} MiB."
+    )
+    print(
+        f"The highest cost is {max(costs):.1f} %; the target is at most {TARGET_PERCENT:.0f} %."
+    )
     return 0 if max(costs) <= TARGET_PERCENT else 1
 
 

@@ -11,27 +11,40 @@ from harness import Disconnected, ReplyError, info, wait_until
 
 FAST = {"node-timeout": 2000, "scrub-bytes-per-second": "1gb"}
 UNSCRUBBED = {**FAST, "scrub-interval": 0}
-FILES = {"hash": "shard-*/snapshot-*.kvs", "lsm": "shard-*/lsm/*.sst", "btree": "shard-*/btree/data.mdb"}
+FILES = {
+    "hash": "shard-*/snapshot-*.kvs",
+    "lsm": "shard-*/lsm/*.sst",
+    "btree": "shard-*/btree/data.mdb",
+}
 # Random, so that no engine compresses them.
-DATA = {f"key:{n:04}".encode(): random.Random(n).randbytes(40) + b"=100" for n in range(300)}
+DATA = {
+    f"key:{n:04}".encode(): random.Random(n).randbytes(40) + b"=100" for n in range(300)
+}
 KEY = b"key:0123"
 
 
 def scrub_info(node):
     with node.client() as client:
-        return {name: int(value) if value.isdigit() else value for name, value in info(client, "scrub").items()}
+        return {
+            name: int(value) if value.isdigit() else value
+            for name, value in info(client, "scrub").items()
+        }
 
 
 def scrub(*nodes):
     """Runs a pass on all nodes and waits for its end."""
     wait_until("the scrub starts", lambda: nodes[0].call("SCRUB") == "OK")
-    wait_until("the scrub ends", lambda: not any(scrub_info(node)["scrub_in_progress"] for node in nodes))
+    wait_until(
+        "the scrub ends",
+        lambda: not any(scrub_info(node)["scrub_in_progress"] for node in nodes),
+    )
 
 
 def wait_for_checksums(*nodes):
     def have_checksums():
         return all(
-            b"@checksums" in path.read_bytes() and scrub_info(node)["scrub_replicas_without_checksums"] == 0
+            b"@checksums" in path.read_bytes()
+            and scrub_info(node)["scrub_replicas_without_checksums"] == 0
             for node in nodes
             for path in node.directory.glob(FILES["btree"])
         )
@@ -41,7 +54,9 @@ def wait_for_checksums(*nodes):
 
 def fill(node, data=DATA):
     with node.client() as client:
-        assert set(client.pipeline([("SET", key, value) for key, value in data.items()])) == {"OK"}
+        assert set(
+            client.pipeline([("SET", key, value) for key, value in data.items()])
+        ) == {"OK"}
 
 
 def snapshot(node):
@@ -89,12 +104,22 @@ def read_all(node, data=DATA):
     with node.client() as client:
         replies = client.pipeline([("GET", key) for key in data])
     errors = [str(reply) for reply in replies if isinstance(reply, ReplyError)]
-    assert {key for key, reply in zip(data, replies) if reply != data[key] and not isinstance(reply, ReplyError)} == set()
+    assert {
+        key
+        for key, reply in zip(data, replies)
+        if reply != data[key] and not isinstance(reply, ReplyError)
+    } == set()
     return errors
 
 
 def lead(node):
-    wait_until("the node leads", lambda: node.call("CLUSTER", "FAILOVER") == "OK")
+    def leads():
+        node.call("CLUSTER", "FAILOVER")
+        return {leader[1] for _, _, leader, *_ in node.call("CLUSTER", "SLOTS")} == {
+            node.port
+        }
+
+    wait_until("the node leads", leads)
 
 
 def wait_healed(made, node):
@@ -112,10 +137,18 @@ def wait_healed(made, node):
 
 
 def case(engine, damage, slow=True):
-    return pytest.param(engine, damage, marks=[pytest.mark.slow] if slow else [], id=f"{engine}-{damage.__name__}")
+    return pytest.param(
+        engine,
+        damage,
+        marks=[pytest.mark.slow] if slow else [],
+        id=f"{engine}-{damage.__name__}",
+    )
 
 
-DAMAGES = [("btree", change_key), *((engine, damage) for engine in FILES for damage in (change_value, truncate))]
+DAMAGES = [
+    ("btree", change_key),
+    *((engine, damage) for engine in FILES for damage in (change_value, truncate)),
+]
 
 
 @pytest.mark.parametrize(("engine", "damage"), DAMAGES)
@@ -135,7 +168,9 @@ def test_standalone_server_names_the_damaged_file(server, engine, damage):
     errors = read_all(node)
     assert errors and all(name in error for error in errors)
     assert len(errors) < len(DATA), "intact keys are still served"
-    wait_until("INFO names the file", lambda: name in scrub_info(node)["scrub_last_finding"])
+    wait_until(
+        "INFO names the file", lambda: name in scrub_info(node)["scrub_last_finding"]
+    )
 
 
 def test_truncating_the_file_of_a_running_server_raises_no_signal(server):
@@ -149,7 +184,8 @@ def test_truncating_the_file_of_a_running_server_raises_no_signal(server):
 
 
 @pytest.mark.parametrize(
-    ("engine", "damage"), [case(*pair, slow=pair != ("btree", change_value)) for pair in DAMAGES]
+    ("engine", "damage"),
+    [case(*pair, slow=pair != ("btree", change_value)) for pair in DAMAGES],
 )
 def test_cluster_heals_a_damaged_node(cluster, engine, damage):
     made = filled_cluster(cluster, engine)
@@ -157,7 +193,12 @@ def test_cluster_heals_a_damaged_node(cluster, engine, damage):
     node.stop()
     damage(node, engine)
     node.start()
-    lead(node)
+
+    def meets_damage():
+        node.call("CLUSTER", "FAILOVER")
+        return read_all(node) or "begins anew" in node.log_path.read_text()
+
+    wait_until("the node opens or reads the damaged file", meets_damage)
     wait_healed(made, node)
 
 
@@ -181,12 +222,15 @@ def test_copy_does_not_spread_a_damaged_row(cluster):
     change_value(leader, "btree")
     truncate(emptied, "btree")
     emptied.start()
-    wait_until("the copy has met the damage", lambda: scrub_info(leader)["scrub_findings"])
+    wait_until(
+        "the copy has met the damage", lambda: scrub_info(leader)["scrub_findings"]
+    )
     wait_healed(made, leader)
     wait_healed(made, emptied)
 
 
-@pytest.mark.parametrize("engine", [pytest.param("lsm", marks=pytest.mark.slow), "btree"])
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["lsm", "btree"])
 def test_scrub_finds_damage_that_no_client_reads(cluster, engine):
     made = filled_cluster(cluster, engine)
     node = made.nodes[2]
@@ -194,7 +238,9 @@ def test_scrub_finds_damage_that_no_client_reads(cluster, engine):
     scrub(*made.nodes)
     assert FILES[engine].split("*")[-1] in scrub_info(node)["scrub_last_finding"]
     wait_healed(made, node)
-    assert [scrub_info(other)["scrub_findings"] for other in made.nodes if other is not node] == [0, 0]
+    assert [
+        scrub_info(other)["scrub_findings"] for other in made.nodes if other is not node
+    ] == [0, 0]
 
 
 def test_scrub_replaces_a_damaged_snapshot(server):
@@ -202,7 +248,9 @@ def test_scrub_replaces_a_damaged_snapshot(server):
     fill(node)
     snapshot(node)
     change_value(node, "hash")
-    wait_until("the scrub finds it", lambda: ".kvs" in scrub_info(node)["scrub_last_finding"])
+    wait_until(
+        "the scrub finds it", lambda: ".kvs" in scrub_info(node)["scrub_last_finding"]
+    )
     wait_until("it is replaced", lambda: scrub_info(node)["scrub_open_problems"] == 0)
     node.kill()
     assert read_all(node.start()) == []
@@ -213,11 +261,17 @@ def test_scrub_replaces_damaged_snapshots_of_an_idle_cluster(cluster):
     made = filled_cluster(cluster, "hash")
     for node in made.nodes:
         change_value(node, "hash")
-        path = wait_until("a snapshot of the metadata", lambda: list(node.directory.glob("metadata/snapshot-*.kvs")))[0]
+        path = wait_until(
+            "a snapshot of the metadata",
+            lambda: list(node.directory.glob("metadata/snapshot-*.kvs")),
+        )[0]
         os.truncate(path, path.stat().st_size - 1)
     scrub(*made.nodes)
     assert [scrub_info(node)["scrub_findings"] for node in made.nodes] == [2, 2, 2]
-    wait_until("they are replaced", lambda: not any(scrub_info(node)["scrub_open_problems"] for node in made.nodes))
+    wait_until(
+        "they are replaced",
+        lambda: not any(scrub_info(node)["scrub_open_problems"] for node in made.nodes),
+    )
     for node in made.nodes:
         node.kill()
     for node in made.nodes:
@@ -232,7 +286,9 @@ def diverge(made, node, digit=b"9"):
     (path,) = node.directory.glob(FILES["hash"])
     content = path.read_bytes()
     body_offset = 20 + struct.unpack_from("<I", content, 12)[0]
-    path.write_bytes(content[:-4] + struct.pack("<I", zlib.crc32(content[body_offset:-4])))
+    path.write_bytes(
+        content[:-4] + struct.pack("<I", zlib.crc32(content[body_offset:-4]))
+    )
     node.start()
     made.wait_healthy()
 
@@ -245,7 +301,9 @@ def test_scrub_rebuilds_the_replica_that_differs(cluster, leads):
     lead(node if leads else made.nodes[0])
     scrub(*made.nodes)
     assert "differs from that of a majority" in scrub_info(node)["scrub_last_finding"]
-    wait_until("the replica is rebuilt", lambda: "begins anew" in node.log_path.read_text())
+    wait_until(
+        "the replica is rebuilt", lambda: "begins anew" in node.log_path.read_text()
+    )
     wait_healed(made, node)
 
 
@@ -271,7 +329,10 @@ def test_status_shows_a_damaged_replica_that_cannot_be_rebuilt_yet(cluster):
         node.call("SCRUB")
     wait_until("the status names the file", lambda: "data.mdb" in str(made.status()))
     assert not made.status()["healthy"]
-    wait_until("the damaged replica still votes", lambda: made.nodes[0].call("SET", "other", 1) == "OK")
+    wait_until(
+        "the damaged replica still votes",
+        lambda: made.nodes[0].call("SET", "other", 1) == "OK",
+    )
     assert read_all(node) == []
     made.nodes[1].start()
     wait_healed(made, node)
@@ -303,9 +364,16 @@ def test_scrub_reports_no_false_difference(cluster, tmp_path):
     config = tmp_path / "kvorum.toml"
     keyspace = "[[keyspace]]\nname = '{0}'\nprefix = '{0[0]}:'\nengine = '{0}'\n"
     config.write_text(keyspace.format("lsm") + keyspace.format("btree"))
-    made = cluster(shards=2, settings={**FAST, "scrub-interval": 1, "enable-debug-command": "yes"}, start=False)
+    made = cluster(
+        shards=2,
+        settings={**FAST, "scrub-interval": 1, "enable-debug-command": "yes"},
+        start=False,
+    )
     for number, node in enumerate(made.nodes):
-        node.settings |= {"hash-max-listpack-entries": 1 + number * 50, "set-max-intset-entries": 1 + number * 50}
+        node.settings |= {
+            "hash-max-listpack-entries": 1 + number * 50,
+            "set-max-intset-entries": 1 + number * 50,
+        }
         node.settings["config"] = config
     made.start().wait_healthy()
     stop = threading.Event()
@@ -314,7 +382,10 @@ def test_scrub_reports_no_false_difference(cluster, tmp_path):
 
     def compare_more():
         before = made.total("scrub", "scrub_comparisons")
-        wait_until("replicas are compared", lambda: made.total("scrub", "scrub_comparisons") >= before + 6)
+        wait_until(
+            "replicas are compared",
+            lambda: made.total("scrub", "scrub_comparisons") >= before + 6,
+        )
         assert made.total("scrub", "scrub_findings") == 0
 
     try:
@@ -340,14 +411,24 @@ def run_old_build(node, old=True):
 def test_old_file_gains_checksums_across_crashes(server):
     node = server(engine="btree", settings={"shards": 1}, start=False)
     run_old_build(node)
-    data = {**DATA, **{f"large:{n}".encode(): random.Random(n).randbytes(100 + n * 7 % 9000) for n in range(1500)}}
+    data = {
+        **DATA,
+        **{
+            f"large:{n}".encode(): random.Random(n).randbytes(100 + n * 7 % 9000)
+            for n in range(1500)
+        },
+    }
     fill(node.start(), data)
     snapshot(node)
     node.stop()
     run_old_build(node, False)
     for _ in range(3):
         node.start()
-        wait_until("the conversion is under way", lambda: scrub_info(node)["scrub_replicas_without_checksums"], 5)
+        wait_until(
+            "the conversion is under way",
+            lambda: scrub_info(node)["scrub_replicas_without_checksums"],
+            5,
+        )
         node.kill()
     assert read_all(node.start(), data) == []
     wait_for_checksums(node)
@@ -391,5 +472,7 @@ def test_node_can_go_back_until_the_level_is_in_force(cluster):
     made.wait_leaders_at_home()
     scrub(*made.nodes)
     assert "differs" in scrub_info(third)["scrub_last_finding"]
-    wait_until("the replica is rebuilt", lambda: "begins anew" in third.log_path.read_text())
+    wait_until(
+        "the replica is rebuilt", lambda: "begins anew" in third.log_path.read_text()
+    )
     wait_healed(made, third)
