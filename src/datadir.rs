@@ -89,7 +89,7 @@ pub enum DataDirError {
     /// It holds data that a cache would delete.
     #[error(
         "the data directory {} holds data that was written to be kept, and with 'appendonly no' it would be lost: \
-         choose another directory with the setting dir, set 'appendonly yes', or delete the data yourself",
+         choose another directory with the setting dir, set 'appendonly yes' or a save point, or delete the data yourself",
         path.display()
     )]
     HoldsData {

@@ -236,3 +236,18 @@ def test_the_header_names_the_version_that_the_values_need(server, tmp_path):
         for file in (node.directory / "dump.rdb", tmp_path / "export.rdb"):
             assert (file.read_bytes()[:9], keys_in(file)) == (header, 1)
         node.call("HEXPIREAT", "hash", int(time.time()) + 9999, "FIELDS", 1, "field")
+
+
+def test_a_backup_beside_the_log_is_named_and_loads_in_an_empty_directory(server):
+    settings = {"appendonly": "no", "save": "60 1"}
+    node = server(settings)
+    node.call("SET", "backed-up", 1)
+    node.call("SAVE")
+    backup = (node.directory / "dump.rdb").read_bytes()
+    node.call("FLUSHALL")
+    node.stop()
+    (node.directory / "dump.rdb").write_bytes(backup)
+    assert "dump.rdb is not loaded" in node.start().log_tail()
+    fresh = server(settings, start=False)
+    (fresh.directory / "dump.rdb").write_bytes(backup)
+    assert fresh.start().call("KEYS", "*") == [b"backed-up"]

@@ -97,6 +97,13 @@ impl InitialLoad {
             set_marker(dir, LOADING_MARKER, true)?;
         }
         warn_of_ignored_files(&files, file.as_deref(), is_first);
+        // With these settings Redis loads the file at every start, and its users restore a backup by putting it there.
+        let redis_would_load = settings.is_durable() && !settings.bool(Setting::Appendonly);
+        if file.is_none() && redis_would_load && files.writer(&name) == Writer::ThisServer {
+            tracing::warn!(
+                "{name} is not loaded: the data comes from the log. To restore a backup, put it into an empty 'dir'"
+            );
+        }
         if files.writer(&name) == Writer::Other {
             tracing::warn!(
                 "{name} was not written by this server and stays untouched; saves go to {}",
