@@ -21,6 +21,8 @@ use crate::types::ShardId;
 
 /// In a group's directory until the replica has been emptied or kept.
 const MARKER: &str = "RESTORED";
+/// Beside it if the copy is from a time when its node had no peers.
+const WAS_ALONE: &str = "RESTORED-ALONE";
 
 /// The end of a replica's log, ordered as raft orders logs in an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -43,6 +45,23 @@ pub fn log_end(log: &Arc<SharedLog>, id: ShardId) -> LogEnd {
 /// When the directory cannot be written.
 pub fn mark(dir: &Path) -> io::Result<()> {
     write_marker(dir, MARKER)
+}
+
+/// Notes that the replica in `dir` was the only one when it was copied. It may have elected itself since, so its log proves
+/// nothing, however long it is. To be called before [`mark`]. Blocking.
+///
+/// # Errors
+/// When the directory cannot be written.
+pub fn note_was_alone(dir: &Path) -> io::Result<()> {
+    write_marker(dir, WAS_ALONE)
+}
+
+/// Whether [`note_was_alone`] applies to the replica in `dir`.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn was_alone(dir: &Path) -> io::Result<bool> {
+    dir.join(WAS_ALONE).try_exists()
 }
 
 /// Whether the replica in `dir` is marked. Emptying it removes the mark.
@@ -76,6 +95,9 @@ pub async fn keep(dir: &Path, is_outdated: bool) -> io::Result<()> {
     let unmark = move || {
         if is_outdated {
             note_outdated(&dir)?;
+        }
+        if was_alone(&dir)? {
+            fs::remove_file(dir.join(WAS_ALONE))?;
         }
         fs::remove_file(dir.join(MARKER))?;
         sync_dir(&dir)

@@ -136,6 +136,26 @@ def test_a_copy_that_served_alone_is_rebuilt_when_the_others_return(cluster):
 
 
 @pytest.mark.slow
+def test_a_copy_that_served_alone_does_not_win_by_its_term(cluster):
+    made, backup = grown_from_one(cluster, "volume")
+    first, second, third = made.nodes
+    made.check_replicas()
+    for node in made.nodes:
+        node.kill()
+    restore(first, backup)
+    for _ in range(5):
+        write(first.start(), "fork")
+        first.kill()
+    for node in (first, third):
+        assert repair_restored(node).returncode == 0
+    for node in (second, third, first):
+        node.start()
+    assert_never_reads(made.nodes, b"fork")
+    wait_until("a node takes over", lambda: second.call("CLUSTER", "FAILOVER", "TAKEOVER", timeout_s=60), 120)
+    assert_recovered(made, b"new")
+
+
+@pytest.mark.slow
 def test_a_marked_copy_does_not_serve_alone(cluster):
     made, backup = grown_from_one(cluster, "volume")
     first, *others = made.nodes

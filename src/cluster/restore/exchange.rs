@@ -107,7 +107,7 @@ pub(super) async fn compare_if_supported(node: &ClusterNode, peer: NodeId) {
 
 /// Asks a connected peer about its replica of a group. One of an older build counts as trusted.
 pub(super) async fn ask_replica(node: &ClusterNode, peer: NodeId, group: ShardId) -> Option<PeerReplica> {
-    if !is_supported_by(node, peer) {
+    if node.bus.newest_level_of(peer)?.min(Level::newest()) < Level::INTEGRITY {
         return Some(PeerReplica::default());
     }
     match call(node, &peer.into(), &Request::Replica(group), TIMEOUT).await {

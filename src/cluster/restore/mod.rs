@@ -111,8 +111,12 @@ fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) ->
     if !groups.is_empty() {
         tracing::warn!("the data directory is a restored copy ({evidence}): its replicas wait for the other nodes");
     }
+    let was_alone = node.noted_peers.lock().len() == 1;
     for dir in groups.iter().map(|group| node.dir_of_group(*group)) {
-        restored::mark(&dir).with_context(|| format!("cannot mark {} as restored", dir.display()))?;
+        let noted = if was_alone { restored::note_was_alone(&dir) } else { Ok(()) };
+        noted
+            .and_then(|()| restored::mark(&dir))
+            .with_context(|| format!("cannot mark {} as restored", dir.display()))?;
     }
     Ok(datadir::note_restored(&node.factory.dir, false)?)
 }

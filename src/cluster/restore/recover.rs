@@ -9,8 +9,8 @@ use super::exchange::{self, PeerReplica};
 use crate::cluster::ask::{Question, Reply};
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
-use crate::raft::rebuild::{Promise, UNHEARD_TERMS};
-use crate::raft::restored;
+use crate::raft::rebuild::{self, Promise, UNHEARD_TERMS};
+use crate::raft::restored::{self, LogEnd};
 use crate::types::{NodeId, ShardId};
 
 /// Why a restored replica stays closed.
@@ -41,6 +41,8 @@ struct Answers {
     replicas: BTreeMap<NodeId, PeerReplica>,
     greatest_vote: Promise,
     voters: BTreeSet<NodeId>,
+    /// Another member has the group open.
+    is_open_elsewhere: bool,
 }
 
 impl Answers {
@@ -56,11 +58,15 @@ impl Answers {
                 voters.extend(known.into_iter().map(NodeId));
             }
         }
-        // Only nodes that have the metadata open know which nodes vote there.
-        if group != METADATA_GROUP || voters.is_empty() {
-            voters.extend(holders.iter().chain([&node.number]));
+        let is_open_elsewhere = !voters.is_empty();
+        match node.state().as_ref().and_then(|state| state.shards.get(&group)) {
+            // The target of a move is a holder, but votes only if the others say so.
+            Some(record) => voters.extend(&record.replicas),
+            // Only nodes that have the metadata open know which nodes vote there.
+            None if is_open_elsewhere => {}
+            None => voters.extend(holders.iter().chain([&node.number])),
         }
-        Self { replicas, greatest_vote, voters }
+        Self { replicas, greatest_vote, voters, is_open_elsewhere }
     }
 
     /// Tells the bus of nodes that the restored directory does not know, or not at their address. Returns whether any is new.
@@ -136,6 +142,11 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
         }
     };
     restored::raise_vote(&node.log, group, vote).await?;
+    let has_log = |voter: &NodeId| answers.replicas[voter].log_end > LogEnd::default();
+    if restored::was_alone(&dir)? && present.iter().any(has_log) && (answers.is_open_elsewhere || !is_overruled) {
+        tracing::warn!(group = group.0, "discarding a restored replica that predates the other replicas");
+        return Ok(rebuild::empty_replica(&node.log, group, &dir).await?);
+    }
     let own_end = restored::log_end(&node.log, group);
     let is_outdated = present.iter().any(|voter| answers.replicas[voter].log_end > own_end);
     tracing::warn!(group = group.0, "too few intact replicas are left to rebuild a restored one: the longest log wins");

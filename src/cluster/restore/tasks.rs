@@ -83,12 +83,12 @@ pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<
     saved.map(drop)
 }
 
-/// When all nodes are restored, one that does not vote may have kept newer metadata than the voters. They cannot be closed
-/// while the process runs.
+/// When the voters of the metadata are restored, another node may have newer metadata than they do. It has to restart to
+/// rebuild them, because they cannot be closed while the process runs. An intact voter never gives its metadata up.
 async fn restart_if_metadata_diverged(node: &ClusterNode) {
-    let has_diverged =
-        node.metadata().map(|metadata| metadata.group().status()).is_some_and(|it| it.contradicted && it.untrusted);
-    if has_diverged && !node.verifier.is_trusted() {
+    let Some(status) = node.metadata().map(|metadata| metadata.group().status()) else { return };
+    let was_restored = status.untrusted && !node.verifier.is_trusted();
+    if status.contradicted && is_enabled(node) && (was_restored || !status.voters.contains(&node.number)) {
         let dir = node.dir_of_group(METADATA_GROUP);
         if let Ok(Ok(())) = tokio::task::spawn_blocking(move || restored::mark(&dir)).await {
             exchange::stop(node, Stop::RolledBack);
