@@ -93,7 +93,10 @@ impl Detector {
                 let is_lost = state.details(node).is_lost;
                 let broken = &mut state.details.entry(node).or_default().broken_since_ms;
                 let (replica, copy) = (reports.replica(shard, node), reports.copy(shard, node));
-                if is_lost || reports.is_healthy(shard, node) {
+                // If the leader is full too, the shard has outgrown its limit, and a copy of it would be just as full.
+                let is_full = |node: NodeId| reports.replica_health(shard, node).is_some_and(|it| it.refusal.is_some());
+                let is_shard_full = is_full(node) && reports.leader(shard).is_some_and(is_full);
+                if is_lost || is_shard_full || reports.is_healthy(shard, node) {
                     broken.remove(&shard);
                     continue;
                 }

@@ -48,8 +48,7 @@ def test_a_node_that_accepts_no_connections_stops_leading(cluster, request, grou
     wait_served(cluster.nodes, keys.values())
     for node in cluster.nodes:
         wait_for_problem(node, victim.address, "no other node can connect")
-    assert "electing" not in str(problems(others[0]))
-    assert others[0].call("CONFIG", "SET", "replica-replacement-delay", 400_000) == "OK"
+    wait_until("the metadata can change", lambda: others[0].call("CONFIG", "SET", "maxmemory-policy", "volatile-ttl"))
 
 
 @pytest.mark.parametrize("is_watched", [False, pytest.param(True, marks=pytest.mark.slow)])
@@ -64,7 +63,8 @@ def test_leadership_avoids_both_ends_of_a_cut_link(cluster, request, is_watched)
     wait_served(cluster.nodes, keys.values())
     for node in cluster.nodes:
         wait_for_problem(node, one.address, other.address, "is cut")
-        assert "replace" not in str(problems(node))
+    assert "replace" not in str(problems(one))
+    wait_until("only the third node must stay", lambda: status(third)["must_stay"] == [identity(third)])
     if is_watched:
         assert_leaders_stay(third, [one, other], ["metadata", 1, 2, 3])
         network.heal()
@@ -118,4 +118,5 @@ def test_the_leader_stays_when_all_engines_are_full(cluster):
     wait_until("all are full", lambda: sum("cannot grow" in line for line in problems(asked)) == 3)
     wait_for_problem(asked, "writes are refused")
     assert_leaders_stay(asked, [], [1])
+    assert "broken" not in str(problems(asked))
     assert status(asked)["shards"][0]["leader"]

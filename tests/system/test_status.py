@@ -5,7 +5,14 @@ import signal
 from pathlib import Path
 
 import pytest
-from clusters import identity, problems, start_behind_proxies, status, wait_for_problem, wait_healthy
+from clusters import (
+    identity,
+    problems,
+    start_behind_proxies,
+    status,
+    wait_for_problem,
+    wait_healthy,
+)
 from harness import ReplyError, free_port, wait_until
 
 SETTINGS = {"node-timeout": 1000, "enable-debug-command": "yes", "cluster-balance": "plan"}

@@ -43,7 +43,7 @@ pub(super) struct Timing {
 impl Timing {
     pub(super) fn new(node_timeout: Duration, nodes: usize) -> Self {
         let interval = (INTERVAL_PER_NODE * nodes as u32).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        let unreachable_after = (node_timeout / 2).clamp(interval * 4, interval * 8);
+        let unreachable_after = (node_timeout / 3).max(interval * 4);
         Self { interval, unreachable_after, hold: node_timeout.max(HOLD_MIN) }
     }
 

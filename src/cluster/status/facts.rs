@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::network::BrokenLinks;
 use super::sample::{self, Unowned};
 use crate::bus::Class;
 use crate::clock;
@@ -126,15 +127,17 @@ impl Facts {
         self.state.running_job(Some(node), JobKind::is_drain).is_some()
     }
 
-    /// The nodes without whose machine some group has no majority of healthy voters, each with the last such group. A
-    /// drained node is about to go down, so it stands in for no other.
+    /// The nodes without whose machine some group has no majority of healthy voters that one of them reaches, each with
+    /// the last such group. A drained node is about to go down, so it stands in for no other.
     pub(super) fn must_stay(&self) -> BTreeMap<NodeId, ShardId> {
         let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
-        let mut needed = BTreeMap::new();
+        let (links, mut needed) = (BrokenLinks::new(&self.state, self.reports()), BTreeMap::new());
         for (group, voters) in self.groups_in_use() {
             for node in voters.iter().filter(|node| self.reports().has(**node)) {
                 let stays = |other: &NodeId| machine(*other) != machine(*node) && !self.is_drained(*other);
-                if self.healthy_voters(*group).filter(stays).count() * 2 <= voters.len() {
+                let staying: Vec<NodeId> = self.healthy_voters(*group).filter(stays).collect();
+                let reached_by = |leader: &NodeId| staying.iter().filter(|it| !links.contains(*leader, **it)).count();
+                if staying.iter().map(reached_by).max().unwrap_or(0) * 2 <= voters.len() {
                     needed.insert(machine(*node), *group);
                 }
             }
