@@ -1,10 +1,12 @@
 //! What a shard does on a full disk: which writes it still takes, and how its engines give space back.
 
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::command_batch::Op;
 use super::{CommandBatch, Shard};
 use crate::command::{CommandSpec, Flags};
+use crate::storage::rows::RowEngine;
 use crate::storage::store::Footprint;
 
 /// Most live rows that are copied to shrink an engine's files while the shard still takes writes.
@@ -74,6 +76,16 @@ impl Shard {
             self.stop();
             drop(store);
             self.fail("replacing an engine's files failed", &error);
+            return;
+        }
+        let directories = store.row_directories();
+        drop(store);
+        self.remove_replaced_files(&directories);
+    }
+
+    fn remove_replaced_files(&self, directories: &[PathBuf]) {
+        if let Err(error) = directories.iter().try_for_each(|directory| RowEngine::remove_replaced(directory)) {
+            tracing::warn!(shard = self.id.0, %error, "an engine's replaced files cannot be deleted now");
         }
     }
 
@@ -81,7 +93,10 @@ impl Shard {
     pub fn release_dead_space(&self) {
         let Some(store) = self.store.try_read() else { return };
         let (is_hollow, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
+        let directories = store.row_directories();
         drop(store);
+        // A crash may have left them.
+        self.remove_replaced_files(&directories);
         let reserve = self.log.reserve();
         if reserve.is_tight() {
             self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(reserve.free_bytes() / 4));

@@ -5,7 +5,7 @@
 //!
 //! 1. `ENGINE.new` is written and synced. The old files stay in use if that fails.
 //! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. From here on the copy counts.
-//! 3. `ENGINE.new` is renamed to `ENGINE`, and `ENGINE.old` is deleted.
+//! 3. `ENGINE.new` is renamed to `ENGINE`, and `ENGINE.old` to `ENGINE.dead`. That is deleted without the store's lock.
 //!
 //! [`RowEngine::finish_replacement`] completes or undoes these steps after a crash.
 
@@ -199,7 +199,17 @@ impl RowEngine {
             fs::rename(&new, path)?;
         }
         path.parent().map_or(Ok(()), disk::sync_dir)?;
-        remove(&old)
+        Self::remove_replaced(path)?;
+        fs::rename(&old, path.with_extension("dead"))?;
+        path.parent().map_or(Ok(()), disk::sync_dir)
+    }
+
+    /// Deletes the files that a replacement of the directory has left behind. Slow.
+    ///
+    /// # Errors
+    /// When they cannot be deleted.
+    pub fn remove_replaced(path: &Path) -> io::Result<()> {
+        remove(&path.with_extension("dead"))
     }
 }
 
@@ -228,6 +238,7 @@ mod tests {
                 fs::write(dir.path().join(name).join("rows"), content).unwrap();
             }
             RowEngine::finish_replacement(&dir.path().join("lsm")).unwrap();
+            RowEngine::remove_replaced(&dir.path().join("lsm")).unwrap();
             assert_eq!(fs::read_to_string(dir.path().join("lsm/rows")).unwrap(), expected);
             assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         }

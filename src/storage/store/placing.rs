@@ -135,6 +135,8 @@ impl Store {
 }
 
 fn remove_directory(directory: &Path) -> std::io::Result<()> {
+    // A replacement that was interrupted would bring the files back.
+    RowEngine::finish_replacement(directory)?;
     match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

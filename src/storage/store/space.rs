@@ -1,5 +1,7 @@
 //! Gives the disk space of deleted values back to the file system.
 
+use std::path::PathBuf;
+
 use super::Store;
 use crate::storage::rows::RowEngine;
 use crate::storage::{Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
@@ -29,6 +31,11 @@ impl Store {
             reusable_bytes: rows().map(RowEngine::reusable_bytes).sum(),
             is_empty: in_memory.keys == 0 && rows().all(RowEngine::has_no_keys),
         }
+    }
+
+    /// The directories that row engines have, or would have.
+    pub fn row_directories(&self) -> [PathBuf; 2] {
+        [EngineKind::Lsm, EngineKind::BTree].map(|kind| self.files.0.join(kind.name()))
     }
 
     /// Whether a row engine has large files and no keys.
