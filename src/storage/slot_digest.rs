@@ -4,15 +4,17 @@ use super::digest::{Digest, fold_object};
 use super::hash::{HashEngine, HashSnapshot, SlotCursor};
 use super::rows::RowEngine;
 use super::store::{Store, WithStore};
-use super::{Address, EncodingSettings, Engine, EngineKind, StorageResult};
+use super::{Address, EncodingSettings, Engine, EngineKind, KeyMeta, Kind, Object, StorageResult};
 use crate::types::{SlotSet, UnixMs};
 
 /// What a key costs to digest besides its bytes: it takes several look-ups.
 const KEY_COST_BYTES: usize = 256;
 /// The same for a field, a member or an element.
 const ELEMENT_COST_BYTES: usize = 32;
+/// Larger collections are compared by kind, length and expiry only. A value is read whole, and these may not fit in memory.
+const ELEMENTS_MAX: u64 = 1 << 16;
 
-/// Told the cost of each key in bytes, and whether it should return at once. An error cancels the digest.
+/// Told the cost of what was read in bytes, and whether it should return at once. An error cancels the digest.
 pub type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
 
 /// The keys of some slots as of one moment.
@@ -44,23 +46,17 @@ impl SlotDigest {
         })
     }
 
-    /// Reads the keys. The result is that of [`digest_slots`](super::digest::digest_slots) at the moment of [`begin`](Self::begin).
+    /// Reads the keys. Without very large collections, the result is that of [`digest_slots`](super::digest::digest_slots) at the moment of [`begin`](Self::begin).
     ///
     /// # Errors
     /// When an engine's files cannot be read, and those of `pace`.
     pub fn finish(self, with_store: &WithStore<'_>, pace: &mut Pace<'_>) -> StorageResult<Digest> {
         let Self { slots, now, encoding, hash, rows, pins_pages } = self;
         let mut digest = Digest::default();
-        let mut add = |engine: &dyn Engine, at: Address<'_>, is_urgent: bool| -> StorageResult<()> {
-            let mut bytes = KEY_COST_BYTES + at.key.len();
-            if let Some((object, expires_at)) = engine.object(at, now)? {
-                fold_object(&mut digest, at, &object, expires_at);
-                object.each_string(|string| bytes += string.len() + ELEMENT_COST_BYTES);
-            }
-            pace(bytes, is_urgent)
-        };
         for engine in rows {
-            engine.for_each_key_in(&slots, &mut |db, key| add(&engine, Address::new(db, key), pins_pages))?;
+            engine.for_each_key_in(&slots, &mut |db, key| {
+                pace(add_key(&mut digest, &engine, Address::new(db, key), now)?, pins_pages)
+            })?;
         }
         // Each chunk is loaded into an engine of its own, which can give out values.
         let mut engine = HashEngine::new(encoding.clone());
@@ -69,8 +65,15 @@ impl SlotDigest {
             if HashSnapshot::is_unfinished(&chunk) {
                 return Ok(());
             }
-            let loaded = std::mem::replace(&mut engine, HashEngine::new(encoding.clone()));
-            loaded.for_each_key_in(&slots, &mut |db, key| add(&loaded, Address::new(db, key), false))
+            let mut bytes = 0;
+            engine.for_each_key_in(&slots, &mut |db, key| {
+                bytes += add_key(&mut digest, &engine, Address::new(db, key), now)?;
+                Ok(())
+            })?;
+            // The copies count against `maxmemory`, so they go before the pause.
+            drop(chunk);
+            engine = HashEngine::new(encoding.clone());
+            pace(bytes, false)
         };
         let mut next = Some(SlotCursor::default());
         while let Some(cursor) = next {
@@ -80,6 +83,30 @@ impl SlotDigest {
         hash.finish().try_for_each(&mut add_chunk)?;
         Ok(digest)
     }
+}
+
+/// Adds a key to the digest if it is live, and returns its cost in bytes.
+fn add_key(digest: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixMs) -> StorageResult<usize> {
+    let mut bytes = KEY_COST_BYTES + at.key.len();
+    let Some(KeyMeta { kind, expires_at }) = engine.meta(at, now)? else { return Ok(bytes) };
+    let elements = match kind {
+        Kind::String => None,
+        Kind::Hash => engine.hash(at, now)?.map(|hash| hash.len()),
+        Kind::List => engine.list(at, now)?.map(|list| list.len()),
+        Kind::Set => engine.members(at, now)?.map(|set| set.len()),
+        Kind::Zset => engine.zset(at, now)?.map(|zset| zset.len()),
+        Kind::Stream => engine.stream(at, now)?.map(|stream| stream.head().len),
+    };
+    if let Some(elements) = elements.filter(|&elements| elements > ELEMENTS_MAX) {
+        let summary = [&[kind as u8][..], &elements.to_le_bytes()].concat();
+        fold_object(digest, at, &Object::String(summary), expires_at);
+        return Ok(bytes + elements as usize * ELEMENT_COST_BYTES);
+    }
+    if let Some((object, expires_at)) = engine.object(at, now)? {
+        fold_object(digest, at, &object, expires_at);
+        object.each_string(|string| bytes += string.len() + ELEMENT_COST_BYTES);
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]

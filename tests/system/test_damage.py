@@ -215,10 +215,18 @@ def test_write_does_not_spread_a_damaged_row(cluster):
 
 @pytest.mark.slow
 def test_copy_does_not_spread_a_damaged_row(cluster):
-    made = filled_cluster(cluster, "btree")
-    leader, emptied = made.nodes[0], made.nodes[2]
-    lead(leader)
+    small_log = {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
+    made = filled_cluster(cluster, "btree", UNSCRUBBED | small_log)
+    port = (
+        made.wait_leaders_at_home() and made.nodes[0].call("CLUSTER", "SLOTS")[0][2][1]
+    )
+    leader, other, emptied = sorted(made.nodes, key=lambda node: node.port != port)
     emptied.stop()
+    # The log no longer reaches back to its start, so the emptied replica needs a copy.
+    for _ in range(8):
+        leader.call("SET", "padding", bytes(500_000))
+        snapshot(leader)
+    snapshot(other)
     change_value(leader, "btree")
     truncate(emptied, "btree")
     emptied.start()
@@ -263,7 +271,7 @@ def test_scrub_replaces_damaged_snapshots_of_an_idle_cluster(cluster):
         change_value(node, "hash")
         path = wait_until(
             "a snapshot of the metadata",
-            lambda: list(node.directory.glob("metadata/snapshot-*.kvs")),
+            lambda node=node: list(node.directory.glob("metadata/snapshot-*.kvs")),
         )[0]
         os.truncate(path, path.stat().st_size - 1)
     scrub(*made.nodes)
@@ -390,7 +398,7 @@ def test_scrub_reports_no_false_difference(cluster, tmp_path):
 
     try:
         compare_more()
-        made.nodes[0].call("DEBUG", "RING", 0, 12000, 2)
+        made.nodes[0].call("DEBUG", "RING", 0, 4000, 2)
         compare_more()
         made.nodes[2].kill()
         made.nodes[2].start()

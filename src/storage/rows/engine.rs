@@ -368,8 +368,7 @@ impl Engine for RowEngine {
 
     fn prepare_sync(&mut self) -> StorageResult<Option<SyncJob>> {
         assert!(!self.entry_open, "a sync is prepared between log entries");
-        // After a failed sync LMDB's meta page may be gone although the next sync succeeds, so it is always written again.
-        if self.overlay.len() > 0 || self.flushed != self.committed || self.order == KeyOrder::Bytes {
+        if self.overlay.len() > 0 || self.flushed != self.committed {
             self.write_out()?;
         }
         Ok(Some(self.users.during(self.files.sync_job())))
