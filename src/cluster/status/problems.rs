@@ -173,11 +173,15 @@ fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
     let (state, reports) = (&facts.state, facts.reports());
     let (mut lines, mut behind) = (Vec::new(), BTreeMap::<NodeId, usize>::new());
     for (group, voters) in facts.groups_in_use() {
-        let members: BTreeSet<NodeId> = voters.iter().copied().chain(state.holders(*group)).collect();
+        // Every node takes its users and routes from the metadata, unless it is still joining.
+        let has_joined = |node: &NodeId| reports.replica(*group, *node).is_some_and(|replica| replica.applied > 0);
+        let learners = state.nodes.keys().copied().filter(|node| *group == METADATA_GROUP && has_joined(node));
+        let needed: BTreeSet<NodeId> = voters.iter().copied().chain(learners).collect();
+        let members: BTreeSet<NodeId> = needed.iter().copied().chain(state.holders(*group)).collect();
         for node in members.into_iter().filter(|node| reports.has(*node) && !reports.is_healthy(*group, *node)) {
             let is_full = reports.replica_health(*group, node).is_some_and(|replica| replica.refusal.is_some());
             let (name, address) = (name(*group), state.address(node));
-            match (state.details(node).broken_since_ms.get(group), voters.contains(&node)) {
+            match (state.details(node).broken_since_ms.get(group), needed.contains(&node)) {
                 (Some(since_ms), true) => {
                     lines.push(format!("{name} is broken on {address}; {}", rebuilding(facts, node, *since_ms)));
                 }

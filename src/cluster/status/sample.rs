@@ -73,7 +73,10 @@ pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> (Reports
 fn may_be_in_transition(state: &ClusterState, reports: &Reports) -> bool {
     let shards = state.shards.keys().copied().filter(|shard| !state.sharding.coming.contains(shard));
     let groups: Vec<ShardId> = shards.chain([METADATA_GROUP]).collect();
-    let is_led = |group: &ShardId| reports.led(*group).is_some_and(|led| led.unheard.is_disjoint(&led.voters));
+    let is_led = |group: &ShardId| match reports.led(*group) {
+        Some(led) if *group == METADATA_GROUP => led.unheard.is_empty(),
+        led => led.is_some_and(|led| led.unheard.is_disjoint(&led.voters)),
+    };
     // A silent node makes each sample take a second, and explains a missing leader or follower.
     let all_answer = reports.nodes.len() == state.nodes.len();
     groups.iter().any(|group| leaders_of(reports, *group).len() > 1)
