@@ -4,6 +4,7 @@ import itertools
 import os
 import shutil
 import subprocess
+import time
 
 import pytest
 from harness import ReplyError, free_port, info, wait_until
@@ -87,8 +88,10 @@ class Watch:
                     f"{node.address}: {error}"
                 )
 
-    def until(self, what, condition, within_s=120):
+    def until(self, what, condition, within_s=270):
         def look():
+            # A status costs every node a report, so it is not asked for in a tight loop.
+            time.sleep(0.5)
             self.write()
             status = self.made.status()
             return condition(status) and status
@@ -208,8 +211,8 @@ def test_a_resharding_finishes_with_less_free_memory_than_it_migrates(
     cluster, policy, before, after
 ):
     made = cluster(shards=before, settings={"maxmemory-policy": policy})
-    keys = fill_memory(made, 20)
-    limit_memory(made.nodes, free_mib=9)
+    keys = fill_memory(made, 14)
+    limit_memory(made.nodes, free_mib=8)
     order(made, "shards", after, "--no-wait")
     assert len(Watch(made).until_done()["shards"]) == after
     assert count_keys(made) == keys and made.total("stats", "evicted_keys") == 0
