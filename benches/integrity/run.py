@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What checksums and a running scrub cost the B+ tree engine, against a build without them. Prints Markdown.
 
-KVORUM_OLD_BIN=PROGRAM benches/integrity/run.py [--nodes 3] [--rounds 7] [--seconds 1.5] [--keys 300000]
+KVORUM_OLD_BIN=PROGRAM benches/integrity/run.py [--nodes 3] [--rounds 9] [--seconds 1.7] [--keys 300000]
 """
 
 import argparse
@@ -23,7 +23,6 @@ CONNECTIONS = 50
 VALUE = "x" * 100
 TARGET_PERCENT = 5.0
 FILL_BATCH_KEYS = 1000
-CALIBRATION_REQUESTS = 10_000
 
 
 class Case(NamedTuple):
@@ -102,9 +101,7 @@ class Subject:
         ]
         with self.scrubbing():
             cpu_before = sum(node.cpu_seconds() for node in self.nodes)
-            output = subprocess.run(
-                command, capture_output=True, text=True, timeout=300, check=True
-            ).stdout
+            output = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True).stdout
             cpu_seconds = sum(node.cpu_seconds() for node in self.nodes) - cpu_before
         row = next(csv.DictReader(output.splitlines()))
         return Sample(
@@ -114,20 +111,12 @@ class Subject:
         )
 
 
-def start(
-    stack: contextlib.ExitStack, program: str | None, node_count: int, keys: int
-) -> Subject:
+def start(stack: contextlib.ExitStack, program: str | None, node_count: int, keys: int) -> Subject:
     """Starts and fills one build. `program` is the old one, or None for this one."""
     directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-"))
     settings = {} if program else {"scrub-interval": 1}
-    cluster = (
-        Cluster(directory, node_count, 1, node_count, settings, "btree")
-        if node_count > 1
-        else None
-    )
-    nodes = (
-        cluster.nodes if cluster else [Server("kvorum", directory, settings, "btree")]
-    )
+    cluster = Cluster(directory, node_count, 1, node_count, settings, "btree") if node_count > 1 else None
+    nodes = cluster.nodes if cluster else [Server("kvorum", directory, settings, "btree")]
     for node in nodes:
         node.program = program
         stack.enter_context(node)
@@ -141,6 +130,8 @@ def start(
             client.pipeline([("SET", f"key:{number:012}", VALUE) for number in numbers])
         if client.call("DBSIZE") != keys:
             raise SystemExit("the server has not stored all keys")
+        # Otherwise the last rows would be read from memory.
+        client.call("SAVE")
     if subject.scrubs:
         wait_until(
             "all rows have checksums",
@@ -149,29 +140,19 @@ def start(
     return subject
 
 
-def compare(
-    old: Subject, new: Subject, case: Case, options: argparse.Namespace
-) -> tuple[float, list[str]]:
+def compare(old: Subject, new: Subject, case: Case, options: argparse.Namespace) -> tuple[float, list[str]]:
     """The median cost in percent, and the cells of the case's row."""
-    rates = [
-        subject.measure(case, CALIBRATION_REQUESTS, options.keys).rate
-        for subject in (old, new)
-    ]
-    requests = max(CALIBRATION_REQUESTS, int(min(rates) * options.seconds))
+    least_requests = max(options.keys // 10, CONNECTIONS * case.pipeline)
+    rates = [subject.measure(case, least_requests, options.keys).rate for subject in (old, new)]
+    requests = max(least_requests, int(min(rates) * options.seconds))
     olds: list[Sample] = []
     news: list[Sample] = []
     for number in range(options.rounds):
         turns = [(old, olds), (new, news)]
         for subject, samples in reversed(turns) if number % 2 else turns:
             samples.append(subject.measure(case, requests, options.keys))
-    costs = [
-        100 * (1 - after.rate / before.rate)
-        for before, after in zip(olds, news, strict=True)
-    ]
-    before, after = (
-        Sample(*map(statistics.median, zip(*samples, strict=True)))
-        for samples in (olds, news)
-    )
+    costs = [100 * (1 - after.rate / before.rate) for before, after in zip(olds, news, strict=True)]
+    before, after = (Sample(*map(statistics.median, zip(*samples, strict=True))) for samples in (olds, news))
     cost = statistics.median(costs)
     return cost, [
         case.name,
@@ -184,9 +165,7 @@ def compare(
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description="What checksums and a running scrub cost the B+ tree engine."
-    )
+    parser = argparse.ArgumentParser(description="What checksums and a running scrub cost the B+ tree engine.")
     parser.add_argument(
         "--old",
         default=os.environ.get("KVORUM_OLD_BIN"),
@@ -199,9 +178,7 @@ def main() -> int:
         help="more than 1 makes a cluster, which compares digests too",
     )
     parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument(
-        "--seconds", type=float, default=1.7, help="of each measurement"
-    )
+    parser.add_argument("--seconds", type=float, default=1.7, help="of each measurement")
     parser.add_argument("--keys", type=int, default=300_000)
     options = parser.parse_args()
     if not options.old:
@@ -211,16 +188,9 @@ def main() -> int:
     require("redis-benchmark")
 
     with contextlib.ExitStack() as stack:
-        old, new = (
-            start(stack, program, options.nodes, options.keys)
-            for program in (options.old, None)
-        )
+        old, new = (start(stack, program, options.nodes, options.keys) for program in (options.old, None))
         print("# Cost of checksums and the scrub\n")
-        print(
-            "Made by `benches/integrity/run.py`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(
-                **machine()
-            )
-        )
+        print("Made by `benches/integrity/run.py`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine()))
         print(
             f"B+ tree engine, {options.nodes} node(s), {options.keys:,} keys of {len(VALUE)} bytes, {CONNECTIONS} connections."
         )
@@ -237,19 +207,10 @@ def main() -> int:
             print(f"| {' | '.join(cells)} |", flush=True)
         read = new.scrub_field("scrub_bytes_read") - read_before
         if read == 0 or new.scrub_field("scrub_findings") > 0:
-            raise SystemExit(
-                "the scrub did not run, or it reported damage: the figures are void"
-            )
-        sizes = " / ".join(
-            f"{subject.nodes[0].disk_bytes('shard-1/btree') / 2**20:.0f}"
-            for subject in (old, new)
-        )
-    print(
-        f"\nThe scrub read {read / 2**20:.0f} MiB meanwhile. Size of the first shard's file: {sizes} MiB."
-    )
-    print(
-        f"The highest cost is {max(costs):.1f} %; the target is at most {TARGET_PERCENT:.0f} %."
-    )
+            raise SystemExit("the scrub did not run, or it reported damage: the figures are void")
+        sizes = " / ".join(f"{subject.nodes[0].disk_bytes('shard-1/btree') / 2**20:.0f}" for subject in (old, new))
+    print(f"\nThe scrub read {read / 2**20:.0f} MiB meanwhile. Size of the first shard's file: {sizes} MiB.")
+    print(f"The highest cost is {max(costs):.1f} %; the target is at most {TARGET_PERCENT:.0f} %.")
     return 0 if max(costs) <= TARGET_PERCENT else 1
 
 

@@ -17,18 +17,13 @@ FILES = {
     "btree": "shard-*/btree/data.mdb",
 }
 # Random, so that no engine compresses them.
-DATA = {
-    f"key:{n:04}".encode(): random.Random(n).randbytes(40) + b"=100" for n in range(300)
-}
+DATA = {f"key:{n:04}".encode(): random.Random(n).randbytes(40) + b"=100" for n in range(300)}
 KEY = b"key:0123"
 
 
 def scrub_info(node):
     with node.client() as client:
-        return {
-            name: int(value) if value.isdigit() else value
-            for name, value in info(client, "scrub").items()
-        }
+        return {name: int(value) if value.isdigit() else value for name, value in info(client, "scrub").items()}
 
 
 def scrub(*nodes):
@@ -43,8 +38,7 @@ def scrub(*nodes):
 def wait_for_checksums(*nodes):
     def have_checksums():
         return all(
-            b"@checksums" in path.read_bytes()
-            and scrub_info(node)["scrub_replicas_without_checksums"] == 0
+            b"@checksums" in path.read_bytes() and scrub_info(node)["scrub_replicas_without_checksums"] == 0
             for node in nodes
             for path in node.directory.glob(FILES["btree"])
         )
@@ -54,9 +48,7 @@ def wait_for_checksums(*nodes):
 
 def fill(node, data=DATA):
     with node.client() as client:
-        assert set(
-            client.pipeline([("SET", key, value) for key, value in data.items()])
-        ) == {"OK"}
+        assert set(client.pipeline([("SET", key, value) for key, value in data.items()])) == {"OK"}
 
 
 def snapshot(node):
@@ -106,7 +98,7 @@ def read_all(node, data=DATA):
     errors = [str(reply) for reply in replies if isinstance(reply, ReplyError)]
     assert {
         key
-        for key, reply in zip(data, replies)
+        for key, reply in zip(data, replies, strict=True)
         if reply != data[key] and not isinstance(reply, ReplyError)
     } == set()
     return errors
@@ -115,9 +107,7 @@ def read_all(node, data=DATA):
 def lead(node):
     def leads():
         node.call("CLUSTER", "FAILOVER")
-        return {leader[1] for _, _, leader, *_ in node.call("CLUSTER", "SLOTS")} == {
-            node.port
-        }
+        return {leader[1] for _, _, leader, *_ in node.call("CLUSTER", "SLOTS")} == {node.port}
 
     wait_until("the node leads", leads)
 
@@ -168,9 +158,7 @@ def test_standalone_server_names_the_damaged_file(server, engine, damage):
     errors = read_all(node)
     assert errors and all(name in error for error in errors)
     assert len(errors) < len(DATA), "intact keys are still served"
-    wait_until(
-        "INFO names the file", lambda: name in scrub_info(node)["scrub_last_finding"]
-    )
+    wait_until("INFO names the file", lambda: name in scrub_info(node)["scrub_last_finding"])
 
 
 def test_truncating_the_file_of_a_running_server_raises_no_signal(server):
@@ -217,9 +205,7 @@ def test_write_does_not_spread_a_damaged_row(cluster):
 def test_copy_does_not_spread_a_damaged_row(cluster):
     small_log = {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
     made = filled_cluster(cluster, "btree", UNSCRUBBED | small_log)
-    port = (
-        made.wait_leaders_at_home() and made.nodes[0].call("CLUSTER", "SLOTS")[0][2][1]
-    )
+    port = made.wait_leaders_at_home() and made.nodes[0].call("CLUSTER", "SLOTS")[0][2][1]
     leader, other, emptied = sorted(made.nodes, key=lambda node: node.port != port)
     emptied.stop()
     # The log no longer reaches back to its start, so the emptied replica needs a copy.
@@ -230,9 +216,7 @@ def test_copy_does_not_spread_a_damaged_row(cluster):
     change_value(leader, "btree")
     truncate(emptied, "btree")
     emptied.start()
-    wait_until(
-        "the copy has met the damage", lambda: scrub_info(leader)["scrub_findings"]
-    )
+    wait_until("the copy has met the damage", lambda: scrub_info(leader)["scrub_findings"])
     wait_healed(made, leader)
     wait_healed(made, emptied)
 
@@ -246,9 +230,7 @@ def test_scrub_finds_damage_that_no_client_reads(cluster, engine):
     scrub(*made.nodes)
     assert FILES[engine].split("*")[-1] in scrub_info(node)["scrub_last_finding"]
     wait_healed(made, node)
-    assert [
-        scrub_info(other)["scrub_findings"] for other in made.nodes if other is not node
-    ] == [0, 0]
+    assert [scrub_info(other)["scrub_findings"] for other in made.nodes if other is not node] == [0, 0]
 
 
 def test_scrub_replaces_a_damaged_snapshot(server):
@@ -256,9 +238,7 @@ def test_scrub_replaces_a_damaged_snapshot(server):
     fill(node)
     snapshot(node)
     change_value(node, "hash")
-    wait_until(
-        "the scrub finds it", lambda: ".kvs" in scrub_info(node)["scrub_last_finding"]
-    )
+    wait_until("the scrub finds it", lambda: ".kvs" in scrub_info(node)["scrub_last_finding"])
     wait_until("it is replaced", lambda: scrub_info(node)["scrub_open_problems"] == 0)
     node.kill()
     assert read_all(node.start()) == []
@@ -294,9 +274,7 @@ def diverge(made, node, digit=b"9"):
     (path,) = node.directory.glob(FILES["hash"])
     content = path.read_bytes()
     body_offset = 20 + struct.unpack_from("<I", content, 12)[0]
-    path.write_bytes(
-        content[:-4] + struct.pack("<I", zlib.crc32(content[body_offset:-4]))
-    )
+    path.write_bytes(content[:-4] + struct.pack("<I", zlib.crc32(content[body_offset:-4])))
     node.start()
     made.wait_healthy()
 
@@ -309,9 +287,7 @@ def test_scrub_rebuilds_the_replica_that_differs(cluster, leads):
     lead(node if leads else made.nodes[0])
     scrub(*made.nodes)
     assert "differs from that of a majority" in scrub_info(node)["scrub_last_finding"]
-    wait_until(
-        "the replica is rebuilt", lambda: "begins anew" in node.log_path.read_text()
-    )
+    wait_until("the replica is rebuilt", lambda: "begins anew" in node.log_path.read_text())
     wait_healed(made, node)
 
 
@@ -398,7 +374,7 @@ def test_scrub_reports_no_false_difference(cluster, tmp_path):
 
     try:
         compare_more()
-        made.nodes[0].call("DEBUG", "RING", 0, 4000, 2)
+        wait_until("slots migrate", lambda: made.nodes[0].call("DEBUG", "RING", 0, 4000, 2))
         compare_more()
         made.nodes[2].kill()
         made.nodes[2].start()
@@ -421,10 +397,7 @@ def test_old_file_gains_checksums_across_crashes(server):
     run_old_build(node)
     data = {
         **DATA,
-        **{
-            f"large:{n}".encode(): random.Random(n).randbytes(100 + n * 7 % 9000)
-            for n in range(1500)
-        },
+        **{f"large:{n}".encode(): random.Random(n).randbytes(100 + n * 7 % 9000) for n in range(1500)},
     }
     fill(node.start(), data)
     snapshot(node)
@@ -480,7 +453,5 @@ def test_node_can_go_back_until_the_level_is_in_force(cluster):
     made.wait_leaders_at_home()
     scrub(*made.nodes)
     assert "differs" in scrub_info(third)["scrub_last_finding"]
-    wait_until(
-        "the replica is rebuilt", lambda: "begins anew" in third.log_path.read_text()
-    )
+    wait_until("the replica is rebuilt", lambda: "begins anew" in third.log_path.read_text())
     wait_healed(made, third)
