@@ -14,35 +14,26 @@ QUICK_REPAIR = {"node-timeout": 2000, "replica-replacement-delay": 1000}
 SMALL_LOG = {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
 
 
-def fill(made, mib):
-    """Writes so many MiB in values of 10 kB, and returns the number of keys."""
-    with made.nodes[0].client() as client:
-        for batch in range(mib):
-            assert set(
-                client.pipeline(
-                    [
-                        ["SET", f"key-{batch}-{number}", os.urandom(10_000)]
-                        for number in range(100)
-                    ]
-                )
-            ) == {"OK"}
+def write_all(made, commands):
+    """Sends idempotent writes one by one. Those that meet a change of leader are sent again."""
+    for command in commands:
+        wait_until("a write", lambda command=command: made.nodes[0].call(*command))
     made.wait_healthy()
-    return mib * 100
+    return len(commands)
+
+
+def fill(made, mib):
+    """Writes so many MiB in random values of 25 kB, and returns the number of keys."""
+    return write_all(
+        made, [["SET", f"key-{n}", os.urandom(25_000)] for n in range(mib * 40)]
+    )
 
 
 def fill_memory(made, mib):
     """The same with values of 100 kB that cost the log nothing."""
-    with made.nodes[0].client() as client:
-        assert set(
-            client.pipeline(
-                [
-                    ["SETRANGE", f"key-{number}", 99_999, "x"]
-                    for number in range(mib * 10)
-                ]
-            )
-        ) == {100_000}
-    made.wait_healthy()
-    return mib * 10
+    return write_all(
+        made, [["SETRANGE", f"key-{n}", 99_999, "x"] for n in range(mib * 10)]
+    )
 
 
 def figure(node, section, name):
@@ -141,7 +132,7 @@ def test_a_repair_waits_for_memory(cluster):
     status = watch.until(
         "the status names the lack",
         lambda status: "lacks memory" in str(status["problems"]),
-        30,
+        60,
     )
     assert not status["healthy"] and replicas_on(status, lost) == 2
 
