@@ -14,7 +14,7 @@ use super::metadata::METADATA_GROUP;
 use super::node::ClusterNode;
 use super::reachability::{Condition, Gossip, Timing};
 use super::reports::Disk;
-use super::{records, services};
+use super::services;
 use crate::bus::{Body, BusError, Class};
 use crate::level::Level;
 use crate::settings::Setting;
@@ -30,7 +30,6 @@ const LOW_DISK_DIVISOR: u64 = 64;
 /// A probe. Its answer is a [`Gossip`].
 #[derive(Encode, Decode)]
 struct Probe {
-    process: u64,
     /// The sender's port for clients.
     port: u16,
     gossip: Gossip,
@@ -39,10 +38,9 @@ struct Probe {
 /// Answers probes, and sends them until the node ends.
 pub(super) fn start(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
-        let Probe { process, port, gossip } = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-        let address = records::address(&incoming.address.ip().to_canonical().to_string(), port);
+        let Probe { port, gossip } = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
         let (mut reachability, now) = (node.reachability.lock(), clock::instant());
-        reachability.note_process(incoming.node, process, address, now);
+        reachability.note_process(incoming.node, incoming.address.ip(), port, now);
         reachability.note_gossip(incoming.node, gossip, now);
         codec::encode(&reachability.gossip_for(incoming.node, now)).map(Body::from).map_err(|error| error.to_string())
     });
@@ -80,7 +78,7 @@ fn condition(node: &ClusterNode) -> Condition {
 
 async fn probe(node: Arc<ClusterNode>, peer: NodeId) {
     let gossip = node.reachability.lock().gossip_for(peer, clock::instant());
-    let Ok(payload) = codec::encode(&Probe { process: node.process, port: node.port, gossip }) else { return };
+    let Ok(payload) = codec::encode(&Probe { port: node.port, gossip }) else { return };
     let answer = node.bus.call(&peer.into(), Class::Raft, services::PROBE, 0, payload, TIMEOUT).await;
     let (mut reachability, now) = (node.reachability.lock(), clock::instant());
     // A node that is starting accepts connections before it has its services.

@@ -71,15 +71,17 @@ def test_a_replaced_node_that_returns_with_its_old_volume(cluster, tmp_path):
 
 
 @pytest.mark.slow
-def test_two_processes_of_one_node(cluster, server, tmp_path):
-    cluster = cluster(nodes=3, shards=1, settings={"node-timeout": 60_000})
-    asked, _, original = cluster.nodes
+def test_two_processes_of_one_node(cluster, request, server, tmp_path):
+    cluster = cluster(nodes=3, shards=1, settings={"node-timeout": 60_000}, start=False)
+    network = start_behind_proxies(cluster, request)
+    asked, other, original = cluster.nodes
     original.process.send_signal(signal.SIGSTOP)
     shutil.copytree(original.directory, tmp_path / "copy")
-    # While the original is frozen, the copy looks like a node that has moved.
-    copy = server({**original.settings, "cluster-port": free_port()}, directory=tmp_path / "copy")
-    wait_until("the copy is accepted", lambda: copy.address in {node["address"] for node in status(asked)["nodes"]})
     original.process.send_signal(signal.SIGCONT)
+    # Peers refuse a second process only if they can reach the first.
+    network.refuse([(asked, original), (other, original)])
+    copy = server({**original.settings, "cluster-port": free_port()}, directory=tmp_path / "copy", start=False)
+    copy.launch()
 
     wait_for_problem(asked, "two processes", original.address, copy.address)
     copy.kill()

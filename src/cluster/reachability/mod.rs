@@ -7,6 +7,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use bincode::{Decode, Encode};
@@ -24,9 +25,9 @@ const CONFIRMATION: Duration = Duration::from_millis(500);
 const LINGER: Duration = Duration::from_millis(1500);
 /// The shortest time for which leadership stays away from a node after its problem has ended.
 const HOLD_MIN: Duration = Duration::from_secs(5);
-/// A process is forgotten when it has sent no probe for this long.
+/// A process is forgotten when it has not called for this long.
 const PROCESS_SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Two processes of one node run together when their probes overlap by this much.
+/// Two processes of one node run together when their calls overlap by this much.
 const OVERLAP_MIN: Duration = Duration::from_secs(1);
 
 /// The time limits that follow from `node-timeout` and the number of nodes.
@@ -145,8 +146,8 @@ struct BrokenLink {
 pub(super) struct Reachability {
     timing: Timing,
     peers: BTreeMap<NodeId, Peer>,
-    /// The processes that probe this node, with their client addresses.
-    processes: BTreeMap<(NodeId, u64), (Span, String)>,
+    /// The processes that call this node, by node and client address. The address outlasts their restarts.
+    processes: BTreeMap<(NodeId, SocketAddr), Span>,
     own: Condition,
     updated_at: Option<Instant>,
     /// The members that were running at the last update, this node included.
@@ -175,9 +176,9 @@ impl Reachability {
         }
     }
 
-    /// Notes which process of a peer has sent a probe.
-    pub(super) fn note_process(&mut self, peer: NodeId, process: u64, address: String, now: Instant) {
-        self.processes.entry((peer, process)).or_insert((Span::at(now), address)).0.last = now;
+    /// Notes a call from a peer's process at `ip`, which serves clients at `port`.
+    pub(super) fn note_process(&mut self, peer: NodeId, ip: IpAddr, port: u16, now: Instant) {
+        self.processes.entry((peer, SocketAddr::new(ip.to_canonical(), port))).or_insert(Span::at(now)).last = now;
     }
 
     /// What this node tells a peer.
@@ -203,7 +204,7 @@ impl Reachability {
     ) {
         self.timing = timing;
         self.peers.retain(|node, _| members.contains(node));
-        self.processes.retain(|_, (span, _)| now.duration_since(span.last) <= PROCESS_SILENCE_MAX);
+        self.processes.retain(|_, span| now.duration_since(span.last) <= PROCESS_SILENCE_MAX);
         let is_overdue = |at: Instant| now.duration_since(at) >= timing.unreachable_after;
         let unreachable = self.peers.iter().filter(|(_, it)| it.has_failed && it.reached_at.is_some_and(is_overdue));
         own.unreachable = unreachable.map(|(node, _)| *node).collect();
@@ -276,14 +277,14 @@ impl Reachability {
     pub(super) fn findings(&self, is_known: impl Fn(NodeId) -> bool) -> Findings {
         let current = self.links.iter().filter(|(_, link)| Some(link.span.last) == self.updated_at);
         let mut findings = Findings { broken_links: current.map(|(pair, _)| *pair).collect(), ..Findings::default() };
-        for (&(node, process), (span, address)) in &self.processes {
+        for (&(node, address), span) in &self.processes {
             let overlap = |other: &Span| span.last.min(other.last).duration_since(span.first.max(other.first));
-            let mut same_node = self.processes.range((node, 0)..=(node, u64::MAX));
-            if same_node.any(|((_, id), (other, _))| *id != process && overlap(other) >= OVERLAP_MIN) {
-                findings.duplicates.entry(node).or_default().push(address.clone());
+            let mut same_node = self.processes.iter().filter(|((other, _), _)| *other == node);
+            if same_node.any(|((_, at), other)| *at != address && overlap(other) >= OVERLAP_MIN) {
+                findings.duplicates.entry(node).or_default().push(address.to_string());
             }
             if !is_known(node) && overlap(span) >= OVERLAP_MIN {
-                findings.unknown_peers.push(address.clone());
+                findings.unknown_peers.push(address.to_string());
             }
         }
         findings

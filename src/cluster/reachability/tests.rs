@@ -109,13 +109,13 @@ fn leadership_returns_only_after_the_hold_time() {
 #[test]
 fn overlapping_processes_are_duplicates_and_a_restart_is_not() {
     let (mut table, start) = (Reachability::default(), crate::clock::instant());
-    let mut probe = |process: u64, at_ms: u64| {
-        table.note_process(ALL[1], process, format!("host:{process}"), start + Duration::from_millis(at_ms));
+    let mut probe = |port: u16, at_ms: u64| {
+        table.note_process(ALL[1], IpAddr::from([127, 0, 0, 1]), port, start + Duration::from_millis(at_ms));
         table.findings(|_| true).duplicates
     };
-    for (process, at_ms) in [(1, 0), (1, 2000), (2, 2100), (1, 2200), (2, 4000)] {
-        assert!(probe(process, at_ms).is_empty());
+    for (port, at_ms) in [(1, 0), (1, 2000), (2, 2100), (1, 2200), (2, 4000)] {
+        assert!(probe(port, at_ms).is_empty());
     }
-    assert_eq!(probe(1, 4000)[&ALL[1]], ["host:1", "host:2"]);
+    assert_eq!(probe(1, 4000)[&ALL[1]], ["127.0.0.1:1", "127.0.0.1:2"]);
     assert_eq!(table.findings(|_| false).unknown_peers.len(), 2);
 }

@@ -70,7 +70,10 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
         let request = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
         let reply = match request {
             Request::Compare(claim, endpoint) => {
-                let address = bus_address(&endpoint, incoming.address.ip());
+                // A process without metadata sends no probes.
+                let (ip, now) = (incoming.address.ip(), crate::clock::instant());
+                node.reachability.lock().note_process(incoming.node, ip, endpoint.port, now);
+                let address = bus_address(&endpoint, ip);
                 answer_claim(&node, incoming.node, &address, &claim).await?
             }
             Request::Identify => Reply::Process(node.process),
