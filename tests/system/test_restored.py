@@ -80,6 +80,13 @@ def remembers_start(peer, node):
     return token in theirs.read_text()
 
 
+def counter(directory, kind):
+    """The counter in the last line of a history that begins with `kind`, or 0."""
+    path = directory / "history"
+    lines = [line.split() for line in path.read_text().splitlines() if line.startswith(kind)] if path.exists() else []
+    return int(lines[-1][2 if kind == "run" else 3], 16) if lines else 0
+
+
 @pytest.fixture
 def three(cluster):
     """`three(engine)` makes a cluster of three nodes in which all keys are "old"."""
@@ -105,6 +112,8 @@ def grown_from_one(cluster, kind):
     made.cli("add-node", *[node.start().address for node in others], "--node", first.address)
     made.wait_healthy()
     write(first, "new")
+    copied = counter(backup, "run")
+    wait_until("a peer knows a later state", lambda: counter(others[0].directory, "peer 0000000000000001") > copied)
     return made, backup
 
 

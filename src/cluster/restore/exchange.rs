@@ -19,12 +19,14 @@ use crate::level::Level;
 use crate::raft::restored::{self, LogEnd};
 use crate::raft::{Screen, rebuild};
 use crate::types::{NodeId, ShardId};
-use crate::{codec, datadir};
+use crate::{clock, codec, datadir};
 
 /// How long a peer is waited for. It may have to call back before it replies.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long it waits for the reply to that call.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(500);
+
+const MAY_RUN_TWICE: &str = "another process of the node may still be running";
 
 /// One node's side of a comparison.
 #[derive(Debug, Encode, Decode)]
@@ -169,11 +171,16 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
                 return Ok(Reply::Duplicate(original));
             }
             Err(BusError::Timeout) if node.bus.dialled().contains_key(&peer) => {
-                return Err("another process of the node may still be running".to_owned());
+                return Err(MAY_RUN_TWICE.to_owned());
+            }
+            // The original may be unreachable, and still be calling.
+            Err(_) if node.verifier.is_calling_from_elsewhere(peer, address, clock::instant()) => {
+                return Err(MAY_RUN_TWICE.to_owned());
             }
             _ => {}
         }
     }
+    node.verifier.note_call(peer, address, clock::instant());
     if has_displaced_successor(node, peer, claim.process).await {
         return Ok(Reply::Replaced);
     }

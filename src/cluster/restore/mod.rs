@@ -76,11 +76,14 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
     if record.own.position().is_some() {
         Screen::of(&node.bus).close();
     }
+    let is_alone = node.bus.known_nodes().is_empty();
     node.verifier.begin(record, evidence);
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
         let deadline = Instant::now() + wait;
-        while !groups.is_empty() && node.bus.known_nodes().is_empty() && Instant::now() < deadline {
+        // The first caller may be a newcomer that remembers nothing, so only a finding ends the wait.
+        let is_decided = || !node.bus.known_nodes().is_empty() && node.verifier.has_evidence();
+        while is_alone && !groups.is_empty() && !is_decided() && Instant::now() < deadline {
             tokio::time::sleep(ALONE_POLL).await;
         }
         join_all(node.bus.known_nodes().into_iter().map(|peer| exchange::compare_if_supported(node, peer))).await;

@@ -18,6 +18,8 @@ use crate::types::NodeId;
 const ROUND: Duration = Duration::from_secs(1);
 /// The pause before a peer that did not answer is asked again.
 const RETRY: Duration = Duration::from_millis(250);
+/// The first comparisons follow each other quickly: meeting a peer makes a new position, which the peer has to learn.
+const QUICK_ROUNDS: u64 = 4;
 
 fn is_enabled(node: &ClusterNode) -> bool {
     Level::INTEGRITY.is_in_force() || node.verifier.has_histories()
@@ -39,10 +41,12 @@ pub(super) async fn compare_forever(weak: Weak<ClusterNode>) {
 }
 
 async fn compare_with(weak: Weak<ClusterNode>, peer: NodeId) {
+    let mut answers = 0_u64;
     while let Some(node) = weak.upgrade().filter(|node| node.bus.address(peer).is_some()) {
         let has_answered = exchange::compare(&node, peer).await;
+        answers += u64::from(has_answered);
         drop(node);
-        tokio::time::sleep(if has_answered { ROUND } else { RETRY }).await;
+        tokio::time::sleep(if has_answered && answers >= QUICK_ROUNDS { ROUND } else { RETRY }).await;
     }
 }
 

@@ -1,12 +1,16 @@
 //! What this process has concluded about its data directory. It does no I/O.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::history::{History, Position, Record};
 use crate::types::NodeId;
+
+/// How long a process counts as running after its last call.
+const CALLER_ALIVE_FOR: Duration = Duration::from_millis(2500);
 
 /// Why a data directory is taken for an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,6 +69,10 @@ struct State {
     /// The era that the next save has to reach.
     wanted_era: u64,
     has_unsaved_peers: bool,
+    /// A peer was met since the last position. A copy from before must not look current to it.
+    has_met_peer: bool,
+    /// For each peer, the bus address and time of its last accepted call.
+    calls: BTreeMap<NodeId, (String, Instant)>,
     /// What each peer remembered of this node when the two first compared.
     first_heard: BTreeMap<NodeId, Option<Position>>,
     /// For each peer, the process that is known to be its only one.
@@ -85,6 +93,11 @@ impl Verifier {
     pub(super) fn begin(&self, record: Record, evidence: Option<Evidence>) {
         let mut state = self.state.lock();
         (state.record, state.phase) = (record, Phase::Starting(evidence));
+    }
+
+    /// Whether the check has found anything so far.
+    pub(super) fn has_evidence(&self) -> bool {
+        matches!(self.state.lock().phase, Phase::Starting(Some(_)))
     }
 
     /// Drops the evidence that the files are copies. A peer can still find the directory restored, now or later.
@@ -127,10 +140,24 @@ impl Verifier {
         self.state.lock().processes.get(&peer) == Some(&process)
     }
 
+    /// Notes an accepted call of a peer whose bus is at `address`.
+    pub(super) fn note_call(&self, peer: NodeId, address: &str, now: Instant) {
+        self.state.lock().calls.insert(peer, (address.to_owned(), now));
+    }
+
+    /// Whether a process of a peer at another address has called just now.
+    pub(super) fn is_calling_from_elsewhere(&self, peer: NodeId, address: &str, now: Instant) -> bool {
+        let state = self.state.lock();
+        state.calls.get(&peer).is_some_and(|(from, at)| from != address && now.duration_since(*at) < CALLER_ALIVE_FOR)
+    }
+
     /// Notes a peer's history. One that has lost its remembered position is not noted: the peer has yet to learn that.
     pub(super) fn note_peer(&self, peer: NodeId, process: u64, history: &History) {
         let mut state = self.state.lock();
-        state.processes.insert(peer, process);
+        if state.processes.insert(peer, process).is_none() {
+            state.has_met_peer = true;
+            self.urgent.notify_one();
+        }
         let known = state.record.peers.get(&peer).copied();
         let Some(position) = history.position().filter(|position| known != Some(*position)) else { return };
         if known.is_none_or(|known| history.covers(known)) {
@@ -165,6 +192,7 @@ impl Verifier {
     /// The record to save next, if there is anything new. `advances` asks for a new position of this directory.
     pub(super) fn next_record(&self, process: u64, advances: bool) -> Option<Record> {
         let mut state = self.state.lock();
+        let advances = std::mem::take(&mut state.has_met_peer) || advances;
         let own = &state.record.own;
         let advances = advances || state.wanted_era > own.era() || own.position().is_none_or(|at| at.token != process);
         let own = if advances { own.advanced(process, state.wanted_era) } else { own.clone() };
