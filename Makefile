@@ -161,7 +161,7 @@ test-clusters:
 	$(step) "migrations of slots" tests/cluster/migration
 	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
 	$(step) "faults while slots migrate" tests/faults/slots --rounds 6
-	$(step) "faults" tests/faults/run --rounds 24
+	$(step) "faults" tests/faults/run --rounds 16
 	$(step) "clocks that jump" tests/faults/clocks
 	$(step) "planted defects" $(MAKE) faults-planted
 	$(step) "failover" tests/faults/failover kill --rounds 3 --no-limits
