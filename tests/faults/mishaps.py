@@ -7,11 +7,13 @@ import shutil
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import ReplyError, info, wait_until
 from kinds import Faults
 
 NODE_TIMEOUT_S = 2.0
+BALLAST_BYTES = 128 << 10
 # These need a small disk under every node; a fourth node to repair to; data in memory.
 ON_SMALL_DISKS = ("near_disk",)
 WITH_SPARE_NODE = ("near_memory",)
@@ -133,9 +135,13 @@ class Mishaps(Faults):
 
     def fill(self, mib):
         """Stores values that do not compress, and drops the log that wrote them."""
-        with self.cluster.nodes[0].client(60) as client:
-            for batch in range(mib):
-                client.pipeline([("SET", f"ballast:{batch}:{number}", os.urandom(4096)) for number in range(256)])
+
+        def store(number):
+            node = self.cluster.nodes[number % len(self.cluster.nodes)]
+            wait_until("a value is stored", lambda: node.call("SET", f"ballast:{number}", os.urandom(BALLAST_BYTES)))
+
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(store, range((mib << 20) // BALLAST_BYTES)))
         self.cluster.wait_healthy(lag=100)
         for node in self.cluster.nodes:
             node.call("DEBUG", "RELOAD")
