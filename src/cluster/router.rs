@@ -137,7 +137,10 @@ impl Target {
         let shard = self.local.as_ref()?;
         let now = *shard.leadership().borrow();
         // It may have been taken out of its group without this node's knowledge.
-        let is_informed = !self.heard.is_in_transit() && now.term >= self.heard.term.load(Ordering::Relaxed);
+        let heard_term = self.heard.term.load(Ordering::Relaxed);
+        // A replica that accepts no connections learns a new term from its own pre-votes, but never its leader.
+        let misses_leader = now.leader.is_none() && heard_term > 0 && heard_term == now.term;
+        let is_informed = !self.heard.is_in_transit() && now.term >= heard_term && !misses_leader;
         (now.role == Role::Leader || (now.role != Role::Stopped && is_informed)).then_some(now.leader)
     }
 

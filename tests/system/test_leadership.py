@@ -21,6 +21,8 @@ from harness import ReplyError, wait_until
 SETTINGS = {"node-timeout": NODE_TIMEOUT_S * 1000}
 # Longer than a leader waits before it returns a shard to the preferred node.
 RETURN_DELAY_S = 7
+# Long enough for a follower without heartbeats to ask for votes.
+ELECTION_TIMEOUTS_S = 1.5
 
 
 def assert_leaders_stay(observer, avoided, groups):
@@ -48,6 +50,11 @@ def test_a_node_that_accepts_no_connections_stops_leading(cluster, request, grou
     wait_served(cluster.nodes, keys.values())
     for node in cluster.nodes:
         wait_for_problem(node, victim.address, "no other node can connect")
+    # The victim must also find leaders that are elected while none can call it.
+    for other in others[:2]:
+        wait_until("another node takes over", lambda other=other: other.call("CLUSTER", "FAILOVER"))
+        time.sleep(ELECTION_TIMEOUTS_S)
+        wait_served([victim], keys.values())
     wait_until("the metadata can change", lambda: others[0].call("CONFIG", "SET", "maxmemory-policy", "volatile-ttl"))
 
 
