@@ -152,7 +152,12 @@ async fn newer_builds_are_understood_as_far_as_they_want_to_be() {
     );
     let (heard, met) = recite(&[newer(8)], &own(2, 7, &none)).await;
     let why = met.expect_err("none in common").to_string();
-    assert!(heard.is_empty() && why.contains("works at feature level 8") && why.contains("up to 4"), "{why}");
+    assert!(
+        heard.is_empty()
+            && why.contains("works at feature level 8")
+            && why.contains(&format!("up to {}", Level::newest())),
+        "{why}"
+    );
 }
 
 #[test]

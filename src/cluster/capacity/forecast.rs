@@ -2,7 +2,7 @@
 //!
 //! A node that has reported no figures, as one of an older build, has unlimited room.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::resources::Resources;
 use crate::cluster::plan::{DataSize, Purpose, Room, Space, View};
@@ -39,8 +39,11 @@ pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> 
 
 fn rest_of_moves(state: &ClusterState, nodes: &Nodes, sizes: &Sizes) -> BTreeMap<NodeId, Space> {
     let mut moving = BTreeMap::<NodeId, Space>::new();
-    for Move { shard, to, .. } in state.moves.values().map(|record| record.planned) {
-        let Some(to) = to else { continue };
+    let in_flight = state.moves.values().filter_map(|record| Some((record.planned.shard, record.planned.to?)));
+    // A move may have ended after its receiver's report was made, and a closed replica takes its room again when it opens.
+    let voters = state.shards.iter().flat_map(|(id, shard)| shard.replicas.iter().map(move |node| (*id, *node)));
+    let unreported = voters.filter(|(shard, node)| nodes.get(node).is_some_and(|it| !it.replicas.contains_key(shard)));
+    for (shard, to) in in_flight.chain(unreported).collect::<BTreeSet<_>>() {
         let arrived = nodes.get(&to).and_then(|it| it.replicas.get(&shard)).map(|data| data.to_copy());
         let total = moving.entry(to).or_default();
         *total = *total + (sizes.get(&shard).copied().unwrap_or_default().to_copy() - arrived.unwrap_or_default());
