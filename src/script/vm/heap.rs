@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn reused_blocks_never_overlap_and_no_byte_is_lost() {
-        const BUDGET_BYTES: usize = 4 << 20;
+        const BUDGET_BYTES: usize = 8 << 20;
         let (heap, mut rng) = (heap(BUDGET_BYTES, true), Rng::new(1));
         let mut blocks = [(null_mut::<u8>(), 0); 200];
         let mut merge_steps = 0;

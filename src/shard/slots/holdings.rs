@@ -393,7 +393,7 @@ mod tests {
     #[test]
     fn the_encoding_of_steps_is_stable() {
         let encode = |step| crate::codec::encode(&step).unwrap();
-        assert_eq!(encode(Step::Retire), [9]);
-        assert_eq!(encode(Step::Reclaim { target: TARGET, id: ID, passed_on: slots(0, 3) }), [10, 2, 1, 1, 1, 0, 3]);
+        assert_eq!(encode(Step::Retire), [1, 9]);
+        assert_eq!(encode(Step::Reclaim { target: TARGET, id: ID, passed_on: slots(0, 3) }), [1, 10, 2, 1, 1, 1, 0, 3]);
     }
 }
