@@ -100,8 +100,8 @@ test: setup ## everything that CI runs
 # Two lists of steps that run side by side: most steps of clusters wait more than they compute.
 .PHONY: test-servers test-clusters
 test-servers:
-	$(step) "redis's own tests" redis-tests/run --strict
-	$(step) "redis's own tests, engines on disk" redis-tests/run --strict --engine disk $(STORED_UNITS)
+	$(step) "redis's own tests" redis-tests/run
+	$(step) "redis's own tests, engines on disk" redis-tests/run --engine disk $(STORED_UNITS)
 	$(step) "system tests" $(PYTEST) -m "not slow" --durations 10
 	$(step) "differential" $(MAKE) differential COMMANDS=200000
 	$(step) "client libraries" tests/clients/run
@@ -139,8 +139,8 @@ test-servers:
 	$(step) "connections: divided commands" tests/connections/divided
 
 test-clusters:
-	$(step) "redis's own tests, cluster" redis-tests/run --strict --cluster proxy $(PROXIED_UNITS)
-	$(step) "redis's own tests, cluster that redirects" redis-tests/run --strict --cluster redirect $(REDIRECTED_UNITS)
+	$(step) "redis's own tests, cluster" redis-tests/run --cluster proxy $(PROXIED_UNITS)
+	$(step) "redis's own tests, cluster that redirects" redis-tests/run --cluster redirect $(REDIRECTED_UNITS)
 	$(step) "transactions" tests/transactions/run
 	$(step) "scripts on replicas" tests/scripts/replicas
 	$(step) "commands across engines" tests/transactions/across_engines
@@ -192,7 +192,7 @@ lint: setup ## rustfmt, clippy, documentation, ruff, mypy, shellcheck, dependenc
 
 .PHONY: redis-tests
 redis-tests: setup build ## Redis's own test suite (ENGINE=hash|lsm|btree|all UNITS="unit/type/string …")
-	redis-tests/run --engine $(ENGINE) $(UNITS) $(ARGS)
+	redis-tests/run --strict --engine $(ENGINE) $(UNITS) $(ARGS)
 
 .PHONY: clients
 clients: setup build ## smoke tests with redis-py, ioredis and node-redis
@@ -218,8 +218,8 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 	tests/cluster/run --engines $(if $(filter all,$(ENGINE)),hash lsm btree,$(ENGINE)) $(ARGS)
 	tests/cluster/membership
 	tests/cluster/slots
-	redis-tests/run --cluster proxy
-	redis-tests/run --cluster redirect
+	redis-tests/run --strict --cluster proxy
+	redis-tests/run --strict --cluster redirect
 
 .PHONY: faults
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
