@@ -39,7 +39,7 @@ def write(node, keys, batch=20):
     with node.client() as client:
         while values := {f"key:{number}": os.urandom(VALUE_BYTES) for number in itertools.islice(keys, batch)}:
             replies = client.pipeline([("SET", *pair) for pair in values.items()])
-            written |= {key: value for (key, value), reply in zip(values.items(), replies) if reply == "OK"}
+            written |= {key: value for (key, value), reply in zip(values.items(), replies, strict=False) if reply == "OK"}
             if any(reply != "OK" for reply in replies):
                 break
     return written
@@ -126,7 +126,7 @@ def test_a_server_starts_on_a_full_disk(small_disk, server, engine):
 def cluster_on_small_disks(cluster, small_disk, engine, sizes_mib, settings=None):
     made = cluster(shards=2, engine=engine, settings=settings, start=False)
     disks = [small_disk(mib) for mib in sizes_mib]
-    for disk, node in zip(disks, made.nodes):
+    for disk, node in zip(disks, made.nodes, strict=False):
         start_on(disk, node)
     made.start().wait_healthy()
     return made, disks

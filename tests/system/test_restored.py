@@ -250,7 +250,7 @@ def test_the_longest_log_wins_when_most_nodes_are_restored(three, restored):
         write(made.nodes[2], "lost")
     for node in made.nodes:
         node.kill()
-    for node, backup in zip(made.nodes, backups):
+    for node, backup in zip(made.nodes, backups, strict=True):
         restore(node, backup)
     for node in made.nodes:
         node.start()
