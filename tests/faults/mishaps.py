@@ -24,14 +24,17 @@ SETTINGS = {
 }
 
 
-def copy_data(source, target):
-    """Makes one directory a copy of another, but for the server's output."""
+def copy_data(source, target, as_volume=False):
+    """Makes one directory a copy of another, but for the server's output. A volume's snapshot keeps a file's identity."""
     target.mkdir(exist_ok=True)
     for path in target.iterdir():
         if path.name != "server.log":
             shutil.rmtree(path) if path.is_dir() else path.unlink()
     paths = [path for path in source.iterdir() if path.name != "server.log"]
     subprocess.run(["cp", "--archive", "--sparse=always", *paths, target], check=True)
+    if as_volume and (source / "history").exists():
+        (target / "history").unlink()
+        os.link(source / "history", target / "history")
 
 
 class Mishaps(Faults):
@@ -47,28 +50,28 @@ class Mishaps(Faults):
         since = time.monotonic()
         wait_until("clients are served in spite of the fault", lambda: self.outages.is_served_since(since), 30)
 
-    def back_up(self, node):
+    def back_up(self, node, as_volume):
         """Copies the directory of a stopped node, or of a frozen one as a snapshot of its volume does."""
         copy = node.directory.with_name("copy")
         if self.chance.random() < 0.5:
             node.stop()
-            copy_data(node.directory, copy)
+            copy_data(node.directory, copy, as_volume)
             self.start(node)
         else:
             node.process.send_signal(signal.SIGSTOP)
             os.waitpid(node.process.pid, os.WUNTRACED)
-            copy_data(node.directory, copy)
+            copy_data(node.directory, copy, as_volume)
             node.process.send_signal(signal.SIGCONT)
         self.cluster.wait_healthy(lag=100)
         return copy
 
     def restored(self):
         """One node comes back with an old copy of its directory."""
-        node = self.node()
-        copy = self.back_up(node)
+        node, as_volume = self.node(), self.chance.random() < 0.5
+        copy = self.back_up(node, as_volume)
         time.sleep(self.chance.uniform(0.5, 2))
         node.kill()
-        copy_data(copy, node.directory)
+        copy_data(copy, node.directory, as_volume)
         self.start(node)
 
     def restored_majority(self):
