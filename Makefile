@@ -94,6 +94,9 @@ test: setup ## everything that CI runs
 	$(step) "formatting, clippy, documentation" $(MAKE) lint
 	$(step) "build" cargo build --release --locked --bin kvorum
 	$(step) "tests" $(MAKE) test-rust
+	@# These two keep every core busy and expect no election, so nothing runs beside them.
+	$(step) "long values in a cluster" tests/cluster/run --only long_values_cost_no_leader
+	$(step) "a slow read in a cluster" tests/operations/slow_read
 	@KVORUM_SIDE_BY_SIDE=yes $(MAKE) -j2 test-servers test-clusters || scripts/step --failed
 	@scripts/step --summary
 
@@ -129,7 +132,6 @@ test-servers:
 	$(step) "keyspace notifications" tests/notifications/run
 	$(step) "file descriptors" tests/operations/descriptors
 	$(step) "the process" tests/operations/process
-	$(step) "a slow read in a cluster" tests/operations/slow_read
 	$(step) "metrics, waits and hot keys" tests/operations/monitoring
 	$(step) "the log of a cluster" tests/operations/away
 	$(step) "connections: replies" tests/connections/replies
@@ -145,7 +147,7 @@ test-clusters:
 	$(step) "scripts on replicas" tests/scripts/replicas
 	$(step) "commands across engines" tests/transactions/across_engines
 	$(step) "pub/sub and client-side caching" tests/pubsub/run
-	$(step) "cluster" tests/cluster/run
+	$(step) "cluster" tests/cluster/run --without long_values_cost_no_leader
 	$(step) "balance of load" tests/cluster/balance
 	$(step) "all keys while slots migrate" tests/cluster/all_keys
 	$(step) "nodes without a replica" tests/cluster/outsiders
