@@ -141,6 +141,33 @@ fn a_flipped_bit_is_never_served_and_never_spreads() {
 }
 
 #[test]
+fn no_byte_of_a_wide_branch_can_hide_a_row() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).unwrap();
+    store.add_checksums(1).unwrap();
+    let rows: Rows = (0..64).map(|number| (format!("K{number:03}").into_bytes(), Some(vec![1; 1000]))).collect();
+    store.write(&rows, &[]).unwrap();
+    let (file, bytes) = (data_file(dir.path()), std::fs::read(dir.path().join(DATA_FILE)).unwrap());
+    let header = header::Header::read(&file).unwrap().unwrap();
+    let root_at = header.rows.page as usize * header.page_bytes;
+    let [lower, upper] = [12, 14].map(|at| usize::from(page::u16_at(&bytes, root_at + at)));
+    let mut reports = 0;
+    for at in (0..lower).chain(upper..header.page_bytes).map(|at| root_at + at) {
+        for bit in [1, 2, 4, 0x10] {
+            file.write_all_at(&[bytes[at] ^ bit], at as u64).unwrap();
+            for row in rows.keys() {
+                let mut is_found = false;
+                let result = store.view().unwrap().get(row, &mut |_| is_found = true);
+                assert!(is_found || result.is_err(), "bit {bit:#x} of byte {at} hides {}", row.escape_ascii());
+                reports += usize::from(result.is_err());
+            }
+        }
+        file.write_all_at(&[bytes[at]], at as u64).unwrap();
+    }
+    assert!(header.rows.depth == 2 && reports > 0);
+}
+
+#[test]
 fn a_root_that_points_to_an_outdated_copy_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     sample(dir.path());
