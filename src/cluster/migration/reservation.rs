@@ -67,14 +67,21 @@ fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> 
     // needs as much again to rewrite its files.
     let hash_copies = if leader.node.log.policy() == FsyncPolicy::Memory { 0 } else { 2 };
     let (store, mut hash_bytes, mut all_bytes) = (leader.shard.replica(), 0, 0);
-    let prefix = |last| {
-        hash_bytes += store.slot_memory_bytes(last);
-        all_bytes += store.slot_usage(last).bytes;
+    let prefix = |(index, last): (usize, Slot)| {
+        let (memory_bytes, mut bytes) = (store.slot_memory_bytes(last), store.slot_usage(last).bytes);
+        // The estimate divides the files among the keys that are left, so a source's last slot would seem as large as all were
+        // together. Too high an estimate only shortens a migration, except that of its first slot.
+        if index == 0 && bytes > memory_bytes {
+            let sampled = crate::runtime::block_in_place(|| store.sample_slot_row_bytes(last));
+            bytes = sampled.map_or(bytes, |row_bytes| bytes.min(memory_bytes + row_bytes));
+        }
+        hash_bytes += memory_bytes;
+        all_bytes += bytes;
         let (hash, rows) = (hash_bytes, all_bytes - hash_bytes);
         let needed = Space { memory_bytes: memory_to_load(hash, rows), disk_bytes: hash_copies * hash + 3 * rows };
         Prefix { last, estimated_bytes: all_bytes, needed: needed.scaled(error_factor, 1) }
     };
-    slots.iter().map(prefix).collect()
+    slots.iter().enumerate().map(prefix).collect()
 }
 
 impl Reservation {

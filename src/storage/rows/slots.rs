@@ -7,8 +7,11 @@ use super::databases::Database;
 use super::format::{Position, position_of, slot_of_position, slot_runs};
 use super::slot_counts::SlotCount;
 use crate::storage::hidden::Hidden;
-use crate::storage::{Address, SlotUsage, StorageResult};
-use crate::types::{Db, Slot, SlotSet};
+use crate::storage::{Address, Engine, SlotUsage, StorageResult};
+use crate::types::{Db, Slot, SlotSet, UnixMs};
+
+const SAMPLED_KEYS: usize = 16;
+const SAMPLED_ELEMENTS: usize = 5;
 
 /// The slots of a run of positions.
 fn slots_of(run: &Range<Position>) -> impl Iterator<Item = Slot> + use<> {
@@ -67,6 +70,22 @@ impl RowEngine {
         }
         let key_bytes = if keys > 0 { self.stored_bytes().div_ceil(all_keys.max(1)) } else { 0 };
         SlotUsage { keys, bytes: keys * key_bytes }
+    }
+
+    /// The bytes of a slot's rows, from a sample of its keys. Unlike [`Self::slot_usage`] it is not misled by the space that
+    /// deleted rows still take in the files.
+    pub(in crate::storage) fn sample_slot_bytes(&self, slot: Slot) -> StorageResult<u64> {
+        let (slots, mut bytes) = (SlotSet::range(slot, slot), 0);
+        for (db, database) in self.databases.iter() {
+            let (keys, mut sampled_bytes) = (self.first_keys_in(database, &slots, SAMPLED_KEYS)?, 0);
+            for key in &keys {
+                // Expired keys migrate too.
+                let usage = self.memory_usage(Address::new(db, key), SAMPLED_ELEMENTS, UnixMs(0))?;
+                sampled_bytes += usage.unwrap_or(0) as u64;
+            }
+            bytes += sampled_bytes.checked_div(keys.len() as u64).unwrap_or(0) * self.keys_in_slots(db, &slots);
+        }
+        Ok(bytes)
     }
 
     /// About how many bytes all rows take. The files are asked once after each write of them.

@@ -96,6 +96,14 @@ impl Store {
         self.rows().map(|engine| engine.slot_usage(slot, held)).chain([self.hash.slot_usage(slot)]).sum()
     }
 
+    /// The part of a slot's bytes that the row engines keep, from a sample of its keys. It reads from the disk.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be read.
+    pub fn sample_slot_row_bytes(&self, slot: Slot) -> StorageResult<u64> {
+        self.rows().map(|engine| engine.sample_slot_bytes(slot)).sum()
+    }
+
     /// The part of a slot's bytes that the hash engine keeps in memory.
     pub fn slot_memory_bytes(&self, slot: Slot) -> u64 {
         self.hash.slot_usage(slot).bytes

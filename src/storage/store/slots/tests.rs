@@ -414,6 +414,25 @@ fn clearing_is_bounded_and_leaves_no_row() {
 }
 
 #[test]
+fn a_sampled_slot_is_not_charged_for_slots_that_have_left() {
+    for kind in [EngineKind::Lsm, EngineKind::BTree] {
+        let (mut replica, slot) = (Replica::new(kind), slot_of(b"t"));
+        let mut rng = Rng::new(1);
+        for key in (0..40).map(|n| format!("{{t}}{n}")).chain((0..400).map(|n| format!("{{u}}{n}"))) {
+            let value: Vec<u8> = (0..1000).map(|_| rng.next_u64() as u8).collect();
+            let at = Address::new(Db(0), key.as_bytes());
+            replica.write(|engine| engine.set_string(at, &value, Expiry::Clear, EARLY)).unwrap();
+        }
+        replica = replica.restarted();
+        let mut others = SlotSet::all();
+        others.remove(slot);
+        assert_eq!(replica.entry(|store| store.clear_slots(&others, None, 1000)).unwrap(), 400);
+        let bytes = replica.store.sample_slot_row_bytes(slot).unwrap();
+        assert!((40_000..50_000).contains(&bytes), "{kind}: {bytes}");
+    }
+}
+
+#[test]
 fn a_half_loaded_value_can_be_cleared() {
     for kind in EngineKind::ALL {
         let (slots, mut source, mut target) = (some_slots(), Replica::new(kind), Replica::new(kind));
