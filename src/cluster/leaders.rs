@@ -52,6 +52,7 @@ pub(super) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &
             is_caught_up(&status, *other)
                 && impairment(*other, evidence) <= impairment(node.number, evidence)
                 && impairment(*other, Evidence::Suspected) <= impairment(node.number, Evidence::Suspected)
+                && !(may_lead && impairment(*other, Evidence::Suspected).refuses_writes)
                 && state.may_lead(*other)
                 && under_way.is_none_or(|record| record.planned.from != Some(*other))
                 && (!may_lead || Some(other) == preferred)
