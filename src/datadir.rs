@@ -6,6 +6,7 @@
 //! | `VERSION` | the feature level that a build has to know to open the directory, in decimal (`crate::level`) |
 //! | `node-id` | the name of the node, made once: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the first 16 |
 //! | `CACHE` | only where nothing outlives the process (`appendonly no`): the data here may be deleted |
+//! | `SAVE-POINTS` | only where the data was never written under `appendonly yes`: the directory may become a cache |
 //! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
 //! | `cluster-secret` | only if an operator has put it there: the secret of the bus, where no setting gives one |
 //! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/users.rs`) |
@@ -42,6 +43,7 @@ const VERSION: &str = "VERSION";
 const NODE_ID: &str = "node-id";
 const CLEAN: &str = "CLEAN";
 const CACHE: &str = "CACHE";
+const SAVE_POINTS: &str = "SAVE-POINTS";
 const CLUSTER_ID: &str = "cluster-id";
 const IMPORT: &str = "IMPORT";
 const BOOT: &str = "BOOT";
@@ -58,6 +60,17 @@ const SHARD_PREFIX: &str = "shard-";
 
 /// Digits of a node's name; as many as Redis's run ids and replication ids have.
 const NODE_ID_DIGITS: usize = 40;
+
+/// What makes the data outlive the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Persistence {
+    /// Nothing: the server is a cache.
+    None,
+    /// Save points, with `appendonly no`.
+    SavePoints,
+    /// `appendonly yes`.
+    AppendOnly,
+}
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -250,30 +263,44 @@ impl DataDir {
         write_file(&self.path, BOOT, &now)
     }
 
-    /// Makes the directory ready for data that is to be kept (`durable`), or for a cache, whose data is
-    /// worthless after a restart and is deleted here. What was a cache starts empty in either case.
-    pub fn prepare(&self, durable: bool) -> Result<(), DataDirError> {
-        let marker = self.path.join(CACHE);
-        let was_cache = marker.try_exists().map_err(failed("look for", &marker))?;
-        let data = self.data()?;
-        if !durable && !was_cache {
-            if !data.is_empty() {
+    /// Makes the directory ready for a server with this persistence. A cache starts empty, and so does whatever follows one.
+    pub fn prepare(&self, persistence: Persistence) -> Result<(), DataDirError> {
+        let has = |name: &str| self.path.join(name).try_exists().map_err(failed("look for", &self.path.join(name)));
+        let remove = |name: &str| {
+            if !has(name)? {
+                return Ok(());
+            }
+            sync_directory(&self.path)?;
+            fs::remove_file(self.path.join(name)).map_err(failed("remove", &self.path.join(name)))?;
+            sync_directory(&self.path)
+        };
+        let (was_cache, data) = (has(CACHE)?, self.data()?);
+        let is_empty = was_cache || data.is_empty();
+        if persistence == Persistence::None && !was_cache {
+            if !is_empty && !has(SAVE_POINTS)? {
                 return Err(DataDirError::HoldsData { path: self.path.clone() });
             }
+            if !is_empty {
+                tracing::warn!("without save points this server is a cache: it starts empty, and keeps its RDB file");
+            }
             // Before there is any data, so that a cache can never be taken for more than it is.
-            return write_file(&self.path, CACHE, "the data here is a cache, and is deleted at every start");
+            write_file(&self.path, CACHE, "the data here is a cache, and is deleted at every start")?;
         }
-        if was_cache {
+        if was_cache || persistence == Persistence::None {
             for path in data {
                 fs::remove_dir_all(&path).map_err(failed("delete", &path))?;
             }
-            if durable {
-                sync_directory(&self.path)?;
-                fs::remove_file(&marker).map_err(failed("remove", &marker))?;
-                sync_directory(&self.path)?;
-            }
         }
-        Ok(())
+        if persistence != Persistence::SavePoints {
+            remove(SAVE_POINTS)?;
+        } else if is_empty {
+            write_file(
+                &self.path,
+                SAVE_POINTS,
+                "the data here is deleted at a start without save points or appendonly",
+            )?;
+        }
+        if persistence == Persistence::None { Ok(()) } else { remove(CACHE) }
     }
 
     /// Directories in it that hold data.
@@ -624,18 +651,38 @@ mod tests {
             fs::write(root.path().join("log/1"), "data").expect("write");
         };
         let is_filled = || root.path().join("log/1").exists();
-        data.prepare(false).expect("an empty directory can be a cache");
+        data.prepare(Persistence::None).expect("an empty directory can be a cache");
         fill();
-        data.prepare(false).expect("again");
+        data.prepare(Persistence::None).expect("again");
         assert!(!is_filled() && !root.path().join("shard-1").exists());
         fill();
-        data.prepare(true).expect("a cache becomes durable");
+        data.prepare(Persistence::AppendOnly).expect("a cache becomes durable");
         assert!(!is_filled(), "what a cache held is not taken for durable");
         fill();
-        data.prepare(true).expect("again");
+        data.prepare(Persistence::AppendOnly).expect("again");
         assert!(is_filled());
-        let error = data.prepare(false).expect_err("durable data").to_string();
+        let error = data.prepare(Persistence::None).expect_err("durable data").to_string();
         assert!(error.contains("appendonly") && is_filled(), "{error}");
+    }
+
+    #[test]
+    fn only_data_that_never_had_appendonly_becomes_a_cache() {
+        use Persistence::{AppendOnly, None, SavePoints};
+        for (before, may_become_cache) in [
+            (&[SavePoints, SavePoints][..], true),
+            (&[None, SavePoints], true),
+            (&[SavePoints, AppendOnly], false),
+            (&[AppendOnly, SavePoints], false),
+            (&[SavePoints, AppendOnly, SavePoints], false),
+        ] {
+            let root = directory();
+            let (data, log) = (DataDir::open(root.path()).expect("open"), root.path().join("log"));
+            for persistence in before {
+                data.prepare(*persistence).expect("prepare");
+                fs::create_dir_all(&log).expect("make");
+            }
+            assert_eq!((data.prepare(None).is_ok(), !log.exists()), (may_become_cache, may_become_cache), "{before:?}");
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ use crate::cluster::shard_factory::{ShardFactory, check_databases};
 use crate::cluster::start::ClusterNodeOptions;
 use crate::cluster::subscriber::Subscriber;
 use crate::datadir;
-use crate::datadir::DataDir;
+use crate::datadir::{DataDir, Persistence};
 use crate::level::Level;
 use crate::metrics::HttpPort;
 use crate::raft::{LogOptions, SharedLog};
@@ -86,13 +86,13 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         move || InitialLoad::plan(&settings, &data_dir).map(|initial_load| (initial_load, data_dir))
     });
     let (initial_load, data_dir) = signals.unless_asked_to_end(planning).await??;
-    if settings.is_durable() && !settings.bool(Setting::Appendonly) {
+    if settings.persistence() == Persistence::SavePoints {
         tracing::info!(
             "save points keep the data across restarts, so the log is written to disk despite 'appendonly no'"
         );
     }
     let clean = data_dir.take_clean_marker()?.is_some();
-    data_dir.prepare(settings.is_durable())?;
+    data_dir.prepare(settings.persistence())?;
     if let Some(boot_id) = datadir::boot_id() {
         tokio::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
     }

@@ -10,6 +10,7 @@ use super::error::SettingError;
 use super::spec::{Kind, SettingSpec, Value, When};
 use super::special::{self, BindAddress, OutputBufferLimits, SavePoint};
 use super::table::{SETTINGS, Setting};
+use crate::datadir::Persistence;
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::eviction::Policy;
 use crate::types::glob;
@@ -232,7 +233,16 @@ impl Settings {
     /// Whether the data outlives the process; fixed at the start. Redis keeps its data with save points alone, so those turn the
     /// log on disk on as `appendonly` does.
     pub fn is_durable(&self) -> bool {
-        self.bool(Setting::Appendonly) || self.had_save_points
+        self.persistence() != Persistence::None
+    }
+
+    /// What makes the data outlive the process; fixed at the start.
+    pub fn persistence(&self) -> Persistence {
+        match (self.bool(Setting::Appendonly), self.had_save_points) {
+            (true, _) => Persistence::AppendOnly,
+            (false, true) => Persistence::SavePoints,
+            (false, false) => Persistence::None,
+        }
     }
 
     /// The engine of keys without a keyspace.

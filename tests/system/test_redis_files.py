@@ -193,6 +193,15 @@ def test_a_cache_starts_empty_until_it_gets_save_points(server):
     assert node.start().call("KEYS", "*") == [b"key"]
 
 
+def test_a_server_without_appendonly_can_lose_its_save_points_and_get_them_back(server):
+    node = server({"appendonly": "no", "save": "3600 1"})
+    node.call("SET", "key", 1)
+    for save, keys in [("", []), ("3600 1", [b"key"])]:
+        assert node.stop() == 0
+        node.settings["save"] = save
+        assert node.start().call("KEYS", "*") == keys
+
+
 def test_import_lists_every_key_that_it_leaves_out(server, tmp_path):
     node, file = server(), tmp_path / "in.rdb"
     taken = [b"taken:%d" % number for number in range(30)]

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::load::{self, LoadError};
 use super::ownership::{IDS_MARKER, RdbFiles, Writer, fallback_name};
-use crate::datadir::{self, DataDir, DataDirError};
+use crate::datadir::{self, DataDir, DataDirError, Persistence};
 use crate::level::Level;
 use crate::server::Server;
 use crate::settings::{Setting, Settings};
@@ -98,7 +98,7 @@ impl InitialLoad {
         }
         warn_of_ignored_files(&files, file.as_deref(), is_first);
         // With these settings Redis loads the file at every start, and its users restore a backup by putting it there.
-        let redis_would_load = settings.is_durable() && !settings.bool(Setting::Appendonly);
+        let redis_would_load = settings.persistence() == Persistence::SavePoints;
         if file.is_none() && redis_would_load && files.writer(&name) == Writer::ThisServer {
             tracing::warn!(
                 "{name} is not loaded: the data comes from the log. To restore a backup, put it into an empty 'dir'"
