@@ -111,6 +111,8 @@ pub struct ClusterNode {
     pub(super) reachability: Mutex<Reachability>,
     /// The node has applied current cluster settings since its start.
     pub(super) has_current_settings: AtomicBool,
+    /// Its clients are still answered with LOADING.
+    pub(crate) is_loading: AtomicBool,
 }
 
 /// The node of a process, if it is one. A standalone server may become one; all copies have it then.
@@ -180,6 +182,7 @@ impl ClusterNode {
             troubles: Mutex::default(),
             reachability: Mutex::default(),
             has_current_settings: AtomicBool::new(false),
+            is_loading: AtomicBool::new(false),
         }
     }
 

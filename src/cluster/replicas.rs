@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::closed::Stop;
 use super::node::ClusterNode;
 use super::{membership, restore};
+use crate::clock;
 use crate::cluster::shard_factory::check_databases;
 use crate::cluster::state::ClusterState;
 use crate::raft::note_damage;
@@ -21,6 +22,9 @@ use crate::types::{NodeId, ShardId, SlotSet};
 
 /// So much later than the replica before it one closes that is to be copied anew.
 const GIVE_UP_STEP: Duration = Duration::from_secs(1);
+/// A node that has just joined waits this long for the metadata's leader before it reports an error.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+const ELECTION_POLL: Duration = Duration::from_millis(50);
 const UNKNOWN_COPY: &str = "its log is damaged or gone, and it is not known yet whether another node has a replica";
 
 /// Closes what has stopped, and opens what is missing and due. Returns at once.
@@ -133,8 +137,14 @@ impl Wanted {
     /// Whether the shard has had a leader, by the metadata as they are *now*. A node that has lost its own is given them
     /// entry by entry. It would take an old shard for a new one and vote, or ask the replicas of long ago.
     async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, String> {
-        let state = node.current_state().await;
-        let state = state.map_err(|why| format!("whether the shard is a new one cannot be asked: {why}"))?;
+        let deadline = clock::instant() + ELECTION_WAIT;
+        let state = loop {
+            match node.current_state().await {
+                Ok(state) => break state,
+                Err(_) if clock::instant() < deadline && !node.is_ending() => tokio::time::sleep(ELECTION_POLL).await,
+                Err(why) => return Err(format!("cannot find out whether the shard is new: {why}")),
+            }
+        };
         (self.replicas, self.is_arriving) = (state.holders(self.id), is_arriving(node, &state, self.id));
         if !self.replicas.contains(&node.number) {
             return Err("it has moved to another node".to_owned());

@@ -6,6 +6,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
@@ -119,6 +120,9 @@ impl Report {
 /// The node's lines for the status, each with the cause and the next step.
 fn troubles(node: &ClusterNode) -> Vec<String> {
     let mut troubles = node.troubles();
+    if node.is_loading.load(Relaxed) {
+        troubles.push("it is starting, and answers its clients with LOADING; wait for it".to_owned());
+    }
     if node.factory.counters.budget.has_full_keyspace() {
         let text = "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit";
         troubles.push(text.to_owned());

@@ -138,6 +138,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let shared = (Arc::clone(&server.settings), Arc::clone(&server.counters));
     tokio::spawn(Scrubber::new(shared, server.cluster.share(), alone.as_ref(), Arc::downgrade(&subscriber)).run());
     if let Some(node) = server.cluster.as_ref() {
+        node.is_loading.store(true, Ordering::Relaxed);
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {
             // A client that came before would be told that its slot is not served, or be sent to who does not lead.
@@ -147,6 +148,9 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     health.server.get_or_init(|| Arc::clone(&server));
     server_ready.send_replace(Some(Arc::clone(&server)));
+    if let Some(node) = server.cluster.as_ref() {
+        node.is_loading.store(false, Ordering::Relaxed);
+    }
     tracing::info!(port, "Ready to accept connections");
     supervisor::notify(State::Ready);
     let ended = tokio::select! {

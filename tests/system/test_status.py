@@ -99,3 +99,21 @@ def test_a_shard_with_fewer_voters_than_there_are_nodes_for(cluster, server):
     wait_for_problem(first, "only 1 of 2 voters in shard 1", "resume")
     cluster.cli("resume", "--node", first.address)
     wait_healthy(first)
+
+
+def test_a_node_that_answers_with_loading(cluster):
+    made = cluster(nodes=3, shards=1, replicas=1, settings=SETTINGS)
+    owner = status(made.nodes[0])["shards"][0]["leader"]
+    holder, starting, asked = sorted(made.nodes, key=lambda node: identity(node) != owner)
+    # A node that starts waits a while for every shard's leader, and this one has none.
+    holder.kill()
+    starting.kill()
+    starting.launch()
+    wait_for_problem(asked, starting.address, "LOADING")
+    wait_until("the node serves", lambda: starting.call("PING"))
+    wait_until("the problem is gone", lambda: "LOADING" not in str(problems(asked)))
+
+
+def test_creating_a_cluster_logs_no_error(cluster):
+    made = cluster(nodes=3, shards=4)
+    assert [line for node in made.nodes for line in node.log_tail(100).splitlines() if " ERROR " in line] == []
