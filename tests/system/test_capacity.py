@@ -180,9 +180,11 @@ def test_a_removal_waits_for_memory_and_its_dry_run_says_so(cluster):
 @pytest.mark.slow
 def test_a_small_new_node_gets_what_fits(cluster, server):
     made = cluster(shards=4)
+    # A node needs this much only once it has joined.
+    empty_bytes = figure(made.nodes[0], "memory", "used_memory")
     fill_memory(made, 32)
     new = server({"cluster-enabled": "yes", "cluster-port": free_port()})
-    limit_memory([new], free_mib=22)
+    new.call("CONFIG", "SET", "maxmemory", empty_bytes + 22 * MIB)
     order(made, "add-node", new.address, "--no-wait")
     made.nodes.append(new)
     watch = Watch(made)
