@@ -1,6 +1,7 @@
 """A data directory that was restored, rolled back or cloned never harms the intact replicas."""
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -333,3 +334,35 @@ def test_a_node_that_was_replaced_without_its_volume_joins_again(three):
     node.start()
     wait_until("the node is a member again", is_member, 120)
     assert_recovered(made, b"new")
+
+
+@pytest.mark.slow
+def test_a_volume_that_returns_during_the_replacement_keeps_its_place(three):
+    made = three(**{"node-timeout": 2000, "snapshot-bytes-per-second": "1mb"})
+    first, _, node = made.nodes
+    names = {it["id"] for it in made.status()["nodes"]}
+
+    def order(*words):
+        return made.cli(*words, "--node", first.address)
+
+    # The copy takes so long that the job cannot end before the volume is back.
+    for number in range(30):
+        first.call("SET", f"large-{number}", os.urandom(1_000_000))
+    node.kill()
+    volume = node.directory.rename(node.directory.with_name("volume"))
+    node.directory.mkdir()
+    node.start()
+    job = wait_until("the replacement begins", lambda: re.search(r"job (\d+), replace", order("jobs")))[1]
+    empty_name = (node.directory / "node-id").read_text().strip()
+    write(first, "new")
+    restore(node, volume)
+    node.start()
+    wait_until(
+        "the empty node is missed",
+        lambda: any(it["id"] == empty_name and not it["up"] for it in made.status()["nodes"]),
+    )
+
+    order("cancel", job)
+    order("remove-node", empty_name[:8], "--dead")
+    assert_recovered(made, b"new")
+    assert {it["id"] for it in made.status()["nodes"]} == names
