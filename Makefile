@@ -280,6 +280,10 @@ bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes
 bench-integrity: setup build release-build ## what checksums and the scrub cost the B+ tree; writes benches/integrity/RESULTS.md
 	KVORUM_OLD_BIN=$(RELEASE_BIN) benches/integrity/run.py $(ARGS) | tee benches/integrity/RESULTS.md
 
+.PHONY: bench-step-down
+bench-step-down: setup-build build ## how soon a node that cannot serve stops leading; writes benches/step_down/RESULTS.md
+	benches/step_down/run.py $(ARGS) | tee benches/step_down/RESULTS.md
+
 .PHONY: bench-planner
 bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md
 	cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md

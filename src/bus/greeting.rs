@@ -207,7 +207,10 @@ fn check_secret(own: &Secrets, said: &[u8], proofs: &[Proof]) -> Result<Secrets,
 /// Whether both are in the same cluster. Nodes of different ones do not talk.
 fn check_cluster(own: &Own<'_>, cluster: u128, node: NodeId) -> Result<bool, GreetingError> {
     if node == own.node && node.0 != 0 {
-        return refused("both nodes have the same id: one of them runs on a copy of the other's data directory");
+        return refused(
+            "both nodes have the same id: one of them runs on a copy of the other's data directory, or this node \
+            has called a former member at its own address",
+        );
     }
     match (own.cluster, cluster) {
         (0, _) | (_, 0) => Ok(false),

@@ -170,7 +170,14 @@ fn remove(state: &mut ClusterState, reports: &Reports, name: &str, is_dead: bool
         (Some(job), ..) => Ok(job),
         (None, true, true) => Err(format!("{name} is not dead, it answers: leave --dead out")),
         (None, false, false) => Err(format!("{name} does not answer: add --dead if it does not come back")),
-        (None, ..) => Ok(begin_departure(state, JobKind::RemoveNode, node)),
+        (None, ..) => {
+            // The node that it was to replace would leave too, without a successor.
+            let replacement = state.running_jobs().find(|(_, job)| job.kind == JobKind::Replace(node));
+            if let Some(number) = replacement.map(|(number, _)| number) {
+                cancel(state, number)?;
+            }
+            Ok(begin_departure(state, JobKind::RemoveNode, node))
+        }
     }
 }
 

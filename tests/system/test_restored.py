@@ -251,7 +251,7 @@ def test_the_longest_log_wins_when_most_nodes_are_restored(three, restored):
         write(made.nodes[2], "lost")
     for node in made.nodes:
         node.kill()
-    for node, backup in zip(made.nodes, backups, strict=True):
+    for node, backup in zip(made.nodes[:restored], backups, strict=True):
         restore(node, backup)
     for node in made.nodes:
         node.start()
@@ -352,7 +352,7 @@ def test_a_volume_that_returns_during_the_replacement_keeps_its_place(three):
     volume = node.directory.rename(node.directory.with_name("volume"))
     node.directory.mkdir()
     node.start()
-    job = wait_until("the replacement begins", lambda: re.search(r"job (\d+), replace", order("jobs")))[1]
+    wait_until("the replacement begins", lambda: re.search(r"job \d+, replace", order("jobs")))
     empty_name = (node.directory / "node-id").read_text().strip()
     write(first, "new")
     restore(node, volume)
@@ -362,7 +362,6 @@ def test_a_volume_that_returns_during_the_replacement_keeps_its_place(three):
         lambda: any(it["id"] == empty_name and not it["up"] for it in made.status()["nodes"]),
     )
 
-    order("cancel", job)
     order("remove-node", empty_name[:8], "--dead")
     assert_recovered(made, b"new")
     assert {it["id"] for it in made.status()["nodes"]} == names
