@@ -100,27 +100,9 @@ impl<'p> Cursor<'p> {
         self.check_leaf()
     }
 
-    /// Checks the leaf, and of each branch enough to prove that the entries beside the path are the adjacent ones.
-    fn check_beside_path(&mut self) -> Result<(), Fault> {
-        for frame in self.path[..self.depth - 1].iter_mut().filter(|frame| !frame.is_checked) {
-            // The first key of a branch is ignored, and a damaged header may hide nodes at the end.
-            if frame.at <= 2 || frame.at + 3 > frame.page.len {
-                frame.page.check(true)?;
-                frame.is_checked = true;
-            } else {
-                frame.page.check_order(frame.at - 2..frame.at + 3)?;
-            }
-        }
-        self.check_leaf()
-    }
-
     /// Moves to the nearest node of the next or the previous leaf. Returns false, and stays, if there is none.
     pub(super) fn cross(&mut self, forward: bool) -> Result<bool, Fault> {
-        self.cross_with(forward, Self::check_path)
-    }
-
-    fn cross_with(&mut self, forward: bool, check: fn(&mut Self) -> Result<(), Fault>) -> Result<bool, Fault> {
-        check(self)?;
+        self.check_path()?;
         let has_sibling = |frame: &Frame<'_>| if forward { frame.at + 1 < frame.page.len } else { frame.at > 0 };
         let Some(level) = self.path[..self.depth - 1].iter().rposition(has_sibling) else { return Ok(false) };
         self.path.truncate(level + 1);
@@ -132,7 +114,7 @@ impl<'p> Cursor<'p> {
             let frame = self.last();
             frame.at = if forward { 0 } else { frame.page.len - 1 };
         }
-        check(self)?;
+        self.check_path()?;
         Ok(true)
     }
 
@@ -163,16 +145,16 @@ impl<'p> Cursor<'p> {
         let (leaf, at) = self.position();
         if at < 2 || at + 2 > leaf.len {
             self.check_leaf()?;
-        } else {
-            leaf.check_order(at - 2..at)?;
-            leaf.check_order(at..at + 2)?;
+        } else if leaf.node(at - 2)?.key >= leaf.node(at - 1)?.key || leaf.node(at)?.key >= leaf.node(at + 1)?.key {
+            return Err(leaf.fault("has keys out of order"));
         }
         for (forward, inside) in [(false, at.checked_sub(1)), (true, (at < leaf.len).then_some(at))] {
             let (page, index) = match inside {
                 Some(index) => (leaf, index),
                 None => {
+                    self.check_path()?;
                     let mut neighbour = self.clone();
-                    if !neighbour.cross_with(forward, Self::check_beside_path)? {
+                    if !neighbour.cross(forward)? {
                         continue;
                     }
                     neighbour.position()

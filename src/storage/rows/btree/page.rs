@@ -10,7 +10,6 @@
 //! The offsets end at `lower` and are sorted by key. The nodes are padded to even lengths and fill the page from `upper` on.
 
 use std::cmp::Ordering;
-use std::ops::Range;
 use std::sync::Arc;
 
 use super::map::FileMap;
@@ -184,19 +183,6 @@ impl<'p> Page<'p> {
             }
         }
         Ok((low - skipped, false))
-    }
-
-    /// Checks that the keys of these nodes ascend.
-    #[inline]
-    pub(super) fn check_order(&self, nodes: Range<usize>) -> Result<(), Fault> {
-        let mut previous = self.node(nodes.start)?.key;
-        for index in nodes.start + 1..nodes.end {
-            let key = self.node(index)?.key;
-            if std::mem::replace(&mut previous, key) >= key {
-                return Err(self.fault("has keys out of order"));
-            }
-        }
-        Ok(())
     }
 
     /// Checks that the nodes fill the page exactly, so that none is lost or listed twice. With `keys`, also their order.
