@@ -6,7 +6,7 @@
 //! | `VERSION` | the feature level that a build has to know to open the directory, in decimal (`crate::level`) |
 //! | `node-id` | the name of the node, made once: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the first 16 |
 //! | `CACHE` | only where nothing outlives the process (`appendonly no`): the data here may be deleted |
-//! | `SAVE-POINTS` | only where the data was never written under `appendonly yes`: the directory may become a cache |
+//! | `SAVE-POINTS` | only where the data was never written under `appendonly yes`: a cache may move it to `before-cache-N` |
 //! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
 //! | `cluster-secret` | only if an operator has put it there: the secret of the bus, where no setting gives one |
 //! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/users.rs`) |
@@ -44,6 +44,7 @@ const NODE_ID: &str = "node-id";
 const CLEAN: &str = "CLEAN";
 const CACHE: &str = "CACHE";
 const SAVE_POINTS: &str = "SAVE-POINTS";
+const SET_ASIDE_PREFIX: &str = "before-cache-";
 const CLUSTER_ID: &str = "cluster-id";
 const IMPORT: &str = "IMPORT";
 const BOOT: &str = "BOOT";
@@ -276,20 +277,19 @@ impl DataDir {
         };
         let (was_cache, data) = (has(CACHE)?, self.data()?);
         let is_empty = was_cache || data.is_empty();
-        if persistence == Persistence::None && !was_cache {
+        if was_cache {
+            for path in data {
+                fs::remove_dir_all(&path).map_err(failed("delete", &path))?;
+            }
+        } else if persistence == Persistence::None {
             if !is_empty && !has(SAVE_POINTS)? {
                 return Err(DataDirError::HoldsData { path: self.path.clone() });
             }
             if !is_empty {
-                tracing::warn!("without save points this server is a cache: it starts empty, and keeps its RDB file");
+                self.set_aside(&data)?;
             }
             // Before there is any data, so that a cache can never be taken for more than it is.
             write_file(&self.path, CACHE, "the data here is a cache, and is deleted at every start")?;
-        }
-        if was_cache || persistence == Persistence::None {
-            for path in data {
-                fs::remove_dir_all(&path).map_err(failed("delete", &path))?;
-            }
         }
         if persistence != Persistence::SavePoints {
             remove(SAVE_POINTS)?;
@@ -297,10 +297,31 @@ impl DataDir {
             write_file(
                 &self.path,
                 SAVE_POINTS,
-                "the data here is deleted at a start without save points or appendonly",
+                "the data here is set aside at a start without save points or appendonly",
             )?;
         }
         if persistence == Persistence::None { Ok(()) } else { remove(CACHE) }
+    }
+
+    /// Moves the data into a new data directory inside this one.
+    fn set_aside(&self, data: &[PathBuf]) -> Result<(), DataDirError> {
+        let mut places = (1..).map(|number| self.path.join(format!("{SET_ASIDE_PREFIX}{number}")));
+        let place = places.find(|path| !path.exists()).expect("the numbers do not end");
+        disk::create_dir_all(&place).map_err(failed("create", &place))?;
+        for name in [VERSION, NODE_ID] {
+            if let Some(line) = read_line(&self.path.join(name))? {
+                write_file(&place, name, &line)?;
+            }
+        }
+        for path in data {
+            fs::rename(path, place.join(path.file_name().unwrap_or_default())).map_err(failed("move", path))?;
+        }
+        sync_directory(&place)?;
+        tracing::warn!(
+            "without save points this server is a cache, and starts empty. Its earlier data is in {}: delete that, or use it as 'dir'",
+            place.display()
+        );
+        sync_directory(&self.path)
     }
 
     /// Directories in it that hold data.
@@ -682,6 +703,7 @@ mod tests {
                 fs::create_dir_all(&log).expect("make");
             }
             assert_eq!((data.prepare(None).is_ok(), !log.exists()), (may_become_cache, may_become_cache), "{before:?}");
+            assert_eq!(root.path().join("before-cache-1/log").exists(), may_become_cache, "{before:?}");
         }
     }
 

@@ -91,6 +91,11 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             "save points keep the data across restarts, so the log is written to disk despite 'appendonly no'"
         );
     }
+    let clustered = settings.bool(Setting::ClusterEnabled);
+    anyhow::ensure!(
+        !clustered || settings.bool(Setting::Appendonly),
+        "a node of a cluster keeps its votes and its log on disk: 'cluster-enabled yes' needs 'appendonly yes'"
+    );
     let clean = data_dir.take_clean_marker()?.is_some();
     data_dir.prepare(settings.persistence())?;
     if let Some(boot_id) = datadir::boot_id() {
@@ -98,17 +103,12 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     tracing::info!(dir = %settings.dir().display(), clean, "data directory is ours");
 
-    let clustered = settings.bool(Setting::ClusterEnabled);
     data_dir.check_cluster(clustered)?;
     if !clustered {
         // No other build has to understand what it writes.
         datadir::require_level(data_dir.path(), Level::newest())?;
         Level::newest().enforce();
     }
-    anyhow::ensure!(
-        !clustered || settings.bool(Setting::Appendonly),
-        "a node of a cluster keeps its votes and its log on disk: 'cluster-enabled yes' needs 'appendonly yes'"
-    );
     let machine_went_down = data_dir.was_in_use_at_a_crash(clean)?;
 
     let (server_ready, entrance) =

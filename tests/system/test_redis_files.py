@@ -193,13 +193,15 @@ def test_a_cache_starts_empty_until_it_gets_save_points(server):
     assert node.start().call("KEYS", "*") == [b"key"]
 
 
-def test_a_server_without_appendonly_can_lose_its_save_points_and_get_them_back(server):
-    node = server({"appendonly": "no", "save": "3600 1"})
+def test_a_server_that_loses_its_save_points_starts_empty_and_sets_its_data_aside(server, engine):
+    node = server({"appendonly": "no", "save": "3600 1"}, engine)
     node.call("SET", "key", 1)
-    for save, keys in [("", []), ("3600 1", [b"key"])]:
-        assert node.stop() == 0
-        node.settings["save"] = save
-        assert node.start().call("KEYS", "*") == keys
+    node.kill()
+    node.settings["save"] = ""
+    assert node.start().call("KEYS", "*") == []
+    assert "before-cache-1" in node.log_tail()
+    earlier = server({}, engine, directory=node.directory / "before-cache-1")
+    assert earlier.call("KEYS", "*") == [b"key"]
 
 
 def test_import_lists_every_key_that_it_leaves_out(server, tmp_path):
