@@ -8,6 +8,7 @@ import time
 
 import pytest
 from harness import ReplyError, free_port, info, wait_until
+from outages import key_of_each_shard
 
 MIB = 1 << 20
 QUICK_REPAIR = {"node-timeout": 2000, "replica-replacement-delay": 1000}
@@ -258,15 +259,29 @@ def test_a_resharding_finishes_on_disks_that_are_75_percent_full(
 
 @pytest.mark.root
 @pytest.mark.slow
+def test_the_last_slot_of_a_shard_is_not_charged_for_its_whole_file(cluster, small_disk):
+    made = cluster_on_small_disks(cluster, small_disk, 2, "btree")
+    keys = fill(made, 8)
+    for node in made.nodes:
+        limit_disk(node, 0.7)
+    order(made, "shards", 1, "--no-wait")
+    assert len(Watch(made).until_done()["shards"]) == 1
+    assert count_keys(made) == keys
+
+
+@pytest.mark.root
+@pytest.mark.slow
 def test_a_resharding_waits_for_disk(cluster, small_disk):
     made = cluster_on_small_disks(cluster, small_disk, 2, "btree")
-    keys, watch = fill(made, 8), Watch(made)
+    # All data of a shard is in one slot, so its migration cannot be split.
+    names = [f"key-{{{tag}}}{n}" for tag in key_of_each_shard(made.nodes[0]) for n in range(160)]
+    keys, watch = write_all(made, [["SET", name, os.urandom(25_000)] for name in names]), Watch(made)
     for node in made.nodes:
         limit_disk(node, 0.85)
     order(made, "shards", 1, "--no-wait")
     watch.until_job_says("lacks disk space")
 
     for node in made.nodes:
-        limit_disk(node, 0.5)
+        limit_disk(node, 0.3)
     watch.until_done()
     assert count_keys(made) == keys
