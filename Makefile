@@ -29,14 +29,6 @@ FAULT_ROUNDS ?= 200
 MEMBER_ROUNDS ?= 300
 SLOT_ROUNDS ?= 300
 COMMANDS ?= 10000000
-# Units of Redis's suite that depend on how the engines on disk store values; `make redis-tests ENGINE=all` runs all on each engine.
-STORED_UNITS := unit/keyspace unit/scan unit/expire unit/multi unit/sort unit/bitops unit/dump unit/type/string \
-	unit/type/incr unit/type/hash unit/type/list unit/type/set unit/type/zset unit/type/stream unit/type/stream-cgroups
-# Units of Redis's suite that meet more of a cluster than one key's leader: commands about all keys or the server, several keys,
-# expiry, clients that wait. The others send thousands of commands to the same handlers; `make cluster-tests` runs all.
-PROXIED_UNITS := unit/keyspace unit/scan unit/info-command unit/expire unit/slowlog unit/introspection \
-	unit/introspection-2 unit/pause unit/multi unit/type/list unit/type/stream-cgroups unit/dump
-REDIRECTED_UNITS := unit/keyspace unit/scan unit/multi
 SIMULATIONS ?= 500
 PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
@@ -47,7 +39,8 @@ ARGS ?=
 # The last release. Tests upgrade from it.
 RELEASE := 12815b5
 RELEASE_BIN := $(CACHE)/releases/$(RELEASE)/kvorum
-PYTEST := $(CACHE)/python-tools/bin/pytest tests/system
+PYTEST := $(CACHE)/python-tools/bin/pytest
+LANE := $(PYTEST) tests --exitfirst --verbose -o console_output_style=times
 
 step = @scripts/step
 # Names the steps of one `make test`.
@@ -94,93 +87,31 @@ test: setup ## everything that CI runs
 	$(step) "formatting, clippy, documentation" $(MAKE) lint
 	$(step) "build" cargo build --release --locked --bin kvorum
 	$(step) "tests" $(MAKE) test-rust
-	@# These two keep every core busy and expect no election, so nothing runs beside them.
-	$(step) "long values in a cluster" tests/cluster/run --only long_values_cost_no_leader
-	$(step) "a slow read in a cluster" tests/operations/slow_read
-	@KVORUM_SIDE_BY_SIDE=yes $(MAKE) -j2 test-servers test-clusters || scripts/step --failed
+	$(step) "system tests that run alone" $(LANE) -m exclusive
+	@KVORUM_SIDE_BY_SIDE=yes $(MAKE) -j2 test-lane-1 test-lane-2 || scripts/step --failed
 	@scripts/step --summary
 
-# Two lists of steps that run side by side: most steps of clusters wait more than they compute.
-.PHONY: test-servers test-clusters
-test-servers:
-	$(step) "redis's own tests" redis-tests/run
-	$(step) "redis's own tests, engines on disk" redis-tests/run --engine disk $(STORED_UNITS)
-	$(step) "system tests" $(PYTEST) -m "not slow" --durations 10
-	$(step) "differential" $(MAKE) differential COMMANDS=200000
-	$(step) "client libraries" tests/clients/run
-	$(step) "queues, locks, caches and chats" tests/clients/programs
-	$(step) "scripts: language and sandbox" tests/scripts/language
-	$(step) "crash loop" tests/crash/run --rounds 3
-	$(step) "full disk" tests/crash/disk_full
-	$(step) "logs that lost their end" tests/crash/lost_log
-	$(step) "commands that panic" tests/crash/panics
-	$(step) "losses of power" tests/power/losses
-	$(step) "losses of power at a hand-over" tests/power/hand_overs
-	$(step) "crash loop, four shards" tests/crash/run --rounds 2 --shards 4 --engine hash
-	$(step) "users" tests/acl/run
-	$(step) "redis's own tests of users" redis-tests/acl
-	$(step) "several shards" tests/shards/run
-	$(step) "databases that differ" tests/keyspaces/databases_that_differ
-	$(step) "lists of keyspaces that change" tests/keyspaces/lists_that_change
-	$(step) "RDB both ways" tests/rdb/run --cluster
-	$(step) "live import, MIGRATE, WAIT" tests/import/run
-	$(step) "live export" tests/import/export
-	$(step) "damaged payloads" tests/rdb/corrupt
-	$(step) "eviction" tests/eviction/run
-	$(step) "robustness" tests/robustness/run
-	$(step) "random commands" tests/robustness/random_commands
-	$(step) "keyspace notifications" tests/notifications/run
-	$(step) "file descriptors" tests/operations/descriptors
-	$(step) "the process" tests/operations/process
-	$(step) "metrics, waits and hot keys" tests/operations/monitoring
-	$(step) "the log of a cluster" tests/operations/away
-	$(step) "connections: replies" tests/connections/replies
-	$(step) "connections: endings" tests/connections/endings
-	$(step) "connections: TLS" tests/connections/tls
-	$(step) "connections: turns" tests/connections/turns
-	$(step) "connections: divided commands" tests/connections/divided
-
-test-clusters:
-	$(step) "redis's own tests, cluster" redis-tests/run --cluster proxy $(PROXIED_UNITS)
-	$(step) "redis's own tests, cluster that redirects" redis-tests/run --cluster redirect $(REDIRECTED_UNITS)
-	$(step) "transactions" tests/transactions/run
-	$(step) "scripts on replicas" tests/scripts/replicas
-	$(step) "commands across engines" tests/transactions/across_engines
-	$(step) "pub/sub and client-side caching" tests/pubsub/run
-	$(step) "cluster" tests/cluster/run --without long_values_cost_no_leader
-	$(step) "balance of load" tests/cluster/balance
-	$(step) "all keys while slots migrate" tests/cluster/all_keys
-	$(step) "nodes without a replica" tests/cluster/outsiders
-	$(step) "rolling upgrade" tests/cluster/upgrade
-	$(step) "replicas that heal" tests/recovery/rebuild
-	$(step) "voters after a loss of power" tests/cluster/loss_of_power
-	$(step) "length of a cluster's log" tests/cluster/log_length
-	$(step) "strangers on the bus" tests/bus/strangers
-	$(step) "a standalone server becomes a cluster" tests/cluster/from_standalone
-	$(step) "clients while slots migrate" tests/cluster/slots
-	$(step) "nodes come and go" tests/cluster/membership
-	$(step) "shards come and go" tests/cluster/resharding
-	$(step) "migrations of slots" tests/cluster/migration
-	$(step) "faults while nodes come and go" tests/faults/members --rounds 8
-	$(step) "faults while slots migrate" tests/faults/slots --rounds 6
-	$(step) "faults" tests/faults/run --rounds 16
-	$(step) "clocks that jump" tests/faults/clocks
-	$(step) "planted defects" $(MAKE) faults-planted
-	$(step) "failover" tests/faults/failover kill --rounds 3 --no-limits
-	$(step) "a leader that wakes up" tests/faults/failover pause --rounds 5
+# tests/drivers.py says what runs in each lane.
+.PHONY: test-lane-1 test-lane-2
+test-lane-1:
+	$(step) "system tests, lane 1" $(LANE) -m "lane_1 and not slow"
+test-lane-2:
+	$(step) "system tests, lane 2" $(LANE) -m "lane_2 and not slow"
 
 .PHONY: test-rust
 test-rust: ## unit, integration and documentation tests
 	scripts/cargo-tests nextest run --release --locked $(ARGS)
 	scripts/cargo-tests test --release --locked --doc --quiet
 
-.PHONY: test-system test-slow upgrade release-build
-test-system: setup build ## the pytest tests of `make test` (ARGS="-k NAME")
-	$(PYTEST) -m "not slow" $(ARGS)
+.PHONY: test-system test-drivers test-slow upgrade release-build
+test-system: setup build ## the tests in tests/system, except the slow ones (ARGS="-k NAME")
+	$(PYTEST) tests/system -m "not slow" $(ARGS)
+test-drivers: setup build ## the test programs listed in tests/drivers.py (ARGS="-k NAME")
+	$(PYTEST) tests/test_drivers.py $(ARGS)
 test-slow: setup build release-build ## the pytest tests that take too long for `make test`
-	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) -m slow $(ARGS)
+	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) tests/system -m slow $(ARGS)
 upgrade: setup build release-build ## upgrade a loaded cluster node by node from the last release's real binary
-	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST)/test_upgrade.py $(ARGS)
+	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) tests/system/test_upgrade.py $(ARGS)
 release-build: setup-build
 	scripts/build-release $(RELEASE) $(RELEASE_BIN)
 
