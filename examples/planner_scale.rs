@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use kvorum::cluster::metadata::records::{Move, NodeRecord, Reason};
+use kvorum::cluster::metadata::state::lay_out;
 use kvorum::cluster::plan::{NodeView, View, plan_leaders, plan_moves};
-use kvorum::cluster::records::{Move, NodeRecord, Reason};
-use kvorum::cluster::state::lay_out;
 use kvorum::types::NodeId;
 
 const ROUNDS: usize = 5;

@@ -5,7 +5,7 @@
 use std::fmt::Write as _;
 
 use anyhow::Context as _;
-use kvorum::cluster::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, Ring, Share, moves};
+use kvorum::cluster::metadata::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, Ring, Share, moves};
 use kvorum::types::{SLOT_COUNT, ShardId};
 
 const SHARDS_MAX: u32 = 64;

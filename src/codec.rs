@@ -8,9 +8,11 @@ mod reader;
 use std::io;
 
 use bincode::config::Configuration;
-use bincode::error::DecodeError as BincodeError;
-use bincode::{Decode, Encode};
 
+pub use bincode::de::Decoder;
+pub use bincode::enc::Encoder;
+pub use bincode::error::{DecodeError as DecodeValueError, EncodeError};
+pub use bincode::{Decode, Encode, impl_borrow_decode};
 pub use reader::DecodeError;
 pub(crate) use reader::{Reader, VARINT_MAX_BYTES, push_sized, push_varint, read_varint, varint_bytes, write_varint};
 
@@ -48,7 +50,7 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
     }
 }
 
-fn decode_within<T: Decode<()>>(bytes: &[u8]) -> Result<T, BincodeError> {
+fn decode_within<T: Decode<()>>(bytes: &[u8]) -> Result<T, DecodeValueError> {
     let (value, _length) = if bytes.len() <= SHORT_BYTES {
         bincode::decode_from_slice(bytes, CONFIGURATION.with_limit::<SHORT_MEMORY_MAX_BYTES>())?
     } else {

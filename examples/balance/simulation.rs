@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvorum::cluster::metadata::records::{Move, Reason};
 use kvorum::cluster::plan::balance::{Action, Balancer, HOT, Policy, SlotLoad, SlotSize};
 use kvorum::cluster::plan::{NodeView, ShardView, View, plan_leaders, plan_moves};
-use kvorum::cluster::records::{Move, Reason};
 use kvorum::types::rng::Rng;
 use kvorum::types::{NodeId, SLOT_COUNT, ShardId};
 

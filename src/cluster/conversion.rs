@@ -14,16 +14,16 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 
-use super::join::fresh_id;
-use super::keyspace_records::wanted_value;
-use super::metadata::{Metadata, MetadataError, Transaction};
-use super::node::ClusterNode;
-use super::records::NodeRecord;
-use super::ring::Ring;
-use super::start::ClusterNodeOptions;
-use super::state::{Changes, founded_name, lay_out, level_value, setting_name};
-use super::users;
 use crate::acl::Users;
+use crate::cluster::coordinator::join::fresh_id;
+use crate::cluster::metadata::keyspace_records::wanted_value;
+use crate::cluster::metadata::records::NodeRecord;
+use crate::cluster::metadata::ring::Ring;
+use crate::cluster::metadata::state::{Changes, founded_name, lay_out, level_value, setting_name};
+use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::shared::users;
+use crate::cluster::start::ClusterNodeOptions;
 use crate::datadir::{self, DataDir};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
@@ -86,7 +86,7 @@ impl ClusterNode {
             self.factory.settings.note_one_shard();
         }
         self.metadata.get_or_init(|| server.metadata);
-        self.shards.write().extend(server.shards.into_iter().map(|shard| (shard.id(), shard)));
+        server.shards.into_iter().for_each(|shard| self.shards.insert(shard.id(), shard));
         Ok(())
     }
 
@@ -145,7 +145,7 @@ impl ClusterNode {
     /// When a shard has stopped. The next start makes it a replica.
     pub async fn adopt_shards(&self) -> anyhow::Result<()> {
         let state = self.state().context("the metadata have no cluster")?;
-        let (cluster, shards) = (self.raft_options(), self.shards.read().clone());
+        let (cluster, shards) = (self.raft_options(), self.shards.by_id());
         let joining = shards.iter().map(|(id, shard)| shard.join(&cluster, state.first_ring.slots_of(*id)));
         futures_util::future::try_join_all(joining).await?;
         Ok(())
@@ -155,7 +155,7 @@ impl ClusterNode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::router::equal_ranges;
+    use crate::cluster::node::router::equal_ranges;
     use crate::types::{ShardId, Slot};
 
     #[test]

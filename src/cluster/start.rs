@@ -8,17 +8,19 @@ use std::sync::{Arc, Weak};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use super::access::Access;
-use super::node::ClusterNode;
-use super::shard_factory::ShardFactory;
-use super::subscriber::Subscriber;
-use super::{
-    addresses, ask, balancing, catch_up, clocks, controller, coordinator, evictor, forward, invalidations, join,
-    membership, observer, publishing, recovery, remote_wait, reports, scripts, subscriptions, surplus,
-};
 use crate::bus::{Bus, BusOptions};
+use crate::cluster::controller::{membership, recovery, surplus};
+use crate::cluster::coordinator::{balancing, join};
+use crate::cluster::health::observer;
+use crate::cluster::metadata::state::node_number;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
-use crate::cluster::state::node_number;
+use crate::cluster::node::access::Access;
+use crate::cluster::node::shard_factory::ShardFactory;
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::{ClusterNode, addresses, ask, reports};
+use crate::cluster::relay::{evictor, invalidations, publishing, scripts, subscriptions};
+use crate::cluster::shared::{catch_up, clocks};
+use crate::cluster::{controller, coordinator};
 use crate::datadir::DataDir;
 use crate::raft::rebuild;
 use crate::types::NodeId;
@@ -50,9 +52,9 @@ impl ClusterNode {
             surplus::find_stored(&node)?;
             let peers = data_dir.peers()?;
             node.place(peers.iter().cloned());
-            node.noted_peers.lock().clone_from(&peers);
+            node.peers.set_saved(peers.clone());
             let peers: Vec<NodeId> = peers.into_iter().map(|(peer, _)| peer).filter(|peer| *peer != number).collect();
-            let is_restored = super::restore::check_at_start(&node).await?;
+            let is_restored = crate::cluster::restore::check_at_start(&node).await?;
             let is_known = !is_restored && (peers.is_empty() || rebuild::is_known(&node.log, METADATA_GROUP));
             match if is_known { node.open_metadata().await } else { Ok(()) } {
                 Ok(()) if is_known => {}
@@ -85,32 +87,31 @@ impl ClusterNode {
 
     /// Begins to answer other nodes, and to do what the metadata say; `server` hears of that.
     pub fn serve(self: &Arc<Self>, server: Weak<dyn Subscriber>) {
-        super::restore::serve(self);
+        crate::cluster::restore::serve(self);
         join::serve(self);
-        forward::serve(self);
+        super::forwarding::serve(self);
         evictor::serve(self);
         subscriptions::serve(self);
         publishing::serve(self);
         invalidations::serve(self);
-        remote_wait::serve(self);
-        super::replication::serve(self);
+        crate::cluster::relay::replication::serve(self);
         ask::serve(self);
         scripts::serve(self);
         catch_up::serve(self, server.clone());
         addresses::serve(self);
         membership::serve(self);
-        super::migration::serve(self);
+        crate::cluster::migration::serve(self);
         reports::serve(self);
         balancing::serve(self);
-        super::scrub::serve(self);
-        super::census::serve(self);
+        crate::cluster::scrub::serve(self);
+        crate::cluster::coordinator::census::serve(self);
         clocks::follow(self);
-        super::full_disks::start(self);
+        crate::cluster::health::full_disks::start(self);
         observer::serve(self);
-        super::probes::start(self);
-        super::removed::start(self);
-        tokio::spawn(super::step_down::step_down_forever(Arc::downgrade(self)));
-        tokio::spawn(super::settings::confirm(Arc::downgrade(self), server.clone()));
+        crate::cluster::health::probes::start(self);
+        crate::cluster::controller::removed::start(self);
+        tokio::spawn(crate::cluster::controller::step_down::step_down_forever(Arc::downgrade(self)));
+        tokio::spawn(crate::cluster::shared::settings::confirm(Arc::downgrade(self), server.clone()));
         self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));
         tokio::spawn(addresses::announce_forever(Arc::downgrade(self)));
         tokio::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));

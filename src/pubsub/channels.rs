@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bincode::{Decode, Encode};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -18,7 +17,7 @@ use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
 use super::slot_leases::{GrantedLeases, HeldLease};
 use super::tracking::Tracking;
-use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized};
+use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized};
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
 use crate::resp::{Protocol, Reply};
 use crate::types::NodeId;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use bincode::{Decode, Encode};
 use parking_lot::Mutex;
 
+use crate::codec::{Decode, Encode};
 use crate::limits::INBOX_MAX_BYTES;
 use crate::resp::{Protocol, Reply};
 

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use bincode::{Decode, Encode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::codec::{Decode, Encode};
 use crate::limits::SLOT_LEASE;
 use crate::types::{NodeId, Slot};
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bincode::{Decode, Encode};
 use parking_lot::Mutex;
 
+use crate::codec::{Decode, Encode};
 use crate::types::NodeId;
 
 /// The progress of a copy. Both numbers are 0 while its file is being written, and equal while it is being installed.

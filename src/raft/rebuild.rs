@@ -20,7 +20,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bincode::{Decode, Encode};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use super::blocking::blocking;
@@ -28,6 +27,7 @@ use super::log::SharedLog;
 use super::snapshot::sync_dir;
 use super::types::{LeaderId, Vote};
 use super::votes::{note_forgotten, write_marker};
+use crate::codec::{Decode, Encode};
 use crate::fail_point::FailPoint;
 use crate::types::ShardId;
 

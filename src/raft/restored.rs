@@ -9,14 +9,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bincode::{Decode, Encode};
-
 use super::blocking::blocking;
 use super::log::SharedLog;
 use super::rebuild::Promise;
 use super::snapshot::sync_dir;
 use super::types::LeaderId;
 use super::votes::{note_outdated, write_marker};
+use crate::codec::{Decode, Encode};
 use crate::types::ShardId;
 
 /// In a group's directory until the replica has been emptied or kept.

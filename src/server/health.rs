@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::version::KVORUM_VERSION;
 use super::{Server, memory};
-use crate::cluster::router::Target;
+use crate::cluster::node::router::Target;
 use crate::metrics::{Exposition, Source, write_counters};
 use crate::raft::Role;
 use crate::shard::Shard;
@@ -139,5 +139,5 @@ fn write_cluster(page: &mut Exposition, server: &Server) {
     page.single("cluster_nodes", "Members of the cluster.", state.nodes.len());
     page.single("cluster_nodes_suspect", "Members that have been silent for node-timeout.", suspect);
     page.single("cluster_moves", "Replicas on their way to another node.", state.moves.len());
-    page.single("cluster_forwarded_batches_total", "Batches sent to other nodes.", node.forwarded.load(Relaxed));
+    page.single("cluster_forwarded_batches_total", "Batches sent to other nodes.", node.forwarding.forwarded_batches());
 }

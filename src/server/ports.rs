@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use anyhow::Context as _;
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::cluster::access::bus_host;
+use crate::cluster::node::access::bus_host;
 use crate::settings::{Setting, Settings};
 
 /// How far the port of the bus is above that for clients, unless a setting says otherwise (as in Redis Cluster).

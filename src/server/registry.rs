@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{Mutex, RwLock};
 
 use crate::acl::{DenialLog, Users};
-use crate::cluster::users::SharedUsers;
+use crate::cluster::shared::users::SharedUsers;
 
 /// The users in force, and the log of denials.
 #[derive(Default)]

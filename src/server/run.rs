@@ -16,24 +16,23 @@ use super::health::{Health, why_broken};
 use super::loading::Entrance;
 use super::ports::{listen_on, listen_to_peers};
 use super::process::{Data, Server};
-use super::repair;
 use super::save::startup::InitialLoad;
 use super::signals::Signals;
 use super::supervisor::{self, State};
 use super::tls::Tls;
-use super::{logging, memory};
+use super::{logging, memory, repair};
 use crate::clock;
 use crate::clock::file::ClockFile;
-use crate::cluster::access::Access;
-use crate::cluster::evictor::Evictor;
-use crate::cluster::leaders;
+use crate::cluster::controller::leaders;
 use crate::cluster::metadata::Metadata;
 use crate::cluster::node::ClusterNode;
-use crate::cluster::router::{Router, Target, equal_ranges};
+use crate::cluster::node::access::Access;
+use crate::cluster::node::router::{Router, Target, equal_ranges};
+use crate::cluster::node::shard_factory::{ShardFactory, check_databases};
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::relay::evictor::Evictor;
 use crate::cluster::scrub::Scrubber;
-use crate::cluster::shard_factory::{ShardFactory, check_databases};
 use crate::cluster::start::ClusterNodeOptions;
-use crate::cluster::subscriber::Subscriber;
 use crate::datadir;
 use crate::datadir::{DataDir, Persistence};
 use crate::level::Level;
@@ -138,7 +137,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let shared = (Arc::clone(&server.settings), Arc::clone(&server.counters));
     tokio::spawn(Scrubber::new(shared, server.cluster.share(), alone.as_ref(), Arc::downgrade(&subscriber)).run());
     if let Some(node) = server.cluster.as_ref() {
-        node.is_loading.store(true, Ordering::Relaxed);
+        node.lifecycle.set_loading(true);
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {
             // A client that came before would be told that its slot is not served, or be sent to who does not lead.
@@ -149,7 +148,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     health.server.get_or_init(|| Arc::clone(&server));
     server_ready.send_replace(Some(Arc::clone(&server)));
     if let Some(node) = server.cluster.as_ref() {
-        node.is_loading.store(false, Ordering::Relaxed);
+        node.lifecycle.set_loading(false);
     }
     tracing::info!(port, "Ready to accept connections");
     supervisor::notify(State::Ready);

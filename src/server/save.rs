@@ -22,7 +22,7 @@ use self::ownership::{ID_FIELD, RdbFiles};
 use super::Server;
 use super::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::clock;
-use crate::cluster::router::{Router, Target};
+use crate::cluster::node::router::{Router, Target};
 use crate::datadir::UNFINISHED_RDB_PREFIX;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;

@@ -26,7 +26,7 @@ use x509_cert::der::asn1::ObjectIdentifier;
 use super::connection::stream::Stream;
 use crate::bus::{self, Lobby};
 use crate::clock;
-use crate::cluster::access::{Access, load_tls};
+use crate::cluster::node::access::{Access, load_tls};
 use crate::limits::TLS_HANDSHAKE_TIMEOUT;
 use crate::settings::descriptors::Descriptors;
 use crate::settings::{Setting, Settings};

@@ -8,7 +8,7 @@ use super::connection::clients::Client;
 use super::connection::session::Session;
 use super::process::Server;
 use crate::acl::{Channels, DEFAULT_USER, User, Users};
-use crate::cluster::users::SharedUsers;
+use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
 use crate::level::Level;
 use crate::pubsub::Subscription::{Channel, Pattern, ShardChannel};

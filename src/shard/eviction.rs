@@ -30,7 +30,7 @@ use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
 /// Asks a leader for keys to evict.
-#[derive(Clone, Copy, Debug, bincode::Encode, bincode::Decode)]
+#[derive(Clone, Copy, Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Inquiry {
     /// The scope that is full; see [`budget`](crate::stats::budget).
     pub scope: usize,
@@ -43,7 +43,7 @@ pub struct Inquiry {
 }
 
 /// A key that a leader offers.
-#[derive(Debug, bincode::Encode, bincode::Decode)]
+#[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Candidate {
     db: u16,
     key: Vec<u8>,
@@ -54,7 +54,7 @@ pub struct Candidate {
 }
 
 /// A leader's answer to an [`Inquiry`].
-#[derive(Debug, bincode::Encode, bincode::Decode)]
+#[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Offer {
     /// The shard's bytes in the scope.
     pub bytes: u64,

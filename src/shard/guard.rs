@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use bincode::{Decode, Encode};
 use smallvec::SmallVec;
 
 use super::command_batch::Op;
 use super::log_entry::{Encoder, Guard, Records};
 use super::{CommandBatch, Shard};
+use crate::codec::{Decode, Encode};
 use crate::command::{CommandError, CommandSpec, Flags, keys_of, slot_of_only_key};
 use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, TAKE_WAIT_MAX};
 use crate::script::Invocation;

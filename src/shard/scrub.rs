@@ -12,12 +12,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bincode::{Decode, Encode};
 use parking_lot::Mutex;
 
 use super::Shard;
 use super::log_entry::{Encoder, settings_of};
 use crate::clock;
+use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::THREAD_STACK_BYTES;
 use crate::storage::digest::Digest;

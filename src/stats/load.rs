@@ -9,11 +9,11 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use bincode::{Decode, Encode};
 use parking_lot::Mutex;
 
 use super::hot_keys::Ranking;
 use crate::clock;
+use crate::codec::{Decode, Encode};
 use crate::command::{CommandSpec, Flags, keys_of};
 use crate::limits::{HOT_KEY_MAX_BYTES, SAMPLED_KEYS_REPORTED_MAX, SAMPLED_KEYS_TRACKED_MAX};
 use crate::types::rng::Rng;

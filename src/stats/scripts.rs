@@ -37,7 +37,7 @@ pub struct LongScript {
 }
 
 /// The outcome of SCRIPT KILL or FUNCTION KILL. Of several nodes' outcomes, the greatest counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, crate::codec::Encode, crate::codec::Decode)]
 pub enum Kill {
     /// No script runs long.
     NotBusy,

@@ -6,7 +6,7 @@ use std::ops::{Add, Sub};
 use super::ids::Db;
 
 /// The order in which keys are evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
 pub enum Order {
     /// The least recently used key first.
     Lru,
@@ -19,7 +19,7 @@ pub enum Order {
 }
 
 /// A value of `maxmemory-policy`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
 pub enum Policy {
     /// No key is evicted.
     #[default]

@@ -23,11 +23,11 @@ pub struct UnixMs(pub i64);
 pub struct LogIndex(pub u64);
 
 /// Identifies a shard, and the raft group that replicates it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, crate::codec::Encode, crate::codec::Decode)]
 pub struct ShardId(pub u32);
 
 /// Identifies a node of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, crate::codec::Encode, crate::codec::Decode)]
 pub struct NodeId(pub u64);
 
 impl NodeId {

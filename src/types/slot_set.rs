@@ -3,12 +3,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use bincode::de::Decoder;
-use bincode::enc::Encoder;
-use bincode::error::{DecodeError, EncodeError};
-use bincode::{Decode, Encode};
-
 use super::ids::{SLOT_COUNT, Slot};
+use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
 
 const WORDS: usize = SLOT_COUNT as usize / 64;
 
@@ -162,11 +158,11 @@ impl Encode for SlotSet {
 }
 
 impl<Context> Decode<Context> for SlotSet {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeValueError> {
         let (mut set, mut least) = (Self::new(), 0);
         for (first, last) in Vec::<(u16, u16)>::decode(decoder)? {
             if first < least || last < first || last >= SLOT_COUNT {
-                return Err(DecodeError::Other("ranges of slots that do not ascend, or a slot beyond the last"));
+                return Err(DecodeValueError::Other("ranges of slots that do not ascend, or a slot beyond the last"));
             }
             set.extend((first..=last).map(Slot));
             least = last + 1;
@@ -175,7 +171,7 @@ impl<Context> Decode<Context> for SlotSet {
     }
 }
 
-bincode::impl_borrow_decode!(SlotSet);
+crate::codec::impl_borrow_decode!(SlotSet);
 
 #[cfg(test)]
 mod tests {

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bincode::{Decode, Encode};
-
 use super::compaction;
 use super::ledger::{Admission, Request};
 use super::resources::Resources;
 use crate::clock;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::reports::Health;
 use crate::cluster::plan::{Purpose, Space};
-use crate::cluster::reports::Health;
+use crate::codec::{Decode, Encode};
 use crate::types::ShardId;
 
 /// Memory of the parts that are on their way, and of the target's cached log entries.
@@ -52,7 +51,7 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
         release(node, target, ticket);
     }
     // Asked before the measurement, which then shows whatever was cleared or compacted.
-    let shards: Vec<_> = node.shards.read().values().cloned().collect();
+    let shards = node.shards.all();
     let is_freeing = compaction::is_running(node) || shards.iter().any(|shard| shard.has_leftover_slots());
     let resources = Resources::of(&Health::of(node));
     let purpose = if node.shard(request.source).is_some() { Purpose::Temporary } else { Purpose::Required };

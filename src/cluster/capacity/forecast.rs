@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::resources::Resources;
+use crate::cluster::metadata::records::Move;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::{DataSize, Purpose, Room, Space, View};
-use crate::cluster::records::Move;
-use crate::cluster::reports::Reports;
-use crate::cluster::state::ClusterState;
 use crate::types::{NodeId, ShardId};
 
 type Nodes = BTreeMap<NodeId, Resources>;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bincode::{Decode, Encode};
-
 use crate::cluster::plan::Space;
+use crate::codec::{Decode, Encode};
 use crate::types::ShardId;
 
 /// A reservation that is not released ends at this age, unless its slots are arriving.

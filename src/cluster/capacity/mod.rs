@@ -19,8 +19,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub(super) use self::ledger::{Admission, Request};
-use super::plan::Space;
 use crate::clock;
+use crate::cluster::plan::Space;
 use crate::shard::Shard;
 
 /// What a node remembers about its own capacity. Nothing of it outlives the process.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::node::reports::{Health, ReplicaHealth};
 use crate::cluster::plan::{DataSize, Room, Space};
-use crate::cluster::reports::{Health, ReplicaHealth};
 use crate::types::ShardId;
 
 /// The figures of one node.

@@ -12,10 +12,10 @@ use super::durable;
 use super::leader::{Leader, Rounds};
 use super::messages::{Message, Reply, TIMEOUT, send};
 use crate::bus::Class;
+use crate::cluster::metadata::owners::{Claims, Owners, claims_of};
+use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::metadata::{MetadataError, Transaction};
 use crate::cluster::node::ClusterNode;
-use crate::cluster::owners::{Claims, Owners, claims_of};
-use crate::cluster::state::ClusterState;
 use crate::fail_point::FailPoint;
 use crate::shard::slots::{Answer, Claim, Step};
 use crate::types::{ShardId, SlotSet};
@@ -68,7 +68,7 @@ pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -
     let metadata = node.metadata().ok_or("this node has no metadata")?;
     let recording = async {
         // Transactions for one epoch would refuse one another.
-        let _turn = node.claiming.lock().await;
+        let _turn = node.migration.claiming.lock().await;
         loop {
             let state = metadata.state();
             let mut next = (*state).clone();

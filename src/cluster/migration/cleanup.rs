@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::leader::{Leader, Rounds};
-use crate::cluster::state::ClusterState;
+use crate::cluster::metadata::state::ClusterState;
 use crate::fail_point::FailPoint;
 use crate::limits::MIGRATION_CLEAR_STEP_KEYS;
 use crate::runtime::block_in_place;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bincode::{Decode, Encode};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
@@ -15,11 +14,11 @@ use super::leader::Leader;
 use super::messages::TIMEOUT;
 use crate::clock;
 use crate::cluster::metadata::Transaction;
-use crate::cluster::node::ClusterNode;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::reports::Reports;
+use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::balance::WITHDRAWAL_AGE;
-use crate::cluster::reports::Reports;
-use crate::cluster::services;
-use crate::cluster::state::ClusterState;
+use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::settings::Setting;
 use crate::types::{ShardId, SlotSet, human};
@@ -39,14 +38,18 @@ struct Delay {
 impl Leader {
     /// Notes the outcome of an attempt to migrate slots to a target, or to settle a migration.
     pub(super) fn note_outcome(&self, target: ShardId, outcome: &Result<(), String>) {
-        let (mut failures, pair) = (self.node.failures.lock(), (self.shard.id(), target));
+        let (mut failures, pair) = (self.node.migration.failures.lock(), (self.shard.id(), target));
         let since = failures.remove(&pair).map_or_else(clock::instant, |(since, _)| since);
         failures.extend(outcome.clone().err().map(|why| (pair, (since, why))));
     }
 
     /// Forgets the failures of this shard, except with the targets to which it still has to migrate slots.
     pub(super) fn forget_failures(&self, is_pending: impl Fn(ShardId) -> bool) {
-        self.node.failures.lock().retain(|&(source, target), _| source != self.shard.id() || is_pending(target));
+        self.node
+            .migration
+            .failures
+            .lock()
+            .retain(|&(source, target), _| source != self.shard.id() || is_pending(target));
     }
 
     /// Has the ring want those slots here again whose migration has failed for too long, unless a job waits for them.
@@ -54,7 +57,7 @@ impl Leader {
         let (node, source) = (&self.node, self.shard.id());
         let Some(state) = node.state().filter(|state| !state.is_resharding()) else { return Ok(()) };
         let half_life = Duration::from_millis(node.factory.settings.unsigned(Setting::ClusterBalanceHalfLife));
-        let overdue = node.failures.lock().iter().find_map(|(&(from, target), (since, why))| {
+        let overdue = node.migration.failures.lock().iter().find_map(|(&(from, target), (since, why))| {
             let is_overdue = from == source && since.elapsed() / WITHDRAWAL_AGE >= half_life;
             let slots = is_overdue.then(|| self.wanted_at(&state, target)).filter(|slots| !slots.is_empty())?;
             // The ring cannot lose a shard's last slots. That wish stays, and the status goes on naming it.
@@ -80,7 +83,7 @@ impl Leader {
 }
 
 fn delays(node: &ClusterNode) -> Vec<Delay> {
-    let failures = node.failures.lock();
+    let failures = node.migration.failures.lock();
     let delays = failures.iter().map(|(&(source, target), (since, why))| Delay {
         source,
         target,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
-use crate::cluster::state::ClusterState;
 use crate::shard::Shard;
 use crate::shard::slots::{Answer, Step};
 use crate::stats::migrations::Mistake;
@@ -39,7 +39,7 @@ impl Leader {
 impl Drop for Leader {
     fn drop(&mut self) {
         self.forget_failures(|_| false);
-        self.node.migrating.lock().remove(&self.shard.id());
+        self.node.migration.migrating.lock().remove(&self.shard.id());
         // It may lead again already.
         self.node.closed.changed.notify_one();
     }

@@ -7,16 +7,14 @@
 
 use std::time::Duration;
 
-use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use crate::bus::{Body, Class};
 use crate::cluster::capacity::Admission;
 use crate::cluster::capacity::admission::Question;
-use crate::cluster::node::ClusterNode;
-use crate::cluster::owners::Claims;
-use crate::cluster::services;
-use crate::codec::{Reader, push_sized};
+use crate::cluster::metadata::owners::Claims;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode, Reader, push_sized};
 use crate::level::Level;
 use crate::shard::slots::{Answer, MigrationId, Step};
 use crate::storage::digest::Digest;
@@ -105,7 +103,7 @@ pub(super) async fn relay(node: &ClusterNode, to: (NodeId, ShardId), request: &[
 /// `to` then misses its signs of life.
 fn first_hops(node: &ClusterNode, to: NodeId) -> Vec<NodeId> {
     let Some(state) = node.state().filter(|_| Level::INTEGRITY.is_in_force()) else { return vec![to] };
-    let away = node.away.lock();
+    let away = node.peers.away();
     let relays = state.nodes.keys().filter(|other| ![to, node.number].contains(other) && !away.contains(other));
     let mut hops: Vec<NodeId> = relays.copied().take(RELAYS_MAX).collect();
     hops.insert(if away.contains(&to) { hops.len() } else { 0 }, to);

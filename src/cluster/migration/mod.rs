@@ -22,20 +22,21 @@ mod pace;
 mod reservation;
 mod settling;
 mod source;
+mod state;
 mod target;
 
 use std::sync::Arc;
 
 pub(super) use delays::describe_delays;
 pub(super) use durable::sync_majority;
+pub(super) use state::MigrationState;
 
 use self::leader::Leader;
-use super::metadata::Transaction;
-use super::node::ClusterNode;
-use super::state::ClusterState;
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
 use crate::level::Level;
 use crate::raft::{Leadership, Role};
-use crate::shard::Shard;
 use crate::types::{ShardId, SlotSet};
 
 impl ClusterNode {
@@ -73,11 +74,11 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     if !Level::SLOTS.is_in_force() || (state.ring == state.first_ring && state.claims.is_empty() && is_quiet(node)) {
         return;
     }
-    let shards: Vec<Arc<Shard>> = node.shards.read().values().cloned().collect();
+    let shards = node.shards.all();
     for shard in shards {
         let mut leadership = shard.leadership();
         let Leadership { role, term, .. } = *leadership.borrow_and_update();
-        if role != Role::Leader || !node.migrating.lock().insert(shard.id()) {
+        if role != Role::Leader || !node.migration.migrating.lock().insert(shard.id()) {
             continue;
         }
         let leader = Leader { node: Arc::clone(node), shard, term };
@@ -96,5 +97,5 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
 }
 
 fn is_quiet(node: &ClusterNode) -> bool {
-    node.shards.read().values().all(|shard| shard.has_first_holdings())
+    node.shards.all().iter().all(|shard| shard.has_first_holdings())
 }

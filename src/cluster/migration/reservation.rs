@@ -13,10 +13,10 @@ use crate::bus::Class;
 use crate::clock;
 use crate::cluster::capacity::admission::{self, Question};
 use crate::cluster::capacity::{Admission, Request, forecast};
+use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::{Space, memory_to_load};
-use crate::cluster::reports::Reports;
-use crate::cluster::state::ClusterState;
 use crate::level::Level;
 use crate::raft::FsyncPolicy;
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
@@ -186,7 +186,7 @@ async fn ask(
     (holder, target): (NodeId, ShardId),
     question: Question,
 ) -> Result<Option<(Space, Space)>, NoRoom> {
-    let (message, is_away) = (Message::Room(question), || node.away.lock().contains(&holder));
+    let (message, is_away) = (Message::Room(question), || node.peers.away().contains(&holder));
     let sending = send(node, (holder, target), Class::Forward, &message, Bytes::new());
     let reply = if holder == node.number {
         Ok(Reply::Admission(admission::answer(node, target, question)))

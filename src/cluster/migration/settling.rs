@@ -8,7 +8,7 @@ use super::leader::{Leader, MISTAKE_LASTS};
 use super::messages::{Message, Reply, TIMEOUT};
 use super::target::send_to_leader;
 use crate::bus::Class;
-use crate::cluster::state::ClusterState;
+use crate::cluster::metadata::state::ClusterState;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::shard::slots::{Answer, Claim, Migration, Step};

@@ -17,7 +17,7 @@ use super::settling::{close_when_claimed, settle};
 use super::target::send_to_leader;
 use crate::bus::Class;
 use crate::clock;
-use crate::cluster::state::ClusterState;
+use crate::cluster::metadata::state::ClusterState;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::limits::MIGRATION_MAX_BYTES;

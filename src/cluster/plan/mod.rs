@@ -13,10 +13,12 @@
 //! | `leaders` | which replica of each shard should lead |
 //! | `shards` | how many shards there should be, where new ones go, and which are retired |
 //! | [`balance`] | which leaders, replicas and slots move to even out the load |
+//! | `evidence` | what the load has been lately |
 //! | `voters` | which nodes vote in the metadata group |
 //! | `members` | which step brings one raft group closer to its wanted voters |
 
 pub mod balance;
+pub(super) mod evidence;
 mod leaders;
 mod members;
 mod paths;

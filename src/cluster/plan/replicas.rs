@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::paths::{Shift, augmenting_path};
 use super::space::{Purpose, Space};
 use super::view::{NodeView, ShardView, View, purpose_of};
-use crate::cluster::records::{Move, Reason};
+use crate::cluster::metadata::records::{Move, Reason};
 use crate::types::NodeId;
 
 /// Sizes count in these units, so that a few writes do not change a plan.

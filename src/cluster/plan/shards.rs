@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::replicas::plan_moves;
 use super::space::{DataSize, EMPTY_REPLICA_MEMORY_BYTES, Purpose, Room, Space};
 use super::view::{NodeView, ShardView, View};
-use crate::cluster::records::Reason;
+use crate::cluster::metadata::records::Reason;
 use crate::limits::SHARDS_MAX;
 use crate::types::{NodeId, ShardId};
 

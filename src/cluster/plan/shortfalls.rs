@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::replicas::plan_moves;
 use super::space::{Room, Space};
 use super::view::{View, purpose_of};
-use crate::cluster::records::{Move, Reason};
+use crate::cluster::metadata::records::{Move, Reason};
 use crate::types::NodeId;
 
 /// A move that would be planned if its receiver had more room.

@@ -3,8 +3,7 @@
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use bincode::{Decode, Encode};
-
+use crate::codec::{Decode, Encode};
 use crate::types::human;
 
 /// Memory of a replica without keys: its raft group, its slot tables and the cached end of its log.

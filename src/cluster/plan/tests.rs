@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::cluster::records::{Move, Reason};
+use crate::cluster::metadata::records::{Move, Reason};
 use crate::raft::Members;
 use crate::types::{NodeId, ShardId};
 

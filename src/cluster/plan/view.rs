@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::space::{DataSize, Purpose, Room, Space};
-use crate::cluster::records::Reason;
+use crate::cluster::metadata::records::Reason;
 use crate::types::{NodeId, ShardId};
 
 /// All that a plan depends on.

@@ -10,8 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use bincode::{Decode, Encode};
-
+use crate::codec::{Decode, Encode};
 use crate::types::{NodeId, ShardId};
 
 /// The probe interval of a small cluster.

@@ -5,16 +5,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bincode::{Decode, Encode};
 use futures_util::future::join_all;
 
 use super::history::{History, Position};
 use super::verifier::Stop;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::metadata::METADATA_GROUP;
-use crate::cluster::node::ClusterNode;
-use crate::cluster::records::{self, Endpoint};
-use crate::cluster::{addresses, services};
+use crate::cluster::metadata::records::{self, Endpoint};
+use crate::cluster::node::{ClusterNode, addresses, services};
+use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::restored::{self, LogEnd};
 use crate::raft::{Screen, rebuild};

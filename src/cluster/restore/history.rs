@@ -18,8 +18,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use bincode::{Decode, Encode};
-
+use crate::codec::{Decode, Encode};
 use crate::datadir::HISTORY;
 use crate::types::NodeId;
 

@@ -42,8 +42,8 @@ use tokio::time::Instant;
 pub(super) use recover::recover_if_restored;
 pub use verifier::Stop;
 
-use super::metadata::METADATA_GROUP;
-use super::node::ClusterNode;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::ClusterNode;
 use crate::level::Level;
 use crate::raft::{Screen, rebuild, restored};
 use crate::runtime::block_in_place;
@@ -114,7 +114,7 @@ fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) ->
     if !groups.is_empty() {
         tracing::warn!("the data directory is a restored copy ({evidence}): its replicas wait for the other nodes");
     }
-    let was_alone = node.noted_peers.lock().len() == 1;
+    let was_alone = node.peers.saved().len() == 1;
     for dir in groups.iter().map(|group| node.dir_of_group(*group)) {
         let noted = if was_alone { restored::note_was_alone(&dir) } else { Ok(()) };
         noted

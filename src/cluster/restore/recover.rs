@@ -6,9 +6,9 @@ use std::io;
 use futures_util::future::join_all;
 
 use super::exchange::{self, PeerReplica};
-use crate::cluster::ask::{Question, Reply};
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::ask::{Question, Reply};
 use crate::raft::rebuild::{self, Promise, UNHEARD_TERMS};
 use crate::raft::restored::{self, LogEnd};
 use crate::types::{NodeId, ShardId};

@@ -73,7 +73,7 @@ pub(super) async fn save_forever(weak: Weak<ClusterNode>) {
 
 /// A number that changes when any group's log grows.
 fn log_progress(node: &ClusterNode) -> u64 {
-    let groups: Vec<_> = node.shards.read().keys().copied().chain([METADATA_GROUP]).collect();
+    let groups: Vec<_> = node.shards.all().iter().map(|shard| shard.id()).chain([METADATA_GROUP]).collect();
     groups.into_iter().filter_map(|group| node.log.view(group).last_index()).map(|index| index.0).sum()
 }
 

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use bincode::{Decode, Encode};
 use futures_util::future::join_all;
 
 use crate::clock;
-use crate::cluster::node::ClusterNode;
-use crate::cluster::services;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::shard::DigestState;
 use crate::stats::scrub::Topic;

@@ -19,10 +19,10 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::metadata::{METADATA_GROUP, Metadata};
-use super::node::{ClusterNode, OptionalNode};
-use super::subscriber::Subscriber;
 use crate::clock;
+use crate::cluster::metadata::{METADATA_GROUP, Metadata};
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::{ClusterNode, OptionalNode};
 use crate::settings::{Setting, Settings};
 use crate::shard::Shard;
 use crate::stats::Counters;
@@ -79,7 +79,7 @@ impl Scrubber {
 
     fn replicas(&self) -> Vec<Arc<Shard>> {
         match self.node() {
-            Some(node) => node.shards.read().values().cloned().collect(),
+            Some(node) => node.shards.all(),
             None => self.server.upgrade().map(|server| server.router().shards().cloned().collect()).unwrap_or_default(),
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::call::{Call, Executed, late_error};
-use crate::cluster::balancing::BusyKey;
+use crate::cluster::coordinator::balancing::BusyKey;
 use crate::cluster::node::ClusterNode;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;

@@ -12,10 +12,10 @@ use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::cluster_orders;
 use super::slot_stats::{slot_at, slot_stats};
 use crate::clock;
-use crate::cluster::errors::STILL_MIGRATING;
+use crate::cluster::metadata::records::NodeRecord;
+use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
-use crate::cluster::records::NodeRecord;
-use crate::cluster::state::ClusterState;
+use crate::cluster::node::errors::STILL_MIGRATING;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;
@@ -504,7 +504,7 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         Some(_) => return Err(SYNTAX),
     };
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
-    let mut shards: Vec<ShardId> = node.shards.read().keys().copied().collect();
+    let mut shards: Vec<ShardId> = node.shards.all().iter().map(|shard| shard.id()).collect();
     Ok(Some(Box::pin(async move {
         let deadline = clock::instant() + if takeover { TAKEOVER_TIMEOUT } else { FAILOVER_TIMEOUT };
         if takeover {
@@ -538,7 +538,7 @@ async fn lead(node: &ClusterNode, id: ShardId, deadline: Instant) -> bool {
             return false;
         }
         if let Some(leader) = shard.and_then(|shard| shard.leader()) {
-            let question = crate::cluster::ask::Question::Transfer { shard: id.0, to: node.number.0 };
+            let question = crate::cluster::node::ask::Question::Transfer { shard: id.0, to: node.number.0 };
             if let Err(error) = node.ask(leader, &question).await {
                 tracing::debug!(%error, shard = id.0, "a leader did not hand over");
             }

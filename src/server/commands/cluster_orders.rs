@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::call::{Call, Executed, late_error, late_ok};
-use crate::cluster::join::Plan;
+use crate::cluster::coordinator::join::Plan;
+use crate::cluster::coordinator::orders::Order;
+use crate::cluster::coordinator::status;
+use crate::cluster::metadata::records::{NodeRecord, ShardCount};
 use crate::cluster::node::ClusterNode;
-use crate::cluster::orders::Order;
-use crate::cluster::records::{NodeRecord, ShardCount};
-use crate::cluster::status;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;

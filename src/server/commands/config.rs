@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
-use crate::cluster::ask;
-use crate::cluster::shard_factory::snapshot_log_entries;
+use crate::cluster::node::ask;
+use crate::cluster::node::shard_factory::snapshot_log_entries;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::OUTPUT_CHUNK_BYTES;
@@ -223,7 +223,7 @@ impl Server {
         let policy = ReadPolicy::from_name(settings.word(Setting::ReadPolicy)).unwrap_or_default();
         limits.read_policy.store(policy as u8, Ordering::Relaxed);
         if let Some(node) = self.cluster.as_ref() {
-            node.replies_max_bytes.store(size(replies_max_bytes), Ordering::Relaxed);
+            node.forwarding.set_replies_max_bytes(size(replies_max_bytes));
             node.bus.set_snapshot_rate(settings.unsigned(Setting::SnapshotBytesPerSecond));
         }
 

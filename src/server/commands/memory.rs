@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::call::{CANNOT_READ, Call, DONE, Executed, late_error};
 use super::memory_report::{MemoryReport, human};
-use crate::cluster::ask;
-use crate::cluster::errors::NO_LEADER;
+use crate::cluster::node::ask;
+use crate::cluster::node::errors::NO_LEADER;
 use crate::command::error::SYNTAX;
 use crate::level::Level;
 use crate::resp::Reply;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::{Call, Executed, late_error, late_ok};
-use crate::cluster::ask;
-use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route, Target};
+use crate::cluster::node::ask;
+use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Target};
 use crate::command::error::SYNTAX;
 use crate::command::{CommandError, CommandSpec, find};
 use crate::resp::{Protocol, ReplyReader};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::client;
-use crate::cluster::replication::Marks;
+use crate::cluster::relay::replication::Marks;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::raft::FsyncPolicy;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::call::{Call, Executed, late_error};
 use crate::clock;
-use crate::cluster::router::Router;
+use crate::cluster::node::router::Router;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::SLOT_STATS_WAITING_MAX;

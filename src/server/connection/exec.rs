@@ -10,7 +10,7 @@ use super::serve::Connection;
 use super::session::ReplyMode;
 use super::socket::End;
 use crate::clock;
-use crate::cluster::errors::says_executed;
+use crate::cluster::node::errors::says_executed;
 use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};

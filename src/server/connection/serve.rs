@@ -18,7 +18,7 @@ use super::session::{ReplyMode, Session};
 use super::socket::{End, Socket};
 use super::stream::Stream;
 use crate::clock;
-use crate::cluster::router::Router;
+use crate::cluster::node::router::Router;
 use crate::limits::{
     COMMANDS_PER_TURN_MAX, HELD_REPLIES_MAX_BYTES, INPUT_ROOM_FACTOR, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES,
     READ_CHUNK_BYTES, TURN_MAX_NS, UNAUTHENTICATED_QUERY_MAX_BYTES,

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use crate::cluster::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING};
-use crate::cluster::forward;
-use crate::cluster::merge::{Merge, Part, error_of_write, merge};
-use crate::cluster::reroute::Hints;
-use crate::cluster::router::{Args, Target};
+use crate::cluster::forwarding;
+use crate::cluster::forwarding::reroute::Hints;
+use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING};
+use crate::cluster::node::merge::{Merge, Part, error_of_write, merge};
+use crate::cluster::node::router::{Args, Target};
 use crate::command::{Combine, CommandSpec, find};
 use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
@@ -203,7 +203,7 @@ impl AllKeys {
         let replies = loop {
             let share = self.bytes_left.load(Ordering::Relaxed) / if turn.is_some() { 1 } else { shards.max(1) };
             mailbox.limit_replies(if spec.is_write() { 0 } else { share.max(1) });
-            let replies = forward::execute_at(node, &target, &mut batch, &mailbox, self.options).await?;
+            let replies = forwarding::execute_at(node, &target, &mut batch, &mailbox, self.options).await?;
             if !replies.bytes.is_cut() {
                 break replies.bytes.into_vec();
             }

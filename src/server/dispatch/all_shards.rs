@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::clock;
-use crate::cluster::ask;
-use crate::cluster::router::{Router, Target};
+use crate::cluster::node::ask;
+use crate::cluster::node::router::{Router, Target};
 use crate::command::Shared;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
@@ -57,7 +57,7 @@ impl Server {
     /// The open replicas of this process. The table of routes lacks those of shards without slots.
     pub fn replicas(&self) -> Vec<Arc<Shard>> {
         match self.cluster.as_ref() {
-            Some(node) => node.shards.read().values().cloned().collect(),
+            Some(node) => node.shards.all(),
             None => self.router().shards().cloned().collect(),
         }
     }
@@ -100,7 +100,7 @@ impl Server {
 
     /// The settings that handlers of commands obey.
     pub fn shared(&self) -> Shared {
-        crate::cluster::shard_factory::shared(&self.settings)
+        crate::cluster::node::shard_factory::shared(&self.settings)
     }
 
     /// Numbers of all databases.

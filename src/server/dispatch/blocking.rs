@@ -2,7 +2,7 @@
 //!
 //! The client waits at the leader of the key's shard (`shard::blocked_clients`). Where another node leads, this node calls it over the
 //! bus (`cluster::remote_wait`). The leader answers when the client is served, when its time is over, or after
-//! [`REMOTE_WAIT_MAX`](crate::cluster::remote_wait::REMOTE_WAIT_MAX). In the last case it names the client's place in the order. This
+//! [`REMOTE_WAIT_MAX`](crate::cluster::forwarding::remote_wait::REMOTE_WAIT_MAX). In the last case it names the client's place in the order. This
 //! node then asks again with it, and the client is back in its place.
 //!
 //! So a node that goes away without a word leaves its clients at the leader for a few seconds only. An element may be given to
@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 
 use super::dispatcher::{Dispatcher, Outcome, Timed};
 use crate::clock;
-use crate::cluster::node::ClusterNode;
-use crate::cluster::reroute::Hints;
-use crate::cluster::router::Target;
-use crate::cluster::{errors, remote_wait};
+use crate::cluster::forwarding::remote_wait;
+use crate::cluster::forwarding::reroute::Hints;
+use crate::cluster::node::router::Target;
+use crate::cluster::node::{ClusterNode, errors};
 use crate::command::{CommandSpec, Waiting};
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;

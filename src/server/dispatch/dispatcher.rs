@@ -1,6 +1,6 @@
 //! Decides where each command of a connection is executed.
 //!
-//! [`crate::cluster::router`] says which shard a command belongs to. Reads run at once under the shard's read lock, unless a
+//! [`crate::cluster::node::router`] says which shard a command belongs to. Reads run at once under the shard's read lock, unless a
 //! write of the same connection is waiting in a batch for that shard: then they join the batch, so that they see
 //! it. Writes join the batch of their shard. Everything else waits for all batches and is executed by
 //! [`crate::server::commands`], or here if several shards are to be read.
@@ -18,7 +18,7 @@ use super::pending::{PendingBatches, Routed};
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock;
-use crate::cluster::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
+use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
 use crate::command::error::{OUT_OF_MEMORY, arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
     CommandError, CommandSpec, Flags, Growth, Handler, ReadContext, ServerCommand, Shared, Waiting, find,

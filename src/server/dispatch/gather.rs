@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
-use crate::cluster::merge::{Merge, Part, merge};
-use crate::cluster::router::{Router, Split, Target};
-use crate::cluster::{errors, forward};
+use crate::cluster::forwarding;
+use crate::cluster::node::errors;
+use crate::cluster::node::merge::{Merge, Part, merge};
+use crate::cluster::node::router::{Router, Split, Target};
 use crate::command::{CommandOutcome, CommandSpec, shard_walk};
 use crate::resp::{Reply, ReplyReader};
 use crate::server::Server;
@@ -84,7 +85,7 @@ async fn execute_limited(
     options: ExecuteOptions,
 ) -> Replies {
     if let Some(cluster) = server.cluster.as_deref() {
-        forward::execute(cluster, target, batch, mailbox, options).await
+        forwarding::execute(cluster, target, batch, mailbox, options).await
     } else {
         let executed = match target.local() {
             Some(shard) => shard.execute(batch, mailbox, options).await,

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use super::all_shards::CannotRead;
 use crate::clock;
-use crate::cluster::ask::{Question, Reply};
-use crate::cluster::reroute::Hints;
-use crate::cluster::router::{Router, Target};
+use crate::cluster::forwarding::reroute::Hints;
+use crate::cluster::node::ask::{Question, Reply};
+use crate::cluster::node::router::{Router, Target};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::server::Server;
 use crate::shard::Moved;

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::cluster::forward;
-use crate::cluster::merge::{Part, error_of_write, merge};
+use crate::cluster::forwarding;
 use crate::cluster::node::ClusterNode;
-use crate::cluster::router::{Args, Router, Split};
+use crate::cluster::node::merge::{Part, error_of_write, merge};
+use crate::cluster::node::router::{Args, Router, Split};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandSpec, Handler};
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
@@ -110,8 +110,8 @@ impl ShardBatch {
                 // A batch that its guard has stopped need not go through the log again.
                 let bounced_by = target.local().filter(|_| matches!(self.state, State::Submitted));
                 let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
-                    Some(moved) => Box::pin(forward::reroute(cluster, &moved, &self.batch, mailbox, options)).await,
-                    None => forward::execute(cluster, target, &mut self.batch, mailbox, options).await,
+                    Some(moved) => Box::pin(forwarding::reroute(cluster, &moved, &self.batch, mailbox, options)).await,
+                    None => forwarding::execute(cluster, target, &mut self.batch, mailbox, options).await,
                 };
                 (self.replies, self.ends) = (delivered.bytes, delivered.ends);
                 return;
@@ -165,7 +165,7 @@ enum Item {
     /// It is held, and so many bytes long.
     Held(usize),
     /// From several parts.
-    Merged { how: crate::cluster::merge::Merge, keys: usize },
+    Merged { how: crate::cluster::node::merge::Merge, keys: usize },
 }
 
 /// The batches of one connection.

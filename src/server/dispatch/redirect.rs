@@ -5,7 +5,7 @@
 //! node and the target's could send a client to and fro.
 
 use super::dispatcher::Dispatcher;
-use crate::cluster::router::{CROSS_SLOT, NO_SHARDS};
+use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
 use crate::command::{CommandError, CommandSpec, keys_of};
 use crate::server::connection::session::Session;
 use crate::types::ReadPolicy;

@@ -6,7 +6,7 @@ use super::all_keys::AllKeys;
 use super::dispatcher::{Dispatcher, Outcome, Timed};
 use super::pending::PendingBatches;
 use crate::clock;
-use crate::cluster::router::Args;
+use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Shards};
 use crate::resp::ReplyBuffer;
 use crate::server::connection::session::Session;

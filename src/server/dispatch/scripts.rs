@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::dispatcher::{Dispatcher, Outcome};
 use super::pending::PendingBatches;
 use super::transaction::{Queued, Transaction};
-use crate::cluster::router::{Route, Router};
+use crate::cluster::node::router::{Route, Router};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find, find_subcommand, split_keys};
 use crate::level::Level;

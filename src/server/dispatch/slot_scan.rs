@@ -4,7 +4,7 @@
 //! windows grow until the step has its keys, so a few rounds cross any number of ranges.
 
 use super::all_keys::AllKeys;
-use crate::cluster::router::{Args, Router};
+use crate::cluster::node::router::{Args, Router};
 use crate::command::CommandSpec;
 use crate::command::slot_walk::{Place, Step};
 use crate::resp::{Reply, ReplyReader};

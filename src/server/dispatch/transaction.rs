@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use crate::cluster::ask;
-use crate::cluster::router::Args;
+use crate::cluster::node::ask;
+use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, database};
 use crate::server::Server;
 use crate::server::connection::session::Session;

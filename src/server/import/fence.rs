@@ -3,8 +3,8 @@
 //! A request that the bus has given up may still reach its shard. So each batch is a transaction that depends on a watch
 //! of no keys. Once the shard's leader says that the watch is gone, the batch is in the log or never will be.
 
-use crate::cluster::ask::{Question, Reply};
-use crate::cluster::router::Target;
+use crate::cluster::node::ask::{Question, Reply};
+use crate::cluster::node::router::Target;
 use crate::server::Server;
 use crate::shard::WatchId;
 

@@ -35,7 +35,7 @@ use self::source::{Address, CLOCK_MARGIN_MS, Fault, Position, Source};
 use self::status::{Phase, Running, Status};
 use super::Server;
 use crate::clock;
-use crate::cluster::records::ImportRecord;
+use crate::cluster::metadata::records::ImportRecord;
 use crate::limits::IMPORT_CHUNKS_MAX;
 use crate::runtime::block_in_place;
 use crate::settings::Setting;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use crate::clock;
-use crate::cluster::records;
+use crate::cluster::metadata::records;
 use crate::server::remote::Remote;
 use crate::settings::{Setting, Settings};
 use crate::types::{Db, text};

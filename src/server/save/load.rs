@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use crate::clock;
-use crate::cluster::router::Target;
+use crate::cluster::node::router::Target;
 use crate::command::find;
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
 use crate::resp::{Protocol, ReplyReader};

@@ -18,8 +18,7 @@
 
 use std::collections::BTreeMap;
 
-use bincode::{Decode, Encode};
-
+use crate::codec::{Decode, Encode};
 use crate::types::{ShardId, Slot, SlotSet};
 
 /// Names a migration: the term and the index of its `Expect` in the target's log.

@@ -2,8 +2,8 @@
 
 use super::layout::{Layout, SLACK_BYTES};
 use super::model::{Action, Decision, Why};
+use crate::cluster::metadata::records::{Move, Reason};
 use crate::cluster::plan::space::Purpose;
-use crate::cluster::records::{Move, Reason};
 use crate::types::ShardId;
 
 /// The least part of a node's load for which an exchange is made.

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::leaders::plan_leaders;
 use super::replicas::plan_moves;
 use super::view::View;
-use crate::cluster::records::Reason;
+use crate::cluster::metadata::records::Reason;
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 use layout::Layout;
 pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Add, Mul, RangeInclusive};
 
-use crate::cluster::records::Move;
+use crate::cluster::metadata::records::Move;
 use crate::types::{NodeId, ShardId};
 
 /// A node with more than this multiple of the mean load is overloaded.

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use crate::clock;
-use crate::cluster::errors::STILL_MIGRATING;
-use crate::cluster::router::Router;
+use crate::cluster::node::errors::STILL_MIGRATING;
+use crate::cluster::node::router::Router;
 use crate::command::error::{NO_SUCH_KEY, NOT_INTEGER};
 use crate::command::{CommandError, database};
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};

@@ -31,7 +31,7 @@ pub(super) fn ring(call: &mut Call<'_>) -> Executed {
 /// `DEBUG MIGRATIONS`: the holdings of each replica on this node.
 pub(super) fn holdings(call: &mut Call<'_>) -> Executed {
     let node = call.server.cluster.as_ref().ok_or(NO_CLUSTER)?;
-    let shards: Vec<_> = node.shards.read().values().cloned().collect();
+    let shards = node.shards.all();
     let mut text = String::new();
     for shard in shards {
         let (leads, holdings) = (u8::from(shard.leads()), shard.holdings());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::router::Router;
+use crate::cluster::node::router::Router;
 use crate::command::CommandError;
 use crate::command::error::{NEGATIVE_COUNT, NOT_INTEGER, STRING_TOO_LONG};
 use crate::command::{CommandSpec, find};
@@ -28,7 +28,7 @@ pub(super) fn populate(call: &mut Call<'_>) -> Executed {
     }
     let size = usize::try_from(size).map_err(|_| NOT_INTEGER)?;
     if call.server.router().is_empty() {
-        return Err(CommandError::Static(crate::cluster::router::NO_SHARDS));
+        return Err(CommandError::Static(crate::cluster::node::router::NO_SHARDS));
     }
     let spec = find(b"SETNX").ok_or(CommandError::Static("ERR DEBUG POPULATE needs SETNX"))?;
     let (server, db, protocol) = (Arc::clone(call.server), call.session.db, call.session.protocol);

@@ -162,8 +162,8 @@ pub(super) fn cluster(out: &mut Writer, server: &Server) {
     let old: Vec<String> = old.iter().filter_map(address).collect();
     out.field("cluster_feature_level_held_back_by", old.join(","));
     out.field("cluster_shards_led", server.sum(|shard| u64::from(shard.leads())));
-    out.field("cluster_forwarded_runs", node.forwarded.load(Relaxed));
-    out.field("cluster_rerouted_batches", node.rerouted.load(Relaxed));
+    out.field("cluster_forwarded_runs", node.forwarding.forwarded_batches());
+    out.field("cluster_rerouted_batches", node.forwarding.rerouted_batches());
     for policy in ReadPolicy::ALL {
         let name = policy.name().replace('-', "_");
         out.field(format_args!("cluster_reads_{name}"), server.counters.reads_of(policy).load(Relaxed));

@@ -1,0 +1,63 @@
+//! Gives the raft groups of new shards their first members.
+//!
+//! A new shard's group is founded once, by the node with its first replica. The metadata remember that, so that a replica which has
+//! lost everything does not found the group a second time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::state::{ClusterState, founded_name};
+use crate::cluster::node::ClusterNode;
+use crate::raft::MembershipError;
+use crate::types::ShardId;
+
+/// How long the metadata's leader is waited for.
+const TELL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Makes the first members of new groups, where this node has the first replica.
+pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Vec<String> {
+    let mut troubles = Vec::new();
+    // Where there is one replica, whose log was deleted, nobody else can have the group.
+    let is_new = |id: &ShardId| !state.founded.contains(id) || state.holders(*id).len() == 1;
+    for (id, record) in state.shards.iter().filter(|(id, _)| is_new(id)) {
+        let Some(shard) = node.shard(*id).filter(|_| record.replicas.first() == Some(&node.number)) else { continue };
+        if shard.status().voters.is_empty() {
+            let members = record.replicas.iter().copied();
+            let members =
+                members.filter_map(|number| Some((number, state.nodes.get(&number)?.bus_address()))).collect();
+            match shard.group().initialize(&members).await {
+                Ok(()) | Err(MembershipError::Initialized) => {}
+                Err(error) => troubles.push(format!("shard {}: {error}", id.0)),
+            }
+        }
+    }
+    troubles
+}
+
+/// Has the metadata remember that shards were founded which this node leads.
+pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
+    let leads = |id: &ShardId| node.shard(*id).is_some_and(|shard| shard.leads());
+    let new: BTreeSet<ShardId> =
+        state.shards.keys().copied().filter(|id| !state.founded.contains(id) && leads(id)).collect();
+    let Some(metadata) = node.metadata().cloned().filter(|_| !new.is_empty()) else { return };
+    if node.controller.telling_founded.swap(true, Relaxed) {
+        return;
+    }
+    let changes: Vec<_> = new.iter().map(|id| (founded_name(*id), Some(Vec::new()))).collect();
+    let node = Arc::clone(node);
+    tokio::spawn(async move {
+        let deadline = Instant::now() + TELL_TIMEOUT;
+        if let Err(error) = node.commit(Transaction::new(None, changes), deadline).await {
+            tracing::debug!(%error, "the metadata were not told of new shards; they will be");
+        }
+        // Nobody is told twice.
+        let is_here = |state: &Arc<ClusterState>| new.is_subset(&state.founded);
+        let _ = tokio::time::timeout_at(deadline, metadata.watch().wait_for(is_here)).await;
+        node.controller.telling_founded.store(false, Relaxed);
+    });
+}

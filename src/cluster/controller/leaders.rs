@@ -1,0 +1,123 @@
+//! Hands leadership of shards over: to the node that the layout names first, and to others before this node ends.
+//!
+//! Whoever is to lead is asked first ([`Group::transfer_leader`]): a replica that is not open, has just
+//! started or may lack entries would refuse, after the leader has given up its lease.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::clock;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::reachability::Evidence;
+use crate::raft::{Group, GroupStatus, MembershipError, Role};
+use crate::types::{NodeId, ShardId};
+
+/// For how long a shard's leader waits before it hands leadership back to the node that should have it.
+const SETTLED: Duration = Duration::from_secs(5);
+/// The same for a node that may not lead.
+const RETRY: Duration = Duration::from_secs(1);
+/// Entries that a replica may lack and be handed leadership.
+const CLOSE_ENTRIES: u64 = 1000;
+
+/// Since when this node leads the shards that it leads, or when it last tried to hand one over.
+pub(super) type Since = BTreeMap<ShardId, Instant>;
+
+/// Hands leadership of shards to the node that the layout names first, when it is there and has nearly everything. A node
+/// that may not lead hands all its groups to any that may.
+pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &mut Since) {
+    let (now, may_lead) = (clock::instant(), state.may_lead(node.number));
+    let mut candidates_of = |group: &Group| {
+        let (id, status) = (group.id(), group.status());
+        if status.state != Role::Leader {
+            led_since.remove(&id);
+            return None;
+        }
+        let since = *led_since.entry(id).or_insert(now);
+        let under_way = state.moves.get(&id);
+        // Another leader would begin the move's copy again.
+        if now.duration_since(since) < if may_lead { SETTLED } else { RETRY } || (may_lead && under_way.is_some()) {
+            return None;
+        }
+        let preferred = state.shards.get(&id).and_then(|record| record.replicas.first());
+        let mut candidates = successors(node, &status);
+        // Leadership must not return to a node that would step down again.
+        let evidence = if may_lead { Evidence::Recent } else { Evidence::Suspected };
+        let members: Vec<NodeId> = status.matched.keys().copied().collect();
+        let impairment = |voter, evidence| node.reachability.lock().impairment(voter, id, &members, evidence);
+        candidates.retain(|other| {
+            is_caught_up(&status, *other)
+                && impairment(*other, evidence) <= impairment(node.number, evidence)
+                && impairment(*other, Evidence::Suspected) <= impairment(node.number, Evidence::Suspected)
+                && !(may_lead && impairment(*other, Evidence::Suspected).refuses_writes)
+                && state.may_lead(*other)
+                && under_way.is_none_or(|record| record.planned.from != Some(*other))
+                && (!may_lead || Some(other) == preferred)
+        });
+        candidates.sort_by_key(|other| Some(other) != preferred);
+        candidates.first()?;
+        led_since.insert(id, now);
+        Some(candidates)
+    };
+    if let Some(metadata) = node.metadata().cloned()
+        && let Some(candidates) = candidates_of(metadata.group())
+    {
+        tokio::spawn(async move { hand_over(metadata.group(), candidates).await });
+    }
+    let shards = node.shards.all();
+    // Another leader would begin a copy of slots again.
+    let shards = shards.into_iter().filter(|shard| !may_lead || !shard.is_copying());
+    let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
+    // One at a time where nobody waits for it: each is a moment without a leader for its keys.
+    for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {
+        tokio::spawn(async move { hand_over(shard.group(), candidates).await });
+    }
+}
+
+/// Whether a member has nearly all entries of this leader's log.
+pub(super) fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
+    let matched = status.matched.get(&member).copied().flatten();
+    matched.is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
+}
+
+/// Hands a group to the first of some nodes that is willing.
+pub(in crate::cluster) async fn hand_over(group: &Group, candidates: Vec<NodeId>) {
+    let id = group.id().0;
+    for to in candidates {
+        match group.transfer_leader(to).await {
+            Ok(()) => return tracing::debug!(group = id, to = format!("{:016x}", to.0), "leadership was handed over"),
+            Err(error @ MembershipError::Unwilling { .. }) => {
+                tracing::debug!(group = id, %error, "leadership was not handed over");
+            }
+            Err(error) => return tracing::warn!(group = id, %error, "leadership was not handed over"),
+        }
+    }
+}
+
+/// Before this node ends, others are asked to lead what it leads.
+pub async fn hand_everything_over(node: &Arc<ClusterNode>) {
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    node.lifecycle.end();
+    let Some(metadata) = node.metadata() else { return };
+    let shards = node.shards.all();
+    let state = metadata.state();
+    let moving = shards.iter().map(|shard| shard.group()).chain([metadata.group()]).map(|group| {
+        let mut candidates = successors(node, &group.status());
+        let impairment = |voter| node.reachability.lock().impairment(voter, group.id(), &[], Evidence::Suspected);
+        candidates.sort_by_cached_key(|other| (impairment(*other), !state.may_lead(*other)));
+        hand_over(group, candidates)
+    });
+    let _ = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(moving)).await;
+}
+
+/// The other voters, if this node leads: whoever has most of what it has comes first.
+pub(in crate::cluster) fn successors(node: &ClusterNode, status: &GroupStatus) -> Vec<NodeId> {
+    if status.state != Role::Leader {
+        return Vec::new();
+    }
+    let is_there = |number: &NodeId| status.voters.contains(number) && node.is_connected(*number);
+    let mut found: Vec<_> = status.matched.iter().filter(|(number, _)| is_there(number)).collect();
+    found.sort_by_key(|(_, index)| std::cmp::Reverse(**index));
+    found.into_iter().map(|(number, _)| *number).collect()
+}

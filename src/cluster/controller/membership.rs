@@ -1,0 +1,210 @@
+//! Gives the raft groups that this node leads the members that the metadata name.
+//!
+//! Before each step the leader confirms with a majority that it leads, and then reads the current metadata. So it never
+//! acts on a wish older than one that an earlier leader has acted on. It remembers nothing between two steps.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::metadata::records::MoveRecord;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::reports::LAG_MAX_ENTRIES;
+use crate::cluster::node::{ClusterNode, ask, services};
+use crate::cluster::plan::{Step, next_step, plan_voters};
+use crate::codec::{Decode, Encode};
+use crate::fail_point::FailPoint;
+use crate::level::Level;
+use crate::raft::rebuild::{self, Promise};
+use crate::raft::{Group, Members, MembershipError, Role};
+use crate::shard::Shard;
+use crate::types::{LogIndex, NodeId, ShardId};
+
+/// Pause between two looks at members that are not healthy yet.
+const LOOK: Duration = Duration::from_millis(100);
+/// Pause after a step that has failed.
+const RETRY: Duration = Duration::from_millis(500);
+/// How long another node is waited for.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a change of members is waited for. The next step finds out what became of it.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Entries that the log of a new voter may lack. Commits may have to wait until it has them.
+const CLOSE_ENTRIES: u64 = 256;
+
+/// Starts a task for each group that this node leads and whose members are not as wanted.
+pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
+    node.controller
+        .finished
+        .lock()
+        .retain(|shard, (record, _)| state.moves.get(shard) == Some(record) || record.epoch >= state.epoch);
+    let is_due = |group: &Group| {
+        let (id, status) = (group.id(), group.status());
+        if status.state != Role::Leader {
+            return false;
+        }
+        let (wanted, followers) = wanted_members(state, id, &status.voters);
+        let wanted = BTreeSet::from_iter(wanted);
+        let differs = status.is_changing || status.voters != wanted || status.learners != &followers - &wanted;
+        (differs || state.moves.contains_key(&id)) && node.controller.changing.lock().insert(id)
+    };
+    let shards = node.shards.all();
+    for shard in shards.into_iter().filter(|shard| is_due(shard.group())) {
+        let node = Arc::clone(node);
+        tokio::spawn(async move { change_members(&node, shard.group(), Some(&shard)).await });
+    }
+    if let Some(metadata) = node.metadata().filter(|metadata| is_due(metadata.group())).cloned() {
+        let node = Arc::clone(node);
+        tokio::spawn(async move { change_members(&node, metadata.group(), None).await });
+    }
+}
+
+/// The voters that a group should have, the better leaders first, and the nodes that should be members in any case.
+fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) -> (Vec<NodeId>, BTreeSet<NodeId>) {
+    let mut wanted = match (state.shards.get(&id), state.moves.get(&id)) {
+        (Some(shard), None) => shard.replicas.clone(),
+        (Some(shard), Some(record)) if !record.is_aborted => record.planned.applied_to(&shard.replicas),
+        (None, _) if id == METADATA_GROUP && state.level >= Level::MEMBERSHIP => plan_voters(&state.view(), voters),
+        _ => voters.iter().copied().collect(),
+    };
+    wanted.sort_by_key(|node| !state.may_lead(*node));
+    (wanted, if id == METADATA_GROUP { state.nodes.keys().copied().collect() } else { BTreeSet::new() })
+}
+
+/// Takes steps until the members are as wanted or another node leads. `shard` is `None` for the metadata.
+async fn change_members(node: &ClusterNode, group: &Group, shard: Option<&Shard>) {
+    while group.leadership().borrow().role == Role::Leader && !node.is_ending() {
+        match take_step(node, group, shard).await {
+            Ok(Step::Done) => break,
+            Ok(Step::Wait) => tokio::time::sleep(LOOK).await,
+            Ok(step) => tracing::debug!(group = group.id().0, ?step, "the members have changed"),
+            Err(error) => {
+                tracing::debug!(group = group.id().0, %error, "the members were not changed");
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+    node.controller.changing.lock().remove(&group.id());
+}
+
+async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> anyhow::Result<Step> {
+    let members = group.members().await?;
+    let state = node.current_state().await.map_err(anyhow::Error::msg)?;
+    let (wanted, followers) = wanted_members(&state, group.id(), &members.voters);
+    let concerned = members.voters.iter().chain(&wanted).copied().chain(state.holders(group.id()));
+    let healthy = healthy(node, group, concerned.collect()).await;
+    let step = match state.moves.get(&group.id()).filter(|record| has_lost_newcomer(record, &members, &healthy)) {
+        None => next_step(node.number, &members, (&wanted, &followers), &healthy),
+        // The leaver stays at hand until the newcomer is back, or takes its place again when the move is given up.
+        Some(record) if !record.is_aborted => Step::Wait,
+        Some(_) => next_step(node.number, &members, (&state.shards[&group.id()].replicas, &followers), &healthy),
+    };
+    if let (Step::AddLearner(_), Some(shard)) = (&step, shard) {
+        // Without its beginning the log is of no use to the learner, so it gets this snapshot. That is sent at a limited
+        // rate, and has each key once.
+        let contained = shard.snapshot().await?;
+        group.purge(contained.min(LogIndex(1))).await?;
+    }
+    anyhow::ensure!(group.leadership().borrow().term == members.term, "another node has led meanwhile");
+    let change = async {
+        match &step {
+            Step::AddLearner(learner) => {
+                let address = state.nodes.get(learner).map(|record| record.bus_address()).unwrap_or_default();
+                match group.add_learner(*learner, &address, Duration::ZERO).await {
+                    Err(MembershipError::Timeout) => Ok(()),
+                    added => added,
+                }
+            }
+            Step::ChangeVoters(voters) => group.change_voters(voters, true).await,
+            Step::HandOver(to) => {
+                let mut others = wanted.iter().filter(|other| *other != to && members.voters.contains(other));
+                let mut handed = group.transfer_leader(*to).await;
+                while let (Err(MembershipError::Unwilling { .. }), Some(other)) = (&handed, others.next()) {
+                    handed = group.transfer_leader(*other).await;
+                }
+                handed
+            }
+            Step::RemoveLearner(learner) => group.remove(*learner).await,
+            Step::Wait | Step::Done => Ok(()),
+        }
+    };
+    tokio::time::timeout(CHANGE_TIMEOUT, change).await??;
+    match (&step, state.moves.get(&group.id())) {
+        (Step::AddLearner(_), Some(_)) => FailPoint::LearnerAdded.reach(),
+        (Step::ChangeVoters(_), Some(_)) => FailPoint::VotersChanged.reach(),
+        (Step::Done, Some(record)) => {
+            drop(node.controller.finished.lock().insert(group.id(), (*record, members.voters)))
+        }
+        _ => {}
+    }
+    Ok(step)
+}
+
+/// Whether a move's newcomer has failed after it took the place of a leaver that is still a healthy learner.
+fn has_lost_newcomer(record: &MoveRecord, members: &Members, healthy: &BTreeSet<NodeId>) -> bool {
+    !members.is_joint
+        && record.planned.to.is_some_and(|to| members.voters.contains(&to) && !healthy.contains(&to))
+        && record.planned.from.is_some_and(|from| members.learners.contains(&from) && healthy.contains(&from))
+}
+
+/// This node, and those of `nodes` whose replica is open, is trusted and has nearly all entries.
+async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let status = group.status();
+    let applied = status.applied.unwrap_or(0);
+    let has_log =
+        |other: &NodeId| status.matched.get(other).copied().flatten().is_some_and(|it| it + CLOSE_ENTRIES >= applied);
+    let unheard = group.unheard();
+    let is_there = |other: &NodeId| !unheard.contains(other);
+    let asking = nodes.into_iter().filter(has_log).filter(is_there).map(|other| async move {
+        let asked = tokio::time::timeout(ASK_TIMEOUT, node.ask(other, &ask::Question::Replicas)).await;
+        let Ok(Ok(ask::Reply::Replicas(replicas))) = asked else { return None };
+        let replica = replicas.get(&group.id().0)?;
+        (replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied).then_some(other)
+    });
+    join_all(asking).await.into_iter().flatten().chain([node.number]).collect()
+}
+
+/// A leader's word on a node's place in its shard. A majority has confirmed the leader after the question was asked.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(super) struct Membership {
+    /// The node is a member, or the metadata want it to be one.
+    pub(super) is_needed: bool,
+    /// Its vote may count.
+    pub(super) may_vote: bool,
+    /// The leader's vote.
+    pub(in crate::cluster) promise: Promise,
+}
+
+/// Answers nodes that ask for their place in a shard that this node leads.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let answer = |node: Arc<ClusterNode>, other: NodeId, id: ShardId| async move {
+        if node.state().is_some_and(|state| state.is_retired(id)) {
+            // A node that was removed while it was away gets no newer metadata.
+            return Ok(Membership { is_needed: false, may_vote: true, promise: Promise::default() });
+        }
+        let shard = node.shard(id).ok_or("this node has no replica of the shard")?;
+        let members = shard.group().members().await.map_err(|error| error.to_string())?;
+        Ok(Membership {
+            is_needed: members.contains(other) || node.current_state().await?.holders(id).contains(&other),
+            may_vote: members.voters.contains(&other) || (members.is_joint && members.contains(other)),
+            promise: rebuild::promise(&node.log, id),
+        })
+    };
+    node.bus.serve(services::MEMBERSHIP, node.handler(answer));
+}
+
+/// Asks the leader of a shard for this node's place in it; `None` if no leader answers.
+pub(super) async fn ask_leader(node: &ClusterNode, id: ShardId) -> Option<Membership> {
+    let mut others: BTreeSet<NodeId> =
+        node.state()?.holders(id).into_iter().chain(node.heard_of(id).leader()).collect();
+    others.remove(&node.number);
+    let id = &id;
+    let asking: Vec<_> = others.into_iter().map(|other| Box::pin(node.call(other, services::MEMBERSHIP, id))).collect();
+    if asking.is_empty() {
+        return None;
+    }
+    let first = tokio::time::timeout(ASK_TIMEOUT, futures_util::future::select_ok(asking)).await;
+    first.ok()?.ok().map(|(membership, _)| membership)
+}

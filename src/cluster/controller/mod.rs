@@ -1,0 +1,178 @@
+//! Makes this node what the metadata say it is.
+//!
+//! Whenever the metadata change, and twice a second besides, it looks at them and does what is missing. That is several
+//! tasks, none of which keeps another from its own:
+//!
+//! | task | what it sees to |
+//! |---|---|
+//! | `levels` | the feature level in force is that of the metadata, which is raised when all nodes know a higher one |
+//! | addresses | the bus knows where the nodes are, and this node will know it without metadata |
+//! | `replicas` | the replicas are open that this node is to keep |
+//! | `keyspaces` | the shards carry out the cluster's list of keyspaces |
+//! | `surplus` | the replicas are deleted that have moved away |
+//! | `founding`, `membership` | the raft groups have the members that they are to have |
+//! | routes | requests find their shard, whether or not this node has a replica of it |
+//! | `migration` | the shards that this node leads own the slots that the ring wants with them |
+//! | `leaders` | shards are led from where the layout has them |
+//! | `settings` | this node obeys the cluster's settings |
+
+mod founding;
+pub mod leaders;
+pub(super) mod membership;
+pub(super) mod recovery;
+pub(super) mod removed;
+mod replicas;
+mod state;
+pub(super) mod step_down;
+pub(super) mod surplus;
+
+pub(super) use state::ControllerState;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::router::{Router, Target};
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::shared::{keyspaces, levels};
+use crate::datadir;
+use crate::types::{SLOT_COUNT, ShardId, Slot};
+
+/// How often the controller looks even if nothing has changed.
+const ROUND: Duration = Duration::from_millis(500);
+
+/// What the table of routes was made from: the epoch, and the replicas that are open.
+type Routed = (u64, Vec<ShardId>);
+
+/// Follows the metadata until the server ends.
+pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>) {
+    let mut led_since = BTreeMap::new();
+    let mut routed = Routed::default();
+    loop {
+        let joined = node.joined.notified();
+        let Some(metadata) = node.metadata() else {
+            joined.await;
+            continue;
+        };
+        let mut watch = metadata.watch();
+        let log = node.log.view(metadata.group().id());
+        let end_at_start = log.last_index();
+        loop {
+            let Some(server) = server.upgrade() else { return };
+            if node.is_ending() {
+                return;
+            }
+            // After a start the metadata may be older than the addresses in the data directory, until a leader tells
+            // how much of the log is committed.
+            let is_replaying = metadata.group().applied() < end_at_start.min(log.last_index());
+            if let Some(state) = node.state() {
+                let nodes = state.nodes.iter().filter(|(id, _)| !is_replaying || node.bus.address(**id).is_none());
+                node.place(nodes.map(|(number, record)| (*number, record.bus_address())));
+                let mut troubles = round(&*server, &node, &state, &mut led_since, &mut routed).await;
+                if !is_replaying || node.peers.saved().is_empty() {
+                    troubles.extend(note_peers(&node, &state).await.err());
+                }
+                note(&node, troubles);
+            }
+            drop(server);
+            let waited = tokio::time::timeout(ROUND, async {
+                tokio::select! {
+                    changed = watch.changed() => changed.is_ok(),
+                    () = node.closed.changed.notified() => true,
+                }
+            });
+            if let Ok(false) = waited.await {
+                return;
+            }
+        }
+    }
+}
+
+/// Notes what is wrong, and tells the log of what was not wrong before.
+fn note(node: &ClusterNode, troubles: Vec<String>) {
+    let mut known = node.controller.troubles.lock();
+    for trouble in troubles.iter().filter(|trouble| !known.contains(trouble)) {
+        tracing::error!(%trouble, "this node cannot do what the metadata say");
+    }
+    *known = troubles;
+}
+
+/// Does what is missing, and answers what could not be done.
+async fn round(
+    server: &dyn Subscriber,
+    node: &Arc<ClusterNode>,
+    state: &Arc<ClusterState>,
+    led_since: &mut leaders::Since,
+    routed: &mut Routed,
+) -> Vec<String> {
+    let mut troubles = Vec::new();
+    state.removed.iter().for_each(|gone| node.bus.forget(*gone));
+    troubles.extend(levels::follow(node, state).await.err());
+    troubles.extend(node.obey_settings(server).err());
+    crate::cluster::relay::replication::follow(node);
+    note_transit(node, state);
+    replicas::follow(node, state);
+    keyspaces::follow(server, node, state).await;
+    troubles.extend(founding::found_groups(node, state).await);
+    founding::tell_founded(node, state);
+    set_routes(server, node, state, routed);
+    membership::follow(node, state);
+    surplus::follow(node, state);
+    crate::cluster::migration::follow(node, state);
+    troubles.extend(levels::raise(node, state).await.err());
+    leaders::spread(node, state, led_since);
+    troubles
+}
+
+/// Writes down where the other nodes are, beside the cluster's number, when that has changed.
+async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), String> {
+    let peers: Vec<_> = state.nodes.iter().map(|(number, record)| (*number, record.bus_address())).collect();
+    let Some(cluster) = state.id.filter(|_| node.peers.saved() != peers) else { return Ok(()) };
+    let (dir, written) = (node.factory.dir.clone(), peers.clone());
+    let writing = tokio::task::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &written));
+    writing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    node.peers.set_saved(peers);
+    Ok(())
+}
+
+/// Tells all tables of routes, also those that connections still have, which replicas here are coming or going.
+fn note_transit(node: &ClusterNode, state: &ClusterState) {
+    node.peers.forget_leaders(|id| state.is_retired(id));
+    for id in state.shards.keys() {
+        let moves = state.moves.get(id).is_some_and(|it| [it.planned.from, it.planned.to].contains(&Some(node.number)));
+        node.heard_of(*id).note_transit(moves || !node.keeps(state, *id));
+    }
+}
+
+/// Puts a new table of routes in force when the metadata or the replicas of this node have changed.
+fn set_routes(server: &dyn Subscriber, node: &ClusterNode, state: &ClusterState, routed: &mut Routed) {
+    let now: Routed = (state.epoch, node.shards.all().iter().map(|shard| shard.id()).collect());
+    if now != *routed
+        && let Some(router) = routes(node, state, server.router().epoch() + 1)
+    {
+        server.set_router(router);
+        *routed = now;
+    }
+}
+
+/// The table of routes; `None` while the metadata do not give every slot a shard.
+fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router> {
+    let owners: Option<Vec<ShardId>> = (0..SLOT_COUNT).map(|slot| state.owners.of(Slot(slot))).collect();
+    let owners = owners?;
+    let mut order: Vec<ShardId> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for owner in &owners {
+        positions.entry(*owner).or_insert_with(|| {
+            order.push(*owner);
+            order.len() - 1
+        });
+    }
+    let targets =
+        order.iter().map(|id| Target::replicated(*id, node.shard(*id), state.holders(*id), node.heard_of(*id)));
+    let slots = owners.iter().map(|owner| positions[owner] as u16).collect();
+    let router = Router::new(epoch, targets.collect(), slots);
+    // No slot migrates during an import, whose source may have one shard.
+    Some(if state.ring.shards().count() > 1 && state.import.is_none() { router.divided() } else { router })
+}

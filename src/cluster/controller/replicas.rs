@@ -1,0 +1,249 @@
+//! Opens the replicas that this node is to keep, each by itself.
+//!
+//! A replica that cannot be opened holds up no other: it is remembered with the reason (`closed`), shown in `cluster status`,
+//! and tried again, less and less often. One that has stopped after an error of its own is closed and opened again in the
+//! same way. Where only a copy of another replica helps, it is made anew (`recovery`): when its files are damaged, or when it
+//! stops again soon after it was opened, as one does whose log contradicts the leader's.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::membership;
+use crate::clock;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::closed::Stop;
+use crate::cluster::node::shard_factory::check_databases;
+use crate::cluster::restore;
+use crate::raft::note_damage;
+use crate::raft::rebuild::{self, Promise};
+use crate::shard::{Remedy, Shard, ShardError};
+use crate::storage::KeyspaceRules;
+use crate::types::{NodeId, ShardId, SlotSet};
+
+/// So much later than the replica before it one closes that is to be copied anew.
+const GIVE_UP_STEP: Duration = Duration::from_secs(1);
+/// A node that has just joined waits this long for the metadata's leader before it reports an error.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+const ELECTION_POLL: Duration = Duration::from_millis(50);
+const UNKNOWN_COPY: &str = "its log is damaged or gone, and it is not known yet whether another node has a replica";
+
+/// Closes what has stopped, and opens what is missing and due. Returns at once.
+pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
+    let is_over =
+        |shard: &Arc<Shard>| shard.has_failed() || (is_another_history(shard) && node.keeps(state, shard.id()));
+    let over: Vec<Arc<Shard>> = node.shards.all().into_iter().filter(|shard| is_over(shard)).collect();
+    for shard in over {
+        let id = shard.id();
+        if !node.closed.begin(id) {
+            continue;
+        }
+        if shard.has_failed() {
+            node.shards.remove(id);
+            tokio::spawn(close(Arc::clone(node), shard));
+        } else {
+            tokio::spawn(give_up(Arc::clone(node), shard, state.holders(id)));
+        }
+    }
+    if node.metadata().is_some_and(|metadata| metadata.began_as_one_shard()) {
+        // Before a replica executes any entry.
+        node.factory.settings.note_one_shard();
+    }
+    let mine: Vec<ShardId> = state.held_by(node.number).filter(|id| node.keeps(state, *id)).collect();
+    // A new node will get its share.
+    let share = state.shards.values().map(|record| record.replicas.len()).sum::<usize>() / state.nodes.len().max(1);
+    let count = mine.len().max(share);
+    let first = state.keyspaces.as_ref().map_or(&node.factory.rules, |(first, _)| first);
+    for id in &mine {
+        if node.shard(*id).is_none() && node.closed.begin(*id) {
+            let wanted = Wanted {
+                id: *id,
+                first: (Arc::clone(first), state.first_ring.slots_of(*id)),
+                count,
+                replicas: state.holders(*id),
+                is_arriving: is_arriving(node, state, *id),
+                is_spoilt: node.closed.is_spoilt(*id),
+            };
+            tokio::spawn(open(Arc::clone(node), wanted));
+        }
+    }
+}
+
+fn is_arriving(node: &ClusterNode, state: &ClusterState, id: ShardId) -> bool {
+    state.moves.get(&id).is_some_and(|record| record.planned.to == Some(node.number))
+}
+
+/// Whether the replica holds what the shard's leader does not have, so that it is to be copied anew.
+fn is_another_history(shard: &Shard) -> bool {
+    shard.status().contradicted || shard.wants_rebuild()
+}
+
+/// Closes a replica that is to be copied anew, once the others are a majority without it. Until then it stays open: it serves
+/// nobody, but its leader may live on its answers.
+async fn give_up(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId>) {
+    let id = shard.id();
+    // One at a time: those after the first find it closed.
+    let place = replicas.iter().position(|one| *one == node.number).unwrap_or(0);
+    tokio::time::sleep(GIVE_UP_STEP * u32::try_from(place).unwrap_or(0)).await;
+    let may_go = node.can_do_without(id, &replicas).await && is_another_history(&shard) && !node.is_ending();
+    if may_go && node.shards.remove(id).is_some() {
+        close(node, shard).await;
+    } else {
+        node.closed.keep(id);
+    }
+}
+
+async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
+    let id = shard.id();
+    let is_foreign = is_another_history(&shard);
+    // Connections still have the table of routes in which it is.
+    node.closed.changed.notify_one();
+    shard.close().await;
+    let why = if is_foreign {
+        Stop::Foreign
+    } else if node.log.failure().is_some() {
+        // All groups of the node have stopped with it.
+        Stop::Failed(Remedy::TryAgain)
+    } else {
+        Stop::Failed(shard.remedy())
+    };
+    node.closed.stopped(id, why);
+    const WHY: &str = "it has stopped after an error, which this node's log tells";
+    if node.closed.failed(id, WHY) {
+        tracing::error!(shard = id.0, "a replica has stopped after an error; it is opened again");
+    }
+}
+
+/// A replica that this node is to have.
+struct Wanted {
+    id: ShardId,
+    /// The list of keyspaces and the slots with which the shard began.
+    first: (Arc<KeyspaceRules>, SlotSet),
+    /// How many replicas this node has in all.
+    count: usize,
+    /// All nodes that have one, this one too.
+    replicas: Vec<NodeId>,
+    /// A move brings it here.
+    is_arriving: bool,
+    /// It has stopped again and again.
+    is_spoilt: bool,
+}
+
+impl Wanted {
+    async fn open(&self, node: &ClusterNode) -> Result<Arc<Shard>, ShardError> {
+        let _turn = node.closed.turns.acquire().await;
+        node.factory.open_replica(node.number, self.id, self.first.clone(), self.count, node.raft_options()).await
+    }
+
+    /// Whether the shard has had a leader, by the metadata as they are *now*. A node that has lost its own is given them
+    /// entry by entry. It would take an old shard for a new one and vote, or ask the replicas of long ago.
+    async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, String> {
+        let deadline = clock::instant() + ELECTION_WAIT;
+        let state = loop {
+            match node.current_state().await {
+                Ok(state) => break state,
+                Err(_) if clock::instant() < deadline && !node.is_ending() => tokio::time::sleep(ELECTION_POLL).await,
+                Err(why) => return Err(format!("cannot find out whether the shard is new: {why}")),
+            }
+        };
+        (self.replicas, self.is_arriving) = (state.holders(self.id), is_arriving(node, &state, self.id));
+        if !self.replicas.contains(&node.number) {
+            return Err("it has moved to another node".to_owned());
+        }
+        Ok(state.founded.contains(&self.id))
+    }
+
+    /// The vote with which an empty replica begins that a move brings here. It counts as one that has lost everything, so
+    /// it elects nobody before it has caught up.
+    async fn first_promise(&self, node: &ClusterNode) -> Option<Promise> {
+        if !self.is_arriving {
+            return None;
+        }
+        if rebuild::is_known(&node.log, self.id) {
+            // It was here before, and has kept its vote.
+            return node.log.view(self.id).is_blank().then(Promise::default);
+        }
+        // Nobody counts on the votes of a replica that is no voter. So a dead voter need not tell them.
+        let membership = membership::ask_leader(node, self.id).await?;
+        (!membership.may_vote).then_some(membership.promise)
+    }
+
+    /// Opens the replica; makes it anew if that is what helps and what may be done.
+    async fn open_or_rebuild(&mut self, node: &ClusterNode) -> Result<Arc<Shard>, String> {
+        let dir = node.factory.dir_of(self.id);
+        rebuild::finish_removal(&node.log, self.id, &dir).await.map_err(|error| error.to_string())?;
+        restore::recover_if_restored(node, self.id).await.map_err(|error| error.to_string())?;
+        let is_forgotten = !rebuild::is_known(&node.log, self.id) && self.is_founded(node).await?;
+        let log = node.log.view(self.id);
+        if (is_forgotten || log.may_lack_entries()) && node.has_only_copy(self.id).await.ok_or(UNKNOWN_COPY)? {
+            log.miss();
+            return Err("its log is damaged or gone, and no other node has a replica: put a sound copy back, or accept the loss \
+                        with 'CLUSTER FAILOVER TAKEOVER'"
+                .to_owned());
+        }
+        // Old metadata may name a replica that this node has deleted.
+        let was_deleted = rebuild::is_known(&node.log, self.id) && log.is_blank() && !dir.exists();
+        if let Some(promise) = self.first_promise(node).await.or(was_deleted.then(Promise::default)) {
+            rebuild::adopt_promise(&node.log, self.id, &dir, promise).await.map_err(|error| error.to_string())?;
+        } else if is_forgotten {
+            node.remember_promises(self.id, &dir, &self.replicas).await?;
+        }
+        if rebuild::is_half_empty(&node.log, self.id, &dir).await.map_err(|error| error.to_string())? {
+            note_damage(&node.bus, self.id, true);
+            node.finish_emptying(self.id, &dir, &self.replicas).await?;
+        }
+        if self.is_spoilt
+            && let Err(why) = node.empty_replica(self.id, &dir, &self.replicas).await
+        {
+            tracing::warn!(shard = self.id.0, %why, "a replica that stops again and again keeps what it has");
+        }
+        let error = match self.open(node).await {
+            Ok(shard) => return Ok(shard),
+            Err(error) => error,
+        };
+        let has_others = self.replicas.len() > 1;
+        let is_damaged = error.remedy() == Remedy::Rebuild && (!has_others || node.closed.is_damaged_again(self.id));
+        note_damage(&node.bus, self.id, is_damaged);
+        if !is_damaged {
+            return Err(error.to_string());
+        }
+        let emptied = node.empty_replica(self.id, &dir, &self.replicas).await;
+        emptied.map_err(|why| format!("{error}; {why}"))?;
+        self.open(node).await.map_err(|error| error.to_string())
+    }
+}
+
+async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
+    let id = wanted.id;
+    let opening = {
+        let node = Arc::clone(&node);
+        // A task of its own: a panic is a failure like any other.
+        tokio::spawn(async move { wanted.open_or_rebuild(&node).await })
+    };
+    let why = match opening.await {
+        Ok(Ok(shard)) if node.is_ending() => return shard.close().await,
+        Ok(Ok(shard)) => {
+            if let Err(error) = check_databases(&node.factory.settings, std::slice::from_ref(&shard)) {
+                // The replicas are equal all the same: entries say how many databases there are.
+                tracing::error!(%error, "clients of this node do not reach all data");
+            }
+            if node.accepts_losses() {
+                shard.trust_log();
+            }
+            node.shards.insert(id, shard);
+            return node.closed.opened(id);
+        }
+        Ok(Err(why)) => why,
+        Err(error) => error.to_string(),
+    };
+    if node.closed.failed(id, &why) && !node.is_ending() {
+        tracing::error!(shard = id.0, error = %why, "this node's replica of a shard cannot be opened; the others go on");
+    }
+    // The damage may have been found after an operator had accepted it.
+    if node.accepts_losses() && node.log.damaged().contains(&id) && node.has_only_copy(id).await == Some(true) {
+        match node.accept_damage(id).await {
+            Ok(()) => node.closed.hurry(),
+            Err(error) => tracing::error!(shard = id.0, %error, "the damage to a shard's log cannot be settled"),
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! What the controller's tasks remember between rounds. Nothing of it outlives the process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::cluster::metadata::records::MoveRecord;
+use crate::types::{NodeId, ShardId};
+
+/// Moves that a leader has completed, with the voters after each.
+type Finished = BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>;
+
+/// A node's controller.
+#[derive(Default)]
+pub(in crate::cluster) struct ControllerState {
+    /// The groups whose members a task of this node is changing.
+    pub(super) changing: Mutex<BTreeSet<ShardId>>,
+    /// Kept until the metadata has them.
+    pub(super) finished: Mutex<Finished>,
+    /// A task is recording in the metadata which shards were founded.
+    pub(super) telling_founded: AtomicBool,
+    /// Until when an operator accepts the loss of entries and votes.
+    pub(super) losses_accepted_until: Mutex<Option<Instant>>,
+    /// What the last round could not do.
+    pub(super) troubles: Mutex<Vec<String>>,
+}
+
+impl ControllerState {
+    /// The moves that this node has completed as a leader, and that the metadata still lists.
+    pub(in crate::cluster) fn finished_moves(&self) -> Finished {
+        self.finished.lock().clone()
+    }
+
+    /// What the last round could not do.
+    pub(in crate::cluster) fn troubles(&self) -> Vec<String> {
+        self.troubles.lock().clone()
+    }
+}

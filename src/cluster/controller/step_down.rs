@@ -1,0 +1,82 @@
+//! A leader that cannot serve all clients transfers its leadership to a voter that serves them better.
+//!
+//! The leader decides this itself, by `reachability`: the coordinator may be the node that is cut off, and an unreachable
+//! node receives no metadata. It steps down only for a strictly better voter, so leadership stays where it is when all are
+//! equally impaired.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use super::leaders::{hand_over, is_caught_up, successors};
+use crate::clock;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::reachability::{Evidence, Impairment};
+use crate::raft::Group;
+use crate::types::{NodeId, ShardId};
+
+/// How often a node checks whether it is impaired.
+const ROUND: Duration = Duration::from_millis(100);
+/// The time between two attempts for one group.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Runs until the node ends.
+pub(in crate::cluster) async fn step_down_forever(node: Weak<ClusterNode>) {
+    let mut attempted = BTreeMap::<ShardId, Instant>::new();
+    loop {
+        tokio::time::sleep(ROUND).await;
+        let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
+        let Some(state) = node.state().filter(|_| node.reachability.lock().is_impaired(node.number)) else { continue };
+        attempted.retain(|_, at| at.elapsed() < RETRY);
+        let mut due = |group: &Group| {
+            let better = better_voters(&node, &state, group).filter(|_| !attempted.contains_key(&group.id()))?;
+            attempted.insert(group.id(), clock::instant());
+            tracing::warn!(group = group.id().0, "this node steps down as leader: {}", reason(better.0));
+            Some(better.1)
+        };
+        if let Some(metadata) = node.metadata().cloned()
+            && let Some(voters) = due(metadata.group())
+        {
+            tokio::spawn(async move { hand_over(metadata.group(), voters).await });
+        }
+        let shards = node.shards.all();
+        for shard in shards {
+            if let Some(voters) = due(shard.group()) {
+                tokio::spawn(async move { hand_over(shard.group(), voters).await });
+            }
+        }
+    }
+}
+
+/// If this node leads a group and other voters would do better: its impairment, and those voters, the best first.
+fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Option<(Impairment, Vec<NodeId>)> {
+    let (id, status) = (group.id(), group.status());
+    let mut voters = successors(node, &status);
+    let members: Vec<NodeId> = status.matched.keys().copied().collect();
+    let reachability = node.reachability.lock();
+    let impairment = |voter, evidence| reachability.impairment(voter, id, &members, evidence);
+    let own = impairment(node.number, Evidence::Confirmed);
+    voters.retain(|voter| {
+        reachability.is_running(*voter)
+            && impairment(*voter, Evidence::Suspected) < own
+            && is_caught_up(&status, *voter)
+            // It would give the leadership away again, in order to leave the group.
+            && !state.is_leaving(*voter)
+            && state.moves.get(&id).is_none_or(|record| record.planned.from != Some(*voter))
+    });
+    let preferred = state.shards.get(&id).and_then(|record| record.replicas.first());
+    voters.sort_by_key(|voter| {
+        let impairments = [Evidence::Suspected, Evidence::Recent].map(|evidence| impairment(*voter, evidence));
+        (impairments, !state.may_lead(*voter), Some(voter) != preferred)
+    });
+    (!voters.is_empty()).then_some((own, voters))
+}
+
+fn reason(impairment: Impairment) -> &'static str {
+    match impairment {
+        Impairment { refuses_writes: true, .. } => "its disk is full",
+        Impairment { unserved_nodes: 1.., .. } => "some running nodes cannot connect to it",
+        _ => "it cannot connect to some running replicas",
+    }
+}

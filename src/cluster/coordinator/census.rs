@@ -1,0 +1,172 @@
+//! The coordinator's questions about the number of shards: how many cores the nodes have, and which shards are done with.
+//!
+//! A shard is done with when two things hold, in this order. Its log says that it is retired: it has no slot, and never takes
+//! one again. And afterwards the leader of every other shard says that it waits for no answer from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::cluster::metadata::records::ShardCount;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::migration::sync_majority;
+use crate::cluster::node::{ClusterNode, services};
+use crate::cluster::plan::Capacity;
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::shard::Shard;
+use crate::types::{NodeId, ShardId};
+
+/// How long a node's cores are waited for.
+const CORES_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the standings of a node's shards are waited for.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node waits for one of its shards.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The answers of one moment.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Census {
+    /// The cores of the nodes that have answered.
+    pub(in crate::cluster) cores: BTreeMap<NodeId, usize>,
+    /// The retired shards that no other shard waits for.
+    pub(super) done_with: BTreeSet<ShardId>,
+}
+
+/// A leader's word on its shard. A majority has confirmed the leader after the question was asked.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+struct Standing {
+    is_retired: bool,
+    /// The shards to which it has given slots without knowing whether they took them.
+    waits_for: BTreeSet<ShardId>,
+}
+
+type Standings = BTreeMap<ShardId, Standing>;
+
+impl Census {
+    /// Asks what the metadata make worth asking, which is most often nothing.
+    pub(in crate::cluster) async fn take(node: &ClusterNode, state: &ClusterState) -> Self {
+        if state.level < Level::SLOTS {
+            return Self::default();
+        }
+        let (cores, done_with) = tokio::join!(Self::of_cores(node, state), retire_emptied(node, state));
+        Self { done_with, ..cores }
+    }
+
+    /// Asks for the cores only, and changes nothing.
+    pub(super) async fn of_cores(node: &ClusterNode, state: &ClusterState) -> Self {
+        let cores_of = async |other: NodeId| {
+            if other == node.number {
+                return Some((other, cores(node)));
+            }
+            Some((other, timeout(CORES_TIMEOUT, node.call(other, services::CORES, &())).await.ok()?.ok()?))
+        };
+        let asked = state.nodes.keys().filter(|_| state.sharding.count == ShardCount::Automatic);
+        let answers = join_all(asked.map(|other| cores_of(*other))).await;
+        Self { cores: answers.into_iter().flatten().collect(), ..Self::default() }
+    }
+
+    /// The nodes by which the number of shards goes. A lost node counts until it is removed, so a failure migrates no slots.
+    pub(super) fn capacities<'s>(&self, state: &'s ClusterState) -> Vec<Capacity<'s>> {
+        let counted = state.nodes.iter().filter(|(id, _)| !state.is_leaving(**id) && !state.details(**id).is_cordoned);
+        counted.map(|(id, record)| Capacity { machine: record.machine(), cores: self.cores.get(id).copied() }).collect()
+    }
+}
+
+/// The cores of this machine or container, as far as the node's threads can use them.
+fn cores(node: &ClusterNode) -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(node.factory.settings.io_threads() + 1)
+}
+
+/// Retires the shards that are to go and have no slot left, and answers those that are done with.
+async fn retire_emptied(node: &ClusterNode, state: &ClusterState) -> BTreeSet<ShardId> {
+    let mut emptied = state.sharding.going.clone();
+    if !emptied.is_empty() {
+        state.owners.ranges().iter().for_each(|range| _ = emptied.remove(&range.shard));
+    }
+    if emptied.is_empty() {
+        return emptied;
+    }
+    let first = ask_leaders(node, state, emptied.iter().copied(), &emptied).await;
+    emptied.retain(|id| first.get(id).is_some_and(|standing| standing.is_retired));
+    if emptied.is_empty() {
+        return emptied;
+    }
+    let afterwards = ask_leaders(node, state, state.shards.keys().copied(), &BTreeSet::new()).await;
+    unawaited(state, emptied, &afterwards)
+}
+
+/// Those of some retired shards that no shard waits for. A shard without an answer may wait for any.
+fn unawaited(state: &ClusterState, mut retired: BTreeSet<ShardId>, standings: &Standings) -> BTreeSet<ShardId> {
+    let others: Vec<ShardId> = state.shards_in_use().filter(|id| !retired.contains(id)).collect();
+    retired.retain(|id| others.iter().all(|other| standings.get(other).is_some_and(|it| !it.waits_for.contains(id))));
+    retired
+}
+
+/// Asks the nodes that have replicas of some shards.
+async fn ask_leaders(
+    node: &ClusterNode,
+    state: &ClusterState,
+    shards: impl Iterator<Item = ShardId>,
+    retiring: &BTreeSet<ShardId>,
+) -> Standings {
+    let ask = async |other: NodeId| -> Option<Standings> {
+        if other == node.number {
+            return Some(standings(node, retiring).await);
+        }
+        timeout(NODE_TIMEOUT, node.call(other, services::RETIRE, retiring)).await.ok()?.ok()
+    };
+    let holders: BTreeSet<NodeId> = shards.flat_map(|id| state.holders(id)).collect();
+    let is_there = |other: &NodeId| state.details(*other).suspect_since_ms.is_none();
+    join_all(holders.into_iter().filter(is_there).map(ask)).await.into_iter().flatten().flatten().collect()
+}
+
+/// The standings of the shards that this node leads, after an attempt to retire some of them.
+async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standings {
+    let led: Vec<Arc<Shard>> = node.shards.all().into_iter().filter(|shard| shard.is_leader()).collect();
+    // The job may have been cancelled since the question was asked.
+    let is_going = |id| node.state().is_some_and(|state| state.sharding.going.contains(&id));
+    let asking = led.into_iter().map(|shard| {
+        let is_to_retire = retiring.contains(&shard.id()) && is_going(shard.id());
+        timeout(SHARD_TIMEOUT, standing(node, shard, is_to_retire))
+    });
+    join_all(asking).await.into_iter().filter_map(|answer| answer.ok()?).collect()
+}
+
+async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> Option<(ShardId, Standing)> {
+    // A loss of power must not undo it: the shard would take slots, and be deleted with them.
+    let is_retired = is_to_retire
+        && (shard.holdings().is_retired() || shard.retire().await)
+        && sync_majority(node, &shard).await.is_ok();
+    let is_current = shard.read_barrier().await;
+    is_current
+        .then(|| (shard.id(), Standing { is_retired, waits_for: shard.holdings().given().keys().copied().collect() }))
+}
+
+/// Answers the coordinator.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(services::CORES, node.handler(|node, _, ()| async move { Ok(cores(&node)) }));
+    let retire = |node: Arc<ClusterNode>, _, retiring| async move { Ok(standings(&node, &retiring).await) };
+    node.bus.serve(services::RETIRE, node.handler(retire));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::records::NodeRecord;
+    use crate::cluster::metadata::state::lay_out;
+
+    #[test]
+    fn a_retired_shard_stays_while_another_may_wait_for_its_answer() {
+        let record = NodeRecord { name: String::new(), host: String::new(), port: 1, bus_port: 2 };
+        let state = lay_out(1, vec![record], 4, 1).unwrap();
+        let retired = BTreeSet::from([ShardId(3), ShardId(4)]);
+        let mut standings = Standings::from([(ShardId(1), Standing::default())]);
+        assert!(unawaited(&state, retired.clone(), &standings).is_empty(), "shard 2 has not answered");
+        standings.insert(ShardId(2), Standing { is_retired: false, waits_for: [ShardId(3)].into() });
+        assert_eq!(unawaited(&state, retired, &standings), [ShardId(4)].into());
+    }
+}

@@ -1,0 +1,308 @@
+//! How nodes become a cluster.
+//!
+//! One node is told who the others are (`kvorum cluster create`). It chooses the cluster's number, notes it in
+//! its data directory, asks each of the others to come in, makes the metadata group, and commits the layout as
+//! the first transaction. Each step is one that the next attempt finds done, so that after a failure or a crash
+//! anywhere the same command completes what was begun.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::census::Census;
+use crate::bus::Answer;
+use crate::bus::{BusError, Class, Target};
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::keyspace_records::{first_values, wanted_value};
+use crate::cluster::metadata::records::{NodeRecord, ShardCount};
+use crate::cluster::metadata::state::{ClusterState, lay_out, node_number};
+use crate::cluster::node::reports::Reports;
+use crate::cluster::node::{ClusterNode, services};
+use crate::cluster::plan::{METADATA_VOTERS_MAX, ideal_shards};
+use crate::cluster::shared::levels;
+use crate::cluster::shared::users::has_users;
+use crate::codec::{Decode, Encode};
+use crate::datadir;
+use crate::level::Level;
+use crate::raft::MembershipError;
+use crate::settings::Setting;
+use crate::types::{NodeId, ShardId};
+
+/// How long one attempt to reach a node may take.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long creation waits for nodes and elections.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pause between two attempts.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// The shards of a cluster whose number of shards is not named, if one of its nodes cannot migrate slots.
+const SHARDS_BEFORE_SLOTS: usize = 8;
+
+/// Come into this cluster.
+#[derive(Clone, Debug, Encode, Decode)]
+struct Invitation {
+    cluster: u128,
+    /// Who is meant.
+    name: String,
+}
+
+/// A cluster to be made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// Its nodes.
+    pub nodes: Vec<NodeRecord>,
+    /// How many shards; `None` if their number is to follow the nodes.
+    pub shards: Option<usize>,
+    /// How many replicas of each.
+    pub replicas: usize,
+}
+
+/// Lets other nodes ask this one to come into their cluster.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let identify = |node: Arc<ClusterNode>, _, ()| async move {
+        let is_willing = node.state().is_none() && node.replaces_wiped_nodes();
+        is_willing.then(|| node.name.clone()).ok_or_else(|| "this node takes the place of no other".to_owned())
+    };
+    node.bus.serve_guests(services::IDENTIFY, node.handler(identify));
+    node.bus.serve_guests(
+        services::JOIN,
+        node.frame_handler(|node, incoming| async move {
+            let invitation: Invitation = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            // Joining makes all connections anew, this one too: the answer goes out before.
+            if node.bus.cluster() == invitation.cluster && node.metadata().is_some() {
+                return Answer::Ok(Vec::new().into());
+            }
+            node.check_invitation(&invitation)?;
+            if node.bus.cluster() == invitation.cluster {
+                // It has lost its metadata, and opens them when the others have told its votes.
+                return Err(COMING.to_owned());
+            }
+            tokio::spawn(async move {
+                if let Err(error) = node.enter(invitation.cluster).await {
+                    tracing::error!(%error, "joining a cluster failed");
+                }
+            });
+            Err(COMING.to_owned())
+        }),
+    );
+}
+
+/// The answer of a node that is about to join: ask again.
+const COMING: &str = "joining; ask again";
+
+impl ClusterNode {
+    /// Whether a node may join without an operator. An unguarded bus must not open a way around the clients' password.
+    pub(in crate::cluster) fn replaces_wiped_nodes(&self) -> bool {
+        let settings = &self.factory.settings;
+        settings.bool(Setting::ReplaceWipedNodes) && (self.bus.is_guarded() || !has_users(self))
+    }
+
+    /// The name of the node whose bus listens at an address, if it is empty and may take the place of another.
+    pub(super) async fn empty_node_at(&self, address: String) -> Option<String> {
+        if !self.replaces_wiped_nodes() {
+            return None;
+        }
+        self.call(Target::Address(address), services::IDENTIFY, &()).await.ok()
+    }
+
+    fn check_invitation(&self, invitation: &Invitation) -> Result<(), String> {
+        if invitation.name != self.name {
+            // Whoever knows the name of this node could make it join, so it is not told.
+            return Err(format!("another node than {} is at this address", invitation.name));
+        }
+        match self.bus.cluster() {
+            0 => Ok(()),
+            cluster if cluster == invitation.cluster => Ok(()),
+            _ => Err(format!("node {} belongs to another cluster", self.name)),
+        }
+    }
+
+    /// Becomes a member of a cluster, for the life of the data directory.
+    async fn enter(&self, cluster: u128) -> Result<(), String> {
+        let _one_at_a_time = self.coordinator.joining.lock().await;
+        match self.bus.cluster() {
+            0 => {}
+            own if own == cluster && self.metadata().is_some() => return Ok(()),
+            own if own == cluster => {
+                return Err("this node has lost its metadata, and gets them from the others".to_owned());
+            }
+            _ => return Err("this node belongs to another cluster".to_owned()),
+        }
+        let dir = self.factory.dir.clone();
+        let written = tokio::task::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &[])).await;
+        written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        self.open_metadata().await.map_err(|error| error.to_string())?;
+        self.bus.set_identity(cluster, self.number);
+        tracing::info!(cluster = format!("{cluster:032x}"), "this node has joined a cluster");
+        Ok(())
+    }
+
+    /// Makes a cluster of this node and others, and returns when every shard has a leader.
+    ///
+    /// # Errors
+    /// In words. What was begun is completed by the next attempt.
+    pub async fn create(&self, plan: Plan) -> Result<Arc<ClusterState>, String> {
+        if !plan.nodes.iter().any(|record| record.name == self.name) {
+            return Err(format!("this node, {}, is not among the nodes of the cluster", self.name));
+        }
+        let mut numbers = BTreeMap::new();
+        for record in &plan.nodes {
+            let number = node_number(&record.name).ok_or_else(|| format!("'{}' is no name of a node", record.name))?;
+            if numbers.insert(number, record.bus_address()).is_some() {
+                return Err(format!("node {} is named twice", record.name));
+            }
+        }
+        let id = match self.bus.cluster() {
+            0 => fresh_id(),
+            id => id,
+        };
+        let with_shards = |shards| lay_out(id, plan.nodes.clone(), shards, plan.replicas).map_err(|it| it.to_string());
+        let mut layout = with_shards(plan.shards.unwrap_or(SHARDS_BEFORE_SLOTS))?;
+        if let Some(state) = self.state() {
+            same_cluster(&state, &layout, plan.shards)?;
+            return self.wait_for_leaders().await;
+        }
+        self.enter(id).await?;
+        let deadline = Instant::now() + CREATE_TIMEOUT;
+        for record in plan.nodes.iter().filter(|record| record.name != self.name) {
+            self.invite(id, record, deadline).await?;
+        }
+        self.place(numbers.iter().map(|(node, address)| (*node, address.clone())));
+        if plan.shards.is_none()
+            && let Some(shards) = self.ideal_for(layout.clone(), deadline).await?
+        {
+            layout = with_shards(shards)?;
+            layout.set_shard_count(ShardCount::Automatic);
+        }
+        let metadata = self.metadata().ok_or("the metadata are not open")?;
+        // This node is one of the first voters, and the others come in the order in which they were named.
+        let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);
+        let voters: BTreeMap<NodeId, String> = std::iter::once(&self.name)
+            .chain(others)
+            .take(METADATA_VOTERS_MAX)
+            .filter_map(|name| node_number(name))
+            .map(|number| (number, numbers[&number].clone()))
+            .collect();
+        match metadata.group().initialize(&voters).await {
+            Ok(()) | Err(MembershipError::Initialized) => {}
+            Err(error) => return Err(error.to_string()),
+        }
+        let mut changes = layout.creation().map_err(|error| error.to_string())?;
+        let keyspaces = first_values(&self.factory.rules).into_iter().chain([wanted_value(&self.factory.rules)]);
+        changes.extend(keyspaces.map(|(name, value)| (name, Some(value))));
+        self.commit(Transaction::new(Some(0), changes), deadline).await?;
+        let state = self.wait_for_state(deadline).await?;
+        same_cluster(&state, &layout, plan.shards)?;
+        self.wait_for_leaders().await
+    }
+
+    /// The number of shards that suits the nodes of a layout; `None` if one of them runs a build that cannot change it.
+    async fn ideal_for(&self, mut layout: ClusterState, deadline: Instant) -> Result<Option<usize>, String> {
+        layout.set_shard_count(ShardCount::Automatic);
+        loop {
+            let census = Census::of_cores(self, &layout).await;
+            if layout.nodes.keys().filter_map(|node| self.newest_level_of(*node)).any(|level| level < Level::SLOTS) {
+                return Ok(None);
+            }
+            match layout.nodes.keys().find(|node| !census.cores.contains_key(node)) {
+                None => return Ok(Some(ideal_shards(&census.capacities(&layout)))),
+                Some(node) if Instant::now() >= deadline => {
+                    return Err(format!("node {} does not tell its cores", layout.label(*node)));
+                }
+                Some(_) => tokio::time::sleep(RETRY).await,
+            }
+        }
+    }
+
+    /// Asks a node to come in until it has.
+    pub(super) async fn invite(&self, cluster: u128, record: &NodeRecord, deadline: Instant) -> Result<(), String> {
+        let payload = crate::codec::encode(&Invitation { cluster, name: record.name.clone() });
+        let payload = payload.map_err(|error| error.to_string())?;
+        let target = Target::Address(record.bus_address());
+        // What was wrong before may have been mended by who asks again.
+        self.bus.dial_again(&target);
+        loop {
+            let asked = self.bus.call(&target, Class::Forward, services::JOIN, 0, payload.clone(), CALL_TIMEOUT).await;
+            let problem = match asked {
+                Ok(_) => return Ok(()),
+                Err(BusError::Refused(reason)) if reason != COMING => return Err(reason),
+                // No time makes a friend of it.
+                Err(error @ BusError::Stranger(_)) => {
+                    return Err(format!("node {} at {} is not let in: {error}", record.name, record.bus_address()));
+                }
+                Err(error) => error,
+            };
+            if Instant::now() >= deadline {
+                return Err(format!("node {} at {} did not join: {problem}", record.name, record.bus_address()));
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn wait_for_state(&self, deadline: Instant) -> Result<Arc<ClusterState>, String> {
+        loop {
+            if let Some(state) = self.state() {
+                return Ok(state);
+            }
+            if Instant::now() >= deadline {
+                return Err("the metadata of the new cluster did not arrive".to_owned());
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Waits until every shard has a leader that serves, and the metadata know it, and what all nodes know may be used.
+    /// Slower replicas are waited for too, but the cluster exists without them.
+    async fn wait_for_leaders(&self) -> Result<Arc<ClusterState>, String> {
+        let deadline = Instant::now() + CREATE_TIMEOUT;
+        loop {
+            let state = self.state().ok_or("this node is in no cluster")?;
+            let reports = Reports::gather(self, &state).await;
+            let is_led = |shard: &ShardId| reports.leader(*shard).is_some() && state.founded.contains(shard);
+            let missing = state.shards.keys().filter(|shard| !is_led(shard)).count();
+            let have_reported = state.level < Level::MEMBERSHIP || !state.details.is_empty();
+            let is_late = Instant::now() >= deadline;
+            let is_ready = |node: &NodeId| state.held_by(*node).all(|shard| reports.is_healthy(shard, *node));
+            let are_ready = reports.nodes.keys().all(is_ready);
+            if missing == 0 && self.next_level(&state).is_none() && have_reported && (are_ready || is_late) {
+                levels::follow(self, &state).await?;
+                self.let_others_catch_up(&state).await;
+                return Ok(state);
+            }
+            if is_late {
+                return Err(match missing {
+                    0 => "the feature level that all nodes know is not in force yet".to_owned(),
+                    _ => format!("{missing} of {} shards have no leader yet", state.shards.len()),
+                });
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+pub(in crate::cluster) fn fresh_id() -> u128 {
+    use crate::clock::entropy;
+    // 0 means no cluster.
+    (u128::from(entropy()) << 64 | u128::from(entropy())).max(1)
+}
+
+/// Whether what exists is what is asked for.
+fn same_cluster(existing: &ClusterState, wanted: &ClusterState, shards: Option<usize>) -> Result<(), String> {
+    if existing.id != wanted.id {
+        return Err("these nodes belong to another cluster".to_owned());
+    }
+    // Nodes may have joined and left since.
+    if !wanted.nodes.keys().all(|node| existing.nodes.contains_key(node) || existing.removed.contains(node)) {
+        return Err(format!(
+            "the cluster exists and has other nodes: {}; 'kvorum cluster add-node' adds one",
+            existing.nodes.values().map(NodeRecord::client_address).collect::<Vec<_>>().join(", ")
+        ));
+    }
+    let has = existing.staying_shards();
+    if shards.is_some_and(|shards| shards != has) {
+        return Err(format!("the cluster exists and has {has} shards; 'kvorum cluster shards' changes their number"));
+    }
+    Ok(())
+}

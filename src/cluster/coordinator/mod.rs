@@ -1,0 +1,130 @@
+//! The coordinator: the task on the metadata's leader that gathers reports and decides.
+//!
+//! Each round commits its decisions as one transaction for the epoch that it has read. So a deposed coordinator and an
+//! operator's order never overwrite each other.
+
+pub mod balancing;
+pub(super) mod census;
+mod detector;
+pub mod join;
+pub mod orders;
+mod progress;
+mod resharding;
+mod scheduler;
+mod state;
+pub mod status;
+mod survey;
+
+pub(super) use state::CoordinatorState;
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use self::census::Census;
+use self::detector::Detector;
+use self::orders::Order;
+use self::progress::describe_move;
+use self::resharding::reshard;
+use self::scheduler::schedule;
+use self::survey::Survey;
+use crate::cluster::metadata::records::{JobState, NodeRecord};
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::metadata::{Metadata, Transaction};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::reports::Reports;
+use crate::fail_point::FailPoint;
+use crate::level::Level;
+
+/// The time between two rounds while no job runs.
+const ROUND: Duration = Duration::from_secs(1);
+/// The least time between two rounds.
+const ROUND_MIN: Duration = Duration::from_millis(100);
+/// Each node adds so much to that, up to [`ROUND`].
+const ROUND_PER_NODE: Duration = Duration::from_millis(10);
+
+/// Coordinates whenever this node leads the metadata, until the node ends.
+pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
+    let (mut detector, mut last_round, mut last_epoch) = (Detector::default(), Instant::now(), 0);
+    let mut probing: Option<JoinHandle<()>> = None;
+    loop {
+        tokio::time::sleep(ROUND_MIN).await;
+        let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
+        let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
+        let Some((metadata, state)) = leading.zip(node.state().filter(|state| state.level >= Level::MEMBERSHIP)) else {
+            (detector, last_round) = (Detector::default(), Instant::now());
+            continue;
+        };
+        let is_busy = state.epoch != last_epoch || state.running_jobs().any(|(_, job)| !job.kind.is_drain());
+        let pause = if is_busy { ROUND.min(ROUND_MIN + ROUND_PER_NODE * state.nodes.len() as u32) } else { ROUND };
+        if last_round.elapsed() < pause {
+            continue;
+        }
+        let elapsed = std::mem::replace(&mut last_round, Instant::now()).elapsed();
+        last_epoch = state.epoch;
+        let (reports, census) = tokio::join!(Reports::gather(&node, &state), Census::take(&node, &state));
+        let survey = Survey::new(reports, &node.factory.settings);
+        let mut next = (*state).clone();
+        detector.observe(&mut next, &survey, elapsed.as_millis() as i64);
+        reshard(&mut next, &survey, &census);
+        schedule(&mut next, &survey);
+        if let Err(error) = commit(metadata, &state, &next).await {
+            tracing::debug!(%error, "the decisions of a round were not committed; the next round decides anew");
+        }
+        if probing.as_ref().is_none_or(JoinHandle::is_finished) {
+            probing = Some(tokio::spawn(replace_wiped(node, next)));
+        }
+    }
+}
+
+async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState) -> anyhow::Result<()> {
+    let changes = next.changes_since(before)?;
+    if changes.is_empty() {
+        return Ok(());
+    }
+    metadata.transact_with_timeout(Transaction::new(Some(before.epoch), changes)).await?;
+    for (node, record) in &next.nodes {
+        let (was, is, name) = (before.details(*node), next.details(*node), before.label(*node));
+        if before.nodes.get(node) != Some(record) {
+            tracing::warn!("node {name} is at {} now", record.client_address());
+        }
+        if is.is_lost && !was.is_lost {
+            tracing::warn!("node {name} is lost: its replicas are built elsewhere as far as there is room");
+        }
+    }
+    let (was, is) = (before.staying_shards(), next.staying_shards());
+    if was != is {
+        tracing::info!("the number of shards changes from {was} to {is}");
+    }
+    for (number, job) in &next.jobs {
+        if job.state == JobState::Done && before.jobs.get(number) != Some(job) {
+            tracing::info!("job {number} is done: {} {}", job.kind.name(), job.address);
+        }
+    }
+    for (_, record) in next.moves.iter().filter(|(shard, record)| before.moves.get(shard) != Some(record)) {
+        let does = if record.is_aborted { "gives up" } else { "begins" };
+        tracing::info!("job {} {does} {}", record.job, describe_move(next, &record.planned));
+        FailPoint::ReplicasChanged.reach();
+    }
+    Ok(())
+}
+
+/// Lets an empty node take the place of the suspect at whose address it answers: the suspect's disk was wiped.
+async fn replace_wiped(node: Arc<ClusterNode>, state: ClusterState) {
+    if state.is_paused {
+        return;
+    }
+    let suspects = state.nodes.iter().filter(|(id, _)| state.details(**id).suspect_since_ms.is_some());
+    let suspects: Vec<&NodeRecord> = suspects.filter(|(id, _)| !state.is_leaving(**id)).map(|(_, old)| old).collect();
+    let names = futures_util::future::join_all(suspects.iter().map(|old| node.empty_node_at(old.bus_address()))).await;
+    for (old, name) in suspects.into_iter().zip(names) {
+        let Some(name) = name.filter(|name| state.node_by_name(name).is_none()) else { continue };
+        let (address, new) = (old.client_address(), NodeRecord { name, ..old.clone() });
+        match node.order(&Order::Replace(old.name.clone(), new)).await {
+            Ok(_) => tracing::warn!("an empty node at {address} takes the place of node {}", old.short_name()),
+            Err(why) => tracing::warn!("the empty node at {address} has not joined yet: {why}"),
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! An operator's orders: add, remove, replace or drain a node; change the number of shards; cancel a job; pause.
+//!
+//! An order writes a wish into the metadata and moves nothing. Any node takes one, and repeating one does no harm.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::census::Census;
+use super::survey::Survey;
+use super::{progress, resharding};
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::records::{JobKind, JobState, NodeRecord, ShardCount};
+use crate::cluster::metadata::state::{ClusterState, node_number};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::reports::Reports;
+use crate::fail_point::FailPoint;
+use crate::level::Level;
+use crate::limits::SHARDS_MAX;
+use crate::types::NodeId;
+
+/// How long an order may take until the metadata have it.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// Pause between two attempts.
+const RETRY: Duration = Duration::from_millis(100);
+/// Digits of a node's name that name it, at least.
+const NAME_DIGITS_MIN: usize = 4;
+
+/// An order. A member is named by its address for clients or by the beginning of its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// These nodes join, and get their share.
+    Add(Vec<NodeRecord>),
+    /// Members give everything away, and leave.
+    Remove {
+        /// The members.
+        nodes: Vec<String>,
+        /// The operator says that they do not come back.
+        are_dead: bool,
+        /// The operator accepts fewer nodes than replicas.
+        is_forced: bool,
+    },
+    /// A member gives everything to a node that joins, and leaves.
+    Replace(String, NodeRecord),
+    /// A member leads nothing until it has restarted.
+    Drain(String),
+    /// The number of shards follows another rule.
+    Reshard(ShardCount),
+    /// A job is given up.
+    Cancel(u64),
+    /// No further moves begin.
+    Pause,
+    /// Moves begin again.
+    Resume,
+}
+
+impl Order {
+    fn newcomers(&self) -> &[NodeRecord] {
+        match self {
+            Self::Add(records) => records,
+            Self::Replace(_, record) => std::slice::from_ref(record),
+            _ => &[],
+        }
+    }
+
+    /// Writes the wish into a copy of the metadata, and answers the numbers of its jobs.
+    pub(in crate::cluster) fn apply(&self, state: &mut ClusterState, reports: &Reports) -> Result<Vec<u64>, String> {
+        match self {
+            Self::Add(records) => records.iter().map(|record| add(state, record, None)).collect(),
+            Self::Remove { nodes, are_dead, is_forced } => {
+                let before = state.jobs.len();
+                let jobs =
+                    nodes.iter().map(|name| remove(state, reports, name, *are_dead)).collect::<Result<_, _>>()?;
+                let is_usable = |node: &&NodeId| {
+                    let details = state.details(**node);
+                    !state.is_leaving(**node) && !details.is_lost && !details.is_cordoned
+                };
+                let mut leavers = state.jobs.values().skip(before).filter_map(|job| job.node);
+                let takes_replicas = leavers.any(|node| state.held_by(node).next().is_some());
+                let (left, wanted) = (state.nodes.keys().filter(is_usable).count(), state.replication_factor);
+                if left == 0 {
+                    return Err("the last node of a cluster cannot be removed".to_owned());
+                }
+                if left < wanted && takes_replicas && !is_forced {
+                    return Err(format!(
+                        "{wanted} replicas of each shard need {wanted} nodes, and {left} would be usable: use 'kvorum \
+                         cluster replace', add a node first, or accept fewer replicas with --force"
+                    ));
+                }
+                Ok(jobs)
+            }
+            Self::Replace(old, record) => replace(state, old, record),
+            Self::Drain(name) => {
+                let node = member(state, name)?;
+                let stays =
+                    |other: &NodeId| *other != node && state.running_job(Some(*other), JobKind::is_drain).is_none();
+                if let Some(shard) = state.held_by(node).find(|shard| !state.holders(*shard).iter().any(stays)) {
+                    return Err(format!("{name} has the only replica of shard {} that may lead", shard.0));
+                }
+                let running = state.running_job(Some(node), |kind| kind.is_drain() || kind.is_departure());
+                let process = reports.nodes.get(&node).map(|report| report.process);
+                let process = process.ok_or_else(|| format!("{name} does not answer"))?;
+                Ok(vec![running.unwrap_or_else(|| state.begin_job(JobKind::Drain(process), Some(node)))])
+            }
+            Self::Reshard(count) => reshard(state, *count).map(|job| vec![job]),
+            Self::Cancel(number) => cancel(state, *number).map(|()| Vec::new()),
+            Self::Pause | Self::Resume => {
+                state.is_paused = *self == Self::Pause;
+                Ok(Vec::new())
+            }
+        }
+    }
+}
+
+/// Whether an operator's word names the node with this number and address.
+fn names(word: &str, node: NodeId, address: &str) -> bool {
+    let begins = word.len() >= NAME_DIGITS_MIN && format!("{:016x}", node.0).starts_with(word);
+    word == address || begins || node_number(word) == Some(node)
+}
+
+fn member(state: &ClusterState, word: &str) -> Result<NodeId, String> {
+    let is_at = |node| [false, true].iter().any(|&is_tls| state.client_address(node, is_tls).as_deref() == Some(word));
+    let mut found =
+        state.nodes.iter().filter(|(node, record)| names(word, **node, &record.client_address()) || is_at(**node));
+    match (found.next(), found.next()) {
+        (Some((node, _)), None) => Ok(*node),
+        (Some((_, one)), Some((_, other))) => Err(format!("{word} is ambiguous: say {} or {}", one.name, other.name)),
+        (None, _) => Err(format!("Unknown node {word}; 'kvorum cluster status' lists the names and addresses")),
+    }
+}
+
+/// The newest job that was not cancelled by which the named node leaves or has left.
+fn departure(state: &ClusterState, word: &str, is_kind: impl Fn(JobKind) -> bool) -> Option<u64> {
+    let mut jobs = state.jobs.iter().rev().filter(|(_, job)| is_kind(job.kind) && job.state != JobState::Cancelled);
+    jobs.find(|(_, job)| job.node.is_some_and(|node| names(word, node, &job.address))).map(|(number, _)| *number)
+}
+
+fn number_of(record: &NodeRecord) -> Result<NodeId, String> {
+    node_number(&record.name).ok_or_else(|| format!("'{}' is no name of a node", record.name))
+}
+
+fn add(state: &mut ClusterState, record: &NodeRecord, replaced: Option<NodeId>) -> Result<u64, String> {
+    let (node, address) = (number_of(record)?, record.client_address());
+    if state.removed.contains(&node) {
+        return Err(format!("{address} was removed from this cluster: start it with an empty data directory"));
+    }
+    if let Some(job) = state.running_job(Some(node), JobKind::is_departure) {
+        return Err(format!("{address} is leaving: 'kvorum cluster cancel {job}' keeps it"));
+    }
+    let mut others = state.nodes.iter().filter(|(other, _)| Some(**other) != replaced && !state.is_leaving(**other));
+    if !state.nodes.contains_key(&node)
+        && let Some((_, old)) = others.find(|(_, other)| other.client_address() == address)
+    {
+        let old = old.short_name();
+        return Err(format!("node {old} had the address {address}: use 'kvorum cluster replace {old} {address}'"));
+    }
+    state.nodes.entry(node).or_insert_with(|| record.clone());
+    state.details.entry(node).or_default().is_cordoned = false;
+    let running = state.running_job(Some(node), |kind| kind == JobKind::AddNode);
+    Ok(running.unwrap_or_else(|| state.begin_job(JobKind::AddNode, Some(node))))
+}
+
+fn remove(state: &mut ClusterState, reports: &Reports, name: &str, is_dead: bool) -> Result<u64, String> {
+    let node = match member(state, name) {
+        Ok(node) => node,
+        Err(unknown) => return departure(state, name, JobKind::is_departure).ok_or(unknown),
+    };
+    match (state.running_job(Some(node), JobKind::is_departure), reports.has(node), is_dead) {
+        (Some(job), ..) => Ok(job),
+        (None, true, true) => Err(format!("{name} is not dead, it answers: leave --dead out")),
+        (None, false, false) => Err(format!("{name} does not answer: add --dead if it does not come back")),
+        (None, ..) => {
+            // The node that it was to replace would leave too, without a successor.
+            let replacement = state.running_jobs().find(|(_, job)| job.kind == JobKind::Replace(node));
+            if let Some(number) = replacement.map(|(number, _)| number) {
+                cancel(state, number)?;
+            }
+            Ok(begin_departure(state, JobKind::RemoveNode, node))
+        }
+    }
+}
+
+fn replace(state: &mut ClusterState, old: &str, record: &NodeRecord) -> Result<Vec<u64>, String> {
+    let new = number_of(record)?;
+    if let Some(job) = departure(state, old, |kind| kind == JobKind::Replace(new)) {
+        return Ok(vec![job]);
+    }
+    let old = member(state, old)?;
+    if state.nodes.contains_key(&new) && (old == new || !state.details(new).is_cordoned) {
+        return Err(format!("{} is a member already: use 'kvorum cluster remove-node'", record.client_address()));
+    }
+    let added = add(state, record, Some(old))?;
+    Ok(vec![begin_departure(state, JobKind::Replace(new), old), added])
+}
+
+/// Begins the last job of a node. It takes the place of all others.
+fn begin_departure(state: &mut ClusterState, kind: JobKind, node: NodeId) -> u64 {
+    for job in state.jobs.values_mut().filter(|job| job.node == Some(node) && job.state == JobState::Running) {
+        job.state = JobState::Cancelled;
+    }
+    state.begin_job(kind, Some(node))
+}
+
+fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, String> {
+    if state.level < Level::SLOTS {
+        return Err(format!("this needs feature level {}: upgrade all nodes first", Level::SLOTS));
+    }
+    if matches!(count, ShardCount::Pinned(count) if !(1..=SHARDS_MAX).contains(&usize::from(count))) {
+        return Err(format!("the number of shards must be between 1 and {SHARDS_MAX}"));
+    }
+    state.set_shard_count(count);
+    Ok(state.resharding_job().unwrap_or_else(|| resharding::begin_job(state)))
+}
+
+fn cancel(state: &mut ClusterState, number: u64) -> Result<(), String> {
+    let job = state.jobs.get_mut(&number);
+    let job = job.ok_or_else(|| format!("there is no job {number}; 'kvorum cluster jobs' lists them"))?;
+    let newcomer = match (job.state, job.kind) {
+        (JobState::Cancelled, _) => return Ok(()),
+        (JobState::Done, _) => return Err(format!("job {number} is done already")),
+        (_, JobKind::Repair | JobKind::Balance) => {
+            return Err(format!("the cluster would begin job {number} again: 'kvorum cluster pause' holds it back"));
+        }
+        (_, JobKind::Reshard) => {
+            job.state = JobState::Cancelled;
+            resharding::cancel(state);
+            return Ok(());
+        }
+        (_, JobKind::AddNode) => job.node,
+        (_, JobKind::Replace(new)) => Some(new),
+        (_, JobKind::RemoveNode | JobKind::Drain(_)) => None,
+    };
+    job.state = JobState::Cancelled;
+    state.moves.values_mut().filter(|record| record.job == number).for_each(|record| record.is_aborted = true);
+    let Some(new) = newcomer.filter(|new| state.nodes.contains_key(new)) else { return Ok(()) };
+    // Else the balance would go on with the same moves.
+    state.details.entry(new).or_default().is_cordoned = true;
+    // A replacement and the addition of its new node end together.
+    let other = state
+        .running_jobs()
+        .find(|(_, job)| job.kind == JobKind::Replace(new) || (job.kind == JobKind::AddNode && job.node == Some(new)));
+    other.map(|(other, _)| other).map_or(Ok(()), |other| cancel(state, other))
+}
+
+impl ClusterNode {
+    /// Writes an order into the metadata, and answers the numbers of its jobs.
+    ///
+    /// # Errors
+    /// In words. They say so if the order may have been written all the same.
+    pub async fn order(&self, order: &Order) -> Result<Vec<u64>, String> {
+        let deadline = Instant::now() + TIMEOUT;
+        if let Order::Add(records) = order
+            && self.introduce(records)
+        {
+            return Ok(Vec::new());
+        }
+        let mut state = self.state_for_orders(deadline).await?;
+        let reports = Reports::gather(self, &state).await;
+        // A node stays in the cluster that it joins, so it is invited only if the order is sound.
+        order.apply(&mut state.clone(), &reports)?;
+        for record in order.newcomers() {
+            self.invite(self.bus.cluster(), record, deadline).await?;
+            FailPoint::NodeInvited.reach();
+        }
+        let unknown = |why| format!("outcome unknown: {why}; the command can be repeated");
+        loop {
+            let mut wanted = state.clone();
+            let jobs = order.apply(&mut wanted, &reports)?;
+            let changes = wanted.changes_since(&state).map_err(|error| error.to_string())?;
+            if changes.is_empty() {
+                return Ok(jobs);
+            }
+            let is_accepted =
+                self.commit(Transaction::new(Some(state.epoch), changes), deadline).await.map_err(unknown)?;
+            // Also after a success: whoever asks this node next finds the jobs.
+            let current = self.state_for_orders(deadline).await;
+            if is_accepted {
+                return Ok(jobs);
+            }
+            state = current.map_err(unknown)?;
+            if Instant::now() >= deadline {
+                return Err(unknown("the metadata change all the time".to_owned()));
+            }
+        }
+    }
+
+    /// Says which moves an order would cause, and why. `zones` are those of the nodes that it adds.
+    ///
+    /// # Errors
+    /// When the order would be refused.
+    pub async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, String> {
+        let mut state = self.state_for_orders(Instant::now() + TIMEOUT).await?;
+        let mut survey = Survey::new(Reports::gather(self, &state).await, &self.factory.settings);
+        order.apply(&mut state, &survey.reports)?;
+        let mut census = Census::of_cores(self, &state).await;
+        let mean_cores = census.cores.values().sum::<usize>() / census.cores.len().max(1);
+        for (index, record) in order.newcomers().iter().enumerate() {
+            let newcomer = number_of(record)?;
+            // It has not joined, so it cannot be asked.
+            census.cores.entry(newcomer).or_insert(mean_cores);
+            survey.reports.nodes.entry(newcomer).or_default();
+            let details = state.details.entry(newcomer).or_default();
+            details.endpoint.get_or_insert_default();
+            details.zone = zones.get(index).cloned().unwrap_or_default();
+        }
+        let resharding = progress::describe_resharding(&mut state, &survey, &census);
+        Ok(resharding + &progress::describe_plan(&state, &survey))
+    }
+
+    /// Tells the bus where members are that it does not reach. Answers whether all of `records` are such members: the
+    /// metadata may have no leader until more of them are introduced.
+    fn introduce(&self, records: &[NodeRecord]) -> bool {
+        let (state, dialled) = (self.state(), self.bus.dialled());
+        let moved = records.iter().filter_map(|record| {
+            let (node, differs) = match &state {
+                Some(state) => state.node_by_name(&record.name).map(|(node, known)| (node, known != record))?,
+                // A restored node opens its metadata only after it has reached the others.
+                None => node_number(&record.name).filter(|node| self.bus.address(*node).is_some()).zip(Some(true))?,
+            };
+            let has_moved = node != self.number && !dialled.contains_key(&node) && differs;
+            has_moved.then(|| self.bus.set_address(node, &record.bus_address()))
+        });
+        moved.count() == records.len()
+    }
+
+    /// A copy of the current metadata, if this node takes orders.
+    async fn state_for_orders(&self, deadline: Instant) -> Result<ClusterState, String> {
+        loop {
+            if self.bus.cluster() == 0 {
+                return Err("this node is in no cluster yet; 'kvorum cluster create' makes one".to_owned());
+            }
+            if self.is_removed() {
+                return Err("this node was removed from its cluster; ask another with --node".to_owned());
+            }
+            match self.current_state().await {
+                Ok(state) if state.level >= Level::MEMBERSHIP => return Ok((*state).clone()),
+                Ok(_) => {
+                    return Err(format!("this needs feature level {}: upgrade all nodes first", Level::MEMBERSHIP));
+                }
+                Err(why) if Instant::now() >= deadline => return Err(why),
+                Err(_) => tokio::time::sleep(RETRY).await,
+            }
+        }
+    }
+}

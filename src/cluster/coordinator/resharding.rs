@@ -1,0 +1,186 @@
+//! The coordinator's decisions about the number of shards. Like the scheduler's, they only change a copy of the metadata.
+//!
+//! ```text
+//! record ──► coming ── founded, all replicas healthy ──► in the ring ──► going ── done with ──► no record
+//!               └── not needed, or a node fails ──► no record
+//! ```
+//!
+//! # Invariants
+//! - A shard's number is never used again. So any copy of the metadata that has lost a shard's record is right about that.
+//! - A shard that is coming was never in the ring. No slot was ever sent to it, and it can be dropped at any time.
+//! - A shard that is going and has no slots never comes back: its log may say already that it is retired.
+
+use super::census::Census;
+use super::survey::Survey;
+use crate::cluster::metadata::records::{JobKind, JobState, ShardCount, ShardRecord};
+use crate::cluster::metadata::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, moves};
+use crate::cluster::metadata::state::{ClusterState, shard_hex};
+use crate::cluster::plan::{choose_retiring, place_shards, wanted_shards};
+use crate::level::Level;
+use crate::shard::Claim;
+use crate::types::{NodeId, ShardId, Slot};
+
+/// Takes the steps towards the wanted number of shards that are due.
+pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census) {
+    if state.level < Level::SLOTS || state.sharding.count == ShardCount::AsCreated {
+        return;
+    }
+    let is_emptied = |id: &&ShardId| state.sharding.going.contains(id) && state.owners.slots_of(**id).is_empty();
+    let has_failed = |node: &NodeId| state.details(*node).suspect_since_ms.is_some() || state.is_leaving(*node);
+    let in_vain = state.sharding.coming.iter().filter(|id| state.holders(**id).iter().any(has_failed));
+    let dropped: Vec<ShardId> = census.done_with.iter().filter(is_emptied).chain(in_vain).copied().collect();
+    dropped.into_iter().for_each(|id| drop_shard(state, id));
+    let wanted = wanted(state, census);
+    if !state.is_paused {
+        change_number(state, survey, wanted);
+        admit(state, survey);
+    }
+    // An automatic number that finds no room holds up no job.
+    let insists = state.is_paused || state.sharding.count != ShardCount::Automatic;
+    let has_work = !state.sharding.coming.is_empty()
+        || !state.sharding.going.is_empty()
+        || (insists && state.staying_shards() != wanted);
+    match state.resharding_job() {
+        None if has_work => _ = begin_job(state),
+        Some(job) if !has_work && state.owners.misplaced(&state.ring).is_empty() => {
+            state.jobs.entry(job).and_modify(|job| job.state = JobState::Done);
+        }
+        _ => {}
+    }
+}
+
+/// Begins the job, and answers its number. The balancer's wishes are withdrawn: the job would have to wait for them.
+pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
+    let kept = |(slot, claim): (Slot, Claim)| match state.ring.owner(slot) {
+        Some(wanted) if state.ring.weight(claim.owner).is_none() => wanted,
+        _ => claim.owner,
+    };
+    let ring = state.ring.with_owners(state.owners.iter().map(kept));
+    if ring.shards().eq(state.ring.shards()) && !moves(&state.ring, &ring).is_empty() {
+        state.ring = ring;
+    }
+    state.begin_job(JobKind::Reshard, None)
+}
+
+/// Leaves the slots where they are, and pins the number of the shards that have any. Another job retires the others.
+///
+/// A hand-over that the claims do not show yet is undone by another migration.
+pub(super) fn cancel(state: &mut ClusterState) {
+    state.sharding.coming.clone().into_iter().for_each(|id| drop_shard(state, id));
+    state.ring = state.ring.with_owners(state.owners.iter().map(|(_, claim)| claim.owner));
+    state.sharding.going = state.shards.keys().copied().filter(|id| state.ring.weight(*id).is_none()).collect();
+    let count = state.staying_shards().try_into().expect("there are fewer shards than slots");
+    state.set_shard_count(ShardCount::Pinned(count));
+    if !state.sharding.going.is_empty() {
+        begin_job(state);
+    }
+}
+
+/// The number of shards that the cluster should have.
+pub(super) fn wanted(state: &ClusterState, census: &Census) -> usize {
+    match state.sharding.count {
+        ShardCount::AsCreated => state.staying_shards(),
+        ShardCount::Pinned(count) => usize::from(count),
+        ShardCount::Automatic => wanted_shards(state.staying_shards(), &census.capacities(state)),
+    }
+}
+
+/// Makes records for the shards that are missing, or takes those out of the ring that are too many.
+pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: usize) {
+    while state.staying_shards() > wanted
+        && let Some(&id) = state.sharding.coming.last()
+    {
+        drop_shard(state, id);
+    }
+    let now = state.staying_shards();
+    if now == wanted {
+        return;
+    }
+    let mut view = survey.view(state);
+    view.shards.retain(|id, _| !state.sharding.going.contains(id));
+    if now > wanted {
+        state.sharding.going.extend(choose_retiring(&view, now - wanted));
+        state.ring.dissolve(&state.sharding.going);
+        return;
+    }
+    view.nodes.iter_mut().for_each(|(id, node)| node.takes_replicas &= survey.reports.has(*id));
+    let new: Vec<ShardId> = (state.sharding.last + 1..).map(ShardId).take(wanted - now).collect();
+    for (id, replicas) in place_shards(view, &new).unwrap_or_default() {
+        state.shards.insert(id, ShardRecord { name: shard_hex(state.id.unwrap_or(0), id), replicas });
+        state.sharding.coming.insert(id);
+        state.sharding.last = id.0;
+    }
+}
+
+/// Puts the new shards into the ring when all of them are ready. One by one, slots would migrate more than once.
+fn admit(state: &mut ClusterState, survey: &Survey) {
+    let is_ready = |id: &ShardId| {
+        state.founded.contains(id)
+            && survey.reports.leader(*id).is_some()
+            && state.shards[id].replicas.iter().all(|node| survey.reports.is_healthy(*id, *node))
+    };
+    if !state.sharding.coming.is_empty() && state.sharding.coming.iter().all(is_ready) {
+        add_to_ring(state);
+    }
+}
+
+/// Gives each new shard an average share of the ring.
+pub(super) fn add_to_ring(state: &mut ClusterState) {
+    let weights: Vec<u64> = state.ring.shards().filter_map(|id| state.ring.weight(id)).map(u64::from).collect();
+    let mean = weights.iter().sum::<u64>() / weights.len().max(1) as u64;
+    let weight = u32::try_from(mean).unwrap_or(DEFAULT_WEIGHT);
+    for id in std::mem::take(&mut state.sharding.coming) {
+        let added = state.ring.add(id, weight, DEFAULT_VIRTUAL_NODES);
+        added.expect("the shard is new, and there are more slots than shards");
+    }
+}
+
+/// Takes a shard that has no slots out of the metadata. Its nodes then delete it.
+fn drop_shard(state: &mut ClusterState, id: ShardId) {
+    state.shards.remove(&id);
+    state.moves.remove(&id);
+    state.founded.remove(&id);
+    state.claims.remove(&id);
+    state.sharding.coming.remove(&id);
+    state.sharding.going.remove(&id);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::owners::Owners;
+    use crate::cluster::metadata::records::NodeRecord;
+    use crate::cluster::metadata::state::lay_out;
+    use crate::types::SlotSet;
+
+    /// Four shards, each with a quarter of the slots.
+    fn four_shards() -> ClusterState {
+        let record = NodeRecord { name: String::new(), host: String::new(), port: 1, bus_port: 2 };
+        let mut state = lay_out(1, vec![record], 4, 1).unwrap();
+        state.first_ring = state.ring.clone();
+        state.owners = Owners::new(&state.first_ring, &state.claims);
+        state
+    }
+
+    #[test]
+    fn a_job_waits_for_its_own_migrations_only() {
+        let mut state = four_shards();
+        state.ring.assign(&SlotSet::range(Slot(0), Slot(9)), ShardId(2)).unwrap();
+        state.ring.dissolve(&[ShardId(4)].into());
+        begin_job(&mut state);
+        assert_eq!(state.owners.misplaced(&state.ring), state.owners.slots_of(ShardId(4)));
+    }
+
+    #[test]
+    fn a_cancelled_job_keeps_the_shards_that_have_slots() {
+        let mut state = four_shards();
+        state.sharding.going = [ShardId(3), ShardId(4)].into();
+        state.ring.dissolve(&state.sharding.going);
+        state.claims.insert(ShardId(1), vec![(12_000, 16_383, 1)]);
+        state.owners = Owners::new(&state.first_ring, &state.claims);
+        cancel(&mut state);
+        assert!(state.owners.misplaced(&state.ring).is_empty() && state.ring.shards().eq([1, 2, 3].map(ShardId)));
+        assert!(state.is_resharding());
+        assert_eq!((state.sharding.count, state.sharding.going), (ShardCount::Pinned(3), [ShardId(4)].into()));
+    }
+}

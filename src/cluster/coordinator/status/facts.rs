@@ -1,0 +1,258 @@
+//! The facts of a status, and the judgements on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::network::BrokenLinks;
+use super::sample::{self, Unowned};
+use crate::bus::Class;
+use crate::clock;
+use crate::cluster::coordinator::progress::{JobProgress, describe_shortfalls};
+use crate::cluster::coordinator::survey::Survey;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::metadata::records::{JobKind, Move, NodeRecord, ShardCount, ShardRecord};
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::migration::describe_delays;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::reports::Reports;
+use crate::cluster::plan::evidence::BusyKey;
+use crate::cluster::plan::{plan_moves, plan_voters};
+use crate::cluster::shared::keyspaces;
+use crate::level::Level;
+use crate::settings::Setting;
+use crate::types::{NodeId, ShardId, human};
+
+/// How long current metadata are waited for. Without them the node shows those that it has.
+const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
+/// The most migrations of which the notes say why they are held up.
+const DELAYS_SHOWN_MAX: usize = 8;
+
+pub(super) struct Facts {
+    pub(super) state: Arc<ClusterState>,
+    pub(super) survey: Survey,
+    pub(super) routing: String,
+    pub(super) keyspaces: keyspaces::Summary,
+    /// Nodes that keep the cluster from the newest feature level, and what they know.
+    pub(super) held_back_by: Vec<(NodeId, Option<Level>)>,
+    pub(super) jobs: Vec<JobProgress>,
+    /// By shard, the number of its slots.
+    pub(super) slots: BTreeMap<ShardId, u16>,
+    /// By group, the metadata's too.
+    pub(super) voters: BTreeMap<ShardId, BTreeSet<NodeId>>,
+    busy_keys: Vec<BusyKey>,
+    /// The migrations that are held up, in words.
+    delays: Vec<String>,
+    /// The moves that have not begun.
+    pub(super) plan: Vec<Move>,
+    /// The node that has gathered these facts.
+    pub(super) asked: NodeId,
+    pub(super) unowned: Option<Unowned>,
+    /// By node, another node that answers at its address.
+    pub(super) found_instead: BTreeMap<NodeId, NodeId>,
+}
+
+impl Facts {
+    /// Asks all nodes; `None` at a node that is no member of a cluster.
+    pub(super) async fn gather(node: &ClusterNode) -> Option<Self> {
+        let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
+        let state = node.state().filter(|_| !node.is_removed())?;
+        let busy_keys = tokio::time::timeout(METADATA_TIMEOUT, node.busy_keys());
+        let ((reports, unowned), keyspaces, busy_keys) =
+            tokio::join!(sample::gather(node, &state), keyspaces::summary(node), busy_keys);
+        let mut voters: BTreeMap<ShardId, BTreeSet<NodeId>> =
+            state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().collect())).collect();
+        voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
+        for (group, voters) in &mut voters {
+            reports.led(*group).inspect(|led| voters.clone_from(&led.voters));
+        }
+        let delays = describe_delays(node, &state, &reports).await;
+        let survey = Survey::new(reports, &node.factory.settings);
+        let plan = plan_moves(&survey.view(&state));
+        let mut slots = BTreeMap::new();
+        state.owners.iter().for_each(|(_, claim)| *slots.entry(claim.owner).or_default() += 1);
+        let found_instead = |other: &NodeId| Some((*other, node.bus.found_instead_of(*other, Class::Forward)?));
+        Some(Self {
+            routing: node.factory.settings.word(Setting::ClusterRouting).to_owned(),
+            keyspaces,
+            // The answers have made sure that there are connections.
+            held_back_by: node.held_back_by(&state),
+            jobs: JobProgress::all(&state, &survey, &plan, &delays),
+            slots,
+            voters,
+            busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),
+            delays,
+            plan,
+            asked: node.number,
+            unowned,
+            found_instead: state.nodes.keys().filter_map(found_instead).collect(),
+            survey,
+            state,
+        })
+    }
+
+    pub(super) fn reports(&self) -> &Reports {
+        &self.survey.reports
+    }
+
+    /// The voters by group, without the new shards: they have no data yet, and are not expected to have a leader.
+    pub(super) fn groups_in_use(&self) -> impl Iterator<Item = (&ShardId, &BTreeSet<NodeId>)> {
+        self.voters.iter().filter(|(group, _)| !self.state.sharding.coming.contains(group))
+    }
+
+    /// The slots that the ring wants with another shard than their owner.
+    pub(super) fn slots_to_migrate(&self) -> usize {
+        self.state.owners.misplaced(&self.state.ring).len()
+    }
+
+    /// Whether the number of shards follows the nodes.
+    pub(super) fn has_automatic_shards(&self) -> bool {
+        self.state.sharding.count == ShardCount::Automatic
+    }
+
+    /// One word for a shard's place in the cluster.
+    pub(super) fn shard_state(&self, shard: ShardId) -> &'static str {
+        match &self.state.sharding {
+            sharding if sharding.coming.contains(&shard) => "new",
+            sharding if sharding.going.contains(&shard) => "retiring",
+            _ => "active",
+        }
+    }
+
+    pub(super) fn healthy_voters(&self, group: ShardId) -> impl Iterator<Item = NodeId> {
+        self.voters[&group].iter().copied().filter(move |node| self.reports().is_healthy(group, *node))
+    }
+
+    fn is_drained(&self, node: NodeId) -> bool {
+        self.state.running_job(Some(node), JobKind::is_drain).is_some()
+    }
+
+    /// The nodes without whose machine some group has no majority of healthy voters that one of them reaches, each with
+    /// the last such group. A drained node is about to go down, so it stands in for no other.
+    pub(super) fn must_stay(&self) -> BTreeMap<NodeId, ShardId> {
+        let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
+        let (links, mut needed) = (BrokenLinks::new(&self.state, self.reports()), BTreeMap::new());
+        for (group, voters) in self.groups_in_use() {
+            for node in voters.iter().filter(|node| self.reports().has(**node)) {
+                let stays = |other: &NodeId| machine(*other) != machine(*node) && !self.is_drained(*other);
+                let staying: Vec<NodeId> = self.healthy_voters(*group).filter(stays).collect();
+                let reached_by = |leader: &NodeId| staying.iter().filter(|it| !links.contains(*leader, **it)).count();
+                if staying.iter().map(reached_by).max().unwrap_or(0) * 2 <= voters.len() {
+                    needed.insert(machine(*node), *group);
+                }
+            }
+        }
+        self.reports().nodes.keys().filter_map(|node| Some((*node, *needed.get(&machine(*node))?))).collect()
+    }
+
+    /// Whether the coordinator and the leaders have nothing left to do.
+    pub(super) fn is_settled(&self) -> bool {
+        let (state, voters) = (&self.state, &self.voters[&METADATA_GROUP]);
+        self.plan.is_empty()
+            && state.moves.is_empty()
+            && self.slots_to_migrate() == 0
+            && state.running_jobs().all(|(_, job)| job.kind.is_drain())
+            && BTreeSet::from_iter(plan_voters(&state.view(), voters)) == *voters
+    }
+
+    /// Entries that a replica has applied less than its leader's log has; `None` unless it is open and answers.
+    pub(super) fn lag(&self, shard: ShardId, node: NodeId) -> Option<u64> {
+        let last = self.reports().leading_replica(shard).map_or(0, |leader| leader.last_log);
+        let open = self.reports().replica(shard, node).filter(|replica| !replica.stopped);
+        open.map(|replica| last.saturating_sub(replica.applied))
+    }
+
+    /// One word for the state of a node.
+    pub(super) fn node_state(&self, node: NodeId) -> &'static str {
+        let details = self.state.details(node);
+        let states = [
+            (self.state.is_leaving(node), "leaving"),
+            (details.is_lost, "lost"),
+            (details.suspect_since_ms.is_some(), "suspect"),
+            (!self.reports().has(node), "down"),
+            (self.is_drained(node), if self.reports().leads_any(node) { "draining" } else { "drained" }),
+            (details.probation_until_ms.is_some(), "probation"),
+            (details.is_cordoned, "cordoned"),
+        ];
+        states.into_iter().find(|(holds, _)| *holds).map_or("up", |(_, word)| word)
+    }
+
+    /// Things that an operator should know although they make no cluster unhealthy.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let state = &self.state;
+        let mut notes = Vec::new();
+        let (nodes, wanted) = (state.nodes.len(), state.replication_factor);
+        if nodes < wanted {
+            notes.push(format!("each shard has {nodes} of {wanted} replicas: 'kvorum cluster add-node' adds more"));
+        }
+        if let (slots @ 1.., false) = (self.slots_to_migrate(), state.is_resharding()) {
+            let when = match state.import {
+                _ if state.is_paused => " after 'kvorum cluster resume'",
+                Some(_) => " after the live import",
+                None => "",
+            };
+            notes.push(format!("{slots} slots are still to migrate to other shards{when}"));
+        }
+        notes.extend(self.delays.iter().take(DELAYS_SHOWN_MAX).cloned());
+        if let more @ 1.. = self.delays.len().saturating_sub(DELAYS_SHOWN_MAX) {
+            notes.push(format!("{more} more migrations are held up"));
+        }
+        notes.extend(describe_shortfalls(state, &self.survey, &self.plan).1);
+        let shares_a_zone = |shard: &&ShardRecord| {
+            let mut seen = BTreeSet::new();
+            shard
+                .replicas
+                .iter()
+                .map(|node| &state.details(*node).zone)
+                .any(|zone| !zone.is_empty() && !seen.insert(zone))
+        };
+        if let crowded @ 1.. = state.shards.values().filter(shares_a_zone).count() {
+            notes.push(format!("{crowded} of the shards have several replicas in one zone"));
+        }
+        for (node, report) in &self.reports().nodes {
+            let address = state.address(*node);
+            if let Some(until_ms) = state.details(*node).probation_until_ms {
+                let left = human::duration((until_ms - self.survey.now_ms) as f64 / 1e3);
+                notes.push(format!("{address} was away, and leads nothing for another {left}"));
+            }
+            if report.is_over_memory {
+                notes.push(format!("{address} is over maxmemory: it gets no new replicas"));
+            }
+            if report.clock_ahead_ms.abs() > clock::SKEW_MAX_MS {
+                let way = if report.clock_ahead_ms > 0 { "behind" } else { "ahead of" };
+                let by = human::duration(report.clock_ahead_ms.abs() as f64 / 1e3);
+                notes.push(format!("the clock of {address} is {by} {way} the cluster's time, by which keys expire"));
+            }
+        }
+        // Whoever may see the status may not have the right to see keys.
+        notes.extend(self.busy_keys.iter().filter(|key| key.is_hot).map(|key| {
+            format!(
+                "a hot key in slot {} of shard {} has {:.0} % of all load; KEYSPACE HOT names it. No balance divides a key: \
+                 read it at followers, or use several keys",
+                key.slot,
+                key.shard.0,
+                key.share * 100.0
+            )
+        }));
+        for (node, newest) in &self.held_back_by {
+            let knows = newest.map_or_else(|| "does not answer".to_owned(), |it| format!("knows levels up to {it}"));
+            notes.push(format!("feature level {} waits for {}, which {knows}", Level::newest(), state.address(*node)));
+        }
+        let keyspaces::Summary { differing, moved, trouble } = &self.keyspaces;
+        notes.extend(differing.iter().map(|node| {
+            format!(
+                "{} is configured with other keyspaces than the cluster carries out: a changed list takes effect when \
+                 all nodes are configured with it and were restarted",
+                state.address(*node)
+            )
+        }));
+        notes.extend(moved.map(|it| format!("changed keyspaces are being carried out: {}.{} %", it / 10, it % 10)));
+        notes.extend(trouble.iter().map(|why| format!("changed keyspaces are not carried out further: {why}")));
+        notes
+    }
+}
+
+/// A group in words.
+pub(super) fn name(group: ShardId) -> String {
+    if group == METADATA_GROUP { "the metadata group".to_owned() } else { format!("shard {}", group.0) }
+}

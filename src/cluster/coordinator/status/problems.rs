@@ -1,0 +1,242 @@
+//! Everything that makes a cluster DEGRADED: one line for each cause, with the next step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::facts::{Facts, name};
+use super::network::{BrokenLinks, describe_identities};
+use super::sample::leaders_of;
+use crate::cluster::coordinator::progress::describe_shortfalls;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::reports::{Report, WriteRefusal};
+use crate::cluster::plan::plan_voters;
+use crate::level::Level;
+use crate::types::{NodeId, ShardId, human};
+
+/// The most groups that one line names.
+const GROUPS_NAMED_MAX: usize = 4;
+
+/// All problems. A cluster without any is healthy.
+pub(super) fn problems(facts: &Facts) -> Vec<String> {
+    let (state, reports) = (&*facts.state, facts.reports());
+    let links = BrokenLinks::new(state, reports);
+    let mut lines = describe_identities(state, reports);
+    lines.extend(links.describe(state, reports));
+    lines.extend(facts.groups_in_use().filter_map(|(group, _)| leadership(facts, &links, *group)));
+    lines.extend(unowned_slots(facts));
+    for node in state.nodes.keys() {
+        match reports.nodes.get(node) {
+            Some(report) => lines.extend(of_node(facts, *node, report)),
+            None => lines.extend(silence(facts, &links, *node)),
+        }
+    }
+    lines.extend(describe_shortfalls(state, &facts.survey, &facts.plan).0);
+    lines.extend(missing_voters(facts));
+    lines.extend(unhealthy_replicas(facts));
+    lines
+}
+
+/// A group without a leader, or with several.
+fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<String> {
+    let (voters, name) = (&facts.voters[&group], name(group));
+    match leaders_of(facts.reports(), group).as_slice() {
+        [_] => None,
+        [] if voters.iter().any(|voter| links.contains(facts.asked, *voter)) => {
+            Some(format!("{name} has no leader that this node can reach; repair the network"))
+        }
+        [] => {
+            let (healthy, all) = (facts.healthy_voters(group).count(), voters.len());
+            let remedy = match healthy * 2 > all {
+                true => "they are electing one",
+                false if voters.iter().all(|voter| facts.reports().has(*voter)) => "repair the replicas of the others",
+                false => "start the nodes of the others",
+            };
+            Some(format!("{name} has no leader: {healthy} of {all} voters are healthy; {remedy}"))
+        }
+        leaders => {
+            let leaders: Vec<String> = leaders.iter().map(|node| facts.state.address(*node)).collect();
+            Some(format!(
+                "{name} has two leaders, {}, and writes may be lost; stop the node whose directory was restored or copied",
+                leaders.join(" and ")
+            ))
+        }
+    }
+}
+
+fn unowned_slots(facts: &Facts) -> Option<String> {
+    let unowned = facts.unowned.as_ref()?;
+    let cause = match unowned.hand_overs.first() {
+        Some((source, target, _)) => format!(
+            "shard {} has given slots up, and shard {} has not taken them; check the leaders of both and the link between them",
+            source.0, target.0
+        ),
+        None => "no shard claims them; see the logs of the shards' leaders".to_owned(),
+    };
+    Some(format!("{} slots have no owner that serves them: {cause}", unowned.slots))
+}
+
+/// What a node reports about itself.
+fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<String> {
+    let (label, mut lines) = (facts.state.label(node), Vec::new());
+    let refusing = report.health.replicas.iter().filter(|(_, replica)| replica.refusal.is_some());
+    let refusing: Vec<ShardId> = refusing.map(|(shard, _)| *shard).collect();
+    let mut still_led = refusing.clone();
+    still_led.retain(|shard| facts.reports().leader(*shard) == Some(node));
+    let effect = match still_led.as_slice() {
+        [] => String::new(),
+        led => format!(". It leads {}, so clients' writes are refused", names(led)),
+    };
+    let has_full_engine = report.health.replicas.values().any(|it| it.refusal == Some(WriteRefusal::EngineFull));
+    if report.is_disk_full {
+        lines.push(format!("the disk of node {label} is full; make room there{effect}"));
+    } else if has_full_engine {
+        lines.push(format!(
+            "the disk of node {label} is full: the engine of {} cannot grow; make room there, or raise \
+             btree-map-bytes if a B+ tree has reached it{effect}",
+            names(&refusing)
+        ));
+    }
+    if report.is_over_memory {
+        let usage =
+            report.health.memory.filter(|memory| memory.is_maxmemory).map(|memory| {
+                format!(" ({} of {})", human::bytes(memory.used_bytes), human::bytes(memory.limit_bytes))
+            });
+        lines.push(format!(
+            "node {label} is over maxmemory{} and refuses writes that need memory; delete keys, raise maxmemory or add a node",
+            usage.unwrap_or_default()
+        ));
+    }
+    lines.extend(report.troubles.iter().map(|text| format!("node {label}: {text}")));
+    lines
+}
+
+/// Why a node has sent no report, and what happens to its replicas.
+fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
+    let (state, label) = (&facts.state, facts.state.label(node));
+    match facts.found_instead.get(&node) {
+        Some(other) if state.removed.contains(other) => Some(format!(
+            "node {label} does not answer: the process at its address is an earlier node that was removed or replaced; \
+             stop that process, empty its directory and start it again"
+        )),
+        Some(other) if !state.nodes.contains_key(other) && !state.is_leaving(node) => Some(format!(
+            "node {label} does not answer: the process at its address has another or an empty data directory; if its \
+             volume is missing, stop it and mount the volume before the empty node replaces it, else see 'kvorum cluster replace'"
+        )),
+        // The broken link has a line of its own.
+        _ if links.contains(facts.asked, node) => {
+            let is_suspect = state.details(node).suspect_since_ms.is_some();
+            is_suspect
+                .then(|| format!("node {label} counts as failed while it is unreachable; {}", remedy(facts, node)))
+        }
+        _ => Some(format!("node {label} does not answer; {}", remedy(facts, node))),
+    }
+}
+
+/// The groups with fewer voters than their record names, or than the cluster has nodes for.
+fn missing_voters(facts: &Facts) -> Vec<String> {
+    let state = &facts.state;
+    let possible = state.replication_factor.min(state.nodes.keys().filter(|node| !state.is_leaving(**node)).count());
+    let mut short = BTreeMap::<(usize, usize, &str), Vec<ShardId>>::new();
+    for (group, voters) in facts.groups_in_use() {
+        let under_way = state.moves.get(group).map(|record| &record.planned);
+        let (recorded, wanted) = match state.shards.get(group).map(|record| &record.replicas) {
+            // A shard that is about to be retired gets no more replicas.
+            Some(replicas) => (
+                under_way.map_or(replicas.len(), |planned| planned.applied_to(replicas).len().min(replicas.len())),
+                if state.sharding.going.contains(group) { 0 } else { possible },
+            ),
+            None if *group == METADATA_GROUP && state.level >= Level::MEMBERSHIP => {
+                (0, plan_voters(&state.view(), voters).len().min(possible))
+            }
+            None => continue,
+        };
+        let is_planned = facts.plan.iter().chain(under_way).any(|planned| planned.shard == *group);
+        let remedy = match voters.len() {
+            count if count < recorded => {
+                "the metadata name more; if the leader's directory was restored from a copy, stop that node"
+            }
+            count if count >= wanted => continue,
+            _ if *group == METADATA_GROUP => "more are added when their nodes have caught up",
+            _ if state.is_paused => "nothing is added until 'kvorum cluster resume'",
+            _ if is_planned => "more are being added",
+            _ => "no other node can take a replica: make room on one, or use 'kvorum cluster add-node'",
+        };
+        short.entry((voters.len(), recorded.max(wanted), remedy)).or_default().push(*group);
+    }
+    let lines = short.into_iter().map(|((count, wanted, remedy), groups)| {
+        format!("only {count} of {wanted} voters in {}; {remedy}", names(&groups))
+    });
+    lines.collect()
+}
+
+/// The replicas on answering nodes that are not healthy, unless a full disk explains it.
+fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
+    let (state, reports) = (&facts.state, facts.reports());
+    let (mut lines, mut behind) = (Vec::new(), BTreeMap::<NodeId, usize>::new());
+    for (group, voters) in facts.groups_in_use() {
+        // Every node takes its users and routes from the metadata, unless it is still joining.
+        let has_joined = |node: &NodeId| reports.replica(*group, *node).is_some_and(|replica| replica.applied > 0);
+        let learners = state.nodes.keys().copied().filter(|node| *group == METADATA_GROUP && has_joined(node));
+        let needed: BTreeSet<NodeId> = voters.iter().copied().chain(learners).collect();
+        let members: BTreeSet<NodeId> = needed.iter().copied().chain(state.holders(*group)).collect();
+        for node in members.into_iter().filter(|node| reports.has(*node) && !reports.is_healthy(*group, *node)) {
+            let is_full = reports.replica_health(*group, node).is_some_and(|replica| replica.refusal.is_some());
+            let (name, address) = (name(*group), state.address(node));
+            match (state.details(node).broken_since_ms.get(group), needed.contains(&node)) {
+                (Some(since_ms), true) => {
+                    lines.push(format!("{name} is broken on {address}; {}", rebuilding(facts, node, *since_ms)));
+                }
+                (Some(_), false) => {
+                    lines.push(format!("the copy of {name} to {address} makes no progress; see the log of that node"));
+                }
+                (None, true) if !is_full && !reports.nodes[&node].is_disk_full => *behind.entry(node).or_default() += 1,
+                (None, _) => {}
+            }
+        }
+    }
+    lines.extend(behind.into_iter().map(|(node, count)| {
+        let label = state.label(node);
+        format!("node {label} has {count} replicas that are not open, behind, or cut off from their leader")
+    }));
+    lines
+}
+
+/// The cluster's answer to a silent node.
+fn remedy(facts: &Facts, node: NodeId) -> String {
+    let (state, survey) = (&facts.state, &facts.survey);
+    if state.is_leaving(node) {
+        return "it is being removed".to_owned();
+    }
+    if state.held_by(node).next().is_none() {
+        let name = state.nodes[&node].short_name();
+        return format!("it keeps no replicas: start it, or run 'kvorum cluster remove-node {name} --dead'");
+    }
+    rebuilding(facts, node, state.details(node).suspect_since_ms.unwrap_or(survey.now_ms + survey.node_timeout_ms))
+}
+
+/// The time at which the failed replicas of a node are built elsewhere, or the reason why they are not.
+fn rebuilding(facts: &Facts, node: NodeId, since_ms: i64) -> String {
+    let state = &facts.state;
+    let is_planned =
+        facts.plan.iter().chain(state.moves.values().map(|it| &it.planned)).any(|it| it.from == Some(node));
+    let has_room = state.nodes.len() > state.replication_factor;
+    match facts.survey.replaced_in_ms(since_ms) {
+        _ if state.level < Level::MEMBERSHIP => "nothing is rebuilt until all nodes are upgraded",
+        _ if facts.survey.too_many_are_silent(state) => {
+            "nothing is rebuilt while more than a third of the nodes is silent"
+        }
+        _ if state.is_paused => "nothing is rebuilt until 'kvorum cluster resume'",
+        _ if is_planned => "rebuilding on other nodes now",
+        ms @ 1.. if has_room => return format!("rebuilding on other nodes in {}", human::duration(ms as f64 / 1e3)),
+        _ => "no node is free to rebuild on: bring this one back, or use 'kvorum cluster replace'",
+    }
+    .to_owned()
+}
+
+/// Some groups in words.
+fn names(groups: &[ShardId]) -> String {
+    let named: Vec<String> = groups.iter().take(GROUPS_NAMED_MAX).map(|group| name(*group)).collect();
+    match groups.len().saturating_sub(GROUPS_NAMED_MAX) {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}

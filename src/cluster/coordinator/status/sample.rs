@@ -1,0 +1,84 @@
+//! The reports for a status. Nodes answer at slightly different moments, and a hand-over of leadership or slots looks like a
+//! fault while it lasts. So they are asked again for a short time while something looks wrong.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::network::BrokenLinks;
+use crate::clock;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::reports::Reports;
+use crate::shard::slots::MigrationId;
+use crate::types::{NodeId, SLOT_COUNT, ShardId};
+
+/// How long the nodes are asked again.
+const HAND_OVER_MAX: Duration = Duration::from_millis(400);
+/// The pause before they are.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+/// Slots that no shard owns, although all shards have a leader.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Unowned {
+    pub(super) slots: usize,
+    /// The hand-overs that are open: source, target and migration. Without any, the slots were lost.
+    pub(super) hand_overs: BTreeSet<(ShardId, ShardId, MigrationId)>,
+}
+
+impl Unowned {
+    pub(super) fn of(state: &ClusterState, reports: &Reports) -> Option<Self> {
+        let mut unowned = Self { slots: usize::from(SLOT_COUNT), hand_overs: BTreeSet::new() };
+        for shard in state.shards.keys() {
+            match reports.leader(*shard).and_then(|leader| reports.nodes[&leader].health.slots.get(shard)) {
+                Some(slots) => {
+                    unowned.slots = unowned.slots.saturating_sub(slots.owned);
+                    unowned.hand_overs.extend(slots.given.iter().map(|(target, id)| (*shard, *target, *id)));
+                }
+                None if state.sharding.coming.contains(shard) => {}
+                None => return None,
+            }
+        }
+        (unowned.slots > 0).then_some(unowned)
+    }
+
+    /// What is left of this in a later sample.
+    fn and(self, mut later: Self) -> Option<Self> {
+        let were_lost = self.hand_overs.is_empty() && later.hand_overs.is_empty();
+        later.hand_overs.retain(|hand_over| self.hand_overs.contains(hand_over));
+        (were_lost || !later.hand_overs.is_empty()).then_some(later)
+    }
+}
+
+/// The nodes that lead a group and hold a lease for it.
+pub(super) fn leaders_of(reports: &Reports, group: ShardId) -> Vec<NodeId> {
+    let leads = |node: &NodeId| reports.replica(group, *node).is_some_and(|replica| replica.leads);
+    reports.nodes.keys().copied().filter(leads).collect()
+}
+
+/// The last reports, and the slots that had no owner in all of them.
+pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> (Reports, Option<Unowned>) {
+    let mut reports = Reports::gather(node, state).await;
+    let mut unowned = Unowned::of(state, &reports);
+    let end = clock::instant() + HAND_OVER_MAX;
+    while clock::instant() < end && (unowned.is_some() || may_be_in_transition(state, &reports)) {
+        tokio::time::sleep(LOOK_AGAIN).await;
+        reports = Reports::gather(node, state).await;
+        unowned = unowned.zip(Unowned::of(state, &reports)).and_then(|(earlier, later)| earlier.and(later));
+    }
+    (reports, unowned)
+}
+
+/// Whether something looks wrong with the leaders or the links that a later sample may not show.
+fn may_be_in_transition(state: &ClusterState, reports: &Reports) -> bool {
+    let shards = state.shards.keys().copied().filter(|shard| !state.sharding.coming.contains(shard));
+    let groups: Vec<ShardId> = shards.chain([METADATA_GROUP]).collect();
+    let is_led = |group: &ShardId| match reports.led(*group) {
+        Some(led) if *group == METADATA_GROUP => led.unheard.is_empty(),
+        led => led.is_some_and(|led| led.unheard.is_disjoint(&led.voters)),
+    };
+    // A silent node makes each sample take a second, and explains a missing leader or follower.
+    let all_answer = reports.nodes.len() == state.nodes.len();
+    groups.iter().any(|group| leaders_of(reports, *group).len() > 1)
+        || (all_answer && !(groups.iter().all(is_led) && BrokenLinks::new(state, reports).is_empty()))
+}

@@ -1,0 +1,84 @@
+//! The metadata and the reports together: the planner's view, and the job that a move belongs to.
+
+use crate::clock;
+use crate::cluster::capacity::forecast;
+use crate::cluster::metadata::records::{JobKind, Move, Reason};
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::reports::Reports;
+use crate::cluster::plan::View;
+use crate::settings::{Setting, Settings};
+use crate::types::NodeId;
+
+/// The reports of one moment, with the time and the settings by which they are judged.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Survey {
+    pub(super) reports: Reports,
+    /// The cluster's time.
+    pub(super) now_ms: i64,
+    pub(super) node_timeout_ms: i64,
+    pub(super) replacement_delay_ms: i64,
+    pub(super) bytes_per_second: u64,
+}
+
+impl Survey {
+    pub(super) fn new(reports: Reports, settings: &Settings) -> Self {
+        Self {
+            reports,
+            now_ms: clock::now().0,
+            node_timeout_ms: settings.int(Setting::NodeTimeout),
+            replacement_delay_ms: settings.int(Setting::ReplicaReplacementDelay),
+            bytes_per_second: settings.unsigned(Setting::SnapshotBytesPerSecond),
+        }
+    }
+
+    /// Milliseconds until something that failed at `since_ms` is replaced; 0 when it is due.
+    pub(super) fn replaced_in_ms(&self, since_ms: i64) -> i64 {
+        (since_ms + self.replacement_delay_ms - self.now_ms).max(0)
+    }
+
+    /// Whether more than a third of the nodes is silent. That is rather the network's fault, and copies would make it
+    /// worse. Nodes that leave do not count, nor do lost ones whose replicas are all rebuilt.
+    pub(super) fn too_many_are_silent(&self, state: &ClusterState) -> bool {
+        let is_replaced = |node: NodeId| state.details(node).is_lost && state.held_by(node).next().is_none();
+        let counted = state.nodes.keys().filter(|&&node| !state.is_leaving(node) && !is_replaced(node));
+        let (answering, silent): (Vec<NodeId>, Vec<NodeId>) = counted.partition(|&&node| self.reports.has(node));
+        silent.len() * 2 > answering.len()
+    }
+
+    /// The planner's view.
+    pub(super) fn view(&self, state: &ClusterState) -> View {
+        let mut view = state.view();
+        for (id, node) in &mut view.nodes {
+            let lacks_room = self.reports.nodes.get(id).is_some_and(|it| it.is_over_memory || it.is_disk_full);
+            node.is_full = node.takes_replicas && lacks_room;
+            node.takes_replicas &= !lacks_room;
+        }
+        for (id, shard) in &mut view.shards {
+            let voters = &state.shards[id].replicas;
+            let broken_since = |node: &NodeId| state.details(*node).broken_since_ms.get(id).copied();
+            let is_broken = |node: &NodeId| broken_since(node).is_some_and(|since| self.replaced_in_ms(since) == 0);
+            shard.broken = voters.iter().copied().filter(is_broken).collect();
+            shard.healthy = voters.iter().filter(|node| self.reports.is_healthy(*id, **node)).count();
+            shard.bytes = self.reports.bytes(*id);
+        }
+        forecast::add_capacity(&mut view, state, &self.reports);
+        // The replicas of a shard that is about to go are copied only to repair it.
+        view.shards.retain(|id, shard| {
+            let is_dead =
+                |node: NodeId| state.details(node).is_lost || (state.is_leaving(node) && !self.reports.has(node));
+            let has_failed = |node: &NodeId| is_dead(*node) || shard.broken.contains(node);
+            !state.sharding.going.contains(id) || shard.replicas.iter().any(has_failed)
+        });
+        view
+    }
+}
+
+/// The running job that a move belongs to; else the kind and the node of the job that the move needs.
+pub(super) fn job_of(state: &ClusterState, planned: &Move) -> Result<u64, (JobKind, Option<NodeId>)> {
+    let find = |kind, node| state.running_job(node, |other| other == kind).ok_or((kind, node));
+    match (state.running_job(planned.from, JobKind::is_departure), planned.reason) {
+        (Some(job), _) => Ok(job),
+        (None, Reason::Lost | Reason::Broken) => find(JobKind::Repair, planned.from),
+        (None, _) => find(JobKind::AddNode, planned.to).or_else(|_| find(JobKind::Balance, None)),
+    }
+}

@@ -1,0 +1,246 @@
+//! Sends a batch to the leader of its shard, and retries where that is safe.
+//!
+//! # What is executed how often
+//! A batch that surely was not executed (the request was not sent, or its receiver does not lead) goes to whoever
+//! leads next, until the client has waited long enough. A batch of reads is asked again whatever happened, unless its
+//! work depends on what keys hold and it has taken long: it may be what cost the leader its office, and would cost the next its own.
+//! A batch whose shard does not own its slots was not executed either: [`reroute`] brings its commands to their owners.
+//! Writes whose answer was lost are never sent again: their clients learn that the outcome is unknown.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::reroute::{Hints, Rerouting};
+use super::wire::{Answered, read_answer, request, request_with_texts};
+use crate::bus::{Body, Bus, BusError, Class, Urgency};
+use crate::cluster::node::errors::{LOST_READ, NO_LEADER, PANICKED, REPLIES_OVER_LIMIT, TOO_LARGE, UNKNOWN};
+use crate::cluster::node::router::Target;
+use crate::cluster::node::{ClusterNode, services};
+use crate::command::CommandOutcome;
+use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Replies, Shard};
+use crate::types::{NodeId, ShardId};
+
+/// How long the leader of before may be silent, once another is known, until its answer is given up.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// The first pause before a batch is sent again. A hand-over takes a few of them.
+const FIRST_RETRY: Duration = Duration::from_millis(1);
+
+/// How long a batch of reads may have been under way and be sent again.
+const SHORT_READ: Duration = Duration::from_secs(1);
+
+/// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
+pub async fn execute(
+    node: &ClusterNode,
+    target: &Target,
+    batch: &mut CommandBatch,
+    mailbox: &Arc<Mailbox>,
+    options: ExecuteOptions,
+) -> Replies {
+    match execute_at(node, target, batch, mailbox, options).await {
+        Ok(replies) => replies,
+        Err(moved) => Box::pin(reroute(node, &moved, batch, mailbox, options)).await,
+    }
+}
+
+/// Executes a batch that a shard has given back, at the owners of its slots.
+pub async fn reroute(
+    node: &ClusterNode,
+    moved: &Moved,
+    batch: &CommandBatch,
+    mailbox: &Arc<Mailbox>,
+    options: ExecuteOptions,
+) -> Replies {
+    node.forwarding.count_rerouted();
+    let mut bytes = mailbox.take_buffer();
+    if batch.condition.is_some() {
+        // No other shard knows its watch.
+        bytes.reply(options.protocol).null_array();
+        return Replies::single(bytes, CommandOutcome::Nothing);
+    }
+    let deadline = Instant::now() + FORWARD_TIMEOUT;
+    let (mut rerouting, mut hints) = (Rerouting::new(batch, moved.shard), Hints::default());
+    hints.learn(moved);
+    while !rerouting.is_done() && Instant::now() < deadline {
+        hints.next_round().await;
+        let state = node.state().unwrap_or_default();
+        let shares = rerouting.divide(|slot| hints.shard_of(&state, slot).unwrap_or(moved.shard));
+        let executing = shares.into_iter().map(|(shard, mut share)| async move {
+            let executed = match node.newest_target(shard) {
+                Some(target) => execute_at(node, &target, &mut share.batch, &mailbox.sibling(), options).await,
+                None => Err(Moved { shard, slots: Vec::new() }),
+            };
+            (share, executed)
+        });
+        for (share, executed) in futures_util::future::join_all(executing).await {
+            match executed {
+                // Where cut replies end is not known. They are all that the caller looks at.
+                Ok(replies) if replies.bytes.is_cut() => {
+                    bytes = replies.bytes;
+                    rerouting.answer(&share, Replies::error(REPLIES_OVER_LIMIT, share.batch.len(), options.protocol));
+                }
+                Ok(replies) => rerouting.answer(&share, replies),
+                Err(moved) => hints.learn(&moved),
+            }
+        }
+    }
+    rerouting.finish(bytes, options.protocol)
+}
+
+/// Executes a batch on whatever replica of one shard may, and waits for its replies.
+///
+/// # Errors
+/// When nothing was executed because the shard does not own all slots of the batch. Also when the shard has no leader, and
+/// the metadata say that it is deleted or lacks one of them.
+pub async fn execute_at(
+    node: &ClusterNode,
+    target: &Target,
+    batch: &mut CommandBatch,
+    mailbox: &Arc<Mailbox>,
+    options: ExecuteOptions,
+) -> Result<Replies, Moved> {
+    let deadline = Instant::now() + FORWARD_TIMEOUT;
+    batch.tracker = mailbox.tracker();
+    let commands = batch.len();
+    let refused = |text: &str| Ok(Replies::error(text, commands, options.protocol));
+    let only_reads = batch.is_read_only();
+    let is_long_read = only_reads && !batch.is_short();
+    let mut encoded: Option<Bytes> = None;
+    let (mut avoid, mut pause) = (None, FIRST_RETRY);
+    // A replica that has come to this node after the table of routes was made.
+    let mut opened_since: Option<Arc<Shard>> = None;
+    // A replica that does not lead may refuse for long: it lacks what others have, or waits to be made anew.
+    let mut may_ask_replica = only_reads && target.may_read_here(options.policy);
+    loop {
+        let local = target.local().filter(|shard| shard.is_leader() || may_ask_replica);
+        let local = local.or(opened_since.as_ref().filter(|shard| shard.is_leader()));
+        let not_leader = if let Some(shard) = local {
+            match shard.execute(batch, mailbox, options).await {
+                Executed::Done(replies) => return Ok(replies),
+                Executed::Moved(moved) => return Err(moved),
+                Executed::Refused(text) => return refused(text),
+                Executed::NotLeader(leader) => {
+                    may_ask_replica = false;
+                    Some(leader)
+                }
+            }
+        } else if let Some(leader) = target.leader(node.number, avoid) {
+            let payload = encoded.get_or_insert_with(|| request(batch, options).into()).clone();
+            node.forwarding.count_forwarded();
+            let sent = Instant::now();
+            match call(&node.bus, target, leader, payload, only_reads).await {
+                Ok(bytes) => match read_answer(&bytes, commands) {
+                    Ok(Answered::Done(replies, work)) => {
+                        mailbox.note_work(work);
+                        target.heard().note(leader);
+                        return Ok(replies);
+                    }
+                    Ok(Answered::Moved(slots)) => {
+                        target.heard().note(leader);
+                        return Err(Moved { shard: target.id(), slots });
+                    }
+                    Ok(Answered::Refused(text)) => return refused(&text),
+                    Ok(Answered::LacksText) => {
+                        encoded = Some(request_with_texts(batch, options).into());
+                        Some(Some(leader))
+                    }
+                    Ok(Answered::NotLeader(other)) => {
+                        target.heard().note_in_vain(leader);
+                        avoid = Some(leader);
+                        Some(other)
+                    }
+                    Err(error) => {
+                        tracing::error!(%error, "a damaged answer on the bus");
+                        return refused(UNKNOWN);
+                    }
+                },
+                Err(BusError::Panicked) if only_reads => return refused(PANICKED),
+                Err(BusError::TooLarge) => return refused(TOO_LARGE),
+                Err(error) if is_long_read && !error.is_unsent() && sent.elapsed() > SHORT_READ => {
+                    tracing::warn!(shard = target.id().0, %error, "a read that took long is not sent to another leader");
+                    return refused(LOST_READ);
+                }
+                Err(error) if error.is_unsent() || only_reads || matches!(error, BusError::Refused(_)) => {
+                    target.heard().note_in_vain(leader);
+                    avoid = Some(leader);
+                    None
+                }
+                Err(error) => {
+                    target.heard().note_in_vain(leader);
+                    tracing::debug!(%error, "an answer to a forwarded batch was lost");
+                    return refused(UNKNOWN);
+                }
+            }
+        } else {
+            avoid = None;
+            None
+        };
+        if let Some(Some(leader)) = not_leader {
+            target.heard().note(leader);
+            if avoid == Some(leader) {
+                avoid = None;
+            } else if Instant::now() < deadline {
+                // Somebody else leads: at once.
+                avoid = None;
+                tokio::task::yield_now().await;
+                if leader != node.number {
+                    continue;
+                }
+            }
+        }
+        if Instant::now() >= deadline {
+            return refused(NO_LEADER);
+        }
+        tokio::time::sleep(pause).await;
+        pause = FORWARD_RETRY.min(pause * 2);
+        opened_since = node.shard(target.id());
+        if pause == FORWARD_RETRY && is_outdated(node, target.id(), batch) {
+            return Err(Moved { shard: target.id(), slots: Vec::new() });
+        }
+    }
+}
+
+/// Whether the metadata have a shard no more, or give a slot of a batch to another.
+fn is_outdated(node: &ClusterNode, shard: ShardId, batch: &CommandBatch) -> bool {
+    let state = node.state().unwrap_or_default();
+    let is_elsewhere = |slot| state.owners.of(slot).is_some_and(|owner| owner != shard);
+    node.is_deleted(shard) || (!batch.has_unscoped_write() && batch.needs().to_set().iter().any(is_elsewhere))
+}
+
+/// Sends a batch to a node; gives up soon after it is known that another leads.
+async fn call(bus: &Bus, target: &Target, leader: NodeId, payload: Bytes, only_reads: bool) -> Result<Bytes, BusError> {
+    let peer = leader.into();
+    let asked = async {
+        let room = std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context));
+        if tokio::time::timeout(FORWARD_TIMEOUT, room).await.is_err() {
+            return Err(BusError::Unreachable("a node that takes nothing more".to_owned()));
+        }
+        // The bus ends the call if the leader falls silent. As long as it is there, a command takes as long as it takes.
+        bus.start_call(&peer, Class::Forward, services::FORWARD, target.id().0, payload.into(), Urgency::Now)?.await
+    };
+    let Some(shard) = target.local() else { return asked.await };
+    let mut leadership = shard.leadership();
+    let term = leadership.borrow().term;
+    let other_leads = async {
+        let elected =
+            |now: &crate::raft::Leadership| now.term > term && now.leader.is_some_and(|other| other != leader);
+        let elected = leadership.wait_for(elected).await.is_ok();
+        if !elected {
+            std::future::pending::<()>().await;
+        }
+        if only_reads {
+            return;
+        }
+        // A leader that has handed over still learns what became of the writes, and answers.
+        let sign_of_life = || bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), GRACE);
+        while tokio::join!(sign_of_life(), tokio::time::sleep(GRACE)).0.is_ok() {}
+    };
+    tokio::select! {
+        answer = asked => answer,
+        () = other_leads => Err(BusError::Timeout),
+    }
+}

@@ -1,0 +1,29 @@
+//! Commands for a shard that this node does not lead, or cannot be sure to lead.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `wire` | encodes batches and their answers |
+//! | `server` | executes what other nodes send |
+//! | `client` | finds the leader, and retries |
+//! | `reroute` | divides a batch again whose slots have migrated |
+//! | `remote_wait` | blocked clients that wait at a leader on another node |
+
+mod client;
+pub mod remote_wait;
+pub mod reroute;
+mod server;
+mod state;
+mod wire;
+
+use std::sync::Arc;
+
+pub use client::{execute, execute_at, reroute};
+pub use state::ForwardingState;
+
+use super::node::ClusterNode;
+
+/// Answers the other nodes.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    server::serve(node);
+    remote_wait::serve(node);
+}

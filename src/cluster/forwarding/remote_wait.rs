@@ -1,0 +1,383 @@
+//! Clients of this node that wait at the leader of a shard on another.
+//!
+//! Little endian, with lengths as `codec::reader` has them; the frame's group is the shard:
+//!
+//! ```text
+//! request  ticket u128 | place u64, 0 if it has none | milliseconds left u64, 0 is for ever | commands: as in `forward`
+//! answer   code u8
+//!          0 served       the reply's bytes
+//!          1 not leader   leader u64, 0 if unknown | commands, as they are now
+//!          2 refused      the error's text, UTF-8
+//!          3 waits on     place u64: ask again with it | commands, as they are now
+//!          4 timed out
+//!          5 called off
+//!          6 moved        the shard that got the slot u32, 0 if unknown | it has waited here u8 | place u64 | commands, as they are now
+//! call off ticket u128; one way
+//! ```
+//!
+//! The commands change where the leader has found out what `$` in XREAD stands for; nothing for no change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{server, wire};
+use crate::bus::BusError;
+use crate::bus::{Body, Class, Incoming, Urgency};
+use crate::clock;
+use crate::cluster::node::{ClusterNode, errors, services};
+use crate::codec::{DecodeError, Reader};
+use crate::limits::{BUS_FRAME_MAX_BYTES, REMOTE_WAITS_MAX};
+use crate::resp::ReplyBuffer;
+use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unserved};
+use crate::types::{NodeId, ShardId};
+
+/// How long another node's client waits here before its node has to ask again.
+pub const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// What the leader answered.
+pub(crate) enum Answer {
+    /// The request is over.
+    Over(Blocked),
+    /// An error.
+    Failed(String),
+    /// Ask again, with this place.
+    StillWaiting(u64),
+    /// Wait on at another shard, with this place.
+    Moved(Unserved, u64),
+    /// Nobody knows.
+    Lost,
+}
+
+/// The clients of other nodes that wait here, by ticket.
+#[derive(Default)]
+struct RemoteWaits(Mutex<BTreeMap<u128, Arc<CallOff>>>);
+
+/// The code of that answer.
+const CALLED_OFF: u8 = 5;
+/// The code of the answer that the slot has migrated.
+const MOVED: u8 = 6;
+
+/// How soon a leader that cannot be reached is told again that a client waits no more.
+const CALL_OFF_RETRY: Duration = Duration::from_millis(100);
+
+/// How long the answer may take once the wait is over.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Lets the clients of other nodes wait here.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let remote_waits = Arc::<RemoteWaits>::default();
+    let waiting_here = Arc::clone(&remote_waits);
+    node.bus.serve(
+        services::REMOTE_WAIT,
+        node.frame_handler(move |node, incoming| {
+            let remote_waits = Arc::clone(&waiting_here);
+            async move {
+                let shard = ShardId(incoming.group);
+                // Here, in the order of the frames: the next may call it off.
+                let remote_wait =
+                    RemoteWait::begin(&remote_waits, &incoming.payload).map_err(|error| error.to_string())?;
+                let leader = Arc::clone(&node);
+                let waiting = async move {
+                    wait_here(&leader, shard, remote_wait, incoming).await.map_err(|error| error.to_string())
+                };
+                // Cut off, it may have taken something: the client must not wait on.
+                Ok(node.on_workers(waiting).await.unwrap_or_else(|_| refused(errors::UNKNOWN)))
+            }
+        }),
+    );
+    node.bus.serve(
+        services::CALL_OFF,
+        Arc::new(move |incoming| {
+            let remote_waits = Arc::clone(&remote_waits);
+            Box::pin(async move {
+                remote_waits.call_off(&incoming.payload);
+                Ok(Body::default())
+            })
+        }),
+    );
+}
+
+impl RemoteWaits {
+    /// Ends the wait that a frame calls off.
+    fn call_off(&self, payload: &[u8]) {
+        if let Some(ticket) = payload.first_chunk::<16>()
+            && let Some(call_off) = self.0.lock().get(&u128::from_le_bytes(*ticket))
+        {
+            call_off.call_off();
+        }
+    }
+}
+
+/// A client of another node that waits here, until its answer is known or nobody waits for it.
+struct RemoteWait {
+    remote_waits: Arc<RemoteWaits>,
+    ticket: u128,
+    call_off: Arc<CallOff>,
+}
+
+impl RemoteWait {
+    /// Enters the client that a request is for; `None` if there are too many.
+    fn begin(remote_waits: &Arc<RemoteWaits>, payload: &[u8]) -> Result<Option<Self>, DecodeError> {
+        let mut reader = Reader::new(payload, "blocking request");
+        let ticket = u128::from(reader.u64()?) | u128::from(reader.u64()?) << 64;
+        let call_off = Arc::new(CallOff::default());
+        let mut table = remote_waits.0.lock();
+        if table.len() >= REMOTE_WAITS_MAX {
+            return Ok(None);
+        }
+        table.insert(ticket, Arc::clone(&call_off));
+        drop(table);
+        Ok(Some(Self { remote_waits: Arc::clone(remote_waits), ticket, call_off }))
+    }
+}
+
+impl Drop for RemoteWait {
+    fn drop(&mut self) {
+        self.remote_waits.0.lock().remove(&self.ticket);
+    }
+}
+
+async fn wait_here(
+    node: &ClusterNode,
+    shard: ShardId,
+    remote_wait: Option<RemoteWait>,
+    incoming: Incoming,
+) -> Result<Body, DecodeError> {
+    let Incoming { payload, has_ended, .. } = incoming;
+    let mut reader = Reader::new(&payload, "blocking request");
+    let _ticket = (reader.u64()?, reader.u64()?);
+    let (place, left_ms) = (reader.u64()?, reader.u64()?);
+    let (mut batch, options): (CommandBatch, ExecuteOptions) = wire::read_request(reader.take_rest())?;
+    let mut order = (place != 0).then_some(place);
+    let Some(shard) = node.shard(shard) else { return Ok(not_leader(None, &[])) };
+    let call_off = remote_wait.as_ref().map(|remote_wait| Arc::clone(&remote_wait.call_off)).unwrap_or_default();
+    if call_off.is_off() {
+        // Nobody would have what it takes.
+        return Ok(vec![CALLED_OFF].into());
+    }
+    // Who has waited before waits on.
+    if let Some(refusal) = server::refusal(node, &shard, &batch).filter(|_| place == 0) {
+        return Ok(refused(refusal));
+    }
+    let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));
+    // More waiting clients would keep the connection from being read: without one there is a single look at the keys.
+    let lasts = if remote_wait.is_some() { REMOTE_WAIT_MAX } else { Duration::ZERO };
+    let is_last = left.is_some_and(|left| left <= lasts);
+    let deadline = clock::instant() + left.unwrap_or(lasts).min(lasts);
+    let max_bytes = node.forwarding.replies_max_bytes();
+    let outcome = tokio::select! {
+        outcome = shard.execute_blocking(&mut batch, options, Some(deadline), &mut order, &call_off, max_bytes) => outcome,
+        () = async {
+            // Its node would not hear what the client is given, and may ask again for it at once.
+            let _ = has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
+            call_off.call_off();
+            std::future::pending().await
+        } => unreachable!("it waits for ever"),
+    };
+    let now = || wire::request(&batch, options);
+    Ok(match outcome {
+        Blocked::Served(replies) if replies.is_cut() => refused(errors::REPLIES_OVER_LIMIT),
+        Blocked::Served(replies) if replies.len() >= BUS_FRAME_MAX_BYTES => refused(errors::REPLY_TOO_LONG),
+        Blocked::Served(replies) => {
+            let mut body = Body::from(vec![0]);
+            replies.into_chunks(|chunk| body.push(Bytes::from(chunk)));
+            body
+        }
+        Blocked::Unserved(Unserved::NotLeader(leader)) => not_leader(leader, &now()),
+        Blocked::Unserved(Unserved::Moved { sent_to: SentTo(shard), has_waited }) => {
+            let (shard, place) = (shard.map_or(0, |shard| shard.0), order.unwrap_or(0));
+            [&[MOVED], &shard.to_le_bytes()[..], &[has_waited.into()], &place.to_le_bytes(), &now()].concat().into()
+        }
+        Blocked::Refused(text) => refused(text),
+        Blocked::Unserved(Unserved::TimedOut) if !is_last => waits_on(order.unwrap_or(0), &now()),
+        Blocked::Unserved(Unserved::TimedOut) => vec![4].into(),
+        Blocked::Unserved(Unserved::Cancelled) => vec![CALLED_OFF].into(),
+    })
+}
+
+fn not_leader(leader: Option<NodeId>, commands: &[u8]) -> Body {
+    let leader = leader.map_or(0, |node| node.0);
+    [&[1], &leader.to_le_bytes()[..], commands].concat().into()
+}
+
+fn refused(text: &str) -> Body {
+    [&[2], text.as_bytes()].concat().into()
+}
+
+fn waits_on(place: u64, commands: &[u8]) -> Body {
+    [&[3], &place.to_le_bytes()[..], commands].concat().into()
+}
+
+/// A request that waits at a leader; dropped, it is called off.
+struct Asked<'a> {
+    node: &'a Arc<ClusterNode>,
+    shard: ShardId,
+    leader: NodeId,
+    ticket: u128,
+    is_over: bool,
+}
+
+impl Asked<'_> {
+    fn call_off(&self) {
+        let ticket = self.ticket.to_le_bytes().to_vec();
+        // If it is lost, the wait ends in time.
+        let peer = self.leader.into();
+        let body = Body::from(ticket);
+        let _ = self.node.bus.send(&peer, Class::Forward, services::CALL_OFF, self.shard.0, body, Urgency::Now);
+    }
+}
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        if !self.is_over {
+            self.call_off();
+        }
+    }
+}
+
+/// Asks a leader to let a client wait there.
+pub(crate) async fn ask(
+    node: &Arc<ClusterNode>,
+    shard: ShardId,
+    leader: NodeId,
+    (batch, options): (&mut CommandBatch, ExecuteOptions),
+    left: Option<Duration>,
+    place: Option<u64>,
+    call_off: &CallOff,
+) -> Answer {
+    let halves = (clock::entropy(), clock::entropy());
+    let ticket = u128::from(halves.0) | u128::from(halves.1) << 64;
+    let left_ms = left.map_or(0, |left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1));
+    let mut payload = ticket.to_le_bytes().to_vec();
+    payload.extend_from_slice(&place.unwrap_or(0).to_le_bytes());
+    payload.extend_from_slice(&left_ms.to_le_bytes());
+    payload.extend_from_slice(&wire::request(batch, options));
+    node.forwarding.count_forwarded();
+    let mut waiting = Asked { node, shard, leader, ticket, is_over: false };
+    let peer = leader.into();
+    let timeout = REMOTE_WAIT_MAX + ANSWER_TIMEOUT;
+    let asked = node.bus.call(&peer, Class::Forward, services::REMOTE_WAIT, shard.0, payload, timeout);
+    let mut asked = std::pin::pin!(asked);
+    let answered = tokio::select! {
+        // The request is sent first: called off before it comes, it would wait for nobody.
+        biased;
+        answered = &mut asked => answered,
+        () = call_off.wait() => {
+            waiting.call_off();
+            asked.await
+        }
+    };
+    waiting.is_over = true;
+    match answered {
+        Ok(bytes) => read_answer(&bytes, batch).unwrap_or(Answer::Lost),
+        Err(error) if error.is_unsent() => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
+        Err(BusError::TooLarge) => Answer::Failed(errors::TOO_LARGE.to_owned()),
+        Err(BusError::Refused(_)) => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
+        Err(_) => {
+            tokio::spawn(call_off_for_certain(Arc::clone(node), shard, leader, ticket));
+            Answer::Lost
+        }
+    }
+}
+
+/// Calls off a wait whose answer was lost, as soon as the leader can be reached. It may not have noticed that the connection is gone,
+/// and the client may wait there again by then: what is pushed for it must not go to the earlier wait.
+async fn call_off_for_certain(node: Arc<ClusterNode>, shard: ShardId, leader: NodeId, ticket: u128) {
+    let peer = leader.into();
+    let end = clock::instant() + REMOTE_WAIT_MAX;
+    while clock::instant() < end {
+        let body = Bytes::copy_from_slice(&ticket.to_le_bytes());
+        if node.bus.call(&peer, Class::Forward, services::CALL_OFF, shard.0, body, REMOTE_WAIT_MAX).await.is_ok() {
+            return;
+        }
+        tokio::time::sleep(CALL_OFF_RETRY).await;
+    }
+}
+
+/// Reads what the leader says; the batch becomes what it is now.
+fn read_answer(bytes: &[u8], batch: &mut CommandBatch) -> Result<Answer, DecodeError> {
+    let mut reader = Reader::new(bytes, "answer to a blocking request");
+    Ok(match reader.u8()? {
+        0 => {
+            let mut replies = ReplyBuffer::default();
+            replies.push(reader.take_rest().to_vec());
+            Answer::Over(Blocked::Served(replies))
+        }
+        1 => {
+            let leader = reader.u64()?;
+            take_commands(&mut reader, batch)?;
+            Answer::Over(Blocked::Unserved(Unserved::NotLeader((leader != 0).then_some(NodeId(leader)))))
+        }
+        2 => Answer::Failed(String::from_utf8_lossy(reader.take_rest()).into_owned()),
+        3 => {
+            let place = reader.u64()?;
+            take_commands(&mut reader, batch)?;
+            Answer::StillWaiting(place)
+        }
+        MOVED => {
+            let (shard, has_waited, place) = (reader.u32()?, reader.flag()?, reader.u64()?);
+            take_commands(&mut reader, batch)?;
+            Answer::Moved(
+                Unserved::Moved { sent_to: SentTo((shard != 0).then_some(ShardId(shard))), has_waited },
+                place,
+            )
+        }
+        4 => Answer::Over(Blocked::Unserved(Unserved::TimedOut)),
+        CALLED_OFF => Answer::Over(Blocked::Unserved(Unserved::Cancelled)),
+        _ => return Err(reader.error("an unknown code")),
+    })
+}
+
+fn take_commands(reader: &mut Reader<'_>, batch: &mut CommandBatch) -> Result<(), DecodeError> {
+    if reader.remaining() > 0 {
+        *batch = wire::read_request(reader.take_rest())?.0;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::find;
+    use crate::resp::Protocol;
+    use crate::types::Db;
+    use crate::types::ReadPolicy;
+
+    fn flat(body: &Body) -> Vec<u8> {
+        body.pieces().flat_map(|piece| piece.to_vec()).collect()
+    }
+
+    #[test]
+    fn a_wait_can_be_called_off_before_it_begins() {
+        let remote_waits = Arc::<RemoteWaits>::default();
+        let payload = [7; 32];
+        let remote_wait = RemoteWait::begin(&remote_waits, &payload).expect("it reads").expect("there is room");
+        remote_waits.call_off(&[8; 16]);
+        assert!(!remote_wait.call_off.is_off());
+        remote_waits.call_off(&payload[..16]);
+        assert!(remote_wait.call_off.is_off());
+        drop(remote_wait);
+        assert!(remote_waits.0.lock().is_empty());
+    }
+
+    #[test]
+    fn the_commands_come_back_as_they_are_now() {
+        let spec = find(b"GET").expect("a command");
+        let (mut before, mut now) = (CommandBatch::default(), CommandBatch::default());
+        before.push_read(spec, Db(1), &[b"GET", b"$"]);
+        now.push_read(spec, Db(1), &[b"GET", b"5-1"]);
+        let options = ExecuteOptions { protocol: Protocol::Resp3, touch: true, policy: ReadPolicy::Lease, count: true };
+        let commands = wire::request(&now, options);
+        let answer = read_answer(&flat(&waits_on(7, &commands)), &mut before).expect("it reads");
+        assert!(matches!(answer, Answer::StillWaiting(7)));
+        assert_eq!(wire::request(&before, options), commands);
+        let answer = read_answer(&flat(&not_leader(Some(NodeId(3)), &[])), &mut before).expect("it reads");
+        assert!(matches!(answer, Answer::Over(Blocked::Unserved(Unserved::NotLeader(Some(NodeId(3)))))));
+        assert_eq!(wire::request(&before, options), commands);
+        assert!(read_answer(&[9], &mut before).is_err());
+    }
+}

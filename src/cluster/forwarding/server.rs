@@ -1,0 +1,89 @@
+//! Executes the batches that other nodes forward to this one.
+
+use std::sync::Arc;
+
+use super::wire::{self, answer, answer_with_work, read_request};
+use crate::bus::Answer;
+use crate::cluster::node::errors::{OUT_OF_MEMORY, REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
+use crate::cluster::node::{ClusterNode, services};
+use crate::shard::{CommandBatch, Executed, Mailbox, Shard};
+use crate::types::ShardId;
+
+/// Most bytes of commands that are read where the connections between nodes are served.
+const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
+
+/// Executes the batches that other nodes send.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(
+        services::FORWARD,
+        node.frame_handler(|node, incoming| async move {
+            let Some(shard) = node.shard(ShardId(incoming.group)) else {
+                return Ok(answer(Executed::NotLeader(None)));
+            };
+            let (mut batch, options) = read_request(&incoming.payload).map_err(|error| error.to_string())?;
+            if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
+                // It may be empty, which even a stale read must not see.
+                return Ok(answer(Executed::NotLeader(None)));
+            }
+            if let Some(refusal) = refusal(&node, &shard, &batch) {
+                return Ok(answer(Executed::Refused(refusal)));
+            }
+            if batch.lacks_source {
+                return Ok(wire::answer_lacks_text());
+            }
+            if wire::has_texts(&incoming.payload) {
+                shard.keep_sources(&batch);
+            }
+            let writes = !batch.is_read_only();
+            // Raft's threads have no time for reads that wait for a disk, or are many.
+            let is_quick = || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.has_row_engines();
+            let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
+            let mailbox = Mailbox::new();
+            mailbox.set_tracker(batch.tracker);
+            mailbox.limit_replies(node.forwarding.replies_max_bytes());
+            let wants_work = wire::wants_work(&incoming.payload);
+            let executing = async move {
+                let executed = match shard.execute(&mut batch, &mailbox, options).await {
+                    Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
+                    executed => executed,
+                };
+                Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }))
+            };
+            if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }
+        }),
+    );
+}
+
+/// Why a batch of another node is not executed here, if it is not: that node knows its own memory only, and its
+/// metadata may be old.
+pub(super) fn refusal(node: &ClusterNode, shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
+    if shard.lacks_scope(batch) {
+        return Some(STILL_MIGRATING);
+    }
+    let is_over =
+        (node.factory.counters.budget.is_full() && batch.takes_memory()) || shard.writes_to_full_keyspace(batch);
+    (is_over && shard.is_leader()).then_some(OUT_OF_MEMORY)
+}
+
+/// What is refused is sent to another leader. So writes that were cut off, as when the process ends, are not refused: they may be
+/// executed.
+fn or_unknown(answered: Answer, writes: bool) -> Answer {
+    answered.or_else(|why| if writes { Ok(answer(Executed::Refused(UNKNOWN))) } else { Err(why) })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::wire::{Answered, read_answer};
+    use super::*;
+
+    #[test]
+    fn a_write_that_was_cut_off_has_an_unknown_outcome() {
+        let cut_off = || Err("task 7 was cancelled".to_owned());
+        let body = or_unknown(cut_off(), true).expect("an answer");
+        let bytes = Bytes::from(body.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<u8>>());
+        assert!(matches!(read_answer(&bytes, 1), Ok(Answered::Refused(text)) if text == UNKNOWN));
+        assert!(or_unknown(cut_off(), false).is_err(), "reads are asked again");
+    }
+}

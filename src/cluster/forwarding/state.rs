@@ -1,0 +1,41 @@
+//! The reply limit and the counters of forwarding.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// A node's part in forwarding.
+#[derive(Default)]
+pub struct ForwardingState {
+    replies_max_bytes: AtomicUsize,
+    forwarded: AtomicU64,
+    rerouted: AtomicU64,
+}
+
+impl ForwardingState {
+    /// Limits the replies to one batch of another node.
+    pub fn set_replies_max_bytes(&self, bytes: usize) {
+        self.replies_max_bytes.store(bytes, Relaxed);
+    }
+
+    /// The number of batches that were sent to other nodes.
+    pub fn forwarded_batches(&self) -> u64 {
+        self.forwarded.load(Relaxed)
+    }
+
+    /// The number of batches that were routed again because their slots had migrated.
+    pub fn rerouted_batches(&self) -> u64 {
+        self.rerouted.load(Relaxed)
+    }
+
+    pub(super) fn replies_max_bytes(&self) -> usize {
+        self.replies_max_bytes.load(Relaxed)
+    }
+
+    pub(super) fn count_forwarded(&self) {
+        self.forwarded.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn count_rerouted(&self) {
+        self.rerouted.fetch_add(1, Relaxed);
+    }
+}

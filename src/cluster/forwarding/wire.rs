@@ -1,0 +1,355 @@
+//! The wire format of forwarded batches and their answers.
+//!
+//! A batch goes to the shard's leader as one request on the bus, and its replies come back as one answer. Little
+//! endian, varints as `codec::reader` has them; the frame's group is the shard:
+//!
+//! ```text
+//! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood
+//!          read policy u8 | with flag 64, texts of scripts: count varint | for each: length varint, bytes
+//!          commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
+//!          length varint, records of the writes | length varint, records of the reads
+//!          with flag 128: the client's tracker u64
+//!          with flag 32, since level 4, the slots that commands about all keys concern: length varint, a `SlotSet`
+//! answer   version u8 = 1 | code u8
+//!          code 0 done        replies: varint | for each: length varint | then their bytes
+//!          code 1 not leader  leader u64, 0 if unknown
+//!          code 2 refused     the error's text, UTF-8
+//!          code 3 took long   nanoseconds of work: varint | then as code 0
+//!          code 4 send it again with the texts of its scripts; nothing was executed
+//!          code 5 moved       for each slot that the shard lacks: slot u16 | the shard that got it u32, 0 if unknown
+//! ```
+//!
+//! A build ignores flags that it does not know, so code 3 needs no feature level. No client has a tracker before level 3.
+//! No slot migrates before level 4.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::bus::Body;
+use crate::cluster::node::errors::REPLY_TOO_LONG;
+use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
+use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES};
+use crate::pubsub::TrackerId;
+use crate::resp::{Protocol, ReplyBuffer};
+use crate::script::Source;
+use crate::shard::{CommandBatch, ExecuteOptions, Executed, Replies};
+use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
+
+const VERSION: u8 = 1;
+const DONE: u8 = 0;
+const NOT_LEADER: u8 = 1;
+const REFUSED: u8 = 2;
+const TOOK_LONG: u8 = 3;
+const LACKS_TEXT: u8 = 4;
+const MOVED: u8 = 5;
+/// Where a request has its flags.
+const FLAGS_AT: usize = 2;
+const FLAG_TOUCH: u8 = 1;
+const FLAG_COUNT: u8 = 2;
+const FLAG_WORK: u8 = 4;
+const FLAG_SCOPE: u8 = 32;
+const FLAG_TEXTS: u8 = 64;
+/// Where it has the texts.
+const TEXTS_AT: usize = 4;
+const FLAG_TRACKER: u8 = 128;
+
+/// Encodes a batch.
+pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
+    let protocol = if options.protocol == Protocol::Resp3 { 3 } else { 2 };
+    let flag = |is_set, flag| if is_set { flag } else { 0 };
+    let flags = flag(options.touch, FLAG_TOUCH) | flag(options.count, FLAG_COUNT) | FLAG_WORK;
+    let mut out = Vec::with_capacity(batch.bytes() + batch.len() * 4 + 32);
+    out.extend_from_slice(&[VERSION, protocol, flags, options.policy as u8]);
+    batch.encode(&mut out);
+    if batch.tracker != TrackerId::NONE {
+        out[FLAGS_AT] |= FLAG_TRACKER;
+        out.extend_from_slice(&batch.tracker.0.to_le_bytes());
+    }
+    if let Some(scope) = &batch.scope {
+        out[FLAGS_AT] |= FLAG_SCOPE;
+        push_sized(&mut out, &crate::codec::encode(scope).expect("slots can be encoded"));
+    }
+    out
+}
+
+/// The same with the texts of its scripts.
+pub(super) fn request_with_texts(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
+    let mut out = request(batch, options);
+    let commands = out.split_off(TEXTS_AT);
+    out[FLAGS_AT] |= FLAG_TEXTS;
+    push_varint(&mut out, batch.sources.len() as u64);
+    batch.sources.values().for_each(|source| push_sized(&mut out, &source.text));
+    out.extend(commands);
+    out
+}
+
+pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions), DecodeError> {
+    let mut reader = Reader::new(bytes, "forwarded batch");
+    if reader.u8()? != VERSION {
+        return Err(reader.error("an unknown version"));
+    }
+    let protocol = match reader.u8()? {
+        2 => Protocol::Resp2,
+        3 => Protocol::Resp3,
+        _ => return Err(reader.error("an unknown protocol")),
+    };
+    let flags = reader.u8()?;
+    let (touch, count) = (flags & FLAG_TOUCH != 0, flags & FLAG_COUNT != 0);
+    let policy = reader.u8()?;
+    let policy = ReadPolicy::from_number(policy).ok_or_else(|| reader.error("an unknown read policy"))?;
+    let texts = if flags & FLAG_TEXTS == 0 { 0 } else { reader.varint()? };
+    let _until_the_batch_holds_them =
+        (0..texts).map(|_| reader.sized().map(Source::of)).collect::<Result<Vec<_>, _>>()?;
+    let mut batch = CommandBatch::decode(&mut reader)?;
+    if flags & FLAG_TRACKER != 0 {
+        batch.tracker = TrackerId(reader.u64()?);
+    }
+    if flags & FLAG_SCOPE != 0 {
+        batch.limit_to(crate::codec::decode(reader.sized()?).map_err(|_| reader.error("a damaged scope"))?);
+    }
+    reader.end()?;
+    Ok((batch, ExecuteOptions { protocol, touch, policy, count }))
+}
+
+/// Whether a request that [`read_request`] has accepted carries the texts of its scripts.
+pub(super) fn has_texts(request: &[u8]) -> bool {
+    request[FLAGS_AT] & FLAG_TEXTS != 0
+}
+
+/// Whether the sender of such a request understands an answer that reports its work.
+pub(super) fn wants_work(request: &[u8]) -> bool {
+    request[FLAGS_AT] & FLAG_WORK != 0
+}
+
+/// The answer that asks for the request again, with the texts of its scripts.
+pub(super) fn answer_lacks_text() -> Body {
+    vec![VERSION, LACKS_TEXT].into()
+}
+
+pub(super) fn answer(executed: Executed) -> Body {
+    answer_with_work(executed, 0)
+}
+
+/// A connection that hears of much work makes its next batches shorter.
+pub(super) fn answer_with_work(executed: Executed, work_ns: u64) -> Body {
+    let mut head = vec![VERSION];
+    match executed {
+        Executed::Done(Replies { bytes, ends, .. }) => {
+            let (replies, ends) = fit(bytes, ends, BUS_FRAME_MAX_BYTES - VARINT_MAX_BYTES);
+            if work_ns < BATCH_WORK_MAX_NS {
+                head.push(DONE);
+            } else {
+                head.push(TOOK_LONG);
+                push_varint(&mut head, work_ns);
+            }
+            push_varint(&mut head, ends.len() as u64);
+            let mut before = 0;
+            for end in ends {
+                push_varint(&mut head, (end - before) as u64);
+                before = end;
+            }
+            let mut body = Body::from(head);
+            replies.into_chunks(|chunk| body.push(Bytes::from(chunk)));
+            return body;
+        }
+        Executed::NotLeader(leader) => {
+            head.push(NOT_LEADER);
+            head.extend_from_slice(&leader.map_or(0, |node| node.0).to_le_bytes());
+        }
+        Executed::Refused(text) => {
+            head.push(REFUSED);
+            head.extend_from_slice(text.as_bytes());
+        }
+        Executed::Moved(moved) => {
+            head.push(MOVED);
+            for (slot, sent_to) in moved.slots {
+                head.extend_from_slice(&slot.0.to_le_bytes());
+                head.extend_from_slice(&sent_to.map_or(0, |shard| shard.0).to_le_bytes());
+            }
+        }
+    }
+    head.into()
+}
+
+/// Puts an error in the place of each reply for which an answer of `max_bytes` has no room.
+fn fit(replies: ReplyBuffer, ends: Vec<usize>, max_bytes: usize) -> (ReplyBuffer, Vec<usize>) {
+    let error_bytes = b"-\r\n".len() + REPLY_TOO_LONG.len();
+    let mut room = max_bytes.saturating_sub(2 + VARINT_MAX_BYTES + ends.len() * (VARINT_MAX_BYTES + error_bytes));
+    if replies.len() <= room {
+        return (replies, ends);
+    }
+    let mut pieces = VecDeque::new();
+    replies.into_chunks(|chunk| pieces.push_back(Bytes::from(chunk)));
+    let (mut fitting, mut before) = (ReplyBuffer::default(), 0);
+    let new_end = |end: usize| {
+        let bytes = end - std::mem::replace(&mut before, end);
+        if bytes <= room {
+            room -= bytes;
+            take_bytes(&mut pieces, bytes, |piece| fitting.push(piece.to_vec()));
+        } else {
+            take_bytes(&mut pieces, bytes, drop);
+            fitting.push(format!("-{REPLY_TOO_LONG}\r\n").into_bytes());
+        }
+        fitting.len()
+    };
+    let ends = ends.into_iter().map(new_end).collect();
+    (fitting, ends)
+}
+
+/// Takes so many bytes off the front.
+fn take_bytes(pieces: &mut VecDeque<Bytes>, mut count: usize, mut take: impl FnMut(Bytes)) {
+    while count > 0
+        && let Some(first) = pieces.front_mut()
+    {
+        let part = first.split_to(count.min(first.len()));
+        count -= part.len();
+        take(part);
+        if first.is_empty() {
+            pieces.pop_front();
+        }
+    }
+}
+
+/// What came back.
+pub(super) enum Answered {
+    /// The replies, and their work if it was much.
+    Done(Replies, Duration),
+    NotLeader(Option<NodeId>),
+    Refused(String),
+    LacksText,
+    Moved(Vec<(Slot, Option<ShardId>)>),
+}
+
+pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> {
+    let mut reader = Reader::new(bytes, "answer to a forwarded batch");
+    if reader.u8()? != VERSION {
+        return Err(reader.error("an unknown version"));
+    }
+    match reader.u8()? {
+        code @ (DONE | TOOK_LONG) => {
+            let work = Duration::from_nanos(if code == TOOK_LONG { reader.varint()? } else { 0 });
+            if reader.varint()? != commands as u64 {
+                return Err(reader.error("another number of replies than of commands"));
+            }
+            let mut ends = Vec::with_capacity(commands);
+            let mut end = 0usize;
+            for _ in 0..commands {
+                end = end.saturating_add(usize::try_from(reader.varint()?).unwrap_or(usize::MAX));
+                ends.push(end);
+            }
+            if reader.remaining() != end {
+                return Err(reader.error("replies of another length than announced"));
+            }
+            let replies = reader.take_rest().to_vec();
+            let last = ends.iter().rev().nth(1).copied().unwrap_or(0);
+            let outcome = Replies::outcome_of(&replies[last..]);
+            let mut bytes = ReplyBuffer::default();
+            bytes.push(replies);
+            Ok(Answered::Done(Replies { bytes, ends, outcome }, work))
+        }
+        NOT_LEADER => {
+            let leader = reader.u64()?;
+            Ok(Answered::NotLeader((leader != 0).then_some(NodeId(leader))))
+        }
+        MOVED => {
+            let mut slots = Vec::new();
+            while reader.remaining() > 0 {
+                let (slot, sent_to) = (reader.u16()?, reader.u32()?);
+                if slot >= SLOT_COUNT {
+                    return Err(reader.error("a slot beyond any"));
+                }
+                slots.push((Slot(slot), (sent_to != 0).then_some(ShardId(sent_to))));
+            }
+            Ok(Answered::Moved(slots))
+        }
+        LACKS_TEXT => Ok(Answered::LacksText),
+        REFUSED => Ok(Answered::Refused(String::from_utf8_lossy(reader.take_rest()).into_owned())),
+        _ => Err(reader.error("an unknown code")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{CommandOutcome, find};
+    use crate::shard::Moved;
+    use crate::types::Db;
+
+    fn sample() -> CommandBatch {
+        let mut batch = CommandBatch::default();
+        batch.push_write(find(b"SET").expect("a command"), Db(3), &[b"SET", b"key", b"value"]);
+        batch.push_read(find(b"GET").expect("a command"), Db(3), &[b"GET", b"key"]);
+        batch
+    }
+
+    #[test]
+    fn batches_round_trip_and_every_cut_is_an_error() {
+        let options =
+            ExecuteOptions { protocol: Protocol::Resp3, touch: true, policy: ReadPolicy::Follower, count: false };
+        let bytes = request(&sample(), options);
+        let (batch, back) = read_request(&bytes).expect("reads");
+        assert_eq!((batch.len(), batch.heavy(), batch.bytes()), (2, sample().heavy(), sample().bytes()));
+        assert_eq!((back.protocol, back.touch, back.policy), (options.protocol, true, ReadPolicy::Follower));
+        assert_eq!(request(&batch, options), bytes);
+        for cut in 0..bytes.len() {
+            assert!(read_request(&bytes[..cut]).is_err(), "cut at {cut}");
+        }
+    }
+
+    #[test]
+    fn a_write_that_calls_itself_a_read_is_refused() {
+        let mut batch = CommandBatch::default();
+        batch.push_read(find(b"GET").expect("a command"), Db(0), &[b"SET", b"key", b"value"]);
+        let options =
+            ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
+        assert!(read_request(&request(&batch, options)).is_err());
+    }
+
+    #[test]
+    fn answers_round_trip_and_every_cut_is_an_error() {
+        let mut replies = ReplyBuffer::default();
+        replies.reply(Protocol::Resp2).ok();
+        let first = replies.len();
+        replies.reply(Protocol::Resp2).integer(7);
+        let ends = vec![first, replies.len()];
+        let flat = |body: Body| Bytes::from(body.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<u8>>());
+        let replies = Replies { bytes: replies, ends: ends.clone(), outcome: CommandOutcome::Done };
+        let bytes = flat(answer(Executed::Done(replies)));
+        let Ok(Answered::Done(back, _)) = read_answer(&bytes, 2) else { panic!("it is done") };
+        assert!(matches!(back.outcome, CommandOutcome::Done));
+        assert_eq!((back.bytes.to_vec(), back.ends), (b"+OK\r\n:7\r\n".to_vec(), ends));
+        assert!(read_answer(&bytes, 1).is_err());
+        for cut in 0..bytes.len() {
+            assert!(read_answer(&bytes.slice(..cut), 2).is_err(), "cut at {cut}");
+        }
+        let bytes = flat(answer(Executed::NotLeader(Some(NodeId(9)))));
+        assert!(matches!(read_answer(&bytes, 1), Ok(Answered::NotLeader(Some(NodeId(9))))));
+        let slots = vec![(Slot(16383), Some(ShardId(7))), (Slot(0), None)];
+        let bytes = flat(answer(Executed::Moved(Moved { shard: ShardId(1), slots: slots.clone() })));
+        assert!(matches!(read_answer(&bytes, 1), Ok(Answered::Moved(back)) if back == slots));
+        let bytes = flat(answer(Executed::Refused("OOM no")));
+        assert!(matches!(read_answer(&bytes, 1), Ok(Answered::Refused(text)) if text == "OOM no"));
+    }
+
+    #[test]
+    fn replies_that_no_frame_holds_become_errors_and_the_others_stay() {
+        let mut replies = ReplyBuffer::default();
+        let mut ends = Vec::new();
+        for length in [10, 5000, 20, 3000, 0] {
+            // Replies go over the borders of pieces, and pieces over those of replies.
+            replies.push(format!("${length}\r\n").into_bytes());
+            replies.push([&vec![b'x'; length][..], b"\r\n"].concat());
+            ends.push(replies.len());
+        }
+        let long = [b"$3000\r\n", &vec![b'x'; 3000][..], b"\r\n"].concat();
+        let error = format!("-{REPLY_TOO_LONG}\r\n").into_bytes();
+        let (replies, ends) = fit(replies, ends, 5000);
+        assert!(replies.len() < 5000);
+        let small = |text: &[u8]| format!("${}\r\n{}\r\n", text.len(), String::from_utf8_lossy(text)).into_bytes();
+        let expected = [small(&[b'x'; 10]), error, small(&[b'x'; 20]), long, small(b"")];
+        assert_eq!(ends.last(), Some(&replies.len()));
+        assert!(replies.to_vec() == expected.concat());
+    }
+}

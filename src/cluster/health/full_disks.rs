@@ -1,0 +1,76 @@
+//! Tells the leaders of shards which nodes have a full disk.
+//!
+//! A follower logs whatever its leader sends, from its reserve if need be. That is harmless while the other voters are a majority.
+//! Once they are not, the leader has to refuse ordinary writes, or no majority would be left to commit a deletion.
+//!
+//! A full node repeats an empty message to all others; it counts as having room when they stop. Reports are too rare for this.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::bus::{Body, Class, Incoming, Target};
+use crate::clock;
+use crate::cluster::node::{ClusterNode, services};
+use crate::level::Level;
+use crate::types::NodeId;
+
+const TICK: Duration = Duration::from_millis(100);
+/// For how long a message counts.
+const NOTICE_LASTS: Duration = Duration::from_secs(1);
+
+/// When each full node last said so.
+type Notices = Mutex<BTreeMap<NodeId, Instant>>;
+
+/// Serves the message, and sends it while this node is full.
+pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
+    let notices = Arc::new(Notices::default());
+    let heard = Arc::clone(&notices);
+    node.bus.serve(
+        services::DISK_FULL,
+        Arc::new(move |incoming: Incoming| {
+            heard.lock().insert(incoming.node, clock::instant());
+            Box::pin(std::future::ready(Ok(Body::default())))
+        }),
+    );
+    node.bus.runtime().spawn(watch(Arc::downgrade(node), notices));
+}
+
+async fn watch(node: Weak<ClusterNode>, notices: Arc<Notices>) {
+    let mut had_notices = false;
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(node) = node.upgrade() else { return };
+        if node.log.is_disk_full() && Level::INTEGRITY.is_in_force() {
+            announce(&node);
+        }
+        notices.lock().retain(|_, heard| heard.elapsed() < NOTICE_LASTS);
+        let full: Vec<NodeId> = notices.lock().keys().copied().collect();
+        if std::mem::replace(&mut had_notices, !full.is_empty()) || had_notices {
+            mark_shards(&node, &full);
+        }
+    }
+}
+
+fn announce(node: &Arc<ClusterNode>) {
+    let Some(state) = node.state() else { return };
+    for &peer in state.nodes.keys().filter(|&&peer| peer != node.number) {
+        let node = Arc::clone(node);
+        tokio::spawn(async move {
+            // The next tick repeats it.
+            let peer = Target::Node(peer);
+            drop(node.bus.call(&peer, Class::Raft, services::DISK_FULL, 0, Body::default(), NOTICE_LASTS).await);
+        });
+    }
+}
+
+fn mark_shards(node: &ClusterNode, full: &[NodeId]) {
+    let shards = node.shards.all();
+    for shard in shards {
+        let voters = shard.status().voters;
+        let usable = voters.iter().filter(|voter| !full.contains(voter) && !node.bus.is_out_of_reach(**voter)).count();
+        shard.set_majority_is_full(2 * usable <= voters.len() && voters.iter().any(|voter| full.contains(voter)));
+    }
+}

@@ -1,0 +1,270 @@
+//! What a node knows of the others, because it asks each of them every second: whether it is there, and which shards it leads. So a
+//! node can send clients to leaders of shards of which it has no replica.
+//!
+//! And what the log says about the cluster, for whoever operates it: one line when a node goes away and one when it is back, one when
+//! shards have another leader or none. Nodes are called what `kvorum cluster status` calls them.
+//!
+//! Changes are gathered for a second: a node that goes away takes the leaders of hundreds of shards with it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::bus::BusError;
+use crate::bus::{Body, Class, Target};
+use crate::clock;
+use crate::cluster::node::{ClusterNode, services};
+use crate::raft::{Role, Screen};
+use crate::types::{NodeId, ShardId};
+
+/// How often nodes are asked for a sign of life, and leaders are looked at.
+const ROUND: Duration = Duration::from_secs(1);
+/// How long a node has been silent when it is said to be away.
+const AWAY: Duration = Duration::from_millis(1500);
+/// How long a shard has had no leader when that is said.
+const LEADERLESS: Duration = Duration::from_secs(3);
+/// Ranges of shards that a line names.
+const RANGES_MAX: usize = 8;
+
+impl ClusterNode {
+    /// Notes who leads each shard, by its term, and whether that node uses too much memory. Of a shard that nobody speaks
+    /// of, no leader is known to.
+    fn note_leaders(&self, led: &BTreeMap<ShardId, (u64, NodeId, bool)>) {
+        for (shard, heard) in &self.peers.leaders() {
+            let leader = led.get(shard);
+            heard.note_memory(leader.is_some_and(|&(.., is_over)| is_over));
+            if let Some(&(_, leader, _)) = leader {
+                heard.note(leader);
+            }
+            heard.note_term(leader.map_or(0, |&(term, ..)| term));
+        }
+    }
+}
+
+/// Answers those who ask for a sign of life with whether this node uses more memory than it may, u8, and the shards that it leads: for
+/// each its number, u32, and the term, u64, little endian. Older builds say nothing.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let (weak, screen) = (Arc::downgrade(node), Screen::of(&node.bus));
+    node.bus.serve(
+        services::PRESENCE,
+        Arc::new(move |incoming| {
+            // A restored directory may lead shards that it has no right to.
+            let is_verified = screen.admits(incoming.node);
+            let led = weak.upgrade().filter(|_| is_verified).map(|node| led_by(&node)).unwrap_or_default();
+            Box::pin(std::future::ready(Ok(Body::from(led))))
+        }),
+    );
+}
+
+fn led_by(node: &ClusterNode) -> Vec<u8> {
+    let mut led = vec![u8::from(node.factory.counters.budget.is_full())];
+    for (id, shard) in &node.shards.by_id() {
+        let now = *shard.leadership().borrow();
+        if now.role == Role::Leader {
+            led.extend_from_slice(&id.0.to_le_bytes());
+            led.extend_from_slice(&now.term.to_le_bytes());
+        }
+    }
+    led
+}
+
+/// Reads what [`led_by`] wrote: for each shard the term, and whether its leader uses too much memory.
+fn read_led(bytes: &[u8]) -> impl Iterator<Item = (ShardId, u64, bool)> {
+    let (is_over, entries) = bytes.split_first().map_or((false, bytes), |(flag, entries)| (*flag != 0, entries));
+    entries.chunks_exact(size_of::<u32>() + size_of::<u64>()).filter_map(move |entry| {
+        let (id, term) = entry.split_first_chunk()?;
+        Some((ShardId(u32::from_le_bytes(*id)), u64::from_le_bytes(*term.first_chunk()?), is_over))
+    })
+}
+
+/// Watches the other nodes and the leaders until the node ends.
+pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
+    let (mut peers, mut leaders) = (Peers::default(), Leaders::default());
+    let mut rounds = tokio::time::interval(ROUND);
+    rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        rounds.tick().await;
+        let Some(node) = node.upgrade() else { return };
+        let Some(state) = node.state() else { continue };
+        let name = |number: NodeId| state.label(number);
+        // The bus also knows nodes of which this one's metadata have not heard.
+        let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
+        let asked = &node;
+        let asking = others.map(|number| async move { (number, is_there(asked, number).await) });
+        let mut led: BTreeMap<ShardId, (u64, NodeId, bool)> = BTreeMap::new();
+        let answers = futures_util::future::join_all(asking).await;
+        node.peers.set_away(answers.iter().filter(|(_, there)| there.is_err()).map(|(number, _)| *number).collect());
+        for (number, there) in answers {
+            for (shard, term, is_over) in there.iter().flat_map(|bytes| read_led(bytes)) {
+                let newest = led.entry(shard).or_insert((term, number, is_over));
+                *newest = (*newest).max((term, number, is_over));
+            }
+            match peers.note(number, there.is_ok(), clock::instant()) {
+                Some(Change::Away) => {
+                    let why = there.err().map_or_else(String::new, |error| error.to_string());
+                    tracing::warn!("node {} is away: {why}", name(number));
+                }
+                Some(Change::Back(after)) => {
+                    tracing::warn!("node {} is back after {:.1} s", name(number), after.as_secs_f64());
+                }
+                None => {}
+            }
+        }
+        node.note_leaders(&led);
+        let seen: Vec<_> = node.shards.by_id().iter().map(|(id, shard)| (*id, *shard.leadership().borrow())).collect();
+        let seen = seen.into_iter().filter(|(_, now)| now.role != Role::Stopped).map(|(id, now)| (id, now.leader));
+        leaders.0.retain(|id, _| !state.is_retired(*id));
+        for line in leaders.note(seen.filter(|(id, _)| !state.is_retired(*id)), clock::instant(), name) {
+            tracing::warn!("{line}");
+        }
+    }
+}
+
+/// Whether a node answers, and what. A refusal is an answer too.
+async fn is_there(node: &ClusterNode, number: NodeId) -> Result<Bytes, BusError> {
+    let peer = Target::Node(number);
+    match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), ROUND).await {
+        Err(BusError::Refused(_)) => Ok(Bytes::new()),
+        answered => answered,
+    }
+}
+
+enum Change {
+    Away,
+    Back(Duration),
+}
+
+/// When each node was last heard of, and whether it is said to be away.
+#[derive(Default)]
+struct Peers(BTreeMap<NodeId, (Instant, bool)>);
+
+impl Peers {
+    fn note(&mut self, node: NodeId, there: bool, now: Instant) -> Option<Change> {
+        let (heard, away) = self.0.entry(node).or_insert((now, false));
+        if there {
+            let silence = now.duration_since(std::mem::replace(heard, now));
+            return std::mem::take(away).then_some(Change::Back(silence));
+        }
+        let is_news = !*away && now.duration_since(*heard) >= AWAY;
+        *away |= is_news;
+        is_news.then_some(Change::Away)
+    }
+}
+
+/// What was last said of a shard.
+#[derive(Clone, Copy)]
+struct Known {
+    leader: Option<NodeId>,
+    leaderless_since: Option<Instant>,
+}
+
+/// Who leads the shards that this node has replicas of.
+#[derive(Default)]
+struct Leaders(BTreeMap<ShardId, Known>);
+
+impl Leaders {
+    /// Takes in who leads now; answers with what is to be said.
+    fn note(
+        &mut self,
+        seen: impl Iterator<Item = (ShardId, Option<NodeId>)>,
+        now: Instant,
+        name: impl Fn(NodeId) -> String,
+    ) -> Vec<String> {
+        let mut changes: BTreeMap<(NodeId, Option<NodeId>), Vec<ShardId>> = BTreeMap::new();
+        let mut leaderless = Vec::new();
+        for (shard, leader) in seen {
+            let known = self.0.entry(shard).or_insert(Known { leader: None, leaderless_since: None });
+            match leader {
+                Some(leader) if known.leader == Some(leader) => known.leaderless_since = None,
+                Some(leader) => {
+                    changes.entry((leader, known.leader)).or_default().push(shard);
+                    *known = Known { leader: Some(leader), leaderless_since: None };
+                }
+                None => {
+                    let since = *known.leaderless_since.get_or_insert(now);
+                    if known.leader.is_some() && now.duration_since(since) >= LEADERLESS {
+                        known.leader = None;
+                        leaderless.push(shard);
+                    }
+                }
+            }
+        }
+        let changes = changes.into_iter().map(|((leader, before), shards)| match before {
+            Some(before) => {
+                format!("node {} leads {} now, before it was {}", name(leader), list(&shards), name(before))
+            }
+            None => format!("node {} leads {}", name(leader), list(&shards)),
+        });
+        let leaderless = (!leaderless.is_empty()).then(|| format!("no leader is known of {}", list(&leaderless)));
+        changes.chain(leaderless).collect()
+    }
+}
+
+/// "shard 3", or "shards 1-4, 7": numbers in order, not more than a line takes.
+fn list(shards: &[ShardId]) -> String {
+    let mut ranges: Vec<(u32, u32)> = Vec::new();
+    for shard in shards {
+        match ranges.last_mut() {
+            Some((_, last)) if *last + 1 == shard.0 => *last = shard.0,
+            _ => ranges.push((shard.0, shard.0)),
+        }
+    }
+    let text = |&(first, last): &(u32, u32)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let named: Vec<String> = ranges.iter().take(RANGES_MAX).map(text).collect();
+    let plural = if shards.len() == 1 { "" } else { "s" };
+    let left: u32 = ranges.iter().skip(RANGES_MAX).map(|(first, last)| last - first + 1).sum();
+    let more = if left == 0 { String::new() } else { format!(" and {left} more") };
+    format!("shard{plural} {}{more}", named.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(ms: u64) -> Instant {
+        use std::sync::OnceLock;
+        static START: OnceLock<Instant> = OnceLock::new();
+        *START.get_or_init(clock::instant) + Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn a_node_is_away_once_and_back_once() {
+        let mut peers = Peers::default();
+        let node = NodeId(1);
+        assert!(peers.note(node, true, after(0)).is_none());
+        assert!(peers.note(node, false, after(1000)).is_none(), "one lost question");
+        assert!(matches!(peers.note(node, false, after(2000)), Some(Change::Away)));
+        assert!(peers.note(node, false, after(3000)).is_none());
+        assert!(matches!(peers.note(node, true, after(4000)), Some(Change::Back(after)) if after.as_secs() == 4));
+        assert!(peers.note(node, true, after(5000)).is_none());
+    }
+
+    #[test]
+    fn a_thousand_changes_are_a_line() {
+        let mut leaders = Leaders::default();
+        let name = |node: NodeId| format!("n{}", node.0);
+        let all = |leader: Option<u64>| (1..=1000).map(move |id| (ShardId(id), leader.map(NodeId)));
+        assert_eq!(leaders.note(all(Some(1)), after(0), name), ["node n1 leads shards 1-1000"]);
+        assert!(leaders.note(all(Some(1)), after(1000), name).is_empty());
+        assert!(leaders.note(all(None), after(2000), name).is_empty(), "an election");
+        assert_eq!(
+            leaders.note(all(Some(2)), after(3000), name),
+            ["node n2 leads shards 1-1000 now, before it was n1"]
+        );
+        assert!(leaders.note(all(None), after(4000), name).is_empty());
+        assert_eq!(leaders.note(all(None), after(7000), name), ["no leader is known of shards 1-1000"]);
+        assert!(leaders.note(all(None), after(8000), name).is_empty());
+        assert_eq!(leaders.note(all(Some(2)), after(9000), name), ["node n2 leads shards 1-1000"]);
+    }
+
+    #[test]
+    fn lists_of_shards_are_short() {
+        let list = |numbers: &[u32]| list(&numbers.iter().copied().map(ShardId).collect::<Vec<_>>());
+        assert_eq!(list(&[3]), "shard 3");
+        assert_eq!(list(&[1, 2, 3, 7]), "shards 1-3, 7");
+        let odd: Vec<u32> = (0..50).map(|number| number * 2 + 1).collect();
+        assert_eq!(list(&odd), "shards 1, 3, 5, 7, 9, 11, 13, 15 and 42 more");
+    }
+}

@@ -1,0 +1,88 @@
+//! Each node probes every other several times a second, and both exchange their conditions. The results go into
+//! `reachability`. Since feature level 5.
+//!
+//! Probes run on the bus's threads, so a long command makes no node look unreachable.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use crate::bus::{Body, BusError, Class};
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::reports::Disk;
+use crate::cluster::node::{ClusterNode, services};
+use crate::cluster::reachability::{Condition, Gossip, Timing};
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::settings::Setting;
+use crate::types::NodeId;
+use crate::{clock, codec};
+
+/// How long the answer to a probe may take.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// A disk is nearly full with less free space than this, or than [`LOW_DISK_DIVISOR`] allows on a small one.
+const LOW_DISK_BYTES: u64 = 16 << 20;
+const LOW_DISK_DIVISOR: u64 = 64;
+
+/// A probe. Its answer is a [`Gossip`].
+#[derive(Encode, Decode)]
+struct Probe {
+    /// The sender's port for clients.
+    port: u16,
+    gossip: Gossip,
+}
+
+/// Answers probes, and sends them until the node ends.
+pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
+    let handler = node.frame_handler(|node, incoming| async move {
+        let Probe { port, gossip } = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+        let (mut reachability, now) = (node.reachability.lock(), clock::instant());
+        reachability.note_process(incoming.node, incoming.address.ip(), port, now);
+        reachability.note_gossip(incoming.node, gossip, now);
+        codec::encode(&reachability.gossip_for(incoming.node, now)).map(Body::from).map_err(|error| error.to_string())
+    });
+    node.bus.serve(services::PROBE, handler);
+    node.bus.runtime().spawn(probe_forever(Arc::downgrade(node)));
+}
+
+async fn probe_forever(node: Weak<ClusterNode>) {
+    let mut in_flight = BTreeMap::<NodeId, JoinHandle<()>>::new();
+    let mut timing = Timing::default();
+    loop {
+        tokio::time::sleep(timing.interval).await;
+        let Some(node) = node.upgrade() else { return };
+        let Some(state) = node.state().filter(|_| Level::INTEGRITY.is_in_force() && !node.is_removed()) else {
+            continue;
+        };
+        let members: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
+        let node_timeout = Duration::from_millis(node.factory.settings.unsigned(Setting::NodeTimeout));
+        timing = Timing::new(node_timeout, members.len());
+        let own = (node.number, condition(&node));
+        node.reachability.lock().update(own, &members, timing, clock::instant());
+        in_flight.retain(|_, probing| !probing.is_finished());
+        for peer in members.into_iter().filter(|peer| *peer != node.number) {
+            in_flight.entry(peer).or_insert_with(|| tokio::spawn(probe(Arc::clone(&node), peer)));
+        }
+    }
+}
+
+fn condition(node: &ClusterNode) -> Condition {
+    let mut refusing: BTreeSet<_> = node.shards.all().iter().filter(|it| it.is_full()).map(|it| it.id()).collect();
+    refusing.extend(node.log.is_stalled().map(|_| METADATA_GROUP));
+    let is_low = |disk: Disk| disk.free_bytes < LOW_DISK_BYTES.min(disk.total_bytes / LOW_DISK_DIVISOR);
+    Condition { refusing, is_low_on_disk: Disk::of(node).is_some_and(is_low), ..Condition::default() }
+}
+
+async fn probe(node: Arc<ClusterNode>, peer: NodeId) {
+    let gossip = node.reachability.lock().gossip_for(peer, clock::instant());
+    let Ok(payload) = codec::encode(&Probe { port: node.port, gossip }) else { return };
+    let answer = node.bus.call(&peer.into(), Class::Raft, services::PROBE, 0, payload, TIMEOUT).await;
+    let (mut reachability, now) = (node.reachability.lock(), clock::instant());
+    // A node that is starting accepts connections before it has its services.
+    reachability.note_probe(peer, matches!(answer, Ok(_) | Err(BusError::Unserved(_) | BusError::Refused(_))), now);
+    if let Some(gossip) = answer.ok().and_then(|bytes| codec::decode(&bytes).ok()) {
+        reachability.note_gossip(peer, gossip, now);
+    }
+}

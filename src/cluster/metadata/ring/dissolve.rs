@@ -1,0 +1,48 @@
+//! Removes several shards at once, and leaves the others as even as their slots can make them.
+//!
+//! [`Ring::remove`] gives slots to neighbours only. In a ring with few tokens, as a new cluster has, one neighbour would get all.
+
+use std::collections::BTreeSet;
+
+use super::{Members, Ring, Token, slots_of, total_weight};
+use crate::types::{SLOT_COUNT, ShardId};
+
+impl Ring {
+    /// Removes shards. Their slots go to the shards that own less than their share, and no other slot moves.
+    pub fn dissolve(&mut self, going: &BTreeSet<ShardId>) {
+        let members: Members =
+            self.members.iter().filter(|(id, _)| !going.contains(id)).map(|(id, it)| (*id, *it)).collect();
+        if members.len() == self.members.len() {
+            return;
+        }
+        let (slots, total_weight) = (slots_of(&self.members, &self.tokens), total_weight(&members));
+        // Shares are rounded up, so there is a taker for every slot.
+        let mut takers = members.iter().flat_map(|(&shard, member)| {
+            let share = (u64::from(SLOT_COUNT) * u64::from(member.weight)).div_ceil(total_weight);
+            (slots[&shard]..share).map(move |_| shard)
+        });
+        let token =
+            |(&owner, slot)| Some(Token { slot, shard: if going.contains(&owner) { takers.next()? } else { owner } });
+        let mut tokens: Vec<Token> = self.owners.iter().zip(0..).map_while(token).collect();
+        tokens.dedup_by_key(|token| token.shard);
+        *self = Self::from_parts(members, tokens);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::ring::moves;
+
+    #[test]
+    fn the_slots_of_removed_shards_fill_the_others_evenly() {
+        let before = Ring::even(&(1..=16).map(ShardId).collect());
+        for first_going in [2, 4, 16] {
+            let (mut ring, going) = (before.clone(), (first_going..=16).map(ShardId).collect::<BTreeSet<_>>());
+            ring.dissolve(&going);
+            assert!(ring.shards().eq((1..first_going).map(ShardId)) && ring.max_load() < 1.01, "{:?}", ring.shares());
+            assert!(moves(&before, &ring).iter().all(|it| it.from.is_some_and(|from| going.contains(&from))));
+            assert_eq!(Ring::decode(&ring.encode()), Ok(ring));
+        }
+    }
+}

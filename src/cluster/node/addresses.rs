@@ -1,0 +1,116 @@
+//! Nodes find each other again after their addresses have changed.
+//!
+//! The coordinator writes a new address into the metadata. But the metadata have no leader while a majority cannot be
+//! dialled. So a node also announces its endpoint to the others, and they answer with the addresses at which they reach
+//! everybody else. A wrong address does no harm: the bus checks who answers there.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, UdpSocket};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::{ClusterNode, services};
+use crate::cluster::metadata::records::Endpoint;
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::raft::Screen;
+use crate::settings::Setting;
+use crate::types::NodeId;
+
+/// The time between two announcements, and the longest wait for an answer.
+const ROUND: Duration = Duration::from_secs(1);
+
+/// The answer to an announcement.
+#[derive(Encode, Decode)]
+struct Directory {
+    /// The node that asked was removed from the cluster.
+    is_removed: bool,
+    /// The nodes that the answering one reaches, with the addresses of their buses.
+    addresses: Vec<(NodeId, String)>,
+}
+
+/// This node's endpoint.
+pub(in crate::cluster) fn endpoint(node: &ClusterNode) -> Endpoint {
+    let settings = &node.factory.settings;
+    let port = |setting| settings.port(setting);
+    let host = settings.string(Setting::ClusterAnnounceIp).split_whitespace().next().map(str::to_owned);
+    Endpoint {
+        ip: own_ip(node).map(|ip| ip.to_string()).unwrap_or_default(),
+        port: node.port,
+        bus_port: node.bus_port,
+        announced_host: host,
+        announced_port: port(Setting::ClusterAnnouncePort),
+        announced_bus_port: port(Setting::ClusterAnnounceBusPort),
+        tls_port: port(Setting::TlsPort),
+        announced_tls_port: port(Setting::ClusterAnnounceTlsPort),
+    }
+}
+
+/// The address on which the bus listens. If it listens on all, the one that has taken the recorded one's place.
+fn own_ip(node: &ClusterNode) -> Option<IpAddr> {
+    let bound = node.bus.local_address().ip();
+    if !bound.is_unspecified() {
+        return Some(bound);
+    }
+    let recorded = node.peers.recorded(node.number)?.parse::<std::net::SocketAddr>().ok()?;
+    if UdpSocket::bind((recorded.ip(), 0)).is_ok() {
+        return Some(recorded.ip());
+    }
+    // The kernel chooses the interface for that network. No packet is sent.
+    let socket = UdpSocket::bind((bound, 0)).ok()?;
+    socket.connect(recorded).ok()?;
+    socket.local_addr().ok().map(|address| address.ip().to_canonical())
+}
+
+/// Takes the announcements of other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let answer = |node: Arc<ClusterNode>, other: NodeId, endpoint: Endpoint| async move {
+        let state = node.state().filter(|_| !node.is_removed()).ok_or("this node has no metadata")?;
+        if let Some(record) = state.record_at(other, &endpoint) {
+            node.bus.set_address(other, &record.bus_address());
+        }
+        let addresses = node.bus.dialled().into_iter().filter(|(peer, _)| state.nodes.contains_key(peer)).collect();
+        Ok(Directory { is_removed: state.removed.contains(&other), addresses })
+    };
+    node.bus.serve(services::ANNOUNCE, node.handler(answer));
+}
+
+/// Announces this node to every other once, and to one in each round. As long as the metadata have another address of
+/// it, it announces itself to all in each round.
+pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
+    let mut told = BTreeSet::new();
+    for round in 0.. {
+        let Some(node) = node.upgrade() else { return };
+        let (state, own) = (node.state(), endpoint(&node));
+        if state.as_ref().is_none_or(|state| state.level >= Level::MEMBERSHIP) {
+            if state.is_some_and(|state| state.record_at(node.number, &own).as_ref() != state.nodes.get(&node.number)) {
+                told.clear();
+            }
+            // A clone must not draw the node's traffic to itself.
+            let (mut peers, screen) = (node.bus.known_nodes(), Screen::of(&node.bus));
+            peers.retain(|peer| screen.admits(*peer));
+            let in_turn = peers.get(round % peers.len().max(1));
+            let due = peers.iter().filter(|peer| !told.contains(*peer) || Some(*peer) == in_turn);
+            let answered = futures_util::future::join_all(due.map(|peer| announce(&node, *peer, &own))).await;
+            told.extend(answered.into_iter().flatten());
+        }
+        drop(node);
+        tokio::time::sleep(ROUND).await;
+    }
+}
+
+/// Announces this node to a peer, and answers the peer if it has heard.
+async fn announce(node: &ClusterNode, peer: NodeId, own: &Endpoint) -> Option<NodeId> {
+    let asked = tokio::time::timeout(ROUND, node.call(peer, services::ANNOUNCE, own));
+    let Directory { is_removed, addresses } = asked.await.ok()?.ok()?;
+    if is_removed && node.lifecycle.note_removal() {
+        tracing::warn!("this node was removed from its cluster; it forwards commands until it is stopped");
+    }
+    let dialled = node.bus.dialled();
+    for (other, address) in addresses {
+        if other != node.number && !dialled.contains_key(&other) {
+            node.bus.set_address(other, &address);
+        }
+    }
+    Some(peer)
+}

@@ -1,0 +1,452 @@
+//! Small questions between nodes: how the replicas are, and what concerns whole shards. Changes of the metadata come to their leader in
+//! this way too.
+//!
+//! An answer takes only what the node has: itself, its replicas, its metadata. The tasks that ask stand above this file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{ClusterNode, services};
+use crate::bus::{Answer, Class, Handler, Incoming, Target};
+use crate::clock;
+use crate::cluster::metadata::{METADATA_GROUP, MetadataError, Transaction};
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::raft::rebuild::{self, Promise};
+use crate::raft::{GroupStatus, Role};
+use crate::shard::{REMOTE_WATCH_LASTS, SentTo, Shard, WatchId, Watched};
+use crate::storage::Address;
+use crate::storage::digest::digest_slots;
+use crate::types::{Db, NodeId, ShardId, SlotSet};
+
+/// How long an answer may take.
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between two attempts to commit a transaction.
+const COMMIT_RETRY: Duration = Duration::from_millis(100);
+
+/// What a node can be asked.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Question {
+    /// How are your replicas?
+    Replicas,
+    /// How many keys has the shard in a database? To its leader.
+    Keys {
+        /// The shard.
+        shard: u32,
+        /// The database.
+        db: u16,
+    },
+    /// What is the digest of your replica, applied up to where?
+    Digest {
+        /// The shard.
+        shard: u32,
+        /// Only if it leads, and with everything that was acknowledged.
+        of_leader: bool,
+    },
+    /// Change a setting that all replicas must change at the same entry. To the shard's leader.
+    Setting {
+        /// The shard.
+        shard: u32,
+        /// The setting.
+        name: String,
+        /// Its value.
+        value: String,
+    },
+    /// Change the metadata. To their leader.
+    Transact(Transaction),
+    /// Watch keys for a client of this node. To the shard's leader.
+    Watch {
+        /// The shard.
+        shard: u32,
+        /// The database.
+        db: u16,
+        /// The keys.
+        keys: Vec<Vec<u8>>,
+        /// The watch that they are to be added to: its origin and number.
+        to: Option<(u64, u64)>,
+    },
+    /// End a watch. To the shard's leader.
+    Unwatch {
+        /// The shard.
+        shard: u32,
+        /// Its origin and number.
+        watch: (u64, u64),
+    },
+    /// Hand the shard's leadership over to a node.
+    Transfer {
+        /// The shard.
+        shard: u32,
+        /// To whom.
+        to: u64,
+    },
+    /// What does your machine's clock say, and what do you go by?
+    TimeOfDay,
+    /// Which keyspaces are you configured with, and how far are your replicas with carrying out those of the cluster?
+    Keyspaces,
+    /// What have you promised in a raft group, and who votes there?
+    Promise {
+        /// The group.
+        group: u32,
+    },
+    /// Let no build open your data directory that does not know this feature level.
+    RequireLevel(u8),
+    /// How much memory does a key take? To the shard's leader.
+    MemoryUsage {
+        /// The shard.
+        shard: u32,
+        /// The database.
+        db: u16,
+        /// The key.
+        key: Vec<u8>,
+        /// Elements of a collection to judge by.
+        samples: u64,
+    },
+    /// What is the digest of these slots? To the shard's leader; since level 4.
+    DigestOfSlots {
+        /// The shard.
+        shard: u32,
+        /// The slots.
+        slots: SlotSet,
+    },
+}
+
+/// What it answers.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Reply {
+    /// By shard; 0 is the metadata group.
+    Replicas(BTreeMap<u32, ReplicaStatus>),
+    /// Keys, and those among them that expire.
+    Keys(u64, u64),
+    /// The last applied entry, and the digest.
+    Digest(u64, [u8; 20]),
+    /// The watch: its origin and number.
+    Watch(u64, u64),
+    /// The watch that keys should be added to is not known.
+    WatchIsGone,
+    /// It is done.
+    Done,
+    /// Ask the leader, which is this node if it is known (0 if not). Nothing was done.
+    NotLeader(u64),
+    /// The metadata were changed by somebody else before. Nothing was done.
+    Conflict,
+    /// Microseconds since 1970 by the machine's clock, and by what the node goes by, if it knows.
+    TimeOfDay(i64, Option<i64>),
+    /// The node's own list of keyspaces.
+    Keyspaces(KeyspaceStatus),
+    /// For whom this node has voted, and the voters that it knows.
+    Promise {
+        /// The vote.
+        promise: Promise,
+        /// The voters, if the group is open here.
+        voters: BTreeSet<u64>,
+    },
+    /// Bytes that a key takes, if it is there.
+    MemoryUsage(Option<u64>),
+    /// The shard does not own the slot of the key. Nothing was done.
+    Moved(SentTo),
+}
+
+/// What a node says of keyspaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct KeyspaceStatus {
+    /// The list in its configuration.
+    pub configured: Vec<u8>,
+    /// How much of the cluster's list the shards that it leads have carried out, in thousandths, if not all.
+    pub moving: BTreeMap<u32, u16>,
+    /// Why one of them does not go on.
+    pub trouble: Option<String>,
+}
+
+impl KeyspaceStatus {
+    fn of(node: &ClusterNode) -> Self {
+        let mut status = Self::default();
+        node.factory.rules.encode(&mut status.configured);
+        for (id, shard) in node.shards.by_id().iter().filter(|(_, shard)| shard.is_leader()) {
+            if let Some(progress) = shard.keyspace_progress() {
+                status.moving.insert(id.0, (progress.done * 1000.0) as u16);
+                status.trouble = status.trouble.or(progress.trouble);
+            }
+        }
+        status
+    }
+}
+
+/// How a replica is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ReplicaStatus {
+    /// Its term.
+    pub term: u64,
+    /// Who leads, or 0.
+    pub leader: u64,
+    /// Whether it leads, and may answer reads.
+    pub leads: bool,
+    /// The last entry of its log.
+    pub last_log: u64,
+    /// The last entry it has applied.
+    pub applied: u64,
+    /// It may have lost entries and has not caught up.
+    pub untrusted: bool,
+    /// It has ended after an error, or cannot be opened.
+    pub stopped: bool,
+    /// Keys of database 0 in it.
+    pub keys: u64,
+    /// If it leads: what the others have, by node.
+    pub matched: BTreeMap<u64, u64>,
+}
+
+impl ReplicaStatus {
+    /// Whether it is open and lacks nothing that it once had.
+    pub(in crate::cluster) fn is_sound(&self) -> bool {
+        !self.stopped && !self.untrusted
+    }
+
+    fn of(status: &GroupStatus, leads: bool, keys: u64) -> Self {
+        Self {
+            term: status.term,
+            leader: status.leader.map_or(0, |node| node.0),
+            leads,
+            last_log: status.last_log_index.unwrap_or(0),
+            applied: status.applied.unwrap_or(0),
+            untrusted: status.untrusted,
+            stopped: status.state == Role::Stopped,
+            keys,
+            matched: status.matched.iter().map(|(node, index)| (node.0, index.unwrap_or(0))).collect(),
+        }
+    }
+}
+
+/// How this node's replicas are.
+pub(in crate::cluster) fn replicas(node: &ClusterNode) -> BTreeMap<u32, ReplicaStatus> {
+    let mut all = BTreeMap::new();
+    if let Some(metadata) = node.metadata() {
+        let group = metadata.group();
+        all.insert(0, ReplicaStatus::of(&group.status(), group.read_gate(), 0));
+    }
+    for (id, shard) in node.shards.by_id() {
+        let keys = shard.replica_keys_about(Db(0)).0;
+        all.insert(id.0, ReplicaStatus::of(&shard.status(), shard.leads(), keys));
+    }
+    for id in node.closed.reasons().into_keys() {
+        all.entry(id.0).or_insert_with(|| ReplicaStatus { stopped: true, ..ReplicaStatus::default() });
+    }
+    all
+}
+
+impl ClusterNode {
+    /// Asks another node, or this one.
+    ///
+    /// # Errors
+    /// In words.
+    pub async fn ask(&self, node: NodeId, question: &Question) -> Result<Reply, String> {
+        if node == self.number {
+            return answer(self, question.clone()).await;
+        }
+        self.call(node, services::ASK, question).await
+    }
+
+    /// Asks a service of another node that a [`handler`](Self::handler) answers.
+    pub(in crate::cluster) async fn call<Q: Encode, A: Decode<()>>(
+        &self,
+        peer: impl Into<Target>,
+        service: u8,
+        question: &Q,
+    ) -> Result<A, String> {
+        let payload = crate::codec::encode(question).map_err(|error| error.to_string())?;
+        let answer = self.bus.call(&peer.into(), Class::Forward, service, 0, payload, ASK_TIMEOUT).await;
+        crate::codec::decode(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+    }
+
+    /// Makes a service of a function that is given this node, the one that asks, and its question. It runs on the workers.
+    pub(in crate::cluster) fn handler<Q, A, F>(self: &Arc<Self>, answer: fn(Arc<Self>, NodeId, Q) -> F) -> Handler
+    where
+        Q: Decode<()> + Send + 'static,
+        A: Encode,
+        F: Future<Output = Result<A, String>> + Send + 'static,
+    {
+        self.frame_handler(move |node, incoming| async move {
+            let question = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            let answering = answer(Arc::clone(&node), incoming.node, question);
+            let encoding = async { Ok(crate::codec::encode(&answering.await?).map_err(|it| it.to_string())?.into()) };
+            node.on_workers(encoding).await
+        })
+    }
+
+    /// Makes a service of a function that is given this node and a frame. It runs on the bus, and does not keep the node alive.
+    pub(in crate::cluster) fn frame_handler<F>(
+        self: &Arc<Self>,
+        answer: impl Fn(Arc<Self>, Incoming) -> F + Send + Sync + 'static,
+    ) -> Handler
+    where
+        F: Future<Output = Answer> + Send + 'static,
+    {
+        let weak = Arc::downgrade(self);
+        Arc::new(move |incoming| {
+            let answering = weak.upgrade().map(|node| answer(node, incoming));
+            Box::pin(async move { answering.ok_or("the node is going down")?.await })
+        })
+    }
+
+    /// Commits a transaction, wherever the leader of the metadata is. A transaction for an epoch is safe to
+    /// repeat: it is accepted once. Answers `false` if the epoch is over; an earlier attempt may have ended it.
+    pub(in crate::cluster) async fn commit(&self, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
+        let metadata = self.metadata().ok_or("this node is in no cluster")?;
+        loop {
+            let leader = metadata.group().leadership().borrow().leader;
+            let problem = match leader {
+                None => "the metadata have no leader".to_owned(),
+                Some(leader) => match self.ask(leader, &Question::Transact(transaction.clone())).await {
+                    Ok(reply @ (Reply::Done | Reply::Conflict)) => return Ok(reply == Reply::Done),
+                    Ok(other) => format!("the metadata's leader answered {other:?}"),
+                    Err(error) => error,
+                },
+            };
+            if Instant::now() >= deadline {
+                return Err(problem);
+            }
+            tokio::time::sleep(COMMIT_RETRY).await;
+        }
+    }
+}
+
+/// Answers the questions of other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(services::ASK, node.handler(|node, _, question| async move { answer(&node, question).await }));
+}
+
+/// Answers a question; in words, when it makes no sense here or fails.
+async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, String> {
+    let number = match &question {
+        Question::Replicas => return Ok(Reply::Replicas(replicas(node))),
+        Question::TimeOfDay => return Ok(Reply::TimeOfDay(clock::time_of_day_us(), clock::cluster_time_us())),
+        Question::Keyspaces => return Ok(Reply::Keyspaces(KeyspaceStatus::of(node))),
+        Question::Transact(transaction) => {
+            let Some(metadata) = node.metadata() else { return Err("this node is in no cluster".to_owned()) };
+            // A leader without a majority would wait until it has one again.
+            let outcome = tokio::time::timeout(ASK_TIMEOUT, metadata.transact(transaction.clone())).await;
+            return match outcome.or(Err("no majority of the metadata's voters answers"))? {
+                Ok(()) => Ok(Reply::Done),
+                Err(MetadataError::NotLeader { leader }) => not_leader(leader),
+                Err(MetadataError::Conflict) => Ok(Reply::Conflict),
+                Err(error) => Err(error.to_string()),
+            };
+        }
+        Question::RequireLevel(level) => {
+            node.require_level(Level(*level)).await?;
+            return Ok(Reply::Done);
+        }
+        Question::Promise { group } => {
+            let id = ShardId(*group);
+            let promise = rebuild::promise(&node.log, id);
+            let status = match node.metadata() {
+                Some(metadata) if id == METADATA_GROUP => Some(metadata.group().status()),
+                _ => node.shard(id).map(|shard| shard.status()),
+            };
+            // A node that was removed knows the voters of long ago.
+            let status = status.filter(|_| !node.is_removed());
+            let voters = status.into_iter().flat_map(|status| status.voters).map(|voter| voter.0).collect();
+            return Ok(Reply::Promise { promise, voters });
+        }
+        Question::Keys { shard, .. }
+        | Question::Digest { shard, .. }
+        | Question::DigestOfSlots { shard, .. }
+        | Question::Setting { shard, .. }
+        | Question::Watch { shard, .. }
+        | Question::Unwatch { shard, .. }
+        | Question::Transfer { shard, .. }
+        | Question::MemoryUsage { shard, .. } => *shard,
+    };
+    let shard = node.shard(ShardId(number)).ok_or_else(|| format!("no replica of shard {number} here"))?;
+    answer_for(&shard, &question).await
+}
+
+fn not_leader(leader: Option<NodeId>) -> Result<Reply, String> {
+    Ok(Reply::NotLeader(leader.map_or(0, |node| node.0)))
+}
+
+/// Answers a question about a shard of which there is a replica here.
+///
+/// # Errors
+/// In words.
+pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply, String> {
+    match question {
+        Question::Keys { db, .. } => {
+            if !shard.read_barrier().await {
+                return not_leader(shard.leader());
+            }
+            let (keys, expires) = shard.replica_keys(Db(*db));
+            Ok(Reply::Keys(keys, expires))
+        }
+        Question::Digest { of_leader, .. } => {
+            if *of_leader && !shard.read_barrier().await {
+                return not_leader(shard.leader());
+            }
+            let shard = Arc::clone(shard);
+            let digest = tokio::task::spawn_blocking(move || {
+                let (applied, digest) = shard.replica_digest(Some(clock::now()));
+                digest.map(|digest| Reply::Digest(applied.0, digest))
+            });
+            digest.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        }
+        Question::DigestOfSlots { slots, .. } => {
+            if !shard.read_barrier().await {
+                return not_leader(shard.leader());
+            }
+            let (shard, slots) = (Arc::clone(shard), slots.clone());
+            let digest = tokio::task::spawn_blocking(move || {
+                let store = shard.replica();
+                if !slots.is_subset(store.owned()) {
+                    return Ok(Reply::Moved(SentTo(None)));
+                }
+                let digest = digest_slots(&store, &slots, shard.read_time(clock::now()));
+                digest.map(|digest| Reply::Digest(shard.applied_index().0, digest))
+            });
+            digest.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        }
+        Question::Setting { name, value, .. } => {
+            if shard.replicate_setting(name, value).await {
+                Ok(Reply::Done)
+            } else {
+                not_leader(shard.leader())
+            }
+        }
+        Question::Watch { db, keys, to, .. } => {
+            let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+            let to = to.map(|(origin, number)| WatchId { origin, number });
+            match shard.watch(Db(*db), &keys, to, Some(REMOTE_WATCH_LASTS)).await {
+                Watched::Yes(watch) => Ok(Reply::Watch(watch.origin, watch.number)),
+                // The client learns it at EXEC.
+                Watched::Gone | Watched::TooMany => Ok(Reply::WatchIsGone),
+                Watched::NotLeader(leader) => not_leader(leader),
+                Watched::Moved(sent_to) => Ok(Reply::Moved(sent_to)),
+            }
+        }
+        Question::Unwatch { watch: (origin, number), .. } => {
+            shard.unwatch(WatchId { origin: *origin, number: *number });
+            Ok(Reply::Done)
+        }
+        Question::Transfer { to, .. } => match shard.transfer_leader(NodeId(*to)).await {
+            Ok(()) => Ok(Reply::Done),
+            Err(crate::raft::MembershipError::NotLeader { leader }) => not_leader(leader),
+            Err(error) => Err(error.to_string()),
+        },
+        Question::MemoryUsage { db, key, samples, .. } => {
+            if !shard.read_barrier().await {
+                return not_leader(shard.leader());
+            }
+            let at = Address::new(Db(*db), key);
+            let Some(bytes) = shard.memory_usage(at, *samples as usize) else {
+                return Ok(Reply::Moved(SentTo(shard.sent_to(at.slot))));
+            };
+            Ok(Reply::MemoryUsage(bytes.map_err(|error| error.to_string())?))
+        }
+        Question::Replicas
+        | Question::Keyspaces
+        | Question::Transact(_)
+        | Question::TimeOfDay
+        | Question::RequireLevel(_)
+        | Question::Promise { .. } => Err("the question is about no shard".to_owned()),
+    }
+}

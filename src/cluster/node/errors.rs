@@ -1,0 +1,32 @@
+//! The errors that clients are answered with where another node leads the shard, or a command concerns several shards.
+
+pub use crate::command::error::OUT_OF_MEMORY;
+
+/// The answer when a shard has no leader for too long.
+pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
+/// The answer when no shard has owned a slot for too long.
+pub const STILL_MIGRATING: &str = "TRYAGAIN The slot is between two shards now; the command was not executed";
+/// The answer to commands that no frame can hold.
+pub const TOO_LARGE: &str = "ERR the commands are too large to be sent to the shard's leader; they were not executed";
+/// The answer to reads that took long at a leader that was lost.
+pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader was lost after the read had taken more than a second; it is not sent to \
+    another";
+/// The answer to reads that panicked at the leader. Another would panic as well.
+pub(in crate::cluster) const PANICKED: &str =
+    "ERR the command fails because of a defect of the server; see the log of the shard's leader";
+/// The answer in the place of a reply that no frame can hold.
+pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
+    to the node that you are connected to; ask for less, or ask the leader";
+/// The answer to a transaction, to a read of several shards, and to commands of which another node leads the shard, when their
+/// replies are longer than a client may be sent.
+pub const REPLIES_OVER_LIMIT: &str =
+    "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
+
+/// Whether an error stands in the place of a reply to what was executed.
+pub fn says_executed(error: &str) -> bool {
+    [REPLY_TOO_LONG, REPLIES_OVER_LIMIT].iter().any(|text| error.starts_with(text))
+}
+
+/// The answer to a write when nobody knows what became of it.
+pub const UNKNOWN: &str =
+    "ERR outcome unknown: the connection to the shard's leader was lost; the command may or may not be executed";

@@ -1,0 +1,289 @@
+//! This node's part in a cluster: its end of the bus, its replica of the metadata, its replicas of shards.
+//!
+//! # Invariants
+//! - What a node has to do follows from the metadata alone; what it has done is repeated without harm.
+//! - A node is in one cluster for the life of its data directory.
+
+pub mod access;
+pub(super) mod addresses;
+pub mod ask;
+pub(super) mod closed;
+pub mod errors;
+mod lifecycle;
+pub mod merge;
+mod open;
+mod peers;
+pub(super) mod reports;
+pub mod router;
+pub(super) mod services;
+pub mod shard_factory;
+pub mod subscriber;
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use self::closed::Closed;
+use self::lifecycle::Lifecycle;
+use self::open::OpenReplicas;
+use self::peers::Peers;
+use self::router::{Heard, Target};
+use self::shard_factory::ShardFactory;
+use crate::bus::{Answer, Bus};
+use crate::cluster::capacity::CapacityState;
+use crate::cluster::controller::ControllerState;
+use crate::cluster::coordinator::CoordinatorState;
+use crate::cluster::forwarding::ForwardingState;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::metadata::{METADATA_GROUP, Metadata, MetadataError};
+use crate::cluster::migration::MigrationState;
+use crate::cluster::reachability::Reachability;
+use crate::cluster::restore::verifier::Verifier;
+use crate::cluster::shared::SharedState;
+use crate::datadir;
+use crate::level::Level;
+use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
+use crate::shard::Shard;
+use crate::types::{NodeId, ShardId, Slot};
+
+/// What a node needs to be one of a cluster.
+pub struct ClusterNode {
+    /// Its name: 40 hexadecimal digits.
+    pub name: String,
+    /// Its number, which is the beginning of its name.
+    pub number: NodeId,
+    /// A number that differs after each start.
+    pub(super) process: u64,
+    /// The port for clients.
+    pub port: u16,
+    /// The port of the bus.
+    pub bus_port: u16,
+    /// Its end of the bus.
+    pub bus: Arc<Bus>,
+    /// Where commands are executed; the bus has a runtime of its own.
+    pub(crate) workers: Handle,
+    /// How it opens shards.
+    pub(crate) factory: ShardFactory,
+    pub(super) log: Arc<SharedLog>,
+    pub(super) metadata: OnceLock<Arc<Metadata>>,
+    /// Signalled when there are metadata.
+    pub(super) joined: Notify,
+    /// Whether it is starting, ending or removed.
+    pub lifecycle: Lifecycle,
+    /// The replicas that it has open.
+    pub shards: OpenReplicas,
+    /// The replicas that it should have open and has not.
+    pub(super) closed: Closed,
+    pub(super) peers: Peers,
+    pub(super) reachability: Mutex<Reachability>,
+    /// Its reply limit and counters for forwarded batches.
+    pub forwarding: ForwardingState,
+    pub(super) shared: SharedState,
+    pub(super) capacity: CapacityState,
+    /// Whether its data directory is the one that the other nodes know.
+    pub(super) verifier: Verifier,
+    pub(super) migration: MigrationState,
+    pub(super) controller: ControllerState,
+    pub(super) coordinator: CoordinatorState,
+}
+
+/// The node of a process, if it is one. A standalone server may become one; all copies have it then.
+#[derive(Default)]
+pub struct OptionalNode(Arc<OnceLock<Option<Arc<ClusterNode>>>>);
+
+impl OptionalNode {
+    /// Sets the node, unless there is one.
+    pub fn set(&self, node: Arc<ClusterNode>) {
+        self.0.get_or_init(|| Some(node));
+    }
+
+    /// Another handle to the same.
+    pub fn share(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl std::ops::Deref for OptionalNode {
+    type Target = Option<Arc<ClusterNode>>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        self.0.get().unwrap_or(&None)
+    }
+}
+
+impl ClusterNode {
+    /// A node that has opened nothing yet.
+    pub(super) fn new(name: String, number: NodeId, port: u16, bus: Arc<Bus>, factory: ShardFactory) -> Self {
+        Self {
+            name,
+            number,
+            process: crate::clock::entropy(),
+            port,
+            bus_port: bus.local_address().port(),
+            bus,
+            workers: Handle::current(),
+            log: Arc::clone(&factory.log),
+            factory,
+            metadata: OnceLock::new(),
+            joined: Notify::new(),
+            lifecycle: Lifecycle::default(),
+            shards: OpenReplicas::default(),
+            closed: Closed::default(),
+            peers: Peers::default(),
+            reachability: Mutex::default(),
+            forwarding: ForwardingState::default(),
+            shared: SharedState::default(),
+            capacity: CapacityState::default(),
+            verifier: Verifier::default(),
+            migration: MigrationState::default(),
+            controller: ControllerState::default(),
+            coordinator: CoordinatorState::default(),
+        }
+    }
+
+    /// Opens this node's replica of the metadata, unless it is open.
+    pub(super) async fn open_metadata(&self) -> Result<(), MetadataError> {
+        if self.metadata.get().is_some() {
+            return Ok(());
+        }
+        let options = GroupOptions {
+            id: METADATA_GROUP,
+            node: self.number,
+            dir: self.factory.dir.join("metadata"),
+            log: Arc::clone(&self.log),
+            cluster: Some(self.raft_options()),
+        };
+        let metadata = Arc::new(Metadata::open_group(options, crate::clock::entropy()).await?);
+        let _ = self.metadata.set(metadata);
+        self.joined.notify_waiters();
+        Ok(())
+    }
+
+    /// How this node's groups take part.
+    pub(super) fn raft_options(&self) -> ClusterOptions {
+        ClusterOptions::new(Arc::clone(&self.bus))
+    }
+
+    /// Answers on the threads that execute commands: what takes long there is none of the bus's business.
+    pub(super) async fn on_workers(&self, answering: impl Future<Output = Answer> + Send + 'static) -> Answer {
+        match self.workers.spawn(answering).await {
+            Ok(answer) => answer,
+            // As if it had been executed here.
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// The metadata, if the node is in a cluster.
+    pub fn metadata(&self) -> Option<&Arc<Metadata>> {
+        self.metadata.get()
+    }
+
+    /// What the cluster looks like to this node; `None` before it was created.
+    pub fn state(&self) -> Option<Arc<ClusterState>> {
+        self.metadata().map(|metadata| metadata.state()).filter(|state| state.id.is_some())
+    }
+
+    /// The metadata with every change that was committed before the call.
+    pub(super) async fn current_state(&self) -> Result<Arc<ClusterState>, String> {
+        let metadata = self.metadata().ok_or("this node has no metadata yet")?;
+        let current = metadata.group().follower_read_index().await;
+        current.map_err(|_| "this node reaches no leader of the metadata; a majority of their voters has to run")?;
+        Ok(metadata.state())
+    }
+
+    /// Whether this node was removed from its cluster.
+    pub(super) fn is_removed(&self) -> bool {
+        self.lifecycle.has_heard_of_removal() || self.state().is_some_and(|state| state.removed.contains(&self.number))
+    }
+
+    /// Whether this node is to have a replica of a shard.
+    pub(super) fn keeps(&self, state: &ClusterState, shard: ShardId) -> bool {
+        state.holders(shard).contains(&self.number) && !self.lifecycle.has_heard_of_removal()
+    }
+
+    /// Whether a replica with files here is still to be opened, or has not replayed its log. One that has failed does not count.
+    pub fn is_starting(&self) -> bool {
+        let (state, failed) = (self.state(), self.closed.reasons());
+        let is_due = |id| !failed.contains_key(&id) && state.as_ref().is_none_or(|state| self.keeps(state, id));
+        self.closed.known().into_iter().any(|id| self.shard(id).map_or_else(|| is_due(id), |it| !it.has_replayed()))
+    }
+
+    /// A replica that this node has open.
+    pub fn shard(&self, shard: ShardId) -> Option<Arc<Shard>> {
+        self.shards.get(shard)
+    }
+
+    /// Where the commands of a shard are executed.
+    pub fn target(&self, state: &ClusterState, shard: ShardId) -> Target {
+        Target::replicated(shard, self.shard(shard), state.holders(shard), self.heard_of(shard))
+    }
+
+    /// A shard as the newest metadata have it, whether or not it is in a table of routes. `None` if they have no such shard.
+    pub fn newest_target(&self, id: ShardId) -> Option<Target> {
+        let state = self.state().filter(|state| state.shards.contains_key(&id))?;
+        Some(self.target(&state, id))
+    }
+
+    /// Whether a shard that this node has known is deleted.
+    pub fn is_deleted(&self, id: ShardId) -> bool {
+        self.state().is_some_and(|state| !state.shards.contains_key(&id))
+    }
+
+    /// The shard that this node leads and that owns a slot or is about to, if there is one.
+    pub fn leads_owner_of(&self, slot: Slot) -> Option<ShardId> {
+        let has_slot = |shard: &&Arc<Shard>| shard.is_leader() && (shard.owns(slot) || shard.is_about_to_take(slot));
+        self.shards.all().iter().find(has_slot).map(|shard| shard.id())
+    }
+
+    /// What is heard of the leader of a shard.
+    pub(super) fn heard_of(&self, shard: ShardId) -> Arc<Heard> {
+        self.peers.heard_of(shard)
+    }
+
+    /// What this node cannot do, in words for an operator.
+    pub(super) fn troubles(&self) -> Vec<String> {
+        let closed = self.closed.reasons().into_iter();
+        let closed = closed.map(|(shard, why)| format!("its replica of shard {} is closed: {why}", shard.0));
+        let mut found = self.factory.counters.scrub.problems();
+        found.extend(self.shards.all().iter().filter_map(|shard| shard.damage_problem()));
+        self.controller.troubles().into_iter().chain(closed).chain(found).collect()
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.lifecycle.is_ending()
+    }
+
+    /// Whether there is a connection to a node, or it is this one.
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        node == self.number || self.bus.is_connected(node)
+    }
+
+    /// Tells the bus the recorded addresses that have changed.
+    pub(super) fn place(&self, nodes: impl Iterator<Item = (NodeId, String)>) {
+        for (node, address) in nodes {
+            if self.peers.record(node, &address) && node != self.number {
+                self.bus.set_address(node, &address);
+            }
+        }
+    }
+
+    /// Keeps builds that do not know a level from opening this node's data directory, from now on.
+    pub(super) async fn require_level(&self, level: Level) -> Result<(), String> {
+        let level = level.known().map_err(|error| format!("the cluster {error}"))?;
+        let dir = self.factory.dir.clone();
+        let written = tokio::task::spawn_blocking(move || datadir::require_level(&dir, level));
+        written.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+
+    /// Stops the bus and the metadata; the shards are stopped before.
+    pub async fn shutdown(&self) {
+        if let Some(metadata) = self.metadata() {
+            metadata.shutdown().await;
+        }
+        self.bus.shutdown();
+    }
+}

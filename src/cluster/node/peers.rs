@@ -1,0 +1,63 @@
+//! What a node knows of the others without asking the metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::router::Heard;
+use crate::types::{NodeId, ShardId};
+
+/// The addresses of the other nodes, which of them are silent, and who leads each shard.
+#[derive(Default)]
+pub(in crate::cluster) struct Peers {
+    saved: Mutex<Vec<(NodeId, String)>>,
+    recorded: Mutex<BTreeMap<NodeId, String>>,
+    away: Mutex<BTreeSet<NodeId>>,
+    leaders: Mutex<BTreeMap<ShardId, Arc<Heard>>>,
+}
+
+impl Peers {
+    /// The bus addresses that were last written to the data directory.
+    pub(in crate::cluster) fn saved(&self) -> Vec<(NodeId, String)> {
+        self.saved.lock().clone()
+    }
+
+    pub(in crate::cluster) fn set_saved(&self, peers: Vec<(NodeId, String)>) {
+        *self.saved.lock() = peers;
+    }
+
+    /// A node's bus address as the metadata had it last. The bus may know a newer one.
+    pub(super) fn recorded(&self, node: NodeId) -> Option<String> {
+        self.recorded.lock().get(&node).cloned()
+    }
+
+    /// Notes a node's address from the metadata, and returns whether it has changed.
+    pub(super) fn record(&self, node: NodeId, address: &str) -> bool {
+        self.recorded.lock().insert(node, address.to_owned()).is_none_or(|before| before != address)
+    }
+
+    /// The nodes that missed the last liveness check.
+    pub(in crate::cluster) fn away(&self) -> BTreeSet<NodeId> {
+        self.away.lock().clone()
+    }
+
+    pub(in crate::cluster) fn set_away(&self, nodes: BTreeSet<NodeId>) {
+        *self.away.lock() = nodes;
+    }
+
+    /// What other nodes say about the leader of a shard.
+    pub(super) fn heard_of(&self, shard: ShardId) -> Arc<Heard> {
+        Arc::clone(self.leaders.lock().entry(shard).or_default())
+    }
+
+    /// The same for all shards.
+    pub(in crate::cluster) fn leaders(&self) -> BTreeMap<ShardId, Arc<Heard>> {
+        self.leaders.lock().clone()
+    }
+
+    /// Forgets the leaders of shards that are gone.
+    pub(in crate::cluster) fn forget_leaders(&self, is_gone: impl Fn(ShardId) -> bool) {
+        self.leaders.lock().retain(|shard, _| !is_gone(*shard));
+    }
+}

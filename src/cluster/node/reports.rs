@@ -1,0 +1,231 @@
+//! Reports: each node's own word on how it is. The coordinator decides by them, and the status shows them.
+
+mod health;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ask::{self, ReplicaStatus};
+use super::{ClusterNode, addresses, services};
+use crate::clock;
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::metadata::records::{Endpoint, MoveRecord};
+use crate::cluster::metadata::state::ClusterState;
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::raft::{CopyProgress, Group, Role};
+use crate::settings::Setting;
+use crate::types::{NodeId, ShardId};
+#[cfg(test)]
+pub(in crate::cluster) use health::Memory;
+pub(in crate::cluster) use health::{Disk, Health, ReplicaHealth, WriteRefusal};
+
+/// How long a node is waited for.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Entries that a healthy replica may have applied less than its leader.
+pub(in crate::cluster) const LAG_MAX_ENTRIES: u64 = 1000;
+
+/// The report of one node.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(in crate::cluster) struct Report {
+    /// A number that differs after each start.
+    pub(in crate::cluster) process: u64,
+    pub(in crate::cluster) zone: String,
+    pub(in crate::cluster) endpoint: Endpoint,
+    /// Its replicas, by group.
+    pub(in crate::cluster) replicas: BTreeMap<u32, ReplicaStatus>,
+    /// The sizes of its replicas of shards.
+    pub(in crate::cluster) bytes: BTreeMap<ShardId, u64>,
+    /// It has files of replicas, be they open or not.
+    pub(in crate::cluster) has_files: bool,
+    /// The open groups whose last membership here is not a joint one.
+    pub(in crate::cluster) uniform: BTreeSet<ShardId>,
+    /// The groups that it leads.
+    pub(in crate::cluster) led: BTreeMap<ShardId, LedGroup>,
+    /// The moves that it has brought to their end as a leader, with the voters after each.
+    pub(in crate::cluster) finished: BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>,
+    /// The nodes that do not answer it.
+    pub(in crate::cluster) away: BTreeSet<NodeId>,
+    pub(in crate::cluster) is_over_memory: bool,
+    /// Its log cannot grow, so none of its replicas confirms an entry.
+    pub(in crate::cluster) is_disk_full: bool,
+    /// By so much the cluster's time is ahead of its machine's time of day.
+    pub(in crate::cluster) clock_ahead_ms: i64,
+    pub(in crate::cluster) troubles: Vec<String>,
+    /// Since level 5. It must stay the last field.
+    pub(in crate::cluster) health: Health,
+}
+
+/// A leader's report of its group.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(in crate::cluster) struct LedGroup {
+    /// The voters, those of both sides while they change.
+    pub(in crate::cluster) voters: BTreeSet<NodeId>,
+    /// The members that have not answered it lately.
+    pub(in crate::cluster) unheard: BTreeSet<NodeId>,
+    /// A counter of the replica's work. Only coordinators of older builds read it.
+    pub(in crate::cluster) operations: u64,
+    /// The snapshots that are on their way, by receiver.
+    pub(in crate::cluster) copies: BTreeMap<NodeId, CopyProgress>,
+}
+
+impl LedGroup {
+    fn of(group: &Group) -> Option<Self> {
+        let status = Some(group.status()).filter(|status| status.state == Role::Leader)?;
+        Some(Self { voters: status.voters, unheard: group.unheard(), copies: group.copies(), ..Self::default() })
+    }
+}
+
+impl Report {
+    fn of(node: &ClusterNode) -> Self {
+        let shards = node.shards.all();
+        let of_shards = shards.iter().filter_map(|shard| {
+            let led = LedGroup::of(shard.group())?;
+            Some((shard.id(), LedGroup { operations: shard.stats.operations(), ..led }))
+        });
+        let of_metadata = node.metadata().and_then(|metadata| LedGroup::of(metadata.group()));
+        let groups = shards.iter().map(|shard| shard.group()).chain(node.metadata().map(|metadata| metadata.group()));
+        let (finished, away) = (node.controller.finished_moves(), node.peers.away());
+        Self {
+            process: node.process,
+            zone: node.factory.settings.string(Setting::Zone).to_string(),
+            endpoint: addresses::endpoint(node),
+            replicas: ask::replicas(node),
+            led: of_shards.chain(of_metadata.map(|led| (METADATA_GROUP, led))).collect(),
+            bytes: shards.iter().map(|shard| (shard.id(), shard.bytes_about())).collect(),
+            has_files: !node.closed.known().is_empty(),
+            uniform: groups.filter(|group| !group.status().is_changing).map(Group::id).collect(),
+            finished,
+            away,
+            is_over_memory: node.factory.counters.budget.is_full(),
+            is_disk_full: node.log.is_disk_full(),
+            clock_ahead_ms: clock::ahead_ms(),
+            troubles: troubles(node),
+            health: Health::of(node),
+        }
+    }
+
+    /// This report with only the fields of a feature level.
+    fn at_level(self, level: Level) -> Self {
+        if level < Level::INTEGRITY { Self { health: Health::default(), ..self } } else { self }
+    }
+}
+
+/// The node's lines for the status, each with the cause and the next step.
+fn troubles(node: &ClusterNode) -> Vec<String> {
+    let mut troubles = node.troubles();
+    if node.lifecycle.is_loading() {
+        troubles.push("it is starting, and answers its clients with LOADING; wait for it".to_owned());
+    }
+    if node.factory.counters.budget.has_full_keyspace() {
+        let text = "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit";
+        troubles.push(text.to_owned());
+    }
+    let node_timeout = Duration::from_millis(node.factory.settings.unsigned(Setting::NodeTimeout));
+    troubles.extend(node.migration.describe_overdue(node_timeout));
+    troubles
+}
+
+/// The reports of all nodes that answered at one time.
+#[derive(Clone, Debug, Default)]
+pub(in crate::cluster) struct Reports {
+    pub(in crate::cluster) nodes: BTreeMap<NodeId, Report>,
+    /// By group, the term and the node of the newest leader that serves.
+    leaders: BTreeMap<ShardId, (u64, NodeId)>,
+    /// By shard, the size of its largest replica.
+    bytes: BTreeMap<ShardId, u64>,
+}
+
+impl Reports {
+    pub(in crate::cluster) fn new(nodes: BTreeMap<NodeId, Report>) -> Self {
+        let (mut leaders, mut bytes) = (BTreeMap::new(), BTreeMap::new());
+        for (node, report) in &nodes {
+            for (shard, size) in &report.bytes {
+                bytes.entry(*shard).and_modify(|largest| *largest = u64::max(*largest, *size)).or_insert(*size);
+            }
+            for (group, replica) in report.replicas.iter().filter(|(_, replica)| replica.leads) {
+                let newest = leaders.entry(ShardId(*group)).or_insert((replica.term, *node));
+                *newest = (*newest).max((replica.term, *node));
+            }
+        }
+        Self { nodes, leaders, bytes }
+    }
+
+    /// Asks all nodes.
+    pub(in crate::cluster) async fn gather(node: &ClusterNode, state: &ClusterState) -> Self {
+        let report_of = async |other: NodeId| {
+            if other == node.number {
+                return Some(Report::of(node).at_level(Level::in_force()));
+            }
+            if state.level >= Level::MEMBERSHIP {
+                return node.call(other, services::REPORT, &()).await.ok();
+            }
+            let Ok(ask::Reply::Replicas(replicas)) = node.ask(other, &ask::Question::Replicas).await else {
+                return None;
+            };
+            Some(Report { replicas, ..Report::default() })
+        };
+        let asking = state.nodes.keys().map(|&other| tokio::time::timeout(TIMEOUT, report_of(other)));
+        let answers = state.nodes.keys().zip(futures_util::future::join_all(asking).await);
+        Self::new(answers.filter_map(|(other, answer)| Some((*other, answer.ok()??))).collect())
+    }
+
+    pub(in crate::cluster) fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+    }
+
+    pub(in crate::cluster) fn replica(&self, group: ShardId, node: NodeId) -> Option<&ReplicaStatus> {
+        self.nodes.get(&node)?.replicas.get(&group.0)
+    }
+
+    /// `None` unless the replica is open and its node reports at level 5.
+    pub(in crate::cluster) fn replica_health(&self, shard: ShardId, node: NodeId) -> Option<&ReplicaHealth> {
+        self.nodes.get(&node)?.health.replicas.get(&shard)
+    }
+
+    pub(in crate::cluster) fn leader(&self, group: ShardId) -> Option<NodeId> {
+        self.leaders.get(&group).map(|&(_, node)| node)
+    }
+
+    pub(in crate::cluster) fn leading_replica(&self, group: ShardId) -> Option<&ReplicaStatus> {
+        self.replica(group, self.leader(group)?)
+    }
+
+    pub(in crate::cluster) fn led(&self, group: ShardId) -> Option<&LedGroup> {
+        self.nodes.get(&self.leader(group)?)?.led.get(&group)
+    }
+
+    pub(in crate::cluster) fn leads_any(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|report| !report.led.is_empty())
+    }
+
+    pub(in crate::cluster) fn bytes(&self, shard: ShardId) -> u64 {
+        self.bytes.get(&shard).copied().unwrap_or(0)
+    }
+
+    /// The snapshot that is on its way to a replica.
+    pub(in crate::cluster) fn copy(&self, group: ShardId, node: NodeId) -> Option<CopyProgress> {
+        self.led(group)?.copies.get(&node).copied()
+    }
+
+    /// Whether a replica is open, is trusted, can write, answers its leader, and has nearly everything.
+    pub(in crate::cluster) fn is_healthy(&self, group: ShardId, node: NodeId) -> bool {
+        let applied = self.leading_replica(group).map_or(0, |leader| leader.applied);
+        let is_close = |replica: &ReplicaStatus| replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied;
+        self.replica(group, node).is_some_and(is_close)
+            && self.led(group).is_none_or(|led| !led.unheard.contains(&node) && !led.copies.contains_key(&node))
+            && !self.nodes[&node].is_disk_full
+            && self.replica_health(group, node).is_none_or(|replica| replica.refusal.is_none())
+    }
+}
+
+/// Reports to the nodes that ask.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(
+        services::REPORT,
+        node.handler(|node, _, ()| async move { Ok(Report::of(&node).at_level(Level::in_force())) }),
+    );
+}

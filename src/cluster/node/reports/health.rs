@@ -1,0 +1,179 @@
+//! The part of a report that came with feature level 5: memory, disk space, refused writes, links and slots.
+//!
+//! It is the last field of a report. Older builds ignore the bytes after the fields that they know, and their own reports
+//! end before it.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::node::ClusterNode;
+use crate::cluster::plan::Space;
+use crate::cluster::reachability::Findings;
+use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
+use crate::settings::Setting;
+use crate::shard::Shard;
+use crate::shard::slots::MigrationId;
+use crate::stats::counters::ReplicaUsage;
+use crate::stats::machine;
+use crate::types::ShardId;
+
+/// A node's resources and findings. The default means that they are unknown, and is encoded as no bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::cluster) struct Health {
+    pub(in crate::cluster) memory: Option<Memory>,
+    pub(in crate::cluster) disk: Option<Disk>,
+    /// The open replicas of shards.
+    pub(in crate::cluster) replicas: BTreeMap<ShardId, ReplicaHealth>,
+    /// The free memory and disk that are promised to migrations.
+    pub(in crate::cluster) reserved: Space,
+    pub(in crate::cluster) network: Findings,
+    /// The slots of the shards that it leads.
+    pub(in crate::cluster) slots: BTreeMap<ShardId, Slots>,
+}
+
+/// The slots of a shard, according to its log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct Slots {
+    /// The number of slots that it serves.
+    pub(in crate::cluster) owned: usize,
+    /// Its open hand-overs, with their targets.
+    pub(in crate::cluster) given: Vec<(ShardId, MigrationId)>,
+}
+
+impl Slots {
+    fn of(shard: &Shard) -> Self {
+        let holdings = shard.holdings();
+        let given = holdings.given().iter().map(|(target, migration)| (*target, migration.id));
+        Self { owned: holdings.owned().len(), given: given.collect() }
+    }
+}
+
+/// The memory of a node's process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct Memory {
+    /// `used_memory` at the last sample.
+    pub(in crate::cluster) used_bytes: u64,
+    /// `maxmemory` if it is set, otherwise the memory of the control group or the machine.
+    pub(in crate::cluster) limit_bytes: u64,
+    /// What the machine can still give to any process.
+    pub(in crate::cluster) available_bytes: Option<u64>,
+    /// The limit is `maxmemory`. Beyond any other limit the kernel kills the process.
+    pub(in crate::cluster) is_maxmemory: bool,
+    /// At the limit the node may evict any key, so it keeps taking writes.
+    pub(in crate::cluster) evicts: bool,
+}
+
+/// The file system of a node's data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct Disk {
+    /// Space that an unprivileged process may use.
+    pub(in crate::cluster) free_bytes: u64,
+    pub(in crate::cluster) total_bytes: u64,
+}
+
+/// The size of a replica, and whether it accepts writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct ReplicaHealth {
+    /// Memory of its engines, including their buffers and caches.
+    pub(in crate::cluster) memory_bytes: u64,
+    /// The files of its engines, its snapshot, and its part of the log.
+    pub(in crate::cluster) disk_bytes: u64,
+    /// The memory of its hash engine.
+    pub(in crate::cluster) hash_bytes: u64,
+    /// The files of its LSM engine.
+    pub(in crate::cluster) lsm_bytes: u64,
+    /// The file of its B+ tree engine.
+    pub(in crate::cluster) btree_bytes: u64,
+    /// About how much larger the files would be without compression.
+    pub(in crate::cluster) compression_saved_bytes: u64,
+    pub(in crate::cluster) refusal: Option<WriteRefusal>,
+}
+
+/// Why a replica refuses writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) enum WriteRefusal {
+    /// The node's log cannot grow.
+    LogFull,
+    /// The log can grow, but there is no room for the replica's data.
+    EngineFull,
+}
+
+impl Health {
+    pub(in crate::cluster) fn of(node: &ClusterNode) -> Self {
+        let shards = node.shards.all();
+        let state = node.state().unwrap_or_default();
+        let is_known = |peer| state.nodes.contains_key(&peer) || state.removed.contains(&peer);
+        Self {
+            memory: Some(Memory::of(node)),
+            disk: Disk::of(node),
+            replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
+            reserved: node.capacity.reserved(&shards),
+            network: node.reachability.lock().findings(is_known),
+            slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(it))).collect(),
+        }
+    }
+}
+
+impl Memory {
+    fn of(node: &ClusterNode) -> Self {
+        let (budget, maxmemory) = (&node.factory.counters.budget, node.factory.settings.unsigned(Setting::Maxmemory));
+        let is_maxmemory = maxmemory > 0;
+        Self {
+            used_bytes: budget.used_bytes(),
+            limit_bytes: if is_maxmemory { maxmemory } else { machine::allowed_total() },
+            available_bytes: machine::available(),
+            is_maxmemory,
+            evicts: is_maxmemory && budget.policies().iter().all(|policy| policy.evicts(false)),
+        }
+    }
+
+    pub(in crate::cluster) fn free_bytes(&self) -> u64 {
+        self.limit_bytes.saturating_sub(self.used_bytes).min(self.available_bytes.unwrap_or(u64::MAX))
+    }
+}
+
+impl Disk {
+    pub(in crate::cluster) fn of(node: &ClusterNode) -> Option<Self> {
+        let space = crate::disk::space(&node.factory.dir).ok()?;
+        Some(Self { free_bytes: space.free_bytes, total_bytes: space.total_bytes })
+    }
+}
+
+impl ReplicaHealth {
+    fn of(node: &ClusterNode, shard: &Shard) -> Self {
+        let ReplicaUsage { memory_bytes, hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes } =
+            shard.usage_about();
+        let cause = if node.log.is_disk_full() { WriteRefusal::LogFull } else { WriteRefusal::EngineFull };
+        Self {
+            memory_bytes,
+            disk_bytes: lsm_bytes + btree_bytes + shard.stats.snapshot_bytes() + node.log.bytes_since_purge(shard.id()),
+            hash_bytes,
+            lsm_bytes,
+            btree_bytes,
+            compression_saved_bytes,
+            refusal: shard.is_full().then_some(cause),
+        }
+    }
+}
+
+impl Encode for Health {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        if *self == Self::default() {
+            return Ok(());
+        }
+        let Self { memory, disk, replicas, reserved, network, slots } = self;
+        (memory, disk, replicas, reserved, network, slots).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Health {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeValueError> {
+        let memory = match Decode::decode(decoder) {
+            Err(DecodeValueError::UnexpectedEnd { .. }) => return Ok(Self::default()),
+            memory => memory?,
+        };
+        let (disk, replicas, reserved, network, slots) = Decode::decode(decoder)?;
+        Ok(Self { memory, disk, replicas, reserved, network, slots })
+    }
+}
+
+crate::codec::impl_borrow_decode!(Health);

@@ -1,0 +1,238 @@
+//! The task that keeps a node below its limits of memory, with or without a cluster.
+//!
+//! A round has two steps. The evictor asks the leader of each shard that has a replica here for an offer of keys. Then it has
+//! the keys of the highest ranks evicted. So a shard with cold keys gives up more than one with hot keys, and a node that only
+//! follows gets relief too.
+//!
+//! The excess follows from the leaders' figures. A follower that lags would otherwise have the same excess evicted again.
+//!
+//! A leader refuses a node whose policies or keyspaces differ from its own: a mistake on one node must not delete data.
+
+use std::cmp::Reverse;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use twox_hash::XxHash3_64;
+
+use crate::bus::{Body, BusError, Class};
+use crate::cluster::node::router::{Router, Target};
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::{ClusterNode, OptionalNode, services};
+use crate::codec::{Decode, Encode};
+use crate::limits::{EVICTION_ROUND_MAX_KEYS, EVICTION_SAMPLES_MAX};
+use crate::settings::{Setting, Settings};
+use crate::shard::{Candidate, Inquiry, Offer, Shard};
+use crate::stats::Counters;
+use crate::stats::budget::{Budget, Demand, bytes_in, evictable};
+use crate::stats::process::Seldom;
+use crate::storage::KeyspaceRules;
+use crate::types::ShardId;
+use crate::types::eviction::{Amount, Order};
+use crate::types::rng::Rng;
+use crate::{clock, codec};
+
+/// How long a leader may take for a step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a round that has freed nothing.
+const RETRY: Duration = Duration::from_millis(5);
+/// A round evicts at most this part of the keys. Several nodes may each evict the same excess at once.
+const ROUND_DIVISOR: u64 = 16;
+/// A follower has the leaders' writers held up when it is this part of its limit above it.
+const BEHIND_DIVISOR: u64 = 8;
+/// Fewest keys that a round compares.
+const SAMPLES_MIN: u64 = 64;
+/// Keys compared for each victim, for each unit of `maxmemory-samples`. Redis remembers good candidates instead.
+const SAMPLES_FACTOR: u64 = 2;
+
+/// A step of a round. On the bus it follows the [`fingerprint`] of its sender.
+#[derive(Encode, Decode)]
+enum Request {
+    Offer(Inquiry),
+    Evict { victims: Vec<Candidate>, is_behind: bool },
+}
+
+#[derive(Encode, Decode)]
+enum Response {
+    Offer(Offer),
+    Evicted,
+    /// The replica does not lead, or cannot write now.
+    Unable,
+}
+
+async fn respond(shard: &Shard, rules: &KeyspaceRules, request: Request) -> Response {
+    match request {
+        Request::Offer(inquiry) => shard.offer(inquiry, rules).await.map_or(Response::Unable, Response::Offer),
+        Request::Evict { victims, .. } if shard.evict(&victims).await => Response::Evicted,
+        Request::Evict { .. } => Response::Unable,
+    }
+}
+
+/// A hash of the settings that decide which keys may be evicted.
+fn fingerprint(budget: &Budget) -> u64 {
+    let keyspaces: Vec<_> = budget.keyspaces().iter().map(|keyspace| (keyspace.db.0, &keyspace.prefix)).collect();
+    XxHash3_64::oneshot(&codec::encode(&(keyspaces, budget.policies())).expect("lists of numbers can be encoded"))
+}
+
+/// Answers the evictors of other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(
+        services::EVICTION,
+        node.frame_handler(|node, incoming| async move {
+            let shard = node.shard(ShardId(incoming.group)).ok_or("it has no replica of the shard")?;
+            let (theirs, request): (u64, Request) =
+                codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            if theirs != fingerprint(&shard.counters.budget) {
+                return Err("its maxmemory-policy or its keyspaces are different".to_owned());
+            }
+            if let Request::Evict { is_behind, .. } = request {
+                shard.counters.budget.hold_for_follower(incoming.node, is_behind);
+            }
+            let rules = Arc::clone(&node.factory.rules);
+            node.on_workers(async move {
+                let response = respond(&shard, &rules, request).await;
+                codec::encode(&response).map(Body::from).map_err(|error| error.to_string())
+            })
+            .await
+        }),
+    );
+}
+
+/// The evictor of a node.
+pub struct Evictor {
+    settings: Arc<Settings>,
+    rules: KeyspaceRules,
+    counters: Arc<Counters>,
+    cluster: OptionalNode,
+    refusals: Seldom,
+}
+
+impl Evictor {
+    /// An evictor for the budget in `counters`.
+    pub fn new(settings: Arc<Settings>, counters: Arc<Counters>, cluster: OptionalNode) -> Self {
+        Self { rules: settings.keyspace_rules(), settings, counters, cluster, refusals: Seldom::default() }
+    }
+
+    /// Evicts whenever the budget demands it, until the server is gone.
+    pub async fn run(self, server: Weak<dyn Subscriber>) {
+        let budget = &self.counters.budget;
+        loop {
+            budget.demanded.notified().await;
+            if self.cluster.as_ref().is_some_and(|node| !node.shared.has_current_settings()) {
+                // The next sample of the memory repeats the demand.
+                continue;
+            }
+            let Some(router) = server.upgrade().map(|server| server.router()) else { return };
+            let mut freed = None;
+            // The node comes last: the keyspaces' evictions may be enough for it.
+            for scope in 0..=budget.keyspaces().len() {
+                let Some(demand) = budget.demand(scope) else { continue };
+                let freed_bytes = self.round(&router, &demand).await;
+                budget.note_freed(scope, freed_bytes);
+                freed = freed.max(Some(freed_bytes));
+                budget.demanded.notify_one();
+            }
+            if freed == Some(0) {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+
+    /// Evicts some keys, and answers their bytes.
+    async fn round(&self, router: &Router, demand: &Demand) -> u64 {
+        let Some((inquiry, round_max_bytes)) = self.plan(demand) else { return 0 };
+        let replicas: Vec<_> = router.targets().iter().filter_map(|it| Some((it, &**it.local()?))).collect();
+        let mut asking = Vec::new();
+        for &replica in &replicas {
+            asking.push(self.ask(replica, Request::Offer(inquiry)));
+        }
+        let (mut bytes, mut candidates) = (self.bytes_without_slots(router, demand), Vec::new());
+        for (position, response) in join_all(asking).await.into_iter().enumerate() {
+            let own_bytes = replicas[position].1.reported_bytes(demand.scope);
+            if let Some(Response::Offer(offer)) = response {
+                bytes += offer.bytes;
+                candidates.extend(offer.candidates.into_iter().map(|candidate| (position, candidate)));
+            } else {
+                bytes += own_bytes;
+            }
+        }
+        // The limit may have been raised meanwhile.
+        let Some(Demand { target_bytes, ceiling_bytes, .. }) = self.counters.budget.demand(demand.scope) else {
+            return 0;
+        };
+        let end_bytes = target_bytes.max(bytes.saturating_sub(round_max_bytes));
+        candidates.sort_unstable_by_key(|(_, candidate)| Reverse(candidate.rank));
+        let mut victims: Vec<Vec<Candidate>> = replicas.iter().map(|_| Vec::new()).collect();
+        for (position, candidate) in candidates.into_iter().take(inquiry.keys_max) {
+            if bytes <= end_bytes {
+                break;
+            }
+            bytes = bytes.saturating_sub(candidate.bytes);
+            victims[position].push(candidate);
+        }
+        let is_behind = ceiling_bytes.is_some_and(|ceiling| bytes > ceiling + ceiling / BEHIND_DIVISOR);
+        let mut evicting = Vec::new();
+        for (replica, victims) in replicas.into_iter().zip(victims).filter(|(_, victims)| !victims.is_empty()) {
+            evicting.push(async move {
+                let bytes: u64 = victims.iter().map(|victim| victim.bytes).sum();
+                let response = self.ask(replica, Request::Evict { victims, is_behind }).await;
+                if matches!(response, Some(Response::Evicted)) { bytes } else { 0 }
+            });
+        }
+        join_all(evicting).await.into_iter().sum()
+    }
+
+    /// The bytes of the replicas that are not in the table of routes. Their keys are arriving or left over, and cannot be evicted.
+    fn bytes_without_slots(&self, router: &Router, demand: &Demand) -> u64 {
+        let Some(node) = self.cluster.as_ref() else { return 0 };
+        let mut replicas = node.shards.by_id();
+        router.targets().iter().for_each(|target| _ = replicas.remove(&target.id()));
+        replicas.values().map(|shard| shard.reported_bytes(demand.scope)).sum()
+    }
+
+    /// The inquiry of the next round, and the most bytes that the round evicts.
+    fn plan(&self, demand: &Demand) -> Option<(Inquiry, u64)> {
+        let keyspaces = demand.usage.iter().zip(&demand.policies);
+        let keyspaces = keyspaces.filter_map(|(&amounts, &policy)| Some((policy.order()?, evictable(amounts, policy))));
+        // Ranks of two orders cannot be compared. So a round has one order, drawn by the bytes that it may evict.
+        let all_bytes: u64 = keyspaces.clone().map(|(_, amount)| amount.bytes).sum();
+        let (drawn, mut passed) = (Rng::new(self.counters.next_read_seed()).below(all_bytes.max(1)), 0);
+        let (order, _) = keyspaces.clone().find(|(_, amount)| {
+            passed += amount.bytes;
+            drawn < passed
+        })?;
+        let Amount { keys, bytes } = keyspaces.filter(|(it, _)| *it == order).map(|(_, amount)| amount).sum();
+        let round_max_bytes = bytes.div_ceil(ROUND_DIVISOR);
+        let excess_bytes = bytes_in(&demand.usage, demand.scope).saturating_sub(demand.target_bytes);
+        let samples_each = match order {
+            Order::Random => 1,
+            Order::Lru | Order::Lfu | Order::Ttl => {
+                (self.settings.unsigned(Setting::MaxmemorySamples) * SAMPLES_FACTOR).min(EVICTION_SAMPLES_MAX)
+            }
+        };
+        let victims = excess_bytes.min(round_max_bytes).div_ceil(bytes.div_ceil(keys));
+        let victims = victims.min(EVICTION_SAMPLES_MAX / samples_each).min(EVICTION_ROUND_MAX_KEYS as u64);
+        let stride = keys / (victims * samples_each).max(SAMPLES_MIN);
+        Some((Inquiry { scope: demand.scope, order, stride, keys_max: victims as usize }, round_max_bytes))
+    }
+
+    /// Asks the leader of a shard, here or on another node.
+    async fn ask(&self, (target, shard): (&Target, &Shard), request: Request) -> Option<Response> {
+        if shard.is_leader() {
+            return tokio::time::timeout(STEP_TIMEOUT, respond(shard, &self.rules, request)).await.ok();
+        }
+        let node = self.cluster.as_ref()?;
+        let leader = target.leader(node.number, None)?.into();
+        let payload = codec::encode(&(fingerprint(&self.counters.budget), request)).ok()?;
+        // Not with forwarded commands: those may wait for this very request.
+        match node.bus.call(&leader, Class::Raft, services::EVICTION, target.id().0, payload, STEP_TIMEOUT).await {
+            Ok(answer) => codec::decode(&answer).ok(),
+            Err(error) => {
+                if matches!(error, BusError::Refused(_)) && self.refusals.say(clock::now().0).is_some() {
+                    tracing::warn!(shard = target.id().0, %error, "memory is full, and the leader does not evict");
+                }
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Traffic between nodes that is not a command for one shard.
+//!
+//! | file | what it carries |
+//! |---|---|
+//! | `publishing` | messages for subscribers; `subscriptions` knows on which nodes they are |
+//! | `invalidations` | changed keys that clients may have cached |
+//! | `scripts` | SCRIPT KILL |
+//! | `replication` | the hold of a live import, and the counts of WAIT |
+//! | `evictor` | offers of keys to evict |
+
+pub mod evictor;
+pub(super) mod invalidations;
+pub(super) mod publishing;
+pub mod replication;
+pub(super) mod scripts;
+pub(super) mod subscriptions;

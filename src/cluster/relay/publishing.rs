@@ -1,0 +1,116 @@
+//! Carries published messages to the other nodes.
+//!
+//! Each peer has its own queue and task, so a slow peer holds up nobody else. The task has one chunk under way at a time,
+//! and the next gathers meanwhile. It repeats a chunk whose answer was lost. The peer knows a repetition by its number.
+//!
+//! ```text
+//! request  the sender's process u64 | number of the chunk u64 | records, see `pubsub::channels`
+//! answer   empty
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use crate::bus::{Body, Class, Incoming};
+use crate::clock;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{DecodeError, Reader};
+use crate::level::Level;
+use crate::limits::PUBLISH_RETRY_MAX;
+use crate::pubsub::{Peer, PubSub};
+use crate::types::NodeId;
+
+/// The pause before a chunk is repeated.
+const RETRY: Duration = Duration::from_millis(50);
+/// Losses of one peer are logged at most once in this time.
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
+
+/// By sender, the process and the number of the last chunk that was delivered.
+type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
+
+/// Delivers the messages of other nodes, and sends them this node's.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let delivered = Arc::<Delivered>::default();
+    let handler = node.frame_handler(move |node, incoming| {
+        let (pubsub, delivered) = (Arc::clone(&node.factory.pubsub), Arc::clone(&delivered));
+        let delivering = async move {
+            deliver(&pubsub, &delivered, &incoming).map(|()| Body::default()).map_err(|error| error.to_string())
+        };
+        async move { node.on_workers(delivering).await }
+    });
+    node.bus.serve(services::PUBLISH, handler);
+    tokio::spawn(follow_peers(Arc::clone(node)));
+}
+
+fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Result<(), DecodeError> {
+    let mut reader = Reader::new(&incoming.payload, "published messages");
+    let (process, number) = (reader.u64()?, reader.u64()?);
+    // Held to the end: the answer to a repetition must not let the next chunk overtake the original.
+    let mut delivered = delivered.lock();
+    if delivered.get(&incoming.node).is_some_and(|last| last.0 == process && last.1 >= number) {
+        return Ok(());
+    }
+    delivered.insert(incoming.node, (process, number));
+    pubsub.receive(reader.take_rest())
+}
+
+/// Keeps a queue and a task for each other node of the metadata.
+async fn follow_peers(node: Arc<ClusterNode>) {
+    let mut states = loop {
+        let joined = node.joined.notified();
+        match node.metadata() {
+            Some(metadata) => break metadata.watch(),
+            None => joined.await,
+        }
+    };
+    let mut peers: BTreeMap<NodeId, (Arc<Peer>, JoinHandle<()>)> = BTreeMap::new();
+    loop {
+        let state = Arc::clone(&states.borrow_and_update());
+        peers.extract_if(.., |peer, _| !state.nodes.contains_key(peer)).for_each(|(_, (_, task))| task.abort());
+        for &id in state.nodes.keys().filter(|&&id| id != node.number) {
+            peers.entry(id).or_insert_with(|| {
+                let peer = Arc::<Peer>::default();
+                let sending = send_forever(Arc::clone(&node), id, Arc::clone(&peer));
+                (peer, node.bus.runtime().spawn(sending))
+            });
+        }
+        node.factory.pubsub.set_peers(peers.iter().map(|(&id, (peer, _))| (id, Arc::clone(peer))).collect());
+        if states.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
+    let (bus, queue) = (&node.bus, &peer.queue);
+    let mut quiet_until = clock::instant();
+    for number in 0..u64::MAX {
+        let records = queue.next().await;
+        if !Level::PROGRAMS.is_in_force() {
+            continue;
+        }
+        let head = [node.process.to_le_bytes(), number.to_le_bytes()].concat();
+        let begun = clock::instant();
+        loop {
+            let mut body = Body::from(head.clone());
+            body.push(records.clone());
+            if bus.call(&id.into(), Class::Forward, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await.is_ok() {
+                peer.slot_lease.renew(node.request_slot_lease(id)).await;
+                break;
+            }
+            if begun.elapsed() >= PUBLISH_RETRY_MAX {
+                queue.clear();
+                break;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        if begun >= quiet_until && queue.take_dropped() {
+            quiet_until = begun + WARNING_PAUSE;
+            tracing::warn!(node = id.0, "a node is away or too slow: its subscribers have missed messages");
+        }
+    }
+}

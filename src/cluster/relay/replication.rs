@@ -1,0 +1,134 @@
+//! The cluster's part in Redis's replication commands: the hold of a live import, and the counts of WAIT and WAITAOF.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::cluster::metadata::records::ImportRecord;
+use crate::cluster::metadata::{Transaction, state};
+use crate::cluster::node::ask::{self, ReplicaStatus};
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::raft::FsyncPolicy;
+use crate::runtime::block_in_place;
+use crate::types::{NodeId, ShardId};
+
+/// How long a change of the metadata may take.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Encode, Decode)]
+enum Request {
+    /// Obey the newest metadata, and let the time of an import go on to this Unix time in ms.
+    ImportTime(i64),
+    /// Tell how your replicas are, and have that much on disk.
+    Sync,
+}
+
+/// A node's replicas, by group.
+type Replicas = BTreeMap<u32, ReplicaStatus>;
+
+/// By shard, an entry at or behind all writes that were acknowledged at some moment.
+pub type Marks = BTreeMap<ShardId, u64>;
+
+impl ClusterNode {
+    /// Begins or ends the hold of an import on all nodes. A node that is away learns of it from the metadata.
+    ///
+    /// # Errors
+    /// In words.
+    pub async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), String> {
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
+        let value = record.as_ref().map(crate::codec::encode).transpose().map_err(|error| error.to_string())?;
+        // A loss of power must not keep the end of the import and lose its last writes.
+        self.replicas_of_all(Some(Request::Sync), Duration::MAX).await;
+        loop {
+            let state = self.current_state().await?;
+            if state.import == record {
+                break;
+            }
+            if let Some(other) = state.import.as_ref().filter(|other| record.is_some() && other.node != self.number) {
+                return Err(format!("node {} runs an import", state.address(other.node)));
+            }
+            let change = Transaction::new(Some(state.epoch), vec![(state::IMPORT.to_owned(), value.clone())]);
+            self.commit(change, deadline).await.map_err(|problem| format!("outcome unknown: {problem}"))?;
+        }
+        follow(self);
+        self.tell_import_time(0).await;
+        Ok(())
+    }
+
+    /// Lets the time of all nodes that answer go on to the moment that the import has reached.
+    pub async fn tell_import_time(&self, time_ms: i64) {
+        self.replicas_of_all(Some(Request::ImportTime(time_ms)), Duration::MAX).await;
+    }
+
+    /// Counts the leaders and the followers that have reached the marks, each in the shard with the fewest. A shard without
+    /// a mark gets its leader's last entry. A node that does not answer in time is not counted.
+    pub async fn count_copies(&self, marks: &mut Marks, on_disk: bool, timeout: Duration) -> (usize, usize) {
+        let answers = self.replicas_of_all(on_disk.then_some(Request::Sync), timeout).await;
+        let Some(state) = self.state() else { return (0, 0) };
+        let counts = state.shards_in_use().map(|shard| {
+            let replicas = || answers.iter().filter_map(|replicas| replicas.get(&shard.0)).filter(|it| it.is_sound());
+            let Some(leader) = replicas().find(|replica| replica.leads) else { return (0, 0) };
+            // Raft may report an entry as applied only after its clients were answered; it is in the log before.
+            let mark = leader.last_log.min(*marks.entry(shard).or_insert(leader.last_log));
+            let followers = replicas().filter(|replica| !replica.leads && replica.applied >= mark).count();
+            (usize::from(leader.applied >= mark), followers)
+        });
+        counts.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1))).unwrap_or_default()
+    }
+
+    /// The answers of the nodes that give one in time. Without a request they only tell how their replicas are.
+    async fn replicas_of_all(&self, request: Option<Request>, timeout: Duration) -> Vec<Replicas> {
+        let nodes: Vec<NodeId> = self.state().map(|state| state.nodes.keys().copied().collect()).unwrap_or_default();
+        let asking = nodes.into_iter().map(|node| tokio::time::timeout(timeout, self.replicas_of_one(node, request)));
+        join_all(asking).await.into_iter().filter_map(|answer| answer.ok()?).collect()
+    }
+
+    async fn replicas_of_one(&self, node: NodeId, request: Option<Request>) -> Option<Replicas> {
+        match request {
+            Some(request) if node == self.number => answer(self, request).await.ok(),
+            Some(request) => {
+                debug_assert!(Level::PROGRAMS.is_in_force(), "REPLICAOF and WAITAOF are of this level");
+                self.call(node, services::REPLICATION, &request).await.ok()
+            }
+            None => match self.ask(node, &ask::Question::Replicas).await {
+                Ok(ask::Reply::Replicas(replicas)) => Some(replicas),
+                _ => None,
+            },
+        }
+    }
+}
+
+async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, String> {
+    match request {
+        Request::ImportTime(time_ms) => {
+            node.current_state().await?;
+            follow(node);
+            node.factory.counters.import.advance(time_ms);
+            Ok(Replicas::new())
+        }
+        Request::Sync if node.log.policy() == FsyncPolicy::Memory => Ok(Replicas::new()),
+        Request::Sync => {
+            let replicas = ask::replicas(node);
+            block_in_place(|| node.log.sync()).map(|()| replicas).map_err(|error| error.to_string())
+        }
+    }
+}
+
+/// Holds this node's shards while the metadata have an import.
+pub(in crate::cluster) fn follow(node: &ClusterNode) {
+    /// The caller who sets the hold last has read the metadata last.
+    static IN_TURN: Mutex<()> = Mutex::new(());
+    let _turn = IN_TURN.lock();
+    node.factory.counters.import.set(node.state().and_then(|state| Some(state.import.as_ref()?.since_ms)));
+}
+
+/// Answers the other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    node.bus.serve(services::REPLICATION, node.handler(|node, _, request| async move { answer(&node, request).await }));
+}

@@ -1,0 +1,68 @@
+//! Questions between nodes about the subscriptions of their clients: those of PUBSUB, and slot leases
+//! (`pubsub::slot_leases`).
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::cluster::node::{ClusterNode, services};
+use crate::level::Level;
+use crate::limits::PUBSUB_QUESTIONS_IN_FLIGHT_MAX;
+use crate::pubsub::{Selection, SlotBits, SubscriberCounts, Subscription};
+use crate::types::NodeId;
+
+/// Answers the questions of other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let count = node.handler(|node, _, (kind, selection): (Subscription, Selection)| async move {
+        Ok(node.factory.pubsub.subscribers(kind, &selection))
+    });
+    let grant = node.handler(|node, peer, ()| async move { Ok(node.factory.pubsub.slot_leases.grant(peer)) });
+    let revoke = node.handler(|node, peer, ()| async move {
+        node.factory.pubsub.give_up_lease_of(peer);
+        Ok(())
+    });
+    node.bus.serve(services::COUNT_SUBSCRIBERS, count);
+    node.bus.serve(services::GRANT_SLOT_LEASE, grant);
+    node.bus.serve(services::REVOKE_SLOT_LEASE, revoke);
+}
+
+impl ClusterNode {
+    /// Counts the subscribers of all nodes that answer. Messages would not reach those of the others either.
+    pub async fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
+        let mut counts = self.factory.pubsub.subscribers(kind, selection);
+        let Some(state) = self.state().filter(|_| Level::PROGRAMS.is_in_force()) else { return counts };
+        let question = (kind, selection);
+        let peers = state.nodes.keys().filter(|&&peer| peer != self.number);
+        let asking: Vec<_> =
+            peers.map(|&peer| self.call::<_, SubscriberCounts>(peer, services::COUNT_SUBSCRIBERS, &question)).collect();
+        let mut answers = futures_util::stream::iter(asking).buffer_unordered(PUBSUB_QUESTIONS_IN_FLIGHT_MAX);
+        while let Some(answer) = answers.next().await {
+            for (name, count) in answer.unwrap_or_default() {
+                *counts.entry(name).or_default() += count;
+            }
+        }
+        counts
+    }
+
+    /// Asks a peer for the slots in which it has subscribers.
+    pub(super) async fn request_slot_lease(&self, peer: NodeId) -> Option<SlotBits> {
+        self.call(peer, services::GRANT_SLOT_LEASE, &()).await.ok()
+    }
+
+    /// Waits until all nodes send the messages of this node's shard channels.
+    pub async fn revoke_outdated_slot_leases(&self) {
+        let leases = &self.factory.pubsub.slot_leases;
+        let revoke = |(holder, end): (NodeId, Instant)| async move {
+            match timeout_at(end, self.call(holder, services::REVOKE_SLOT_LEASE, &())).await {
+                Ok(Ok(())) => leases.note_revoked(holder, end),
+                Ok(Err(_)) | Err(_) => sleep_until(end).await,
+            }
+        };
+        join_all(leases.outdated().into_iter().map(revoke)).await;
+        if Instant::now() < leases.unknown_until {
+            sleep_until(leases.unknown_until).await;
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Changes of the metadata that every node has before their client is answered: settings, scripts and libraries.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::levels;
+use crate::bus::Handler;
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::{ClusterNode, services};
+use crate::level::Level;
+
+/// How long a change waits for another node.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two attempts.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// Answers when this node has all that was committed, and obeys the feature level and the settings in it.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
+    let weak = Arc::downgrade(node);
+    let handler: Handler = Arc::new(move |_| {
+        let both = weak.upgrade().zip(server.upgrade());
+        Box::pin(async move {
+            let (node, server) = both.ok_or("the node is going down")?;
+            let asked = Arc::clone(&node);
+            let catching_up = async move {
+                levels::follow(&asked, &*asked.current_state().await?).await?;
+                asked.obey_settings(&*server).map(|()| Vec::new().into())
+            };
+            node.on_workers(catching_up).await
+        })
+    });
+    node.bus.serve(services::CATCH_UP, handler);
+}
+
+impl ClusterNode {
+    /// Waits until this node has every change that was committed before the call.
+    ///
+    /// # Errors
+    /// In words.
+    pub async fn current_epoch(&self) -> Result<u64, String> {
+        Ok(self.current_state().await?.epoch)
+    }
+
+    /// Commits a transaction, and waits until the nodes that answer have it. Answers false after a conflict.
+    ///
+    /// # Errors
+    /// In words; the outcome is unknown then.
+    pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
+        if !self.commit(transaction, deadline).await? {
+            return Ok(false);
+        }
+        let state = loop {
+            match self.current_state().await {
+                Err(_) if Instant::now() < deadline => sleep(RETRY).await,
+                last => break last?,
+            }
+        };
+        self.let_others_catch_up(&state).await;
+        Ok(true)
+    }
+
+    /// Waits until the other nodes that answer have all that was committed.
+    pub(in crate::cluster) async fn let_others_catch_up(&self, state: &ClusterState) {
+        if state.level < Level::PROGRAMS {
+            return;
+        }
+        let others = state.nodes.keys().copied().filter(|&other| other != self.number && self.is_connected(other));
+        let asking: Vec<_> =
+            others.map(|other| timeout(SPREAD_TIMEOUT, self.call::<(), ()>(other, services::CATCH_UP, &()))).collect();
+        // The others get it when they are back.
+        join_all(asking).await;
+    }
+}

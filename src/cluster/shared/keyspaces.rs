@@ -1,0 +1,101 @@
+//! One list of keyspaces for the whole cluster.
+//!
+//! The metadata have the list, and every shard carries it out (`shard::moving`), whatever the nodes are configured with. To
+//! change it, nodes are restarted with the new list, one after the other. When all nodes of the cluster have the same list in
+//! their configurations, and it is another than the metadata's, the leader of the metadata puts it there. So one node with
+//! another list, or one that was forgotten, changes nothing; `kvorum cluster status` names it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::keyspace_records::wanted_value;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::{ClusterNode, ask};
+use crate::shard::Shard;
+use crate::storage::KeyspaceRules;
+use crate::types::NodeId;
+
+/// How long a node is waited for.
+const TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Has the replicas of this node carry out the cluster's list. The leader of the metadata looks whether there is another.
+pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<ClusterNode>, state: &Arc<ClusterState>) {
+    let Some((first, wanted)) = &state.keyspaces else { return };
+    // Connections know of a list before any key moves.
+    server.know_keyspaces(&[Arc::clone(first), Arc::clone(wanted)]);
+    let shards = node.shards.all();
+    let differs = |shard: &Shard| !shard.keyspaces().iter().all(|list| list.places_as(wanted));
+    // After a restart or a partition, a shard's log may have a newer list than this node's metadata.
+    let may_begin = shards.iter().any(|shard| shard.is_leader() && differs(shard)) && is_current(node, wanted).await;
+    for shard in shards {
+        shard.allow_keyspace_change(false);
+        shard.want_keyspaces(wanted);
+        shard.allow_keyspace_change(may_begin && differs(&shard));
+    }
+    let configured = &node.factory.rules;
+    let Some(metadata) = node.metadata() else { return };
+    if configured.places_as(wanted) || !metadata.group().read_gate() {
+        return;
+    }
+    let statuses = ask_all(node, state).await;
+    if !statuses.values().all(|status| list_of(status.as_ref()).is_some_and(|list| list.places_as(configured))) {
+        return;
+    }
+    let (name, list) = wanted_value(configured);
+    match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(list))])).await {
+        Ok(()) => tracing::info!("all nodes are configured with another list of keyspaces, which is carried out now"),
+        // It is looked at again in the next round.
+        Err(error) => tracing::debug!(%error, "the list of keyspaces was not changed"),
+    }
+}
+
+/// Whether the leader of the metadata confirms that this is the cluster's list.
+async fn is_current(node: &ClusterNode, list: &KeyspaceRules) -> bool {
+    let Ok(Ok(state)) = tokio::time::timeout(TIMEOUT, node.current_state()).await else { return false };
+    state.keyspaces.as_ref().is_some_and(|(_, wanted)| wanted.places_as(list))
+}
+
+/// What all nodes say of their keyspaces; `None` of those that do not answer.
+async fn ask_all(node: &ClusterNode, state: &ClusterState) -> BTreeMap<NodeId, Option<ask::KeyspaceStatus>> {
+    let asking = state.nodes.keys().map(|&number| async move {
+        match tokio::time::timeout(TIMEOUT, node.ask(number, &ask::Question::Keyspaces)).await {
+            Ok(Ok(ask::Reply::Keyspaces(status))) => (number, Some(status)),
+            _ => (number, None),
+        }
+    });
+    futures_util::future::join_all(asking).await.into_iter().collect()
+}
+
+/// The list in a node's configuration.
+fn list_of(status: Option<&ask::KeyspaceStatus>) -> Option<KeyspaceRules> {
+    KeyspaceRules::decode(&status?.configured).ok()
+}
+
+/// What there is to say to operators.
+pub(in crate::cluster) struct Summary {
+    /// Nodes that are configured with another list than the cluster carries out.
+    pub(in crate::cluster) differing: Vec<NodeId>,
+    /// How much of a changed list the slowest shard has carried out, in thousandths; `None` when all have.
+    pub(in crate::cluster) moved: Option<u16>,
+    /// Why it does not go on.
+    pub(in crate::cluster) trouble: Option<String>,
+}
+
+/// Asks all nodes.
+pub(in crate::cluster) async fn summary(node: &ClusterNode) -> Summary {
+    let mut summary = Summary { differing: Vec::new(), moved: None, trouble: None };
+    let Some(state) = node.state() else { return summary };
+    let Some((_, wanted)) = &state.keyspaces else { return summary };
+    for (number, status) in ask_all(node, &state).await {
+        if list_of(status.as_ref()).is_some_and(|list| !list.places_as(wanted)) {
+            summary.differing.push(number);
+        }
+        let Some(status) = status else { continue };
+        summary.moved = summary.moved.into_iter().chain(status.moving.into_values()).min();
+        summary.trouble = summary.trouble.or(status.trouble);
+    }
+    summary
+}

@@ -1,0 +1,13 @@
+//! What is the same on all nodes: settings, users, keyspaces, the feature level and the time.
+//!
+//! `catch_up` lets the node that made a change wait until the others have applied it.
+
+pub(super) mod catch_up;
+pub(super) mod clocks;
+pub(super) mod keyspaces;
+pub(super) mod levels;
+pub mod settings;
+mod state;
+pub mod users;
+
+pub(super) use state::SharedState;

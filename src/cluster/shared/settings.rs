@@ -1,0 +1,102 @@
+//! Settings that a cluster has as one: kept in the metadata, obeyed by every node.
+//!
+//! `CONFIG SET` of such a setting changes the metadata. The nodes that answer obey before the client gets its reply. The
+//! controller of any other node obeys when that is back. Until somebody has set it so, a node has what its configuration
+//! file and command line say.
+
+use std::sync::Weak;
+use std::sync::atomic::Ordering::Release;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::state::setting_name;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::subscriber::Subscriber;
+use crate::level::Level;
+use crate::settings::Setting;
+
+/// How long a change may take.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two attempts to get current metadata after a start.
+const CONFIRM_RETRY: Duration = Duration::from_millis(50);
+/// The settings that nodes share before [`Level::PROGRAMS`].
+const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
+/// The settings that need [`Level::SLOTS`].
+const WITH_SLOTS: [Setting; 3] =
+    [Setting::ClusterBalance, Setting::ClusterBalanceHalfLife, Setting::ClusterBalanceMinLoad];
+
+impl ClusterNode {
+    /// Checks that all nodes can share a setting.
+    ///
+    /// # Errors
+    /// The reason in words.
+    pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), String> {
+        if self.state().is_none_or(|state| state.level < Level::SLOTS) && WITH_SLOTS.contains(&setting) {
+            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::SLOTS));
+        }
+        if self.state().is_none_or(|state| state.level < Level::PROGRAMS) && !BEFORE_PROGRAMS.contains(&setting) {
+            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::PROGRAMS));
+        }
+        Ok(())
+    }
+
+    /// Remembers the value of a setting before its first change. A later value may be one that the cluster refuses.
+    pub fn note_configured(&self, setting: Setting) {
+        self.shared.configured.lock().entry(setting.spec().name).or_insert_with(|| self.factory.settings.get(setting));
+    }
+
+    /// Changes settings on all nodes of the cluster, and returns when those that answer obey. The server has the new
+    /// values already. It gets the configured ones back if the cluster has none.
+    ///
+    /// # Errors
+    /// In words; whether the change was made is unknown then.
+    pub async fn set_cluster_wide(&self, server: &dyn Subscriber, values: &[(Setting, String)]) -> Result<(), String> {
+        let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
+        let committed =
+            self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
+        {
+            let (mut obeyed, configured) = (self.shared.applied.lock(), self.shared.configured.lock());
+            for name in values.iter().map(|(setting, _)| setting.spec().name) {
+                // The cluster may still or again have the value that was obeyed before.
+                obeyed.remove(name);
+                let is_unset = self.state().is_none_or(|state| !state.settings.contains_key(name));
+                if let Some(value) = configured.get(name).filter(|_| is_unset) {
+                    server.obey(name, value).map_err(|why| why.to_string())?;
+                }
+            }
+        }
+        committed.and(self.obey_settings(server))
+    }
+
+    /// Makes this node obey what the cluster's settings have become since it last looked.
+    pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), String> {
+        let mut obeyed = self.shared.applied.lock();
+        // Read under the lock, so that an older value never follows a newer one.
+        let Some(state) = self.state() else { return Ok(()) };
+        for (name, value) in &state.settings {
+            if obeyed.get(name) == Some(value) {
+                continue;
+            }
+            server.obey(name, value).map_err(|error| format!("the cluster's setting {name}: {error}"))?;
+            tracing::info!(setting = %name, %value, "a setting of the cluster is obeyed");
+            obeyed.insert(name.clone(), value.clone());
+        }
+        Ok(())
+    }
+}
+
+/// Applies current settings once after a start, and then lets the node evict. Until then its `maxmemory-policy` may be one
+/// that the cluster has replaced.
+pub(in crate::cluster) async fn confirm(node: Weak<ClusterNode>, server: Weak<dyn Subscriber>) {
+    while let Some((node, server)) = node.upgrade().zip(server.upgrade()) {
+        if node.current_state().await.is_ok_and(|state| state.id.is_some()) {
+            // The controller reports a setting that this node refuses.
+            drop(node.obey_settings(&*server));
+            return node.shared.has_current_settings.store(true, Release);
+        }
+        drop((node, server));
+        tokio::time::sleep(CONFIRM_RETRY).await;
+    }
+}

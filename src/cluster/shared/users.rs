@@ -1,0 +1,288 @@
+//! One list of users for all nodes.
+//!
+//! The list is one value of the metadata. It exists from the first change of users on; until then each node has those of its
+//! configuration. A change is a transaction for one epoch, so two nodes that change users at once lose nothing.
+//!
+//! The metadata of a node that starts or joins are old at first. Two things keep it from admitting clients by them:
+//!
+//! - The node keeps a copy of the list in its data directory, and obeys it before it serves a client.
+//! - Commands wait until the metadata's leader has confirmed that the list is current. They do not wait where no leader can be
+//!   had, because an operator must get in to mend that. A node that joins serves no data until then.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::acl::{Channels, Users};
+use crate::bus::{Class, Handler, Target};
+use crate::cluster::metadata::Transaction;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::limits::{ACL_CHANGES_KEPT, ACL_USERS_MAX_BYTES};
+use crate::settings::{Setting, replace_file};
+use crate::{clock, codec};
+
+/// The name of the list in the metadata.
+const USERS: &str = "acl/users";
+/// The name of its copy in the data directory.
+const COPY: &str = "cluster-users";
+/// How long a change may take.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change waits for the other nodes to obey it.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long commands wait for the metadata's leader to confirm the list.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between two attempts.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// The value in the metadata, and the content of the copy.
+#[derive(Default, PartialEq, Encode, Decode)]
+struct List {
+    /// Counts the changes.
+    version: u64,
+    /// A random number for each of the last changes. A node that has missed the leader's answer finds its own here.
+    changes: Vec<u64>,
+    /// An ACL file.
+    text: Vec<u8>,
+}
+
+impl List {
+    fn users(&self) -> Result<Users, String> {
+        Users::parse(&self.text, Channels::None, "").map_err(|error| format!("the cluster's users: {error}"))
+    }
+}
+
+/// Puts users in force. The flag says that the node is catching up: the cluster may have had them for long.
+pub type Obey = Box<dyn Fn(Users, bool) + Send + Sync>;
+
+/// This node's part in the list.
+pub struct SharedUsers {
+    node: Arc<ClusterNode>,
+    obey: Obey,
+    obeyed: tokio::sync::Mutex<List>,
+    is_confirmed: AtomicBool,
+    /// The node began without metadata and without a copy.
+    is_newcomer: bool,
+    /// When the first command began to wait for the confirmation.
+    awaited_since: OnceLock<Instant>,
+}
+
+impl SharedUsers {
+    /// Obeys the copy in the data directory, and from now on the metadata.
+    ///
+    /// # Errors
+    /// When there is a copy that cannot be read.
+    pub fn start(node: &Arc<ClusterNode>, obey: Obey) -> Result<Arc<Self>, String> {
+        let path = copy_path(node);
+        let list = match std::fs::read(&path).and_then(|bytes| codec::decode::<List>(&bytes)) {
+            Ok(list) => {
+                obey(list.users()?, true);
+                list
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => List::default(),
+            Err(error) => return Err(format!("{}: {error}", path.display())),
+        };
+        let shared = Arc::new(Self {
+            node: Arc::clone(node),
+            obey,
+            is_newcomer: node.metadata().is_none() && list.version == 0,
+            obeyed: list.into(),
+            is_confirmed: AtomicBool::new(false),
+            awaited_since: OnceLock::new(),
+        });
+        let weak = Arc::downgrade(&shared);
+        let catch_up: Handler = Arc::new(move |_| {
+            let shared = weak.upgrade();
+            Box::pin(async move {
+                let shared = shared.ok_or("the node is going down")?;
+                let node = Arc::clone(&shared.node);
+                node.on_workers(async move { shared.catch_up().await.map(|_| Vec::new().into()) }).await
+            })
+        });
+        node.bus.serve(services::USERS, catch_up);
+        tokio::spawn(Arc::clone(&shared).follow_forever());
+        Ok(shared)
+    }
+
+    /// Whether the node has had a current list since its start.
+    pub fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Acquire)
+    }
+
+    /// Waits until it has.
+    pub async fn confirmed(&self) {
+        while !self.is_confirmed() {
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Whether commands have to wait, because the list may be old and a current one is within reach.
+    pub fn is_awaited(&self) -> bool {
+        let node = &self.node;
+        let Some(metadata) = node.metadata().filter(|_| !self.is_confirmed()) else { return false };
+        let leader = metadata.group().leadership().borrow().leader;
+        let voters = metadata.group().status().voters;
+        let reached = voters.iter().filter(|voter| node.is_connected(**voter)).count();
+        let reaches_leader = leader.is_some_and(|leader| leader != node.number && node.is_connected(leader));
+        (reaches_leader || 2 * reached > voters.len())
+            && self.awaited_since.get_or_init(Instant::now).elapsed() < CONFIRM_TIMEOUT
+    }
+
+    /// Whether the node has never known the cluster's users.
+    pub fn is_unknown(&self) -> bool {
+        self.is_newcomer && !self.is_confirmed()
+    }
+
+    /// Whether the node is in a cluster, so that a change concerns all nodes.
+    pub fn is_member(&self) -> bool {
+        self.node.bus.cluster() != 0
+    }
+
+    async fn follow_forever(self: Arc<Self>) {
+        let mut watch = loop {
+            let joined = self.node.joined.notified();
+            match self.node.metadata() {
+                Some(metadata) => break metadata.watch(),
+                None => joined.await,
+            }
+        };
+        let confirming = async {
+            while !self.node.is_ending() && self.catch_up().await.is_err() {
+                sleep(RETRY).await;
+            }
+        };
+        let following = async {
+            watch.mark_changed();
+            while watch.changed().await.is_ok() {
+                if let Err(error) = self.follow(self.is_confirmed()).await {
+                    tracing::error!(%error, "this node keeps the users that it had");
+                }
+            }
+        };
+        tokio::join!(confirming, following);
+    }
+
+    /// Obeys every change that was committed before the call. Answers an epoch that has them all.
+    async fn catch_up(&self) -> Result<u64, String> {
+        let epoch = self.node.current_state().await?.epoch;
+        self.follow(true).await?;
+        self.is_confirmed.store(true, Ordering::Release);
+        Ok(epoch)
+    }
+
+    /// The list in this node's metadata.
+    fn list(&self) -> Result<Option<List>, String> {
+        let value = self.node.metadata().and_then(|metadata| metadata.get(USERS));
+        value.map(|value| codec::decode(&value)).transpose().map_err(|error| format!("the cluster's users: {error}"))
+    }
+
+    /// Obeys this node's metadata. Those that are not current are obeyed only if they are ahead of the copy.
+    async fn follow(&self, is_current: bool) -> Result<(), String> {
+        let mut obeyed = self.obeyed.lock().await;
+        let is_new = |list: &List| list.version > obeyed.version || (is_current && *list != *obeyed);
+        let Some(list) = self.list()?.filter(is_new) else { return Ok(()) };
+        (self.obey)(list.users()?, !self.is_confirmed());
+        let (path, bytes) = (copy_path(&self.node), codec::encode(&list));
+        let written = tokio::task::spawn_blocking(move || replace_file(&path, &bytes?)).await;
+        if let Err(error) = written.map_err(std::io::Error::other).flatten() {
+            tracing::error!(%error, "the copy of the cluster's users is old: a start without the other nodes would obey it");
+        }
+        *obeyed = list;
+        Ok(())
+    }
+
+    /// Changes the users of all nodes, and returns when those that answer obey. `edit` may be called several times. It gets
+    /// `own` if the cluster has no list yet.
+    ///
+    /// # Errors
+    /// That of `edit`, or another in words. Nothing has changed, unless the words say that the outcome is unknown.
+    pub async fn change<T>(&self, own: &Users, edit: impl Fn(&mut Users) -> Result<T, String>) -> Result<T, String> {
+        let (deadline, ticket) = (Instant::now() + CHANGE_TIMEOUT, clock::entropy());
+        let unknown = |why: String| format!("outcome unknown: the users may or may not have changed: {why}");
+        let mut proposed = None;
+        let answer = loop {
+            let epoch = match self.catch_up().await {
+                Ok(epoch) => epoch,
+                Err(why) if Instant::now() >= deadline => {
+                    return Err(if proposed.is_some() { unknown(why) } else { why });
+                }
+                Err(_) => {
+                    sleep(RETRY).await;
+                    continue;
+                }
+            };
+            // If it is of a later epoch, the transaction is refused.
+            let mut list = self.list()?.unwrap_or_default();
+            match proposed.take() {
+                Some((answer, _)) if list.changes.contains(&ticket) => break answer,
+                Some((_, version)) if list.version >= version + ACL_CHANGES_KEPT as u64 => {
+                    return Err(unknown("many other changes came meanwhile".to_owned()));
+                }
+                Some(_) if Instant::now() >= deadline => return Err("other changes came first; try again".to_owned()),
+                _ => {}
+            }
+            if self.node.state().is_none_or(|state| state.level < Level::PROGRAMS) {
+                return Err(format!(
+                    "users of a cluster need feature level {}: upgrade all nodes first",
+                    Level::PROGRAMS
+                ));
+            }
+            let mut users = if list.version == 0 { own.clone() } else { list.users()? };
+            let answer = edit(&mut users)?;
+            list.text = users.text();
+            if list.text.len() > ACL_USERS_MAX_BYTES {
+                return Err(format!("the rules of all users may take {ACL_USERS_MAX_BYTES} bytes at most"));
+            }
+            list.version += 1;
+            list.changes.insert(0, ticket);
+            list.changes.truncate(ACL_CHANGES_KEPT);
+            let value = codec::encode(&list).map_err(|error| error.to_string())?;
+            let transaction = Transaction::new(Some(epoch), vec![(USERS.to_owned(), Some(value))]);
+            self.node.commit(transaction, deadline).await.map_err(unknown)?;
+            proposed = Some((answer, list.version));
+        };
+        self.spread().await;
+        Ok(answer)
+    }
+
+    /// Waits for the other nodes, so that a client may use a new user anywhere at once.
+    async fn spread(&self) {
+        let node = &self.node;
+        let Some(state) = node.state() else { return };
+        let others = state.nodes.keys().copied().filter(|&other| other != node.number && node.is_connected(other));
+        let asking = others.map(|other| async move {
+            // A node that does not answer obeys when its metadata have the change.
+            let _ = node
+                .bus
+                .call(&Target::from(other), Class::Forward, services::USERS, 0, Vec::new(), SPREAD_TIMEOUT)
+                .await;
+        });
+        let asking: Vec<_> = asking.collect();
+        join_all(asking).await;
+    }
+}
+
+/// The change that gives a new cluster these users, or no list.
+pub(in crate::cluster) fn first_list(users: Option<&Users>) -> Result<(String, Option<Vec<u8>>), String> {
+    let list = users.map(|users| List { version: 1, changes: Vec::new(), text: users.text() });
+    if list.as_ref().is_some_and(|list| list.text.len() > ACL_USERS_MAX_BYTES) {
+        return Err(format!("the rules of all users of a cluster may take {ACL_USERS_MAX_BYTES} bytes at most"));
+    }
+    Ok((USERS.to_owned(), list.as_ref().map(codec::encode).transpose().map_err(|error| error.to_string())?))
+}
+
+fn copy_path(node: &ClusterNode) -> PathBuf {
+    node.factory.dir.join(COPY)
+}
+
+/// Whether anybody has set a password or a user, on this node or for the cluster.
+pub(in crate::cluster) fn has_users(node: &ClusterNode) -> bool {
+    let is_set = |setting| !node.factory.settings.string(setting).is_empty();
+    [Setting::Requirepass, Setting::Aclfile, Setting::Users].into_iter().any(is_set)
+        || node.metadata().is_some_and(|metadata| metadata.get(USERS).is_some())
+}
