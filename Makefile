@@ -231,10 +231,6 @@ bench-large: setup-build build ## a data set four times its memory, LSM and B+ t
 microbench: setup-build ## criterion benchmarks of single parts
 	cargo bench --locked $(ARGS)
 
-.PHONY: ring-plot
-ring-plot: setup-build ## draw docs/ring.svg: shares and movement of rings of 1 to 64 shards
-	cargo run --release --locked --example ring_plot -- docs/ring.svg
-
 .PHONY: complexity
 complexity: setup-build ## docs/complexity.md: what every command costs on each engine
 	UPDATE_DOCS=1 scripts/cargo-tests nextest run --release --locked --test docs

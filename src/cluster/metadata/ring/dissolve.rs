@@ -1,6 +1,6 @@
 //! Removes several shards at once, and leaves the others as even as their slots can make them.
 //!
-//! [`Ring::remove`] gives slots to neighbours only. In a ring with few tokens, as a new cluster has, one neighbour would get all.
+//! Giving slots to neighbours only would not do: in a ring with few tokens, as a new cluster has, one neighbour would get all.
 
 use std::collections::BTreeSet;
 

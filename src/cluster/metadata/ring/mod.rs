@@ -7,14 +7,14 @@
 //!
 //! Tokens are chosen once, when their shard is added, by XXH3 and with a view of the ring as it is
 //! (module `place`), and are kept from then on. A ring is therefore a function of the additions, removals
-//! and rebalances that made it, not of the set of its shards, and all nodes must take it from the
+//! and assignments that made it, not of the set of its shards, and all nodes must take it from the
 //! metadata (module `format`) rather than compute it.
 //!
 //! What holds, and `tests.rs` checks:
 //!
 //! - Every slot of a ring with shards has exactly one owner, and every shard owns at least one slot.
 //! - Adding a shard moves slots to it and between no others.
-//! - Removing a shard moves its slots and no others (module `vacate`).
+//! - Removing a shard moves its slots and no others (module `dissolve`).
 //! - With equal weights and 64 virtual nodes, up to 64 shards, no shard owns more than 1.05 times the mean.
 //!
 //! The weight of a shard says how large a share it should have beside the others: twice the weight, twice
@@ -25,10 +25,8 @@
 mod dissolve;
 mod format;
 mod place;
-mod rebalance;
 #[cfg(test)]
 mod tests;
-mod vacate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -211,40 +209,6 @@ impl Ring {
         let tokens = place::place(&members, &self.tokens, shard).ok_or(RingError::Full)?;
         *self = Self::from_parts(members, tokens);
         Ok(())
-    }
-
-    /// Removes a shard; its slots go to the owners of the arcs beside its own.
-    ///
-    /// # Errors
-    /// When it is not a member.
-    pub fn remove(&mut self, shard: ShardId) -> Result<(), RingError> {
-        let mut members = self.members.clone();
-        members.remove(&shard).ok_or(RingError::NotMember(shard))?;
-        let tokens = vacate::vacate(&members, &self.tokens, shard);
-        *self = Self::from_parts(members, tokens);
-        Ok(())
-    }
-
-    /// Changes the weight of a shard. No slot moves before the next [`Ring::rebalanced`], but shards that
-    /// are added or removed meanwhile go by the new weight.
-    ///
-    /// # Errors
-    /// When it is not a member, or the weight is 0.
-    pub fn set_weight(&mut self, shard: ShardId, weight: u32) -> Result<(), RingError> {
-        if weight == 0 {
-            return Err(RingError::NoWeight);
-        }
-        self.members.get_mut(&shard).ok_or(RingError::NotMember(shard))?.weight = weight;
-        Ok(())
-    }
-
-    /// This ring with tokens shifted until every shard is within 5 % of its share, as far as whole slots allow.
-    ///
-    /// Slots move between shards that stay, so this is for an operator who has seen the plan:
-    /// `moves(&ring, &ring.rebalanced())`. Nothing moves if all shards are within the 5 % already.
-    #[must_use]
-    pub fn rebalanced(&self) -> Self {
-        Self::from_parts(self.members.clone(), rebalance::rebalance(&self.members, &self.tokens))
     }
 
     /// Gives slots to a shard: each of their ranges becomes a virtual node of it. Neighbouring arcs of one shard become one.

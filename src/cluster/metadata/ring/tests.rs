@@ -45,9 +45,6 @@ fn empty_ring_owns_nothing() {
     assert_eq!(one.ranges(), [SlotRange { start: Slot(0), end: Slot(SLOT_COUNT - 1), shard: ShardId(1) }]);
     let all = SlotMove { start: Slot(0), end: Slot(SLOT_COUNT - 1), from: None, to: Some(ShardId(1)) };
     assert_eq!(moves(&ring, &one), [all]);
-    let mut none = one;
-    none.remove(ShardId(1)).unwrap();
-    assert_eq!(none, ring);
 }
 
 #[test]
@@ -57,9 +54,6 @@ fn wrong_changes_are_refused_and_change_nothing() {
     assert_eq!(ring.add(ShardId(2), 100, 16), Err(RingError::AlreadyMember(ShardId(2))));
     assert_eq!(ring.add(ShardId(4), 0, 16), Err(RingError::NoWeight));
     assert_eq!(ring.add(ShardId(4), 100, 0), Err(RingError::NoVirtualNodes));
-    assert_eq!(ring.remove(ShardId(4)), Err(RingError::NotMember(ShardId(4))));
-    assert_eq!(ring.set_weight(ShardId(4), 1), Err(RingError::NotMember(ShardId(4))));
-    assert_eq!(ring.set_weight(ShardId(1), 0), Err(RingError::NoWeight));
     assert_eq!(ring, before);
 }
 
@@ -120,20 +114,6 @@ fn shares_stay_even_from_1_to_64_shards() {
 }
 
 #[test]
-fn any_of_64_shards_can_be_removed() {
-    for shards in [2, 3, 8, 9, 20, 44, 64] {
-        let ring = ring_of(shards, 64);
-        for shard in ring.shards() {
-            let mut less = ring.clone();
-            less.remove(shard).unwrap();
-            check(&less);
-            assert!(moves(&ring, &less).iter().all(|moved| moved.from == Some(shard)));
-            assert!(less.max_load() <= MAX_LOAD, "{} without {} of {shards}", less.max_load(), shard.0);
-        }
-    }
-}
-
-#[test]
 fn more_shards_than_arcs_allow_take_whole_arcs() {
     // Every slot is an arc.
     let member = Member { weight: DEFAULT_WEIGHT, virtual_nodes: 64 };
@@ -154,38 +134,6 @@ fn ring_of_single_slots_is_full() {
     let tokens = (0..SLOT_COUNT).map(|slot| Token { slot, shard: ShardId(u32::from(slot)) }).collect();
     let mut ring = Ring::from_parts(members, tokens);
     assert_eq!(ring.add(ShardId(20_000), 1, 1), Err(RingError::Full));
-}
-
-#[test]
-fn balanced_ring_is_left_alone() {
-    let ring = ring_of(9, 64);
-    assert_eq!(ring.rebalanced(), ring);
-}
-
-#[test]
-fn doubled_weight_takes_from_all_and_moves_nothing_else() {
-    let mut ring = ring_of(8, 64);
-    ring.set_weight(ShardId(3), 2 * DEFAULT_WEIGHT).unwrap();
-    let even = ring.rebalanced();
-    check(&even);
-    assert!(even.max_load() <= MAX_LOAD, "{}", even.max_load());
-    assert!(even.shares().iter().all(|share| share.load() >= 0.95), "{:?}", even.shares());
-    // It owned an eighth and is to own two ninths.
-    let lacking = f64::from(SLOT_COUNT) * (2.0 / 9.0 - 1.0 / 8.0);
-    assert!(f64::from(moved_slots(&ring, &even)) <= lacking * 1.1);
-    assert!(moves(&ring, &even).iter().all(|moved| moved.to == Some(ShardId(3))));
-}
-
-#[test]
-fn tokens_are_given_up_where_there_are_too_many() {
-    let mut ring = ring_of(64, 64);
-    for shard in 1..=32 {
-        ring.set_weight(ShardId(shard), 10 * DEFAULT_WEIGHT).unwrap();
-    }
-    let even = ring.rebalanced();
-    check(&even);
-    assert!(even.max_load() <= MAX_LOAD, "{}", even.max_load());
-    assert!(even.token_count() < ring.token_count());
 }
 
 #[test]
@@ -215,16 +163,12 @@ fn damaged_rings_are_refused() {
 enum Change {
     Add { weight: u32, virtual_nodes: u16 },
     Remove(usize),
-    SetWeight(usize, u32),
-    Rebalance,
 }
 
 fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         4 => (1u32..20, 1u16..100).prop_map(|(weight, virtual_nodes)| Change::Add { weight, virtual_nodes }),
         2 => any::<usize>().prop_map(Change::Remove),
-        1 => (any::<usize>(), 1u32..20).prop_map(|(shard, weight)| Change::SetWeight(shard, weight)),
-        1 => Just(Change::Rebalance),
     ]
 }
 
@@ -251,19 +195,9 @@ proptest! {
                     prop_assert!(moves(&old, &ring).iter().all(|moved| moved.to == Some(shard)));
                 }
                 Change::Remove(number) => {
-                    let Some(shard) = pick(number) else { continue };
-                    ring.remove(shard).unwrap();
+                    let Some(shard) = pick(number).filter(|_| shards.len() > 1) else { continue };
+                    ring.dissolve(&[shard].into());
                     prop_assert!(moves(&old, &ring).iter().all(|moved| moved.from == Some(shard)));
-                }
-                Change::SetWeight(number, weight) => {
-                    let Some(shard) = pick(number) else { continue };
-                    ring.set_weight(shard, weight).unwrap();
-                    prop_assert_eq!(moves(&old, &ring), []);
-                }
-                Change::Rebalance => {
-                    ring = ring.rebalanced();
-                    prop_assert!(ring.max_load() <= old.max_load().max(MAX_LOAD) + 1e-9);
-                    prop_assert_eq!(&ring.rebalanced(), &ring);
                 }
             }
             check(&ring);
@@ -288,20 +222,6 @@ proptest! {
             let share = *ring.shares().last().unwrap();
             prop_assert!(shard == 1 || f64::from(moved_slots(&old, &ring)) <= MAX_MOVED * share.target);
         }
-    }
-
-    #[test]
-    fn rebalanced_rings_are_even(weights in proptest::collection::vec(1u32..=10, 2..32)) {
-        let mut ring = ring_of(u32::try_from(weights.len()).unwrap(), 64);
-        for (shard, weight) in (1..).zip(weights) {
-            ring.set_weight(ShardId(shard), weight).unwrap();
-        }
-        let even = ring.rebalanced();
-        check(&even);
-        let near = |share: &Share| share.load() <= MAX_LOAD && share.load() >= 0.95;
-        // A share of a few slots cannot come nearer than to the next whole one.
-        let whole = |share: &Share| (f64::from(share.slots) - share.target).abs() < 1.0;
-        prop_assert!(even.shares().iter().all(|share| near(share) || whole(share)), "{:?}", even.shares());
     }
 
     #[test]
