@@ -7,6 +7,8 @@
 
 #[path = "tidy/circles.rs"]
 mod circles;
+#[path = "tidy/folders.rs"]
+mod folders;
 
 use std::fs;
 use std::path::{Path, PathBuf};
