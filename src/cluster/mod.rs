@@ -42,4 +42,5 @@ pub mod scrub;
 pub mod shared;
 pub mod start;
 
+pub use migration::AssignError;
 pub use node::ClusterNode;

@@ -238,7 +238,7 @@ impl Server {
     /// Answers false after a conflict.
     async fn commit(&self, metadata: &Metadata, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
         let committed = match self.cluster.as_ref() {
-            Some(node) => node.commit_everywhere(transaction, deadline).await,
+            Some(node) => node.commit_everywhere(transaction, deadline).await.map_err(|error| error.to_string()),
             None => match metadata.transact(transaction).await {
                 Err(MetadataError::Conflict) => Ok(false),
                 other => other.map(|()| true).map_err(|error| error.to_string()),

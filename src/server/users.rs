@@ -63,7 +63,7 @@ impl Server {
                     tracing::info!("this node obeys the cluster's list of users");
                 }
             };
-            let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey))?);
+            let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey)).map_err(|error| error.to_string())?);
         }
         Ok(())
     }
@@ -126,7 +126,7 @@ impl Server {
         };
         let mut users = Users::clone(&self.acl.users());
         let result = match self.acl.shared.get().filter(|shared| shared.is_member()) {
-            Some(shared) => shared.change(&users, edit).await,
+            Some(shared) => shared.change(&users, edit).await.unwrap_or_else(|error| Err(error.to_string())),
             None => edit(&mut users).inspect(|_| self.set_users(users, false)),
         };
         let mut login = client.login.lock();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::error::ServiceError;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::MoveRecord;
 use crate::cluster::metadata::state::ClusterState;
@@ -184,15 +185,15 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
             // A node that was removed while it was away gets no newer metadata.
             return Ok(Membership { is_needed: false, may_vote: true, promise: Promise::default() });
         }
-        let shard = node.shard(id).ok_or("this node has no replica of the shard")?;
-        let members = shard.group().members().await.map_err(|error| error.to_string())?;
-        Ok(Membership {
+        let shard = node.shard(id).ok_or(ServiceError::NoReplica)?;
+        let members = shard.group().members().await?;
+        Ok::<_, ServiceError>(Membership {
             is_needed: members.contains(other) || node.current_state().await?.holders(id).contains(&other),
             may_vote: members.voters.contains(&other) || (members.is_joint && members.contains(other)),
             promise: rebuild::promise(&node.log, id),
         })
     };
-    node.bus.serve(services::MEMBERSHIP, node.handler(answer));
+    node.bus.serve(services::MEMBERSHIP, node.try_handler(answer));
 }
 
 /// Asks the leader of a shard for this node's place in it; `None` if no leader answers.

@@ -16,6 +16,7 @@
 //! | `leaders` | shards are led from where the layout has them |
 //! | `settings` | this node obeys the cluster's settings |
 
+mod error;
 mod founding;
 pub mod leaders;
 pub(super) mod membership;
@@ -34,6 +35,7 @@ use std::time::Duration;
 
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::shared::{keyspaces, levels};
@@ -72,7 +74,7 @@ pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>)
                 node.place(nodes.map(|(number, record)| (*number, record.bus_address())));
                 let mut troubles = round(&*server, &node, &state, &mut led_since, &mut routed).await;
                 if !is_replaying || node.peers.saved().is_empty() {
-                    troubles.extend(note_peers(&node, &state).await.err());
+                    troubles.extend(note_peers(&node, &state).await.err().map(|error| error.to_string()));
                 }
                 note(&node, troubles);
             }
@@ -109,8 +111,8 @@ async fn round(
 ) -> Vec<String> {
     let mut troubles = Vec::new();
     state.removed.iter().for_each(|gone| node.bus.forget(*gone));
-    troubles.extend(levels::follow(node, state).await.err());
-    troubles.extend(node.obey_settings(server).err());
+    troubles.extend(levels::follow(node, state).await.err().map(|error| error.to_string()));
+    troubles.extend(node.obey_settings(server).err().map(|error| error.to_string()));
     crate::cluster::relay::replication::follow(node);
     note_transit(node, state);
     replicas::follow(node, state);
@@ -121,18 +123,18 @@ async fn round(
     membership::follow(node, state);
     surplus::follow(node, state);
     crate::cluster::migration::follow(node, state);
-    troubles.extend(levels::raise(node, state).await.err());
+    troubles.extend(levels::raise(node, state).await.err().map(|error| error.to_string()));
     leaders::spread(node, state, led_since);
     troubles
 }
 
 /// Writes down where the other nodes are, beside the cluster's number, when that has changed.
-async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), String> {
+async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), NodeError> {
     let peers: Vec<_> = state.nodes.iter().map(|(number, record)| (*number, record.bus_address())).collect();
     let Some(cluster) = state.id.filter(|_| node.peers.saved() != peers) else { return Ok(()) };
     let (dir, written) = (node.factory.dir.clone(), peers.clone());
     let writing = tokio::task::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &written));
-    writing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    writing.await??;
     node.peers.set_saved(peers);
     Ok(())
 }

@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
+use super::error::ReplicaError;
 use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
 use crate::cluster::node::reports::Report;
 use crate::cluster::node::{ClusterNode, ask, services};
-use crate::cluster::restore;
+use crate::cluster::restore::{self, Lack, NoSource};
 use crate::level::Level;
 use crate::raft::log::OnlyVoter;
 use crate::raft::note_damage;
@@ -141,13 +142,13 @@ impl ClusterNode {
         group: ShardId,
         dir: &Path,
         replicas: &[NodeId],
-    ) -> Result<(), String> {
+    ) -> Result<(), NoSource> {
         if !replicas.iter().any(|node| *node != self.number) {
-            return Err("no other node has a replica".to_owned());
+            return Err(NoSource::OnlyReplica);
         }
         if let Some(why) = self.log.failure() {
             // That is what ails the replica, and not its files.
-            return Err(format!("this node's log has ended: {why}"));
+            return Err(NoSource::LogFailed(why));
         }
         let voters = self.voters(group, replicas).await;
         let source = match self.wait_for_others(group, replicas, &voters).await {
@@ -157,9 +158,9 @@ impl ClusterNode {
             Err(Lack::Leader) => self.other_of_two(group, &voters).await.ok_or(Lack::Leader),
             found => found,
         };
-        let source = source.map_err(|lack| lack.to_string())?;
+        let source = source?;
         tracing::warn!(group = group.0, from = %self.name_of(source), "a replica begins anew and is copied from another");
-        rebuild::empty_replica(&self.log, group, dir).await.map_err(|error| error.to_string())
+        Ok(rebuild::empty_replica(&self.log, group, dir).await?)
     }
 
     /// One of the other voters, if all of them are sound. In a joint change they may need this one's vote to elect.
@@ -240,12 +241,17 @@ impl ClusterNode {
 
     /// Does the rest where [`Self::empty_replica`] was cut off after the log had begun anew. Others had everything then; but
     /// if none of them is there any more, the files that are left may be worth something.
-    pub(super) async fn finish_emptying(&self, group: ShardId, dir: &Path, replicas: &[NodeId]) -> Result<(), String> {
+    pub(super) async fn finish_emptying(
+        &self,
+        group: ShardId,
+        dir: &Path,
+        replicas: &[NodeId],
+    ) -> Result<(), ReplicaError> {
         let answers = self.ask_all(replicas, &ask::Question::Replicas).await;
         if !answers.values().any(|reply| sound(reply, group).is_some()) {
-            return Err("its files are half deleted, and no other node has a sound replica now".to_owned());
+            return Err(ReplicaError::HalfDeleted);
         }
-        rebuild::finish_emptying(&self.log, group, dir).await.map_err(|error| error.to_string())
+        rebuild::finish_emptying(&self.log, group, dir).await.map_err(ReplicaError::from)
     }
 
     /// Finds out what this node has promised in a group of which its log knows nothing any more. `replicas` know the
@@ -255,7 +261,7 @@ impl ClusterNode {
         group: ShardId,
         dir: &Path,
         replicas: &[NodeId],
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplicaError> {
         if replicas == [self.number] {
             // Nobody counts on its votes.
             tracing::warn!(
@@ -297,27 +303,14 @@ impl ClusterNode {
             // that term.
             greatest = Promise { term: greatest.term.saturating_add(UNHEARD_TERMS), node: self.number.0 };
         } else {
-            return Err(self.why_forgotten(&silent));
+            return Err(ReplicaError::ForgottenVotes(silent.iter().map(|node| self.name_of(*node)).collect()));
         }
-        rebuild::adopt_promise(&self.log, group, dir, greatest).await.map_err(|error| error.to_string())
+        rebuild::adopt_promise(&self.log, group, dir, greatest).await.map_err(ReplicaError::from)
     }
 
     async fn is_led_by_any(&self, group: ShardId, nodes: &BTreeSet<NodeId>) -> bool {
         let answers = self.ask_all(&Vec::from_iter(nodes.iter().copied()), &ask::Question::Replicas).await;
         answers.values().filter_map(|reply| sound(reply, group)).any(|replica| replica.leads)
-    }
-
-    fn why_forgotten(&self, silent: &[NodeId]) -> String {
-        let names: Vec<String> = silent.iter().map(|node| self.name_of(*node)).collect();
-        let why = if names.is_empty() {
-            "and no other node can tell them".to_owned()
-        } else {
-            format!("which {} may count on, and cannot ask there", names.join(" and "))
-        };
-        format!(
-            "this node has forgotten its votes, {why} ('CLUSTER FAILOVER TAKEOVER', sent to this node, does without what nobody can \
-             tell any more)"
-        )
     }
 
     fn name_of(&self, node: NodeId) -> String {
@@ -335,17 +328,6 @@ fn sound(reply: &ask::Reply, group: ShardId) -> Option<&ask::ReplicaStatus> {
 
 /// The other nodes' sound replicas.
 type Others<'a> = BTreeMap<NodeId, &'a ask::ReplicaStatus>;
-
-/// Why a replica is still needed.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-enum Lack {
-    /// Nobody leads without it.
-    #[error("no other replica leads, so that nobody is known to have everything")]
-    Leader,
-    /// What it has confirmed is on too few other disks.
-    #[error("a majority does not have everything yet without this replica")]
-    Entries,
-}
 
 /// Whether enough voters have the leader's log up to an entry, one of them left out: a majority, or all others where there is but one.
 /// What the leader and this one alone have confirmed would be on a single disk otherwise.
@@ -367,7 +349,7 @@ pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
         // Nodes that joined while this one was down are among them once a peer has told (`addresses`).
         let peers = node.bus.known_nodes();
         let attempt = async {
-            restore::recover_if_restored(&node, METADATA_GROUP).await.map_err(|error| error.to_string())?;
+            restore::recover_if_restored(&node, METADATA_GROUP).await?;
             if !rebuild::is_known(&node.log, METADATA_GROUP) {
                 node.remember_promises(METADATA_GROUP, &dir, &peers).await?;
             }
@@ -376,10 +358,12 @@ pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
                 // A disk may fail once.
                 Err(MetadataError::Open(error)) if error.is_damage() && std::mem::replace(&mut was_damaged, true) => {
                     note_damage(&node.bus, METADATA_GROUP, true);
-                    node.empty_replica(METADATA_GROUP, &dir, &peers).await.map_err(|why| format!("{error}; {why}"))?;
-                    node.open_metadata().await.map_err(|error| error.to_string())
+                    node.empty_replica(METADATA_GROUP, &dir, &peers)
+                        .await
+                        .map_err(|why| ReplicaError::DamagedMetadata(error, why))?;
+                    node.open_metadata().await.map_err(ReplicaError::from)
                 }
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(error.into()),
             }
         };
         let trouble = match attempt.await {

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::error::ServiceError;
 use crate::cluster::metadata::state::Map;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
@@ -16,14 +17,14 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers removed nodes, and follows the metadata once this node is one.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
-    node.bus.serve(services::METADATA_COPY, node.handler(copy_if_newer));
+    node.bus.serve(services::METADATA_COPY, node.try_handler(copy_if_newer));
     tokio::spawn(follow_forever(Arc::downgrade(node)));
 }
 
 /// The metadata as soon as they are newer than `epoch`; `None` if that does not happen in time.
-async fn copy_if_newer(node: Arc<ClusterNode>, _: NodeId, epoch: u64) -> Result<Option<Map>, String> {
+async fn copy_if_newer(node: Arc<ClusterNode>, _: NodeId, epoch: u64) -> Result<Option<Map>, ServiceError> {
     let metadata = node.metadata().filter(|_| Level::INTEGRITY.is_in_force() && !node.is_removed());
-    let metadata = metadata.ok_or("this node gives no copies of the metadata")?;
+    let metadata = metadata.ok_or(ServiceError::NoCopies)?;
     // A member that is cut off must refuse, or the other node would keep asking it.
     node.current_state().await?;
     let mut watch = metadata.watch();

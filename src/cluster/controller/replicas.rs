@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::error::ReplicaError;
 use super::membership;
 use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
@@ -26,7 +27,6 @@ const GIVE_UP_STEP: Duration = Duration::from_secs(1);
 /// A node that has just joined waits this long for the metadata's leader before it reports an error.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const ELECTION_POLL: Duration = Duration::from_millis(50);
-const UNKNOWN_COPY: &str = "its log is damaged or gone, and it is not known yet whether another node has a replica";
 
 /// Closes what has stopped, and opens what is missing and due. Returns at once.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
@@ -137,18 +137,18 @@ impl Wanted {
 
     /// Whether the shard has had a leader, by the metadata as they are *now*. A node that has lost its own is given them
     /// entry by entry. It would take an old shard for a new one and vote, or ask the replicas of long ago.
-    async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, String> {
+    async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, ReplicaError> {
         let deadline = clock::instant() + ELECTION_WAIT;
         let state = loop {
             match node.current_state().await {
                 Ok(state) => break state,
                 Err(_) if clock::instant() < deadline && !node.is_ending() => tokio::time::sleep(ELECTION_POLL).await,
-                Err(why) => return Err(format!("cannot find out whether the shard is new: {why}")),
+                Err(why) => return Err(ReplicaError::FoundingUnknown(why)),
             }
         };
         (self.replicas, self.is_arriving) = (state.holders(self.id), is_arriving(node, &state, self.id));
         if !self.replicas.contains(&node.number) {
-            return Err("it has moved to another node".to_owned());
+            return Err(ReplicaError::Moved);
         }
         Ok(state.founded.contains(&self.id))
     }
@@ -169,26 +169,26 @@ impl Wanted {
     }
 
     /// Opens the replica; makes it anew if that is what helps and what may be done.
-    async fn open_or_rebuild(&mut self, node: &ClusterNode) -> Result<Arc<Shard>, String> {
+    async fn open_or_rebuild(&mut self, node: &ClusterNode) -> Result<Arc<Shard>, ReplicaError> {
         let dir = node.factory.dir_of(self.id);
-        rebuild::finish_removal(&node.log, self.id, &dir).await.map_err(|error| error.to_string())?;
-        restore::recover_if_restored(node, self.id).await.map_err(|error| error.to_string())?;
+        rebuild::finish_removal(&node.log, self.id, &dir).await?;
+        restore::recover_if_restored(node, self.id).await?;
         let is_forgotten = !rebuild::is_known(&node.log, self.id) && self.is_founded(node).await?;
         let log = node.log.view(self.id);
-        if (is_forgotten || log.may_lack_entries()) && node.has_only_copy(self.id).await.ok_or(UNKNOWN_COPY)? {
+        if (is_forgotten || log.may_lack_entries())
+            && node.has_only_copy(self.id).await.ok_or(ReplicaError::CopiesUnknown)?
+        {
             log.miss();
-            return Err("its log is damaged or gone, and no other node has a replica: put a sound copy back, or accept the loss \
-                        with 'CLUSTER FAILOVER TAKEOVER'"
-                .to_owned());
+            return Err(ReplicaError::OnlyCopyLost);
         }
         // Old metadata may name a replica that this node has deleted.
         let was_deleted = rebuild::is_known(&node.log, self.id) && log.is_blank() && !dir.exists();
         if let Some(promise) = self.first_promise(node).await.or(was_deleted.then(Promise::default)) {
-            rebuild::adopt_promise(&node.log, self.id, &dir, promise).await.map_err(|error| error.to_string())?;
+            rebuild::adopt_promise(&node.log, self.id, &dir, promise).await?;
         } else if is_forgotten {
             node.remember_promises(self.id, &dir, &self.replicas).await?;
         }
-        if rebuild::is_half_empty(&node.log, self.id, &dir).await.map_err(|error| error.to_string())? {
+        if rebuild::is_half_empty(&node.log, self.id, &dir).await? {
             note_damage(&node.bus, self.id, true);
             node.finish_emptying(self.id, &dir, &self.replicas).await?;
         }
@@ -205,11 +205,11 @@ impl Wanted {
         let is_damaged = error.remedy() == Remedy::Rebuild && (!has_others || node.closed.is_damaged_again(self.id));
         note_damage(&node.bus, self.id, is_damaged);
         if !is_damaged {
-            return Err(error.to_string());
+            return Err(error.into());
         }
         let emptied = node.empty_replica(self.id, &dir, &self.replicas).await;
-        emptied.map_err(|why| format!("{error}; {why}"))?;
-        self.open(node).await.map_err(|error| error.to_string())
+        emptied.map_err(|why| ReplicaError::DamagedShard(error, why))?;
+        self.open(node).await.map_err(ReplicaError::from)
     }
 }
 
@@ -233,7 +233,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
             node.shards.insert(id, shard);
             return node.closed.opened(id);
         }
-        Ok(Err(why)) => why,
+        Ok(Err(why)) => why.to_string(),
         Err(error) => error.to_string(),
     };
     if node.closed.failed(id, &why) && !node.is_ending() {

@@ -12,12 +12,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::census::Census;
+use super::error::JoinError;
 use crate::bus::Answer;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::keyspace_records::{first_values, wanted_value};
 use crate::cluster::metadata::records::{NodeRecord, ShardCount};
 use crate::cluster::metadata::state::{ClusterState, lay_out, node_number};
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::{METADATA_VOTERS_MAX, ideal_shards};
@@ -63,9 +65,9 @@ pub struct Plan {
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let identify = |node: Arc<ClusterNode>, _, ()| async move {
         let is_willing = node.state().is_none() && node.replaces_wiped_nodes();
-        is_willing.then(|| node.name.clone()).ok_or_else(|| "this node takes the place of no other".to_owned())
+        is_willing.then(|| node.name.clone()).ok_or(JoinError::NoReplacement)
     };
-    node.bus.serve_guests(services::IDENTIFY, node.handler(identify));
+    node.bus.serve_guests(services::IDENTIFY, node.try_handler(identify));
     node.bus.serve_guests(
         services::JOIN,
         node.frame_handler(|node, incoming| async move {
@@ -74,7 +76,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
             if node.bus.cluster() == invitation.cluster && node.metadata().is_some() {
                 return Answer::Ok(Vec::new().into());
             }
-            node.check_invitation(&invitation)?;
+            node.check_invitation(&invitation).map_err(|error| error.to_string())?;
             if node.bus.cluster() == invitation.cluster {
                 // It has lost its metadata, and opens them when the others have told its votes.
                 return Err(COMING.to_owned());
@@ -107,33 +109,33 @@ impl ClusterNode {
         self.call(Target::Address(address), services::IDENTIFY, &()).await.ok()
     }
 
-    fn check_invitation(&self, invitation: &Invitation) -> Result<(), String> {
+    fn check_invitation(&self, invitation: &Invitation) -> Result<(), JoinError> {
         if invitation.name != self.name {
             // Whoever knows the name of this node could make it join, so it is not told.
-            return Err(format!("another node than {} is at this address", invitation.name));
+            return Err(JoinError::WrongNode(invitation.name.clone()));
         }
         match self.bus.cluster() {
             0 => Ok(()),
             cluster if cluster == invitation.cluster => Ok(()),
-            _ => Err(format!("node {} belongs to another cluster", self.name)),
+            _ => Err(JoinError::InviteeInOtherCluster(self.name.clone())),
         }
     }
 
     /// Becomes a member of a cluster, for the life of the data directory.
-    async fn enter(&self, cluster: u128) -> Result<(), String> {
+    async fn enter(&self, cluster: u128) -> Result<(), JoinError> {
         let _one_at_a_time = self.coordinator.joining.lock().await;
         match self.bus.cluster() {
             0 => {}
             own if own == cluster && self.metadata().is_some() => return Ok(()),
             own if own == cluster => {
-                return Err("this node has lost its metadata, and gets them from the others".to_owned());
+                return Err(JoinError::MetadataLost);
             }
-            _ => return Err("this node belongs to another cluster".to_owned()),
+            _ => return Err(JoinError::InOtherCluster),
         }
         let dir = self.factory.dir.clone();
         let written = tokio::task::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &[])).await;
-        written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        self.open_metadata().await.map_err(|error| error.to_string())?;
+        written??;
+        self.open_metadata().await?;
         self.bus.set_identity(cluster, self.number);
         tracing::info!(cluster = format!("{cluster:032x}"), "this node has joined a cluster");
         Ok(())
@@ -142,23 +144,23 @@ impl ClusterNode {
     /// Makes a cluster of this node and others, and returns when every shard has a leader.
     ///
     /// # Errors
-    /// In words. What was begun is completed by the next attempt.
-    pub async fn create(&self, plan: Plan) -> Result<Arc<ClusterState>, String> {
+    /// When the plan is invalid or a step fails. What was begun is completed by the next attempt.
+    pub async fn create(&self, plan: Plan) -> Result<Arc<ClusterState>, JoinError> {
         if !plan.nodes.iter().any(|record| record.name == self.name) {
-            return Err(format!("this node, {}, is not among the nodes of the cluster", self.name));
+            return Err(JoinError::NotListed(self.name.clone()));
         }
         let mut numbers = BTreeMap::new();
         for record in &plan.nodes {
-            let number = node_number(&record.name).ok_or_else(|| format!("'{}' is no name of a node", record.name))?;
+            let number = node_number(&record.name).ok_or_else(|| JoinError::InvalidName(record.name.clone()))?;
             if numbers.insert(number, record.bus_address()).is_some() {
-                return Err(format!("node {} is named twice", record.name));
+                return Err(JoinError::DuplicateNode(record.name.clone()));
             }
         }
         let id = match self.bus.cluster() {
             0 => fresh_id(),
             id => id,
         };
-        let with_shards = |shards| lay_out(id, plan.nodes.clone(), shards, plan.replicas).map_err(|it| it.to_string());
+        let with_shards = |shards| lay_out(id, plan.nodes.clone(), shards, plan.replicas);
         let mut layout = with_shards(plan.shards.unwrap_or(SHARDS_BEFORE_SLOTS))?;
         if let Some(state) = self.state() {
             same_cluster(&state, &layout, plan.shards)?;
@@ -176,7 +178,7 @@ impl ClusterNode {
             layout = with_shards(shards)?;
             layout.set_shard_count(ShardCount::Automatic);
         }
-        let metadata = self.metadata().ok_or("the metadata are not open")?;
+        let metadata = self.metadata().ok_or(JoinError::MetadataNotOpen)?;
         // This node is one of the first voters, and the others come in the order in which they were named.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);
         let voters: BTreeMap<NodeId, String> = std::iter::once(&self.name)
@@ -187,9 +189,9 @@ impl ClusterNode {
             .collect();
         match metadata.group().initialize(&voters).await {
             Ok(()) | Err(MembershipError::Initialized) => {}
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         }
-        let mut changes = layout.creation().map_err(|error| error.to_string())?;
+        let mut changes = layout.creation()?;
         let keyspaces = first_values(&self.factory.rules).into_iter().chain([wanted_value(&self.factory.rules)]);
         changes.extend(keyspaces.map(|(name, value)| (name, Some(value))));
         self.commit(Transaction::new(Some(0), changes), deadline).await?;
@@ -199,7 +201,7 @@ impl ClusterNode {
     }
 
     /// The number of shards that suits the nodes of a layout; `None` if one of them runs a build that cannot change it.
-    async fn ideal_for(&self, mut layout: ClusterState, deadline: Instant) -> Result<Option<usize>, String> {
+    async fn ideal_for(&self, mut layout: ClusterState, deadline: Instant) -> Result<Option<usize>, JoinError> {
         layout.set_shard_count(ShardCount::Automatic);
         loop {
             let census = Census::of_cores(self, &layout).await;
@@ -209,7 +211,7 @@ impl ClusterNode {
             match layout.nodes.keys().find(|node| !census.cores.contains_key(node)) {
                 None => return Ok(Some(ideal_shards(&census.capacities(&layout)))),
                 Some(node) if Instant::now() >= deadline => {
-                    return Err(format!("node {} does not tell its cores", layout.label(*node)));
+                    return Err(JoinError::CoresUnknown(layout.label(*node)));
                 }
                 Some(_) => tokio::time::sleep(RETRY).await,
             }
@@ -217,9 +219,9 @@ impl ClusterNode {
     }
 
     /// Asks a node to come in until it has.
-    pub(super) async fn invite(&self, cluster: u128, record: &NodeRecord, deadline: Instant) -> Result<(), String> {
+    pub(super) async fn invite(&self, cluster: u128, record: &NodeRecord, deadline: Instant) -> Result<(), JoinError> {
         let payload = crate::codec::encode(&Invitation { cluster, name: record.name.clone() });
-        let payload = payload.map_err(|error| error.to_string())?;
+        let payload = payload?;
         let target = Target::Address(record.bus_address());
         // What was wrong before may have been mended by who asks again.
         self.bus.dial_again(&target);
@@ -227,27 +229,27 @@ impl ClusterNode {
             let asked = self.bus.call(&target, Class::Forward, services::JOIN, 0, payload.clone(), CALL_TIMEOUT).await;
             let problem = match asked {
                 Ok(_) => return Ok(()),
-                Err(BusError::Refused(reason)) if reason != COMING => return Err(reason),
+                Err(BusError::Refused(reason)) if reason != COMING => return Err(JoinError::Refused(reason)),
                 // No time makes a friend of it.
                 Err(error @ BusError::Stranger(_)) => {
-                    return Err(format!("node {} at {} is not let in: {error}", record.name, record.bus_address()));
+                    return Err(JoinError::NotAdmitted(record.name.clone(), record.bus_address(), error));
                 }
                 Err(error) => error,
             };
             if Instant::now() >= deadline {
-                return Err(format!("node {} at {} did not join: {problem}", record.name, record.bus_address()));
+                return Err(JoinError::TimedOut(record.name.clone(), record.bus_address(), problem));
             }
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    async fn wait_for_state(&self, deadline: Instant) -> Result<Arc<ClusterState>, String> {
+    async fn wait_for_state(&self, deadline: Instant) -> Result<Arc<ClusterState>, JoinError> {
         loop {
             if let Some(state) = self.state() {
                 return Ok(state);
             }
             if Instant::now() >= deadline {
-                return Err("the metadata of the new cluster did not arrive".to_owned());
+                return Err(JoinError::MetadataLate);
             }
             tokio::time::sleep(RETRY).await;
         }
@@ -255,10 +257,10 @@ impl ClusterNode {
 
     /// Waits until every shard has a leader that serves, and the metadata know it, and what all nodes know may be used.
     /// Slower replicas are waited for too, but the cluster exists without them.
-    async fn wait_for_leaders(&self) -> Result<Arc<ClusterState>, String> {
+    async fn wait_for_leaders(&self) -> Result<Arc<ClusterState>, JoinError> {
         let deadline = Instant::now() + CREATE_TIMEOUT;
         loop {
-            let state = self.state().ok_or("this node is in no cluster")?;
+            let state = self.state().ok_or(NodeError::NoCluster)?;
             let reports = Reports::gather(self, &state).await;
             let is_led = |shard: &ShardId| reports.leader(*shard).is_some() && state.founded.contains(shard);
             let missing = state.shards.keys().filter(|shard| !is_led(shard)).count();
@@ -273,8 +275,8 @@ impl ClusterNode {
             }
             if is_late {
                 return Err(match missing {
-                    0 => "the feature level that all nodes know is not in force yet".to_owned(),
-                    _ => format!("{missing} of {} shards have no leader yet", state.shards.len()),
+                    0 => JoinError::LevelLate,
+                    _ => JoinError::LeadersLate(missing, state.shards.len()),
                 });
             }
             tokio::time::sleep(RETRY).await;
@@ -289,20 +291,17 @@ pub(in crate::cluster) fn fresh_id() -> u128 {
 }
 
 /// Whether what exists is what is asked for.
-fn same_cluster(existing: &ClusterState, wanted: &ClusterState, shards: Option<usize>) -> Result<(), String> {
+fn same_cluster(existing: &ClusterState, wanted: &ClusterState, shards: Option<usize>) -> Result<(), JoinError> {
     if existing.id != wanted.id {
-        return Err("these nodes belong to another cluster".to_owned());
+        return Err(JoinError::OtherClusterExists);
     }
     // Nodes may have joined and left since.
     if !wanted.nodes.keys().all(|node| existing.nodes.contains_key(node) || existing.removed.contains(node)) {
-        return Err(format!(
-            "the cluster exists and has other nodes: {}; 'kvorum cluster add-node' adds one",
-            existing.nodes.values().map(NodeRecord::client_address).collect::<Vec<_>>().join(", ")
-        ));
+        return Err(JoinError::OtherNodes(existing.nodes.values().map(NodeRecord::client_address).collect()));
     }
     let has = existing.staying_shards();
     if shards.is_some_and(|shards| shards != has) {
-        return Err(format!("the cluster exists and has {has} shards; 'kvorum cluster shards' changes their number"));
+        return Err(JoinError::OtherShardCount(has));
     }
     Ok(())
 }

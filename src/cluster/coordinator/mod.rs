@@ -6,6 +6,7 @@
 pub mod balancing;
 pub(super) mod census;
 mod detector;
+pub mod error;
 pub mod join;
 pub mod orders;
 mod progress;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::census::Census;
+use super::error::OrderError;
 use super::survey::Survey;
 use super::{progress, resharding};
 use crate::cluster::metadata::Transaction;
@@ -64,7 +65,11 @@ impl Order {
     }
 
     /// Writes the wish into a copy of the metadata, and answers the numbers of its jobs.
-    pub(in crate::cluster) fn apply(&self, state: &mut ClusterState, reports: &Reports) -> Result<Vec<u64>, String> {
+    pub(in crate::cluster) fn apply(
+        &self,
+        state: &mut ClusterState,
+        reports: &Reports,
+    ) -> Result<Vec<u64>, OrderError> {
         match self {
             Self::Add(records) => records.iter().map(|record| add(state, record, None)).collect(),
             Self::Remove { nodes, are_dead, is_forced } => {
@@ -79,13 +84,10 @@ impl Order {
                 let takes_replicas = leavers.any(|node| state.held_by(node).next().is_some());
                 let (left, wanted) = (state.nodes.keys().filter(is_usable).count(), state.replication_factor);
                 if left == 0 {
-                    return Err("the last node of a cluster cannot be removed".to_owned());
+                    return Err(OrderError::LastNode);
                 }
                 if left < wanted && takes_replicas && !is_forced {
-                    return Err(format!(
-                        "{wanted} replicas of each shard need {wanted} nodes, and {left} would be usable: use 'kvorum \
-                         cluster replace', add a node first, or accept fewer replicas with --force"
-                    ));
+                    return Err(OrderError::TooFewNodes(wanted, left));
                 }
                 Ok(jobs)
             }
@@ -95,11 +97,11 @@ impl Order {
                 let stays =
                     |other: &NodeId| *other != node && state.running_job(Some(*other), JobKind::is_drain).is_none();
                 if let Some(shard) = state.held_by(node).find(|shard| !state.holders(*shard).iter().any(stays)) {
-                    return Err(format!("{name} has the only replica of shard {} that may lead", shard.0));
+                    return Err(OrderError::OnlyLeader(name.clone(), shard.0));
                 }
                 let running = state.running_job(Some(node), |kind| kind.is_drain() || kind.is_departure());
                 let process = reports.nodes.get(&node).map(|report| report.process);
-                let process = process.ok_or_else(|| format!("{name} does not answer"))?;
+                let process = process.ok_or_else(|| OrderError::Silent(name.clone()))?;
                 Ok(vec![running.unwrap_or_else(|| state.begin_job(JobKind::Drain(process), Some(node)))])
             }
             Self::Reshard(count) => reshard(state, *count).map(|job| vec![job]),
@@ -118,14 +120,16 @@ fn names(word: &str, node: NodeId, address: &str) -> bool {
     word == address || begins || node_number(word) == Some(node)
 }
 
-fn member(state: &ClusterState, word: &str) -> Result<NodeId, String> {
+fn member(state: &ClusterState, word: &str) -> Result<NodeId, OrderError> {
     let is_at = |node| [false, true].iter().any(|&is_tls| state.client_address(node, is_tls).as_deref() == Some(word));
     let mut found =
         state.nodes.iter().filter(|(node, record)| names(word, **node, &record.client_address()) || is_at(**node));
     match (found.next(), found.next()) {
         (Some((node, _)), None) => Ok(*node),
-        (Some((_, one)), Some((_, other))) => Err(format!("{word} is ambiguous: say {} or {}", one.name, other.name)),
-        (None, _) => Err(format!("Unknown node {word}; 'kvorum cluster status' lists the names and addresses")),
+        (Some((_, one)), Some((_, other))) => {
+            Err(OrderError::Ambiguous(word.to_owned(), one.name.clone(), other.name.clone()))
+        }
+        (None, _) => Err(OrderError::UnknownNode(word.to_owned())),
     }
 }
 
@@ -135,24 +139,24 @@ fn departure(state: &ClusterState, word: &str, is_kind: impl Fn(JobKind) -> bool
     jobs.find(|(_, job)| job.node.is_some_and(|node| names(word, node, &job.address))).map(|(number, _)| *number)
 }
 
-fn number_of(record: &NodeRecord) -> Result<NodeId, String> {
-    node_number(&record.name).ok_or_else(|| format!("'{}' is no name of a node", record.name))
+fn number_of(record: &NodeRecord) -> Result<NodeId, OrderError> {
+    node_number(&record.name).ok_or_else(|| OrderError::InvalidName(record.name.clone()))
 }
 
-fn add(state: &mut ClusterState, record: &NodeRecord, replaced: Option<NodeId>) -> Result<u64, String> {
+fn add(state: &mut ClusterState, record: &NodeRecord, replaced: Option<NodeId>) -> Result<u64, OrderError> {
     let (node, address) = (number_of(record)?, record.client_address());
     if state.removed.contains(&node) {
-        return Err(format!("{address} was removed from this cluster: start it with an empty data directory"));
+        return Err(OrderError::WasRemoved(address));
     }
     if let Some(job) = state.running_job(Some(node), JobKind::is_departure) {
-        return Err(format!("{address} is leaving: 'kvorum cluster cancel {job}' keeps it"));
+        return Err(OrderError::Leaving(address, job));
     }
     let mut others = state.nodes.iter().filter(|(other, _)| Some(**other) != replaced && !state.is_leaving(**other));
     if !state.nodes.contains_key(&node)
         && let Some((_, old)) = others.find(|(_, other)| other.client_address() == address)
     {
         let old = old.short_name();
-        return Err(format!("node {old} had the address {address}: use 'kvorum cluster replace {old} {address}'"));
+        return Err(OrderError::AddressInUse(old.to_owned(), address));
     }
     state.nodes.entry(node).or_insert_with(|| record.clone());
     state.details.entry(node).or_default().is_cordoned = false;
@@ -160,15 +164,15 @@ fn add(state: &mut ClusterState, record: &NodeRecord, replaced: Option<NodeId>) 
     Ok(running.unwrap_or_else(|| state.begin_job(JobKind::AddNode, Some(node))))
 }
 
-fn remove(state: &mut ClusterState, reports: &Reports, name: &str, is_dead: bool) -> Result<u64, String> {
+fn remove(state: &mut ClusterState, reports: &Reports, name: &str, is_dead: bool) -> Result<u64, OrderError> {
     let node = match member(state, name) {
         Ok(node) => node,
         Err(unknown) => return departure(state, name, JobKind::is_departure).ok_or(unknown),
     };
     match (state.running_job(Some(node), JobKind::is_departure), reports.has(node), is_dead) {
         (Some(job), ..) => Ok(job),
-        (None, true, true) => Err(format!("{name} is not dead, it answers: leave --dead out")),
-        (None, false, false) => Err(format!("{name} does not answer: add --dead if it does not come back")),
+        (None, true, true) => Err(OrderError::NotDead(name.to_owned())),
+        (None, false, false) => Err(OrderError::MayBeDead(name.to_owned())),
         (None, ..) => {
             // The node that it was to replace would leave too, without a successor.
             let replacement = state.running_jobs().find(|(_, job)| job.kind == JobKind::Replace(node));
@@ -180,14 +184,14 @@ fn remove(state: &mut ClusterState, reports: &Reports, name: &str, is_dead: bool
     }
 }
 
-fn replace(state: &mut ClusterState, old: &str, record: &NodeRecord) -> Result<Vec<u64>, String> {
+fn replace(state: &mut ClusterState, old: &str, record: &NodeRecord) -> Result<Vec<u64>, OrderError> {
     let new = number_of(record)?;
     if let Some(job) = departure(state, old, |kind| kind == JobKind::Replace(new)) {
         return Ok(vec![job]);
     }
     let old = member(state, old)?;
     if state.nodes.contains_key(&new) && (old == new || !state.details(new).is_cordoned) {
-        return Err(format!("{} is a member already: use 'kvorum cluster remove-node'", record.client_address()));
+        return Err(OrderError::AlreadyMember(record.client_address()));
     }
     let added = add(state, record, Some(old))?;
     Ok(vec![begin_departure(state, JobKind::Replace(new), old), added])
@@ -201,25 +205,25 @@ fn begin_departure(state: &mut ClusterState, kind: JobKind, node: NodeId) -> u64
     state.begin_job(kind, Some(node))
 }
 
-fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, String> {
+fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, OrderError> {
     if state.level < Level::SLOTS {
-        return Err(format!("this needs feature level {}: upgrade all nodes first", Level::SLOTS));
+        return Err(OrderError::NeedsLevel(Level::SLOTS));
     }
     if matches!(count, ShardCount::Pinned(count) if !(1..=SHARDS_MAX).contains(&usize::from(count))) {
-        return Err(format!("the number of shards must be between 1 and {SHARDS_MAX}"));
+        return Err(OrderError::ShardCount);
     }
     state.set_shard_count(count);
     Ok(state.resharding_job().unwrap_or_else(|| resharding::begin_job(state)))
 }
 
-fn cancel(state: &mut ClusterState, number: u64) -> Result<(), String> {
+fn cancel(state: &mut ClusterState, number: u64) -> Result<(), OrderError> {
     let job = state.jobs.get_mut(&number);
-    let job = job.ok_or_else(|| format!("there is no job {number}; 'kvorum cluster jobs' lists them"))?;
+    let job = job.ok_or(OrderError::UnknownJob(number))?;
     let newcomer = match (job.state, job.kind) {
         (JobState::Cancelled, _) => return Ok(()),
-        (JobState::Done, _) => return Err(format!("job {number} is done already")),
+        (JobState::Done, _) => return Err(OrderError::JobDone(number)),
         (_, JobKind::Repair | JobKind::Balance) => {
-            return Err(format!("the cluster would begin job {number} again: 'kvorum cluster pause' holds it back"));
+            return Err(OrderError::JobAutomatic(number));
         }
         (_, JobKind::Reshard) => {
             job.state = JobState::Cancelled;
@@ -246,8 +250,8 @@ impl ClusterNode {
     /// Writes an order into the metadata, and answers the numbers of its jobs.
     ///
     /// # Errors
-    /// In words. They say so if the order may have been written all the same.
-    pub async fn order(&self, order: &Order) -> Result<Vec<u64>, String> {
+    /// When the order is refused. After [`OrderError::OutcomeUnknown`] it may have been written all the same.
+    pub async fn order(&self, order: &Order) -> Result<Vec<u64>, OrderError> {
         let deadline = Instant::now() + TIMEOUT;
         if let Order::Add(records) = order
             && self.introduce(records)
@@ -262,16 +266,18 @@ impl ClusterNode {
             self.invite(self.bus.cluster(), record, deadline).await?;
             FailPoint::NodeInvited.reach();
         }
-        let unknown = |why| format!("outcome unknown: {why}; the command can be repeated");
+        let unknown = |why| OrderError::OutcomeUnknown(Box::new(why));
         loop {
             let mut wanted = state.clone();
             let jobs = order.apply(&mut wanted, &reports)?;
-            let changes = wanted.changes_since(&state).map_err(|error| error.to_string())?;
+            let changes = wanted.changes_since(&state)?;
             if changes.is_empty() {
                 return Ok(jobs);
             }
-            let is_accepted =
-                self.commit(Transaction::new(Some(state.epoch), changes), deadline).await.map_err(unknown)?;
+            let is_accepted = self
+                .commit(Transaction::new(Some(state.epoch), changes), deadline)
+                .await
+                .map_err(|why| unknown(OrderError::Node(why)))?;
             // Also after a success: whoever asks this node next finds the jobs.
             let current = self.state_for_orders(deadline).await;
             if is_accepted {
@@ -279,7 +285,7 @@ impl ClusterNode {
             }
             state = current.map_err(unknown)?;
             if Instant::now() >= deadline {
-                return Err(unknown("the metadata change all the time".to_owned()));
+                return Err(unknown(OrderError::Contended));
             }
         }
     }
@@ -288,7 +294,7 @@ impl ClusterNode {
     ///
     /// # Errors
     /// When the order would be refused.
-    pub async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, String> {
+    pub async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, OrderError> {
         let mut state = self.state_for_orders(Instant::now() + TIMEOUT).await?;
         let mut survey = Survey::new(Reports::gather(self, &state).await, &self.factory.settings);
         order.apply(&mut state, &survey.reports)?;
@@ -324,20 +330,20 @@ impl ClusterNode {
     }
 
     /// A copy of the current metadata, if this node takes orders.
-    async fn state_for_orders(&self, deadline: Instant) -> Result<ClusterState, String> {
+    async fn state_for_orders(&self, deadline: Instant) -> Result<ClusterState, OrderError> {
         loop {
             if self.bus.cluster() == 0 {
-                return Err("this node is in no cluster yet; 'kvorum cluster create' makes one".to_owned());
+                return Err(OrderError::NoCluster);
             }
             if self.is_removed() {
-                return Err("this node was removed from its cluster; ask another with --node".to_owned());
+                return Err(OrderError::Removed);
             }
             match self.current_state().await {
                 Ok(state) if state.level >= Level::MEMBERSHIP => return Ok((*state).clone()),
                 Ok(_) => {
-                    return Err(format!("this needs feature level {}: upgrade all nodes first", Level::MEMBERSHIP));
+                    return Err(OrderError::NeedsLevel(Level::MEMBERSHIP));
                 }
-                Err(why) if Instant::now() >= deadline => return Err(why),
+                Err(why) if Instant::now() >= deadline => return Err(why.into()),
                 Err(_) => tokio::time::sleep(RETRY).await,
             }
         }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::durable;
+use super::error::MigrationError;
 use super::leader::{Leader, Rounds};
 use super::messages::{Message, Reply, TIMEOUT, send};
 use crate::bus::Class;
@@ -16,6 +17,7 @@ use crate::cluster::metadata::owners::{Claims, Owners, claims_of};
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::metadata::{MetadataError, Transaction};
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::errors::NodeError;
 use crate::fail_point::FailPoint;
 use crate::shard::slots::{Answer, Claim, Step};
 use crate::types::{ShardId, SlotSet};
@@ -28,7 +30,7 @@ pub(super) async fn claim_forever(leader: &Leader) {
     }
 }
 
-async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, String> {
+async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, MigrationError> {
     let Leader { node, shard, .. } = leader;
     // Read after the metadata: every claim of this shard in them has come from older holdings.
     let holdings = shard.holdings();
@@ -48,15 +50,15 @@ async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, String
     }
     durable::sync_majority(node, shard).await?;
     FailPoint::OwnerUnwritten.reach();
-    let metadata = node.metadata().ok_or("this node has no metadata")?;
-    let to = metadata.group().leadership().borrow().leader.ok_or("the metadata have no leader")?;
+    let metadata = node.metadata().ok_or(NodeError::NoMetadata)?;
+    let to = metadata.group().leadership().borrow().leader.ok_or(NodeError::NoMetadataLeader)?;
     let reply = if to == node.number {
         record(node, shard.id(), claims).await?
     } else {
         send(node, (to, shard.id()), Class::Forward, &Message::Claim(claims), Bytes::new()).await?
     };
     if reply != Reply::Answer(Answer::Done) {
-        return Err("another node leads the metadata".to_owned());
+        return Err(MigrationError::MetadataLeaderChanged);
     }
     FailPoint::OwnerCommitted.reach();
     // It is done when this node's metadata show it.
@@ -64,8 +66,8 @@ async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, String
 }
 
 /// Adds claims of a shard to the metadata, if this node leads them. Those of its claims go that newer ones have beaten.
-pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -> Result<Reply, String> {
-    let metadata = node.metadata().ok_or("this node has no metadata")?;
+pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -> Result<Reply, MigrationError> {
+    let metadata = node.metadata().ok_or(NodeError::NoMetadata)?;
     let recording = async {
         // Transactions for one epoch would refuse one another.
         let _turn = node.migration.claiming.lock().await;
@@ -79,14 +81,14 @@ pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -
             if owners == state.owners {
                 return Ok(Reply::Answer(Answer::Done));
             }
-            let changes = next.changes_since(&state).map_err(|error| error.to_string())?;
+            let changes = next.changes_since(&state)?;
             match metadata.transact(Transaction::new(Some(state.epoch), changes)).await {
                 Ok(()) => return Ok(Reply::Answer(Answer::Done)),
                 Err(MetadataError::Conflict) => {}
                 Err(MetadataError::NotLeader { leader }) => return Ok(Reply::NotLeader(leader)),
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error.into()),
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, recording).await.or(Err("no majority of the metadata's voters answers"))?
+    tokio::time::timeout(TIMEOUT, recording).await.or(Err(NodeError::NoMajority))?
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::error::MigrationError;
 use super::leader::{Leader, Rounds};
 use crate::cluster::metadata::state::ClusterState;
 use crate::fail_point::FailPoint;
@@ -30,7 +31,7 @@ pub(super) async fn decline_forever(leader: &Leader) {
     }
 }
 
-async fn decline(leader: &Leader, state: &ClusterState, seen: &mut Seen) -> Result<bool, String> {
+async fn decline(leader: &Leader, state: &ClusterState, seen: &mut Seen) -> Result<bool, MigrationError> {
     let (holdings, before) = (leader.shard.holdings(), std::mem::take(seen));
     let mut silent = Vec::new();
     for (source, migration, parts) in holdings.arrivals() {
@@ -56,12 +57,12 @@ pub(super) async fn clear_forever(leader: &Leader) {
     }
 }
 
-async fn clear(leader: &Leader) -> Result<bool, String> {
+async fn clear(leader: &Leader) -> Result<bool, MigrationError> {
     let slots = leader.shard.holdings().leftover().clone();
     if slots.is_empty() {
         return Ok(true);
     }
-    while block_in_place(|| leader.shard.replica().has_keys_in(&slots)).map_err(|error| error.to_string())? {
+    while block_in_place(|| leader.shard.replica().has_keys_in(&slots))? {
         let begun = Instant::now();
         leader.take_step(Step::Clear { limit: MIGRATION_CLEAR_STEP_KEYS }).await?;
         FailPoint::Clearing.reach();

@@ -4,12 +4,14 @@
 //! makes it between two attempts. Slots that are given stay wanted at their target until the migration is settled.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
+use super::error::MigrationError;
 use super::leader::Leader;
 use super::messages::TIMEOUT;
 use crate::clock;
@@ -36,11 +38,16 @@ struct Delay {
 }
 
 impl Leader {
-    /// Notes the outcome of an attempt to migrate slots to a target, or to settle a migration.
-    pub(super) fn note_outcome(&self, target: ShardId, outcome: &Result<(), String>) {
+    /// Notes that an attempt to migrate slots to a target, or to settle a migration, has failed.
+    pub(super) fn note_failure(&self, target: ShardId, why: &impl Display) {
         let (mut failures, pair) = (self.node.migration.failures.lock(), (self.shard.id(), target));
-        let since = failures.remove(&pair).map_or_else(clock::instant, |(since, _)| since);
-        failures.extend(outcome.clone().err().map(|why| (pair, (since, why))));
+        let since = failures.get(&pair).map_or_else(clock::instant, |(since, _)| *since);
+        failures.insert(pair, (since, why.to_string()));
+    }
+
+    /// Ends a series of failures with a target.
+    pub(super) fn clear_failure(&self, target: ShardId) {
+        self.node.migration.failures.lock().remove(&(self.shard.id(), target));
     }
 
     /// Forgets the failures of this shard, except with the targets to which it still has to migrate slots.
@@ -53,7 +60,7 @@ impl Leader {
     }
 
     /// Has the ring want those slots here again whose migration has failed for too long, unless a job waits for them.
-    pub(super) async fn withdraw_overdue(&self) -> Result<(), String> {
+    pub(super) async fn withdraw_overdue(&self) -> Result<(), MigrationError> {
         let (node, source) = (&self.node, self.shard.id());
         let Some(state) = node.state().filter(|state| !state.is_resharding()) else { return Ok(()) };
         let half_life = Duration::from_millis(node.factory.settings.unsigned(Setting::ClusterBalanceHalfLife));
@@ -67,9 +74,9 @@ impl Leader {
         });
         let Some((target, slots, ring, why)) = overdue else { return Ok(()) };
         let next = ClusterState { ring, ..(*state).clone() };
-        let changes = next.changes_since(&state).map_err(|error| error.to_string())?;
+        let changes = next.changes_since(&state)?;
         if node.commit(Transaction::new(Some(state.epoch), changes), Instant::now() + TIMEOUT).await? {
-            self.note_outcome(target, &Ok(()));
+            self.clear_failure(target);
             let (shard, target, slots) = (source.0, target.0, slots.len());
             tracing::warn!(shard, target, slots, %why, "a migration for the balance keeps failing, and is withdrawn");
         }

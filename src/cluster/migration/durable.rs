@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use super::error::MigrationError;
 use super::messages::{Message, Reply, TIMEOUT, send};
 use crate::bus::Class;
 use crate::cluster::node::ClusterNode;
@@ -20,7 +21,7 @@ use crate::types::NodeId;
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Returns when all that this leader has applied is on the disks of a majority.
-pub(in crate::cluster) async fn sync_majority(node: &ClusterNode, shard: &Shard) -> Result<(), String> {
+pub(in crate::cluster) async fn sync_majority(node: &ClusterNode, shard: &Shard) -> Result<(), MigrationError> {
     // Under the store's lock, an entry is applied whole or not at all.
     let index = {
         let _store = shard.replica();
@@ -40,7 +41,7 @@ pub(in crate::cluster) async fn sync_majority(node: &ClusterNode, shard: &Shard)
         Some(())
     };
     let synced = tokio::time::timeout(TIMEOUT, syncing).await.ok().flatten();
-    synced.ok_or_else(|| format!("no majority of shard {} has synced its log", shard.id().0))
+    synced.ok_or_else(|| MigrationError::NotSynced(shard.id().0))
 }
 
 async fn sync(node: &ClusterNode, shard: &Shard, voter: NodeId, index: u64) -> bool {
@@ -52,15 +53,15 @@ async fn sync(node: &ClusterNode, shard: &Shard, voter: NodeId, index: u64) -> b
         tokio::time::sleep(LOOK).await;
     }
     let reply = send(node, (voter, shard.id()), Class::Forward, &Message::Sync { index }, Bytes::new()).await;
-    reply == Ok(Reply::Answer(Answer::Done))
+    matches!(reply, Ok(Reply::Answer(Answer::Done)))
 }
 
 /// Syncs this node's log, which has to reach an entry of the shard.
-pub(super) async fn sync_here(node: &ClusterNode, shard: &Shard, index: u64) -> Result<(), String> {
+pub(super) async fn sync_here(node: &ClusterNode, shard: &Shard, index: u64) -> Result<(), MigrationError> {
     if shard.status().untrusted || node.log.view(shard.id()).last_index().is_none_or(|last| last.0 < index) {
-        return Err("this replica may have lost the entry".to_owned());
+        return Err(MigrationError::EntryMayBeLost);
     }
     let log = std::sync::Arc::clone(&node.log);
-    let synced = tokio::task::spawn_blocking(move || log.sync()).await.map_err(|error| error.to_string())?;
-    synced.map_err(|error| error.to_string())
+    let synced = tokio::task::spawn_blocking(move || log.sync()).await?;
+    synced.map_err(MigrationError::from)
 }

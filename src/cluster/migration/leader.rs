@@ -1,20 +1,19 @@
 //! A shard's leader for one term, and the rounds in which it does its work.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::error::MigrationError;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::shard::Shard;
 use crate::shard::slots::{Answer, Step};
-use crate::stats::migrations::Mistake;
 
 /// Pause after a round that has failed, and between two rounds of work that is not done.
 const RETRY: Duration = Duration::from_millis(250);
-/// How long a planted mistake lets things go wrong.
-pub(super) const MISTAKE_LASTS: Duration = Duration::from_millis(300);
 
 /// A shard's leader in one term.
 pub(super) struct Leader {
@@ -25,14 +24,9 @@ pub(super) struct Leader {
 
 impl Leader {
     /// Proposes a step to the shard, and waits for its answer.
-    pub(super) async fn take_step(&self, step: Step) -> Result<Answer, String> {
+    pub(super) async fn take_step(&self, step: Step) -> Result<Answer, MigrationError> {
         let answer = self.shard.take_step(self.term, &step, &[]).await;
-        answer.ok_or_else(|| "the outcome of a step is unknown".to_owned())
-    }
-
-    /// Whether a test has planted this mistake.
-    pub(super) fn has_mistake(&self, mistake: Mistake) -> bool {
-        *self.node.factory.counters.migrations.planted.lock() == Some(mistake)
+        answer.ok_or(MigrationError::StepOutcomeUnknown)
     }
 }
 
@@ -72,7 +66,8 @@ impl<'a> Rounds<'a> {
     }
 
     /// Ends a round, which says whether the work is done for now, and waits until the next is due.
-    pub(super) async fn end(&mut self, outcome: Result<bool, String>) {
+    pub(super) async fn end(&mut self, outcome: Result<bool, impl Display>) {
+        let outcome = outcome.map_err(|why| why.to_string());
         let Self { leader, what, metadata, holdings, last_trouble } = self;
         let changed = async {
             tokio::select! {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::error::MigrationError;
 use crate::bus::{Body, Class};
 use crate::cluster::capacity::Admission;
 use crate::cluster::capacity::admission::Question;
@@ -53,10 +54,10 @@ impl Message {
     }
 
     /// Reads a request: the message and its data.
-    pub(super) fn read(request: &[u8]) -> Result<(Self, &[u8]), String> {
+    pub(super) fn read(request: &[u8]) -> Result<(Self, &[u8]), MigrationError> {
         let mut reader = Reader::new(request, "message of a migration");
-        let message = reader.sized().map_err(|error| error.to_string())?;
-        Ok((crate::codec::decode(message).map_err(|error| error.to_string())?, reader.take_rest()))
+        let message = reader.sized()?;
+        Ok((crate::codec::decode(message)?, reader.take_rest()))
     }
 }
 
@@ -80,11 +81,11 @@ pub(super) async fn send(
     class: Class,
     message: &Message,
     data: Bytes,
-) -> Result<Reply, String> {
+) -> Result<Reply, MigrationError> {
     for hop in first_hops(node, to) {
         let mut head = Vec::new();
         for part in (hop != to).then_some(&Message::Relay(to)).into_iter().chain([message]) {
-            push_sized(&mut head, &crate::codec::encode(part).map_err(|error| error.to_string())?);
+            push_sized(&mut head, &crate::codec::encode(part)?);
         }
         match call(node, (hop, shard), class, head, data.clone()).await {
             Ok(Reply::Unreachable) => {}
@@ -95,7 +96,7 @@ pub(super) async fn send(
 }
 
 /// Passes the request of a [`Message::Relay`] on.
-pub(super) async fn relay(node: &ClusterNode, to: (NodeId, ShardId), request: &[u8]) -> Result<Reply, String> {
+pub(super) async fn relay(node: &ClusterNode, to: (NodeId, ShardId), request: &[u8]) -> Result<Reply, MigrationError> {
     call(node, to, Class::Forward, Vec::new(), Bytes::copy_from_slice(request)).await
 }
 
@@ -116,13 +117,13 @@ async fn call(
     class: Class,
     head: Vec<u8>,
     data: Bytes,
-) -> Result<Reply, String> {
+) -> Result<Reply, MigrationError> {
     let timeout = TIMEOUT + Duration::from_secs(data.len() as u64 / SLOWEST_BYTES_PER_SECOND);
     let mut body = Body::from(head);
     body.push(data);
     match node.bus.call(&to.into(), class, services::MIGRATION, shard.0, body, timeout).await {
-        Ok(answer) => crate::codec::decode(&answer).map_err(|error| error.to_string()),
+        Ok(answer) => crate::codec::decode(&answer).map_err(MigrationError::from),
         Err(error) if error.is_unsent() => Ok(Reply::Unreachable),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }

@@ -10,12 +10,13 @@
 //!
 //! `leader` has what they share. `target` answers the `messages` of sources. `durable` has a majority sync a step.
 //! `delays` tells why a migration is held up, and withdraws it. `pace` sizes the parts of a catch-up.
-//! `reservation` sizes a migration by the room on the target's nodes.
+//! `reservation` sizes a migration by the room on the target's nodes. `source::planted` has the faulty hand-overs of tests.
 
 mod claims;
 mod cleanup;
 mod delays;
 mod durable;
+mod error;
 mod leader;
 mod messages;
 mod pace;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 
 pub(super) use delays::describe_delays;
 pub(super) use durable::sync_majority;
+pub use error::AssignError;
 pub(super) use state::MigrationState;
 
 use self::leader::Leader;
@@ -43,22 +45,22 @@ impl ClusterNode {
     /// Has the ring want slots with a shard. They migrate afterwards, or are withdrawn as the balancer's wishes are.
     ///
     /// # Errors
-    /// In words.
-    pub async fn want_slots(&self, slots: &SlotSet, shard: ShardId) -> Result<(), String> {
+    /// When the ring refuses, or the metadata cannot be changed.
+    pub async fn want_slots(&self, slots: &SlotSet, shard: ShardId) -> Result<(), AssignError> {
         let deadline = tokio::time::Instant::now() + messages::TIMEOUT;
         while tokio::time::Instant::now() < deadline {
             let state = self.current_state().await?;
             if state.level < Level::SLOTS {
-                return Err(format!("slots migrate from feature level {} on", Level::SLOTS));
+                return Err(AssignError::NeedsLevel(Level::SLOTS));
             }
             let mut next = (*state).clone();
-            next.ring.assign(slots, shard).map_err(|error| error.to_string())?;
-            let changes = next.changes_since(&state).map_err(|error| error.to_string())?;
+            next.ring.assign(slots, shard)?;
+            let changes = next.changes_since(&state)?;
             if changes.is_empty() || self.commit(Transaction::new(Some(state.epoch), changes), deadline).await? {
                 return Ok(());
             }
         }
-        Err("the metadata keep changing".to_owned())
+        Err(AssignError::Contended)
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::error::MigrationError;
 use super::leader::Leader;
 use super::messages::{Message, Reply, send};
 use crate::bus::Class;
@@ -36,7 +37,7 @@ pub(super) enum NoRoom {
     #[error("node {node} {}", needed.describe_lack(*spare))]
     Lacks { node: String, needed: Space, spare: Space },
     #[error("node {node} does not say whether it has room: {why}")]
-    Unanswered { node: String, why: String },
+    Unanswered { node: String, why: MigrationError },
 }
 
 /// Room for one migration. It is released when it is dropped.

@@ -4,20 +4,41 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::leader::{Leader, MISTAKE_LASTS};
+use super::error::MigrationError;
+use super::leader::Leader;
 use super::messages::{Message, Reply, TIMEOUT};
 use super::target::send_to_leader;
 use crate::bus::Class;
 use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::errors::NodeError;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::shard::slots::{Answer, Claim, Migration, Step};
-use crate::stats::migrations::Mistake;
 use crate::types::{ShardId, SlotSet};
 
 /// Has the target decide a migration for good, and closes it if it was given.
-pub(super) async fn settle(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
-    let (Leader { node, shard, .. }, id) = (leader, migration.id);
+pub(super) async fn settle(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
+    settle_with(leader, target, migration, ask_target(leader, target, migration)).await
+}
+
+/// Asks the target whether it has taken the slots. If it has not, it never will.
+pub(super) async fn ask_target(
+    leader: &Leader,
+    target: ShardId,
+    migration: &Migration,
+) -> Result<Reply, MigrationError> {
+    let settle = Message::step(Step::Settle { source: leader.shard.id(), id: migration.id });
+    send_to_leader(&leader.node, target, Class::Forward, &settle, Bytes::new()).await
+}
+
+/// Settles a migration by the reply that `asking` yields. It is not polled if the target is retired.
+pub(super) async fn settle_with(
+    leader: &Leader,
+    target: ShardId,
+    migration: &Migration,
+    asking: impl Future<Output = Result<Reply, MigrationError>>,
+) -> Result<(), MigrationError> {
+    let node = &leader.node;
     let is_gone = |state: &ClusterState| !state.shards.contains_key(&target);
     let is_taken = if node.state().is_some_and(|state| is_gone(&state))
         && let state = node.current_state().await?
@@ -26,18 +47,10 @@ pub(super) async fn settle(leader: &Leader, target: ShardId, migration: &Migrati
         // A shard is retired only when the slots that it has passed on are claimed.
         is_claimed(&state, migration)
     } else {
-        let settle = Message::step(Step::Settle { source: shard.id(), id });
-        let asking = send_to_leader(node, target, Class::Forward, &settle, Bytes::new());
-        let reply = if leader.has_mistake(Mistake::TakesBackOnTimeout) {
-            let reply = tokio::time::timeout(MISTAKE_LASTS, asking).await;
-            reply.ok().and_then(Result::ok).unwrap_or(Reply::Answer(Answer::NotTaken))
-        } else {
-            asking.await?
-        };
-        match reply {
+        match asking.await? {
             Reply::Answer(Answer::Taken) => true,
             Reply::Answer(Answer::NotTaken) => false,
-            _ => return Err(format!("shard {} has changed its leader", target.0)),
+            _ => return Err(MigrationError::LeaderChanged(target.0)),
         }
     };
     if is_taken {
@@ -49,12 +62,12 @@ pub(super) async fn settle(leader: &Leader, target: ShardId, migration: &Migrati
 
 /// Closes a migration of which the target knows nothing. After an accepted loss of its log, the target may have forgotten that it
 /// took the slots and passed some on. Those stay with their new owner, which has acknowledged writes to them.
-async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
+async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     let id = migration.id;
     let mut step = Step::Close { target, id, is_taken: false };
     if leader.shard.holdings().given().get(&target) == Some(migration) {
         let state = tokio::time::timeout(TIMEOUT, leader.node.current_state()).await;
-        let state = state.or(Err("the metadata group does not answer"))??;
+        let state = state.or(Err(MigrationError::MetadataTimeout))??;
         let is_newer = |claim: Claim| claim.generation > migration.generation && claim.owner != leader.shard.id();
         let passed_on: SlotSet =
             migration.slots.iter().filter(|slot| state.owners.claim(*slot).is_some_and(is_newer)).collect();
@@ -78,11 +91,15 @@ fn is_claimed(state: &ClusterState, migration: &Migration) -> bool {
 }
 
 /// Closes a migration that was taken. Until the metadata know that, the target could lose its `Take` without a trace.
-pub(super) async fn close_when_claimed(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), String> {
-    let mut metadata = leader.node.metadata().ok_or("this node has no metadata")?.watch();
+pub(super) async fn close_when_claimed(
+    leader: &Leader,
+    target: ShardId,
+    migration: &Migration,
+) -> Result<(), MigrationError> {
+    let mut metadata = leader.node.metadata().ok_or(NodeError::NoMetadata)?.watch();
     let claimed = metadata.wait_for(|state: &Arc<ClusterState>| is_claimed(state, migration));
     if !tokio::time::timeout(TIMEOUT, claimed).await.is_ok_and(|claimed| claimed.is_ok()) {
-        return Err(format!("the metadata do not know yet that shard {} has taken slots", target.0));
+        return Err(MigrationError::NotClaimed(target.0));
     }
     leader.take_step(Step::Close { target, id: migration.id, is_taken: true }).await?;
     FailPoint::Closed.reach();

@@ -3,13 +3,16 @@
 //! No part is sent twice. An answer that is lost before `Give` ends the attempt, and the next one begins anew. After `Give` only the
 //! target's answer to `Settle` brings the slots back, however long that takes.
 
+mod planted;
+
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::durable;
-use super::leader::{Leader, MISTAKE_LASTS, Rounds};
+use super::error::MigrationError;
+use super::leader::{Leader, Rounds};
 use super::messages::{Message, Reply};
 use super::pace::{Pace, Progress};
 use super::reservation::{NoRoom, Reservation};
@@ -23,7 +26,6 @@ use crate::level::Level;
 use crate::limits::MIGRATION_MAX_BYTES;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{Answer, CopyEnded, Migration, SlotCopy, Step};
-use crate::stats::migrations::Mistake;
 use crate::types::{SLOT_COUNT, ShardId, SlotSet, UnixMs};
 
 pub(super) async fn migrate_forever(leader: &Leader) {
@@ -51,13 +53,16 @@ struct Driver<'a> {
 
 impl Driver<'_> {
     /// Closes what is open and migrates some slots. Answers whether nothing is left to do.
-    async fn work(&mut self, state: &ClusterState) -> Result<bool, String> {
+    async fn work(&mut self, state: &ClusterState) -> Result<bool, RoundError> {
         let Leader { node, shard, .. } = self.leader;
         let mut settled = Ok(());
         for (&target, migration) in shard.holdings().given() {
-            let outcome = settle(self.leader, target, migration).await;
-            if outcome.is_err() {
-                self.leader.note_outcome(target, &outcome);
+            let outcome = match planted::mistake(self.leader) {
+                None => settle(self.leader, target, migration).await,
+                Some(mistake) => planted::settle(mistake, self.leader, target, migration).await,
+            };
+            if let Err(why) = &outcome {
+                self.leader.note_failure(target, why);
             }
             settled = settled.and(outcome);
         }
@@ -66,35 +71,36 @@ impl Driver<'_> {
             holdings.given().contains_key(&target)
                 || (!is_halted(state) && !self.leader.wanted_at(state, target).is_empty())
         });
-        let Some((target, _)) = self.choose(state) else { return settled.map(|()| true) };
+        let Some((target, _)) = self.choose(state) else { return Ok(settled.map(|()| true)?) };
         let Some(keyspaces) = shard.settled_keyspaces() else {
             self.last_target = target;
-            self.leader.note_outcome(target, &Err("the source changes its keyspaces".to_owned()));
+            self.leader.note_failure(target, &MigrationError::SourceChangesKeyspaces);
             return Ok(false);
         };
         // An old ring would send slots back to where they have come from.
-        let state = node.current_state().await?;
+        let state = node.current_state().await.map_err(MigrationError::from)?;
         let Some((target, slots)) = self.choose(&state) else { return Ok(false) };
         self.last_target = target;
         let outcome = match Reservation::make(self.leader, &state, (target, slots), self.error_factor).await {
             Ok((reservation, slots)) => self.attempt(target, slots, keyspaces, reservation).await,
             // Taking turns is no failure.
             Err(NoRoom::Busy) => {
-                self.leader.note_outcome(target, &Ok(()));
+                self.leader.clear_failure(target);
                 return Ok(false);
             }
             Err(lack) => Err(lack.into()),
         };
         let stats = &node.factory.counters.migrations;
-        self.leader.note_outcome(target, &outcome.as_ref().copied().map_err(Failure::to_string));
         match outcome {
             Ok(()) => {
+                self.leader.clear_failure(target);
                 stats.done.fetch_add(1, Relaxed);
                 Ok(false)
             }
             Err(failure) => {
+                self.leader.note_failure(target, &failure);
                 stats.failed.fetch_add(1, Relaxed);
-                Err(format!("to shard {}: {failure}", target.0))
+                Err(RoundError::Attempt { target, failure })
             }
         }
     }
@@ -108,7 +114,10 @@ impl Driver<'_> {
         mut reservation: Reservation,
     ) -> Result<(), Failure> {
         let count = slots.len();
-        let outcome = migrate(self.leader, target, slots, keyspaces, &mut reservation).await;
+        let outcome = match planted::mistake(self.leader) {
+            None => migrate(self.leader, target, slots, keyspaces, &mut reservation).await,
+            Some(mistake) => planted::migrate(mistake, self.leader, target, slots, keyspaces, &mut reservation).await,
+        };
         match &outcome {
             Ok(()) => {
                 self.slots_max = usize::from(SLOT_COUNT).min(self.slots_max * 2);
@@ -158,20 +167,17 @@ enum Failure {
     Ended(#[from] CopyEnded),
     #[error(transparent)]
     NoRoom(#[from] NoRoom),
-    #[error("{0}")]
-    Other(String),
+    #[error(transparent)]
+    Step(#[from] MigrationError),
 }
 
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self::Other(why)
-    }
-}
-
-impl From<&str> for Failure {
-    fn from(why: &str) -> Self {
-        Self::Other(why.to_owned())
-    }
+/// The reason why a round has failed.
+#[derive(Debug, thiserror::Error)]
+enum RoundError {
+    #[error("to shard {}: {failure}", target.0)]
+    Attempt { target: ShardId, failure: Failure },
+    #[error(transparent)]
+    Step(#[from] MigrationError),
 }
 
 async fn migrate(
@@ -181,46 +187,50 @@ async fn migrate(
     keyspaces: Vec<u8>,
     reservation: &mut Reservation,
 ) -> Result<(), Failure> {
-    let Leader { node, shard, .. } = leader;
-    // The generation in between is left to an earlier source that takes the slots back, so that its claim loses to this one.
-    let skipped = u64::from(Level::INTEGRITY.is_in_force());
-    let (source, generation) = (shard.id(), shard.holdings().next_generation(&slots) + skipped);
-    let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
-    let expected = send_to_leader(node, target, Class::Forward, &expect, keyspaces.clone().into()).await?;
-    let Reply::Answer(Answer::Expected(id)) = expected else {
-        return Err("the target still clears these slots, changes its keyspaces, or is retired".into());
-    };
-    let migration = Migration { id, slots, generation };
+    let migration = open(leader, target, slots, &keyspaces).await?;
     let attempt = async {
-        let copy = block_in_place(|| shard.begin_copy(&migration.slots)).map_err(|error| error.to_string())?;
-        let copy = copy.filter(|_| shard.settled_keyspaces() == Some(keyspaces));
-        let copy = copy.ok_or("the shard's slots or keyspaces have changed")?;
-        FailPoint::ImageBegun.reach();
-        let mut attempt = Attempt { leader, target, migration: &migration, reservation, copy, parts: 0 };
+        let mut attempt = Attempt::begin(leader, target, &migration, keyspaces, reservation)?;
         attempt.send_image().await?;
         attempt.catch_up().await?;
         attempt.hand_over().await
     };
     match attempt.await {
-        Ok(()) => {
-            FailPoint::TakenKnown.reach();
-            tracing::info!(
-                shard = source.0,
-                target = target.0,
-                slots = migration.slots.len(),
-                "slots were handed over"
-            );
-            Ok(close_when_claimed(leader, target, &migration).await?)
-        }
+        Ok(()) => Ok(finish(leader, target, &migration).await?),
         Err(failure) => {
-            let is_given = shard.holdings().given().get(&target) == Some(&migration);
-            if is_given && leader.has_mistake(Mistake::TakesBackOnNo) {
-                leader.take_step(Step::Close { target, id, is_taken: false }).await?;
-            } else if let Err(why) = settle(leader, target, &migration).await {
-                tracing::debug!(shard = source.0, %why, "a migration that has failed is not settled yet");
-            }
+            log_unsettled(leader, settle(leader, target, &migration).await);
             Err(failure)
         }
+    }
+}
+
+/// Has the target expect slots.
+async fn open(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: &[u8]) -> Result<Migration, MigrationError> {
+    let Leader { node, shard, .. } = leader;
+    // The generation in between is left to an earlier source that takes the slots back, so that its claim loses to this one.
+    let skipped = u64::from(Level::INTEGRITY.is_in_force());
+    let (source, generation) = (shard.id(), shard.holdings().next_generation(&slots) + skipped);
+    let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
+    match send_to_leader(node, target, Class::Forward, &expect, Bytes::copy_from_slice(keyspaces)).await? {
+        Reply::Answer(Answer::Expected(id)) => Ok(Migration { id, slots, generation }),
+        _ => Err(MigrationError::TargetNotReady),
+    }
+}
+
+/// Closes a migration whose slots the target has taken.
+async fn finish(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
+    FailPoint::TakenKnown.reach();
+    tracing::info!(
+        shard = leader.shard.id().0,
+        target = target.0,
+        slots = migration.slots.len(),
+        "slots were handed over"
+    );
+    close_when_claimed(leader, target, migration).await
+}
+
+fn log_unsettled(leader: &Leader, settled: Result<(), MigrationError>) {
+    if let Err(why) = settled {
+        tracing::debug!(shard = leader.shard.id().0, %why, "a migration that has failed is not settled yet");
     }
 }
 
@@ -235,9 +245,24 @@ struct Attempt<'a> {
     parts: u64,
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    /// Begins the copy, unless the shard's keyspaces differ from those that the target was told.
+    fn begin(
+        leader: &'a Leader,
+        target: ShardId,
+        migration: &'a Migration,
+        keyspaces: Vec<u8>,
+        reservation: &'a mut Reservation,
+    ) -> Result<Self, MigrationError> {
+        let copy = block_in_place(|| leader.shard.begin_copy(&migration.slots))?;
+        let copy = copy.filter(|_| leader.shard.settled_keyspaces() == Some(keyspaces));
+        let copy = copy.ok_or(MigrationError::SourceChanged)?;
+        FailPoint::ImageBegun.reach();
+        Ok(Self { leader, target, migration, reservation, copy, parts: 0 })
+    }
+
     async fn send_image(&mut self) -> Result<(), Failure> {
-        while let Some(data) = block_in_place(|| self.copy.next_of_image()).map_err(|error| error.to_string())? {
+        while let Some(data) = block_in_place(|| self.copy.next_of_image()).map_err(MigrationError::from)? {
             self.copy.check()?;
             self.leader.node.bus.take_snapshot_turn(data.len() as u64).await;
             self.reservation.spend(data.len()).await?;
@@ -267,24 +292,29 @@ impl Attempt<'_> {
         }
     }
 
-    /// Gives the slots and has the target take them. Nobody serves them in between.
-    async fn hand_over(&mut self) -> Result<(), Failure> {
-        let Leader { node, shard, .. } = self.leader;
+    /// Announces the hand-over, and sends the writes that were captured until then.
+    async fn announce(&mut self) -> Result<(), Failure> {
+        let shard = &self.leader.shard;
         let announce = Message::Announce { id: self.migration.id, now_ms: shard.entry_time(clock::now()).0 };
         if self.ask(&announce).await? != Reply::Answer(Answer::Done) {
-            return Err("the target has declined the migration".into());
+            return Err(MigrationError::Declined.into());
         }
         self.send_parts(self.copy.take_captured()?, Class::Forward).await?;
         FailPoint::BeforeGive.reach();
-        let give = Step::Give { target: self.target, migration: self.migration.clone() };
-        if self.leader.has_mistake(Mistake::TakesEarly) {
-            self.have_taken(UnixMs(0)).await?;
-            tokio::time::sleep(MISTAKE_LASTS).await;
-            return Ok(self.leader.take_step(give).await.map(drop)?);
-        }
-        let answer = self.leader.take_step(give).await?;
+        Ok(())
+    }
+
+    async fn give(&mut self) -> Result<Answer, MigrationError> {
+        self.leader.take_step(Step::Give { target: self.target, migration: self.migration.clone() }).await
+    }
+
+    /// Gives the slots and has the target take them. Nobody serves them in between.
+    async fn hand_over(&mut self) -> Result<(), Failure> {
+        let Leader { node, shard, .. } = self.leader;
+        self.announce().await?;
+        let answer = self.give().await?;
         let frozen = Instant::now();
-        let given_at = self.copy.given_at().filter(|_| answer == Answer::Done).ok_or("the slots could not be given")?;
+        let given_at = self.copy.given_at().filter(|_| answer == Answer::Done).ok_or(MigrationError::NotGiven)?;
         FailPoint::GiveApplied.reach();
         let rest = self.copy.take_captured()?;
         let (sent, synced) = tokio::join!(self.send_parts(rest, Class::Forward), durable::sync_majority(node, shard));
@@ -298,7 +328,7 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    async fn have_taken(&mut self, given_at: UnixMs) -> Result<(), String> {
+    async fn have_taken(&mut self, given_at: UnixMs) -> Result<(), MigrationError> {
         let step = Step::Take { source: self.leader.shard.id(), id: self.migration.id, parts: self.parts };
         let take = Message::Step { step, not_before_ms: given_at.0 };
         let sent = async {
@@ -307,42 +337,42 @@ impl Attempt<'_> {
         };
         match tokio::join!(self.ask(&take), sent).0? {
             Reply::Answer(Answer::Taken) => Ok(()),
-            _ => Err("the target has declined the migration".to_owned()),
+            _ => Err(MigrationError::Declined),
         }
     }
 
-    async fn compare_digests(&mut self, now: UnixMs) -> Result<(), String> {
+    async fn compare_digests(&mut self, now: UnixMs) -> Result<(), MigrationError> {
         let Leader { node, shard, .. } = self.leader;
         let (slots, stats) = (&self.migration.slots, &node.factory.counters.migrations);
         let theirs = self.ask(&Message::Digest { slots: slots.clone(), now_ms: now.0 }).await?;
         // A target that has declined the migration meanwhile may have removed keys.
         if self.ask(&Message::Announce { id: self.migration.id, now_ms: now.0 }).await? != Reply::Answer(Answer::Done) {
-            return Err("the target has declined the migration".to_owned());
+            return Err(MigrationError::Declined);
         }
-        let ours = block_in_place(|| shard.digest_slots(slots, now)).map_err(|error| error.to_string())?;
+        let ours = block_in_place(|| shard.digest_slots(slots, now))?;
         stats.digests_compared.fetch_add(1, Relaxed);
         if theirs == Reply::Digest(ours) {
             return Ok(());
         }
         stats.digests_differed.fetch_add(1, Relaxed);
         tracing::error!(shard = shard.id().0, target = self.target.0, %slots, "digests differ at a hand-over");
-        Err("the target does not have what the source has".to_owned())
+        Err(MigrationError::DigestsDiffer)
     }
 
-    async fn send_parts(&mut self, parts: Vec<Vec<u8>>, class: Class) -> Result<(), String> {
+    async fn send_parts(&mut self, parts: Vec<Vec<u8>>, class: Class) -> Result<(), MigrationError> {
         let Leader { node, shard, .. } = self.leader;
         for data in parts {
             node.factory.counters.migrations.bytes.fetch_add(data.len() as u64, Relaxed);
             let part = Message::step(Step::Part { source: shard.id(), id: self.migration.id, number: self.parts });
             if send_to_leader(node, self.target, class, &part, data.into()).await? != Reply::Answer(Answer::Done) {
-                return Err("the target has declined the migration, or cannot execute a part of it".to_owned());
+                return Err(MigrationError::PartDeclined);
             }
             self.parts += 1;
         }
         Ok(())
     }
 
-    async fn ask(&mut self, message: &Message) -> Result<Reply, String> {
+    async fn ask(&mut self, message: &Message) -> Result<Reply, MigrationError> {
         send_to_leader(&self.leader.node, self.target, Class::Forward, message, Bytes::new()).await
     }
 }

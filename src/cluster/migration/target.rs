@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::error::MigrationError;
 use super::messages::{Message, Reply, TIMEOUT, relay, send};
 use super::{claims, durable};
 use crate::bus::Class;
@@ -33,8 +34,9 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
         node.frame_handler(|node, incoming| async move {
             let own = Arc::clone(&node);
             let answering = async move {
-                let (message, data) = Message::read(&incoming.payload)?;
-                let reply = answer(&own, ShardId(incoming.group), message, data).await?;
+                let (message, data) = Message::read(&incoming.payload).map_err(|error| error.to_string())?;
+                let reply =
+                    answer(&own, ShardId(incoming.group), message, data).await.map_err(|error| error.to_string())?;
                 Ok(crate::codec::encode(&reply).map_err(|error| error.to_string())?.into())
             };
             node.on_workers(answering).await
@@ -42,7 +44,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     );
 }
 
-async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[u8]) -> Result<Reply, String> {
+async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[u8]) -> Result<Reply, MigrationError> {
     let done = Reply::Answer(Answer::Done);
     let shard = node.shard(id);
     match (message, &shard) {
@@ -54,13 +56,13 @@ async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[
         (_, Some(shard)) if !shard.leads() => Ok(Reply::NotLeader(shard.leader())),
         (Message::Announce { id, now_ms }, Some(shard)) => {
             if time_behind_ms(shard, now_ms) > TIME_AHEAD_MAX_MS {
-                return Err("the target's time is behind the source's".to_owned());
+                return Err(MigrationError::TargetTimeBehind);
             }
             Ok(Reply::Answer(shard.announce(id)))
         }
         (Message::Digest { slots, now_ms }, Some(shard)) => {
             let digest = block_in_place(|| shard.digest_slots(&slots, UnixMs(now_ms)));
-            digest.map(Reply::Digest).map_err(|error| error.to_string())
+            digest.map(Reply::Digest).map_err(MigrationError::from)
         }
         (Message::Step { step, not_before_ms }, Some(shard)) => {
             // A key that has expired for the source's clients must not live again here.
@@ -69,7 +71,7 @@ async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[
                     tokio::time::sleep(Duration::from_millis(behind_ms.unsigned_abs())).await;
                 }
             };
-            tokio::time::timeout(TIMEOUT, waiting).await.or(Err("the target's time is behind the source's"))?;
+            tokio::time::timeout(TIMEOUT, waiting).await.or(Err(MigrationError::TargetTimeBehind))?;
             take_step(node, shard, &step, data).await.map(Reply::Answer)
         }
     }
@@ -79,26 +81,26 @@ fn time_behind_ms(shard: &Shard, time_ms: i64) -> i64 {
     time_ms.saturating_sub(shard.entry_time(clock::now()).0)
 }
 
-async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) -> Result<Answer, String> {
+async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) -> Result<Answer, MigrationError> {
     let reached = match step {
         Step::Expect { .. } => FailPoint::Expected,
         Step::Part { .. } if is_of_image(data) => FailPoint::LoadApplied,
         Step::Part { .. } => FailPoint::RedoApplied,
         Step::Take { .. } => FailPoint::TakeCommitted,
         Step::Settle { .. } => FailPoint::Settled,
-        _ => return Err("that step is not a target's".to_owned()),
+        _ => return Err(MigrationError::NotTargetStep),
     };
     if !Level::SLOTS.is_in_force() {
         // Its entries would have no guards.
-        return Err("the target's leader has not heard yet that slots migrate".to_owned());
+        return Err(MigrationError::TargetLevelTooLow);
     }
     if matches!(reached, FailPoint::Expected | FailPoint::LoadApplied)
         && (node.factory.counters.budget.is_full() || shard.is_full())
     {
-        return Err("the target lacks memory or room on its disk".to_owned());
+        return Err(MigrationError::TargetFull);
     }
     let term = shard.leadership().borrow().term;
-    let answer = shard.take_step(term, step, data).await.ok_or("the target does not know the outcome of a step")?;
+    let answer = shard.take_step(term, step, data).await.ok_or(MigrationError::TargetOutcomeUnknown)?;
     if answer == Answer::NotTaken {
         durable::sync_majority(node, shard).await?;
     }
@@ -115,7 +117,7 @@ pub(super) async fn send_to_leader(
     class: Class,
     message: &Message,
     data: Bytes,
-) -> Result<Reply, String> {
+) -> Result<Reply, MigrationError> {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let (mut avoid, mut told) = (None, None);
     while Instant::now() < deadline {
@@ -147,5 +149,5 @@ pub(super) async fn send_to_leader(
             }
         }
     }
-    Err(format!("shard {} has no leader", shard.0))
+    Err(MigrationError::NoLeader(shard.0))
 }

@@ -9,6 +9,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::errors::NodeError;
 use super::{ClusterNode, services};
 use crate::cluster::metadata::records::Endpoint;
 use crate::codec::{Decode, Encode};
@@ -65,14 +66,14 @@ fn own_ip(node: &ClusterNode) -> Option<IpAddr> {
 /// Takes the announcements of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let answer = |node: Arc<ClusterNode>, other: NodeId, endpoint: Endpoint| async move {
-        let state = node.state().filter(|_| !node.is_removed()).ok_or("this node has no metadata")?;
+        let state = node.state().filter(|_| !node.is_removed()).ok_or(NodeError::NoMetadata)?;
         if let Some(record) = state.record_at(other, &endpoint) {
             node.bus.set_address(other, &record.bus_address());
         }
         let addresses = node.bus.dialled().into_iter().filter(|(peer, _)| state.nodes.contains_key(peer)).collect();
-        Ok(Directory { is_removed: state.removed.contains(&other), addresses })
+        Ok::<_, NodeError>(Directory { is_removed: state.removed.contains(&other), addresses })
     };
-    node.bus.serve(services::ANNOUNCE, node.handler(answer));
+    node.bus.serve(services::ANNOUNCE, node.try_handler(answer));
 }
 
 /// Announces this node to every other once, and to one in each round. As long as the metadata have another address of

@@ -4,11 +4,14 @@
 //! An answer takes only what the node has: itself, its replicas, its metadata. The tasks that ask stand above this file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::errors::NodeError;
 use super::{ClusterNode, services};
 use crate::bus::{Answer, Class, Handler, Incoming, Target};
 use crate::clock;
@@ -239,8 +242,8 @@ impl ClusterNode {
     /// Asks another node, or this one.
     ///
     /// # Errors
-    /// In words.
-    pub async fn ask(&self, node: NodeId, question: &Question) -> Result<Reply, String> {
+    /// When the node cannot be reached, or cannot answer.
+    pub async fn ask(&self, node: NodeId, question: &Question) -> Result<Reply, NodeError> {
         if node == self.number {
             return answer(self, question.clone()).await;
         }
@@ -253,10 +256,10 @@ impl ClusterNode {
         peer: impl Into<Target>,
         service: u8,
         question: &Q,
-    ) -> Result<A, String> {
-        let payload = crate::codec::encode(question).map_err(|error| error.to_string())?;
+    ) -> Result<A, NodeError> {
+        let payload = crate::codec::encode(question)?;
         let answer = self.bus.call(&peer.into(), Class::Forward, service, 0, payload, ASK_TIMEOUT).await;
-        crate::codec::decode(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+        crate::codec::decode(&answer?).map_err(NodeError::from)
     }
 
     /// Makes a service of a function that is given this node, the one that asks, and its question. It runs on the workers.
@@ -264,12 +267,29 @@ impl ClusterNode {
     where
         Q: Decode<()> + Send + 'static,
         A: Encode,
-        F: Future<Output = Result<A, String>> + Send + 'static,
+        F: Future<Output = Result<A, Infallible>> + Send + 'static,
+    {
+        self.try_handler(answer)
+    }
+
+    /// Like [`handler`](Self::handler), for a function that can fail. The caller receives the error's text.
+    pub(in crate::cluster) fn try_handler<Q, A, E, F>(
+        self: &Arc<Self>,
+        answer: fn(Arc<Self>, NodeId, Q) -> F,
+    ) -> Handler
+    where
+        Q: Decode<()> + Send + 'static,
+        A: Encode,
+        E: Display,
+        F: Future<Output = Result<A, E>> + Send + 'static,
     {
         self.frame_handler(move |node, incoming| async move {
             let question = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
             let answering = answer(Arc::clone(&node), incoming.node, question);
-            let encoding = async { Ok(crate::codec::encode(&answering.await?).map_err(|it| it.to_string())?.into()) };
+            let encoding = async {
+                let reply = answering.await.map_err(|error| error.to_string())?;
+                Ok(crate::codec::encode(&reply).map_err(|error| error.to_string())?.into())
+            };
             node.on_workers(encoding).await
         })
     }
@@ -291,15 +311,19 @@ impl ClusterNode {
 
     /// Commits a transaction, wherever the leader of the metadata is. A transaction for an epoch is safe to
     /// repeat: it is accepted once. Answers `false` if the epoch is over; an earlier attempt may have ended it.
-    pub(in crate::cluster) async fn commit(&self, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
-        let metadata = self.metadata().ok_or("this node is in no cluster")?;
+    pub(in crate::cluster) async fn commit(
+        &self,
+        transaction: Transaction,
+        deadline: Instant,
+    ) -> Result<bool, NodeError> {
+        let metadata = self.metadata().ok_or(NodeError::NoCluster)?;
         loop {
             let leader = metadata.group().leadership().borrow().leader;
             let problem = match leader {
-                None => "the metadata have no leader".to_owned(),
+                None => NodeError::NoMetadataLeader,
                 Some(leader) => match self.ask(leader, &Question::Transact(transaction.clone())).await {
                     Ok(reply @ (Reply::Done | Reply::Conflict)) => return Ok(reply == Reply::Done),
-                    Ok(other) => format!("the metadata's leader answered {other:?}"),
+                    Ok(other) => NodeError::UnexpectedReply(Box::new(other)),
                     Err(error) => error,
                 },
             };
@@ -313,24 +337,24 @@ impl ClusterNode {
 
 /// Answers the questions of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
-    node.bus.serve(services::ASK, node.handler(|node, _, question| async move { answer(&node, question).await }));
+    node.bus.serve(services::ASK, node.try_handler(|node, _, question| async move { answer(&node, question).await }));
 }
 
-/// Answers a question; in words, when it makes no sense here or fails.
-async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, String> {
+/// Answers a question, unless it makes no sense here or fails.
+async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeError> {
     let number = match &question {
         Question::Replicas => return Ok(Reply::Replicas(replicas(node))),
         Question::TimeOfDay => return Ok(Reply::TimeOfDay(clock::time_of_day_us(), clock::cluster_time_us())),
         Question::Keyspaces => return Ok(Reply::Keyspaces(KeyspaceStatus::of(node))),
         Question::Transact(transaction) => {
-            let Some(metadata) = node.metadata() else { return Err("this node is in no cluster".to_owned()) };
+            let Some(metadata) = node.metadata() else { return Err(NodeError::NoCluster) };
             // A leader without a majority would wait until it has one again.
             let outcome = tokio::time::timeout(ASK_TIMEOUT, metadata.transact(transaction.clone())).await;
-            return match outcome.or(Err("no majority of the metadata's voters answers"))? {
+            return match outcome.or(Err(NodeError::NoMajority))? {
                 Ok(()) => Ok(Reply::Done),
                 Err(MetadataError::NotLeader { leader }) => not_leader(leader),
                 Err(MetadataError::Conflict) => Ok(Reply::Conflict),
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(error.into()),
             };
         }
         Question::RequireLevel(level) => {
@@ -358,19 +382,19 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, String>
         | Question::Transfer { shard, .. }
         | Question::MemoryUsage { shard, .. } => *shard,
     };
-    let shard = node.shard(ShardId(number)).ok_or_else(|| format!("no replica of shard {number} here"))?;
+    let shard = node.shard(ShardId(number)).ok_or(NodeError::NoReplica(number))?;
     answer_for(&shard, &question).await
 }
 
-fn not_leader(leader: Option<NodeId>) -> Result<Reply, String> {
+fn not_leader(leader: Option<NodeId>) -> Result<Reply, NodeError> {
     Ok(Reply::NotLeader(leader.map_or(0, |node| node.0)))
 }
 
 /// Answers a question about a shard of which there is a replica here.
 ///
 /// # Errors
-/// In words.
-pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply, String> {
+/// When the question is about no shard, or the replica fails.
+pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply, NodeError> {
     match question {
         Question::Keys { db, .. } => {
             if !shard.read_barrier().await {
@@ -388,7 +412,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 let (applied, digest) = shard.replica_digest(Some(clock::now()));
                 digest.map(|digest| Reply::Digest(applied.0, digest))
             });
-            digest.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+            digest.await?.map_err(NodeError::from)
         }
         Question::DigestOfSlots { slots, .. } => {
             if !shard.read_barrier().await {
@@ -403,7 +427,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 let digest = digest_slots(&store, &slots, shard.read_time(clock::now()));
                 digest.map(|digest| Reply::Digest(shard.applied_index().0, digest))
             });
-            digest.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+            digest.await?.map_err(NodeError::from)
         }
         Question::Setting { name, value, .. } => {
             if shard.replicate_setting(name, value).await {
@@ -430,7 +454,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
         Question::Transfer { to, .. } => match shard.transfer_leader(NodeId(*to)).await {
             Ok(()) => Ok(Reply::Done),
             Err(crate::raft::MembershipError::NotLeader { leader }) => not_leader(leader),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         },
         Question::MemoryUsage { db, key, samples, .. } => {
             if !shard.read_barrier().await {
@@ -440,13 +464,13 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             let Some(bytes) = shard.memory_usage(at, *samples as usize) else {
                 return Ok(Reply::Moved(SentTo(shard.sent_to(at.slot))));
             };
-            Ok(Reply::MemoryUsage(bytes.map_err(|error| error.to_string())?))
+            Ok(Reply::MemoryUsage(bytes?))
         }
         Question::Replicas
         | Question::Keyspaces
         | Question::Transact(_)
         | Question::TimeOfDay
         | Question::RequireLevel(_)
-        | Question::Promise { .. } => Err("the question is about no shard".to_owned()),
+        | Question::Promise { .. } => Err(NodeError::NotAboutShard),
     }
 }

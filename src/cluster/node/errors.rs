@@ -1,6 +1,72 @@
-//! The errors that clients are answered with where another node leads the shard, or a command concerns several shards.
+//! The errors of a node, and those that clients are answered with where another node leads the shard, or a command concerns
+//! several shards.
 
+use std::io;
+
+use super::ask::Reply;
+use crate::bus::BusError;
+use crate::cluster::metadata::MetadataError;
 pub use crate::command::error::OUT_OF_MEMORY;
+use crate::datadir::DataDirError;
+use crate::level::UnknownLevel;
+use crate::raft::MembershipError;
+use crate::storage::StorageError;
+
+/// Why this node cannot read or change the metadata, or gets no answer to a question.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The metadata are not open yet.
+    #[error("this node has no metadata yet")]
+    NoMetadataYet,
+    /// No leader has confirmed that the metadata are current.
+    #[error("this node reaches no leader of the metadata; a majority of their voters has to run")]
+    MetadataUnreachable,
+    /// This build does not know the cluster's feature level.
+    #[error("the cluster {0}")]
+    UnknownLevel(UnknownLevel),
+    /// The node has no metadata, or was removed.
+    #[error("this node has no metadata")]
+    NoMetadata,
+    /// The node has not joined a cluster.
+    #[error("this node is in no cluster")]
+    NoCluster,
+    /// The metadata group has no leader.
+    #[error("the metadata have no leader")]
+    NoMetadataLeader,
+    /// A transaction timed out at the leader.
+    #[error("no majority of the metadata's voters answers")]
+    NoMajority,
+    /// The leader neither committed nor rejected a transaction.
+    #[error("the metadata's leader answered {0:?}")]
+    UnexpectedReply(Box<Reply>),
+    /// This node has no open replica of the shard.
+    #[error("no replica of shard {0} here")]
+    NoReplica(u32),
+    /// A question for a node was put to a shard.
+    #[error("the question is about no shard")]
+    NotAboutShard,
+    /// A call failed, or the other node refused it.
+    #[error(transparent)]
+    Bus(#[from] BusError),
+    /// Encoding, decoding or a file operation failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// A blocking task panicked or was cancelled.
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    /// The data directory cannot be updated.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The metadata group failed.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// A raft group refused a change of its members or leader.
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
+    /// A storage engine failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
 
 /// The answer when a shard has no leader for too long.
 pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";

@@ -26,6 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use self::closed::Closed;
+use self::errors::NodeError;
 use self::lifecycle::Lifecycle;
 use self::open::OpenReplicas;
 use self::peers::Peers;
@@ -188,10 +189,10 @@ impl ClusterNode {
     }
 
     /// The metadata with every change that was committed before the call.
-    pub(super) async fn current_state(&self) -> Result<Arc<ClusterState>, String> {
-        let metadata = self.metadata().ok_or("this node has no metadata yet")?;
+    pub(super) async fn current_state(&self) -> Result<Arc<ClusterState>, NodeError> {
+        let metadata = self.metadata().ok_or(NodeError::NoMetadataYet)?;
         let current = metadata.group().follower_read_index().await;
-        current.map_err(|_| "this node reaches no leader of the metadata; a majority of their voters has to run")?;
+        current.map_err(|_| NodeError::MetadataUnreachable)?;
         Ok(metadata.state())
     }
 
@@ -272,11 +273,11 @@ impl ClusterNode {
     }
 
     /// Keeps builds that do not know a level from opening this node's data directory, from now on.
-    pub(super) async fn require_level(&self, level: Level) -> Result<(), String> {
-        let level = level.known().map_err(|error| format!("the cluster {error}"))?;
+    pub(super) async fn require_level(&self, level: Level) -> Result<(), NodeError> {
+        let level = level.known().map_err(NodeError::UnknownLevel)?;
         let dir = self.factory.dir.clone();
         let written = tokio::task::spawn_blocking(move || datadir::require_level(&dir, level));
-        written.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        written.await?.map_err(NodeError::from)
     }
 
     /// Stops the bus and the metadata; the shards are stopped before.

@@ -1,6 +1,7 @@
 //! The cluster's part in Redis's replication commands: the hold of a live import, and the counts of WAIT and WAITAOF.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 use crate::cluster::metadata::records::ImportRecord;
 use crate::cluster::metadata::{Transaction, state};
 use crate::cluster::node::ask::{self, ReplicaStatus};
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
@@ -35,14 +37,31 @@ type Replicas = BTreeMap<u32, ReplicaStatus>;
 /// By shard, an entry at or behind all writes that were acknowledged at some moment.
 pub type Marks = BTreeMap<ShardId, u64>;
 
+/// Why the hold of an import cannot begin or end.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// The node at this address runs an import.
+    #[error("node {0} runs an import")]
+    Running(String),
+    /// The change may or may not have been committed.
+    #[error("outcome unknown: {0}")]
+    OutcomeUnknown(NodeError),
+    /// A request to the metadata or to another node failed.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// Encoding, decoding or a file operation failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 impl ClusterNode {
     /// Begins or ends the hold of an import on all nodes. A node that is away learns of it from the metadata.
     ///
     /// # Errors
-    /// In words.
-    pub async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), String> {
+    /// When another node runs an import, or the metadata cannot be changed.
+    pub async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), ImportError> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        let value = record.as_ref().map(crate::codec::encode).transpose().map_err(|error| error.to_string())?;
+        let value = record.as_ref().map(crate::codec::encode).transpose()?;
         // A loss of power must not keep the end of the import and lose its last writes.
         self.replicas_of_all(Some(Request::Sync), Duration::MAX).await;
         loop {
@@ -51,10 +70,10 @@ impl ClusterNode {
                 break;
             }
             if let Some(other) = state.import.as_ref().filter(|other| record.is_some() && other.node != self.number) {
-                return Err(format!("node {} runs an import", state.address(other.node)));
+                return Err(ImportError::Running(state.address(other.node)));
             }
             let change = Transaction::new(Some(state.epoch), vec![(state::IMPORT.to_owned(), value.clone())]);
-            self.commit(change, deadline).await.map_err(|problem| format!("outcome unknown: {problem}"))?;
+            self.commit(change, deadline).await.map_err(ImportError::OutcomeUnknown)?;
         }
         follow(self);
         self.tell_import_time(0).await;
@@ -104,7 +123,7 @@ impl ClusterNode {
     }
 }
 
-async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, String> {
+async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, NodeError> {
     match request {
         Request::ImportTime(time_ms) => {
             node.current_state().await?;
@@ -115,7 +134,7 @@ async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, String
         Request::Sync if node.log.policy() == FsyncPolicy::Memory => Ok(Replicas::new()),
         Request::Sync => {
             let replicas = ask::replicas(node);
-            block_in_place(|| node.log.sync()).map(|()| replicas).map_err(|error| error.to_string())
+            block_in_place(|| node.log.sync()).map(|()| replicas).map_err(NodeError::from)
         }
     }
 }
@@ -130,5 +149,6 @@ pub(in crate::cluster) fn follow(node: &ClusterNode) {
 
 /// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
-    node.bus.serve(services::REPLICATION, node.handler(|node, _, request| async move { answer(&node, request).await }));
+    node.bus
+        .serve(services::REPLICATION, node.try_handler(|node, _, request| async move { answer(&node, request).await }));
 }

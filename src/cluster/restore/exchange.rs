@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::error::ClaimError;
 use super::history::{History, Position};
 use super::verifier::Stop;
 use crate::bus::{BusError, Class, Target};
@@ -24,8 +25,6 @@ use crate::{clock, codec, datadir};
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long it waits for the reply to that call.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(500);
-
-const MAY_RUN_TWICE: &str = "another process of the node may still be running";
 
 /// One node's side of a comparison.
 #[derive(Debug, Encode, Decode)]
@@ -75,7 +74,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let (ip, now) = (incoming.address.ip(), crate::clock::instant());
                 node.reachability.lock().note_process(incoming.node, ip, endpoint.port, now);
                 let address = bus_address(&endpoint, ip);
-                answer_claim(&node, incoming.node, &address, &claim).await?
+                answer_claim(&node, incoming.node, &address, &claim).await.map_err(|error| error.to_string())?
             }
             Request::Identify => Reply::Process(node.process),
             Request::Replica(group) => Reply::Replica(own_replica(&node, group)),
@@ -155,9 +154,9 @@ fn bus_address(endpoint: &Endpoint, source: IpAddr) -> String {
     records::address(&host, endpoint.announced_bus_port.unwrap_or(endpoint.bus_port))
 }
 
-async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &Claim) -> Result<Reply, String> {
+async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &Claim) -> Result<Reply, ClaimError> {
     if !(Level::INTEGRITY.is_in_force() || node.verifier.has_histories() || claim.history.position().is_some()) {
-        return Err(format!("feature level {} is not in force", Level::INTEGRITY));
+        return Err(ClaimError::LevelNotInForce(Level::INTEGRITY));
     }
     if !node.verifier.knows(peer, claim.process) {
         match call(node, &peer.into(), &Request::Identify, CALLBACK_TIMEOUT).await {
@@ -170,11 +169,11 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
                 return Ok(Reply::Duplicate(original));
             }
             Err(BusError::Timeout) if node.bus.dialled().contains_key(&peer) => {
-                return Err(MAY_RUN_TWICE.to_owned());
+                return Err(ClaimError::MayRunTwice);
             }
             // The original may be unreachable, and still be calling.
             Err(_) if node.verifier.is_calling_from_elsewhere(peer, address, clock::instant()) => {
-                return Err(MAY_RUN_TWICE.to_owned());
+                return Err(ClaimError::MayRunTwice);
             }
             _ => {}
         }

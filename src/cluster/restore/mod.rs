@@ -25,6 +25,7 @@
 //! - A position is on disk before a peer hears of it.
 //! - Every replica is marked before the history begins a new era.
 
+mod error;
 mod exchange;
 mod history;
 mod recover;
@@ -39,7 +40,8 @@ use anyhow::Context as _;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-pub(super) use recover::recover_if_restored;
+pub(super) use error::{Lack, NoSource};
+pub(super) use recover::{RecoverError, recover_if_restored};
 pub use verifier::Stop;
 
 use crate::cluster::metadata::METADATA_GROUP;

@@ -5,6 +5,7 @@ use std::io;
 
 use futures_util::future::join_all;
 
+use super::error::NoSource;
 use super::exchange::{self, PeerReplica};
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
@@ -27,7 +28,7 @@ pub(in crate::cluster) enum RecoverError {
     )]
     NoPeers,
     #[error("the data directory was restored from a copy, and the replica is rebuilt as soon as possible: {0}")]
-    NoSource(String),
+    NoSource(NoSource),
     #[error("the data directory was restored from a copy, and cannot be updated: {0}")]
     Io(#[from] io::Error),
     #[error("it was restored from a copy, and has moved to another node since")]
@@ -95,7 +96,7 @@ pub(in crate::cluster) async fn recover_if_restored(node: &ClusterNode, group: S
     if group == METADATA_GROUP {
         return recover(node, group, &node.bus.known_nodes(), true).await;
     }
-    let state = node.current_state().await.map_err(RecoverError::NoSource)?;
+    let state = node.current_state().await.map_err(|why| RecoverError::NoSource(why.into()))?;
     let holders = state.holders(group);
     if !holders.contains(&node.number) {
         return Err(RecoverError::Moved);
@@ -115,7 +116,7 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
     }
     let answers = Answers::gather(node, group, holders).await;
     if group == METADATA_GROUP && answers.learn_addresses(node) {
-        return Err(RecoverError::NoSource("other nodes have joined since the copy was made".to_owned()));
+        return Err(RecoverError::NoSource(NoSource::NodesJoined));
     }
     let others = answers.voters.iter().copied().filter(|voter| *voter != node.number);
     let (present, absent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|voter| answers.replicas.contains_key(voter));

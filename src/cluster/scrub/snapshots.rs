@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::messages::{Request, send};
-use crate::cluster::metadata::{METADATA_GROUP, Metadata, Transaction};
+use crate::cluster::metadata::{METADATA_GROUP, Metadata, MetadataError, Transaction};
 use crate::cluster::node::ClusterNode;
-use crate::raft::{Group, Role, snapshot};
+use crate::raft::{Group, Role, SnapshotError, snapshot};
 use crate::shard::Shard;
 use crate::stats::Counters;
 use crate::stats::scrub::Topic;
@@ -19,6 +19,15 @@ use crate::types::ShardId;
 
 /// How long an entry without effect may take.
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a damaged snapshot was not replaced.
+#[derive(Debug, thiserror::Error)]
+enum ReplaceError {
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+}
 
 /// A raft group that has snapshots.
 #[derive(Clone)]
@@ -66,10 +75,10 @@ impl Owner {
         }
     }
 
-    async fn take_snapshot(&self) -> Result<(), String> {
+    async fn take_snapshot(&self) -> Result<(), ReplaceError> {
         match self {
-            Self::Shard(shard) => shard.snapshot().await.map(drop).map_err(|error| error.to_string()),
-            Self::Metadata(metadata, _) => metadata.snapshot().await.map_err(|error| error.to_string()),
+            Self::Shard(shard) => shard.snapshot().await.map(drop).map_err(ReplaceError::from),
+            Self::Metadata(metadata, _) => metadata.snapshot().await.map_err(ReplaceError::from),
         }
     }
 }

@@ -10,6 +10,7 @@ use super::levels;
 use crate::bus::Handler;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
@@ -28,8 +29,9 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
             let (node, server) = both.ok_or("the node is going down")?;
             let asked = Arc::clone(&node);
             let catching_up = async move {
-                levels::follow(&asked, &*asked.current_state().await?).await?;
-                asked.obey_settings(&*server).map(|()| Vec::new().into())
+                let state = asked.current_state().await.map_err(|error| error.to_string())?;
+                levels::follow(&asked, &state).await.map_err(|error| error.to_string())?;
+                asked.obey_settings(&*server).map(|()| Vec::new().into()).map_err(|error| error.to_string())
             };
             node.on_workers(catching_up).await
         })
@@ -41,16 +43,16 @@ impl ClusterNode {
     /// Waits until this node has every change that was committed before the call.
     ///
     /// # Errors
-    /// In words.
-    pub async fn current_epoch(&self) -> Result<u64, String> {
+    /// When no leader of the metadata is reached.
+    pub async fn current_epoch(&self) -> Result<u64, NodeError> {
         Ok(self.current_state().await?.epoch)
     }
 
     /// Commits a transaction, and waits until the nodes that answer have it. Answers false after a conflict.
     ///
     /// # Errors
-    /// In words; the outcome is unknown then.
-    pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
+    /// When the deadline passes; the outcome is unknown then.
+    pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, NodeError> {
         if !self.commit(transaction, deadline).await? {
             return Ok(false);
         }

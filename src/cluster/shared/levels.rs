@@ -10,6 +10,7 @@
 
 use futures_util::future::join_all;
 
+use super::error::SharedError;
 use crate::cluster::metadata::state::{ClusterState, level_value};
 use crate::cluster::metadata::{MetadataError, Transaction};
 use crate::cluster::node::{ClusterNode, ask};
@@ -39,7 +40,7 @@ impl ClusterNode {
 }
 
 /// Enforces the level of the metadata here.
-pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState) -> Result<(), String> {
+pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     if !state.level.is_in_force() {
         // It was not asked to before if it has lost its directory since, or came later.
         node.require_level(state.level).await?;
@@ -49,12 +50,12 @@ pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState)
 }
 
 /// Where this node leads the metadata, raises the level when all nodes know a higher one.
-pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), String> {
+pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };
     let asking = state.nodes.keys().map(|&other| async move {
         let asked = node.ask(other, &ask::Question::RequireLevel(level.0)).await;
-        asked.map_err(|why| format!("feature level {level} waits for node {:016x}: {why}", other.0))
+        asked.map_err(|why| SharedError::LevelWaits(level, other.0, why))
     });
     join_all(asking).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let (name, value) = level_value(level);
@@ -62,7 +63,7 @@ pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) 
     match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(value))])).await {
         Ok(()) => tracing::info!(%level, "all nodes know a newer feature level, which is in force now"),
         Err(MetadataError::Conflict | MetadataError::NotLeader { .. }) => {}
-        Err(error) => return Err(format!("feature level {level} is not in force yet: {error}")),
+        Err(error) => return Err(SharedError::LevelNotCommitted(level, error)),
     }
     Ok(())
 }

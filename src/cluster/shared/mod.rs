@@ -4,6 +4,7 @@
 
 pub(super) mod catch_up;
 pub(super) mod clocks;
+pub mod error;
 pub(super) mod keyspaces;
 pub(super) mod levels;
 pub mod settings;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::error::SharedError;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::state::setting_name;
 use crate::cluster::node::ClusterNode;
@@ -31,13 +32,13 @@ impl ClusterNode {
     /// Checks that all nodes can share a setting.
     ///
     /// # Errors
-    /// The reason in words.
-    pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), String> {
+    /// When the feature level is too low.
+    pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
         if self.state().is_none_or(|state| state.level < Level::SLOTS) && WITH_SLOTS.contains(&setting) {
-            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::SLOTS));
+            return Err(SharedError::SettingNeedsLevel(Level::SLOTS));
         }
         if self.state().is_none_or(|state| state.level < Level::PROGRAMS) && !BEFORE_PROGRAMS.contains(&setting) {
-            return Err(format!("it needs feature level {}: upgrade all nodes first", Level::PROGRAMS));
+            return Err(SharedError::SettingNeedsLevel(Level::PROGRAMS));
         }
         Ok(())
     }
@@ -51,8 +52,12 @@ impl ClusterNode {
     /// values already. It gets the configured ones back if the cluster has none.
     ///
     /// # Errors
-    /// In words; whether the change was made is unknown then.
-    pub async fn set_cluster_wide(&self, server: &dyn Subscriber, values: &[(Setting, String)]) -> Result<(), String> {
+    /// When the commit fails or this node refuses a value; whether the change was made is unknown then.
+    pub async fn set_cluster_wide(
+        &self,
+        server: &dyn Subscriber,
+        values: &[(Setting, String)],
+    ) -> Result<(), SharedError> {
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
         let committed =
             self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
@@ -63,15 +68,15 @@ impl ClusterNode {
                 obeyed.remove(name);
                 let is_unset = self.state().is_none_or(|state| !state.settings.contains_key(name));
                 if let Some(value) = configured.get(name).filter(|_| is_unset) {
-                    server.obey(name, value).map_err(|why| why.to_string())?;
+                    server.obey(name, value)?;
                 }
             }
         }
-        committed.and(self.obey_settings(server))
+        committed.map_err(SharedError::from).and(self.obey_settings(server))
     }
 
     /// Makes this node obey what the cluster's settings have become since it last looked.
-    pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), String> {
+    pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         let mut obeyed = self.shared.applied.lock();
         // Read under the lock, so that an older value never follows a newer one.
         let Some(state) = self.state() else { return Ok(()) };
@@ -79,7 +84,7 @@ impl ClusterNode {
             if obeyed.get(name) == Some(value) {
                 continue;
             }
-            server.obey(name, value).map_err(|error| format!("the cluster's setting {name}: {error}"))?;
+            server.obey(name, value).map_err(|error| SharedError::SettingRefused(name.clone(), error))?;
             tracing::info!(setting = %name, %value, "a setting of the cluster is obeyed");
             obeyed.insert(name.clone(), value.clone());
         }

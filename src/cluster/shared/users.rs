@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::error::SharedError;
 use crate::acl::{Channels, Users};
 use crate::bus::{Class, Handler, Target};
 use crate::cluster::metadata::Transaction;
@@ -52,8 +53,8 @@ struct List {
 }
 
 impl List {
-    fn users(&self) -> Result<Users, String> {
-        Users::parse(&self.text, Channels::None, "").map_err(|error| format!("the cluster's users: {error}"))
+    fn users(&self) -> Result<Users, SharedError> {
+        Users::parse(&self.text, Channels::None, "").map_err(SharedError::InvalidUsers)
     }
 }
 
@@ -77,7 +78,7 @@ impl SharedUsers {
     ///
     /// # Errors
     /// When there is a copy that cannot be read.
-    pub fn start(node: &Arc<ClusterNode>, obey: Obey) -> Result<Arc<Self>, String> {
+    pub fn start(node: &Arc<ClusterNode>, obey: Obey) -> Result<Arc<Self>, SharedError> {
         let path = copy_path(node);
         let list = match std::fs::read(&path).and_then(|bytes| codec::decode::<List>(&bytes)) {
             Ok(list) => {
@@ -85,7 +86,7 @@ impl SharedUsers {
                 list
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => List::default(),
-            Err(error) => return Err(format!("{}: {error}", path.display())),
+            Err(error) => return Err(SharedError::UnreadableCopy(path, error)),
         };
         let shared = Arc::new(Self {
             node: Arc::clone(node),
@@ -101,7 +102,10 @@ impl SharedUsers {
             Box::pin(async move {
                 let shared = shared.ok_or("the node is going down")?;
                 let node = Arc::clone(&shared.node);
-                node.on_workers(async move { shared.catch_up().await.map(|_| Vec::new().into()) }).await
+                node.on_workers(async move {
+                    shared.catch_up().await.map(|_| Vec::new().into()).map_err(|error| error.to_string())
+                })
+                .await
             })
         });
         node.bus.serve(services::USERS, catch_up);
@@ -168,7 +172,7 @@ impl SharedUsers {
     }
 
     /// Obeys every change that was committed before the call. Answers an epoch that has them all.
-    async fn catch_up(&self) -> Result<u64, String> {
+    async fn catch_up(&self) -> Result<u64, SharedError> {
         let epoch = self.node.current_state().await?.epoch;
         self.follow(true).await?;
         self.is_confirmed.store(true, Ordering::Release);
@@ -176,13 +180,13 @@ impl SharedUsers {
     }
 
     /// The list in this node's metadata.
-    fn list(&self) -> Result<Option<List>, String> {
+    fn list(&self) -> Result<Option<List>, SharedError> {
         let value = self.node.metadata().and_then(|metadata| metadata.get(USERS));
-        value.map(|value| codec::decode(&value)).transpose().map_err(|error| format!("the cluster's users: {error}"))
+        value.map(|value| codec::decode(&value)).transpose().map_err(SharedError::UndecodableUsers)
     }
 
     /// Obeys this node's metadata. Those that are not current are obeyed only if they are ahead of the copy.
-    async fn follow(&self, is_current: bool) -> Result<(), String> {
+    async fn follow(&self, is_current: bool) -> Result<(), SharedError> {
         let mut obeyed = self.obeyed.lock().await;
         let is_new = |list: &List| list.version > obeyed.version || (is_current && *list != *obeyed);
         let Some(list) = self.list()?.filter(is_new) else { return Ok(()) };
@@ -200,10 +204,14 @@ impl SharedUsers {
     /// `own` if the cluster has no list yet.
     ///
     /// # Errors
-    /// That of `edit`, or another in words. Nothing has changed, unless the words say that the outcome is unknown.
-    pub async fn change<T>(&self, own: &Users, edit: impl Fn(&mut Users) -> Result<T, String>) -> Result<T, String> {
+    /// The inner error is that of `edit`. Nothing has changed, except perhaps after [`SharedError::OutcomeUnknown`].
+    pub async fn change<T, E>(
+        &self,
+        own: &Users,
+        edit: impl Fn(&mut Users) -> Result<T, E>,
+    ) -> Result<Result<T, E>, SharedError> {
         let (deadline, ticket) = (Instant::now() + CHANGE_TIMEOUT, clock::entropy());
-        let unknown = |why: String| format!("outcome unknown: the users may or may not have changed: {why}");
+        let unknown = |why: SharedError| SharedError::OutcomeUnknown(Box::new(why));
         let mut proposed = None;
         let answer = loop {
             let epoch = match self.catch_up().await {
@@ -221,33 +229,33 @@ impl SharedUsers {
             match proposed.take() {
                 Some((answer, _)) if list.changes.contains(&ticket) => break answer,
                 Some((_, version)) if list.version >= version + ACL_CHANGES_KEPT as u64 => {
-                    return Err(unknown("many other changes came meanwhile".to_owned()));
+                    return Err(unknown(SharedError::ManyChanges));
                 }
-                Some(_) if Instant::now() >= deadline => return Err("other changes came first; try again".to_owned()),
+                Some(_) if Instant::now() >= deadline => return Err(SharedError::Contended),
                 _ => {}
             }
             if self.node.state().is_none_or(|state| state.level < Level::PROGRAMS) {
-                return Err(format!(
-                    "users of a cluster need feature level {}: upgrade all nodes first",
-                    Level::PROGRAMS
-                ));
+                return Err(SharedError::UsersNeedLevel(Level::PROGRAMS));
             }
             let mut users = if list.version == 0 { own.clone() } else { list.users()? };
-            let answer = edit(&mut users)?;
+            let answer = match edit(&mut users) {
+                Ok(answer) => answer,
+                Err(error) => return Ok(Err(error)),
+            };
             list.text = users.text();
             if list.text.len() > ACL_USERS_MAX_BYTES {
-                return Err(format!("the rules of all users may take {ACL_USERS_MAX_BYTES} bytes at most"));
+                return Err(SharedError::UsersTooLarge);
             }
             list.version += 1;
             list.changes.insert(0, ticket);
             list.changes.truncate(ACL_CHANGES_KEPT);
-            let value = codec::encode(&list).map_err(|error| error.to_string())?;
+            let value = codec::encode(&list)?;
             let transaction = Transaction::new(Some(epoch), vec![(USERS.to_owned(), Some(value))]);
-            self.node.commit(transaction, deadline).await.map_err(unknown)?;
+            self.node.commit(transaction, deadline).await.map_err(|why| unknown(why.into()))?;
             proposed = Some((answer, list.version));
         };
         self.spread().await;
-        Ok(answer)
+        Ok(Ok(answer))
     }
 
     /// Waits for the other nodes, so that a client may use a new user anywhere at once.
@@ -268,12 +276,12 @@ impl SharedUsers {
 }
 
 /// The change that gives a new cluster these users, or no list.
-pub(in crate::cluster) fn first_list(users: Option<&Users>) -> Result<(String, Option<Vec<u8>>), String> {
+pub(in crate::cluster) fn first_list(users: Option<&Users>) -> Result<(String, Option<Vec<u8>>), SharedError> {
     let list = users.map(|users| List { version: 1, changes: Vec::new(), text: users.text() });
     if list.as_ref().is_some_and(|list| list.text.len() > ACL_USERS_MAX_BYTES) {
-        return Err(format!("the rules of all users of a cluster may take {ACL_USERS_MAX_BYTES} bytes at most"));
+        return Err(SharedError::FirstUsersTooLarge);
     }
-    Ok((USERS.to_owned(), list.as_ref().map(codec::encode).transpose().map_err(|error| error.to_string())?))
+    Ok((USERS.to_owned(), list.as_ref().map(codec::encode).transpose()?))
 }
 
 fn copy_path(node: &ClusterNode) -> PathBuf {

@@ -89,7 +89,9 @@ fn set(call: &mut Call<'_>) -> Executed {
                 server.check_maxclients()?;
             }
             if let Some(node) = server.cluster.as_ref() {
-                shared().try_for_each(|setting| node.check_cluster_wide(setting).map_err(|why| (setting, why)))?;
+                shared().try_for_each(|setting| {
+                    node.check_cluster_wide(setting).map_err(|why| (setting, why.to_string()))
+                })?;
             }
             server.reload_tls(&texts)?;
             server.apply_settings();

@@ -146,7 +146,7 @@ impl Server {
         if let Some(node) = self.cluster.as_ref() {
             let record =
                 |(host, port): (&str, u16)| ImportRecord { node: node.number, host: host.into(), port, since_ms };
-            return node.set_import(source.map(record)).await;
+            return node.set_import(source.map(record)).await.map_err(|error| error.to_string());
         }
         block_in_place(|| {
             // A loss of power must not keep the end of the import and lose its last writes.

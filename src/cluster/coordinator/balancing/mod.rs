@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::error::BalanceError;
 use super::survey::Survey;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::records::{JobKind, MoveRecord, Reason};
 use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::View;
@@ -162,7 +164,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             && mode(&node) == "auto"
             && let Err(why) = balance(&node, Urge::Due).await
         {
-            tracing::debug!(why, "the load was not balanced; the next round decides anew");
+            tracing::debug!(why = why.to_string(), "the load was not balanced; the next round decides anew");
         }
     }
 }
@@ -211,19 +213,19 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
 }
 
 /// Plans, carries the plan out unless it is a dry run, and describes it.
-async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, String> {
-    let state = coordinated(node).ok_or("the coordinator has changed; try again")?;
+async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError> {
+    let state = coordinated(node).ok_or(BalanceError::CoordinatorChanged)?;
     let survey = Survey::new(Reports::gather(node, &state).await, &node.factory.settings);
     let (view, owners, policy) = (survey.view(&state), wanted_owners(&state), policy(&node.factory.settings));
     let obstacle = obstacle(&state, &survey, &view);
     if let Some(why) = obstacle.as_ref().filter(|_| urge != Urge::DryRun) {
-        return Err(format!("the balance has to wait: {why}"));
+        return Err(BalanceError::Blocked(why.clone()));
     }
     note_withdrawal(node, &policy);
     let (plan, mut description) = {
         let evidence = node.coordinator.evidence.lock();
         let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);
-        let evidence = evidence.ok_or("the load is not known yet; try again in ten seconds")?;
+        let evidence = evidence.ok_or(BalanceError::LoadUnknown)?;
         // A node keeps what it gives away until the other has it. Nobody's writes are to be refused for the balance.
         let policy = Policy { budget_bytes: policy.budget_bytes.min(evidence.free_bytes / 2), ..policy };
         let plan = match urge {
@@ -242,9 +244,9 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, String> {
     if urge == Urge::DryRun || plan.decisions.is_empty() {
         return Ok(description);
     }
-    let changes = decided(&state, &plan)?.changes_since(&state).map_err(|error| error.to_string())?;
+    let changes = decided(&state, &plan)?.changes_since(&state)?;
     if !node.commit(Transaction::new(Some(state.epoch), changes), Instant::now() + TIMEOUT).await? {
-        return Err("the metadata have changed meanwhile; try again".to_owned());
+        return Err(BalanceError::Conflict);
     }
     node.coordinator.evidence.lock().iter_mut().for_each(|evidence| evidence.balancer.note(&plan, &policy));
     plan.decisions.iter().for_each(|decision| tracing::info!("balance: {}", text::decision(&state, &plan, decision)));
@@ -253,7 +255,7 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, String> {
 }
 
 /// The metadata with the wishes of a plan.
-fn decided(state: &ClusterState, plan: &Plan) -> Result<ClusterState, String> {
+fn decided(state: &ClusterState, plan: &Plan) -> Result<ClusterState, BalanceError> {
     let (mut next, mut targets) = (state.clone(), BTreeMap::<ShardId, Vec<u16>>::new());
     for Decision { action, .. } in &plan.decisions {
         match action {
@@ -275,7 +277,7 @@ fn decided(state: &ClusterState, plan: &Plan) -> Result<ClusterState, String> {
     }
     for (target, slots) in targets {
         let slots: SlotSet = slots.into_iter().map(Slot).collect();
-        next.ring.assign(&slots, target).map_err(|error| error.to_string())?;
+        next.ring.assign(&slots, target)?;
     }
     Ok(next)
 }
@@ -289,45 +291,45 @@ async fn answer(node: &ClusterNode, question: Question) -> Answer {
     };
     balance(node, if is_dry_run { Urge::DryRun } else { Urge::Ordered })
         .await
-        .map_or_else(Answer::Refused, Answer::Text)
+        .map_or_else(|why| Answer::Refused(why.to_string()), Answer::Text)
 }
 
 impl ClusterNode {
-    async fn ask_coordinator(&self, question: Question) -> Result<Answer, String> {
-        let state = self.state().ok_or("this node is in no cluster yet")?;
+    async fn ask_coordinator(&self, question: Question) -> Result<Answer, BalanceError> {
+        let state = self.state().ok_or(BalanceError::NoCluster)?;
         if state.level < Level::SLOTS {
-            return Err(format!("this needs feature level {}: upgrade all nodes first", Level::SLOTS));
+            return Err(BalanceError::NeedsLevel(Level::SLOTS));
         }
         if mode(self) == "off" {
-            return Err("no load is measured while cluster-balance is off".to_owned());
+            return Err(BalanceError::Off);
         }
         match self.metadata().and_then(|metadata| metadata.group().leadership().borrow().leader) {
             Some(leader) if leader == self.number => Ok(answer(self, question).await),
-            Some(leader) => self.call(leader, services::BALANCE, &question).await,
-            None => Err("the metadata have no leader".to_owned()),
+            Some(leader) => Ok(self.call(leader, services::BALANCE, &question).await?),
+            None => Err(NodeError::NoMetadataLeader.into()),
         }
     }
 
     /// The busiest keys of the cluster, in that order.
     ///
     /// # Errors
-    /// In words, when no load is measured or the coordinator does not answer.
-    pub async fn busy_keys(&self) -> Result<Vec<BusyKey>, String> {
+    /// When no load is measured or the coordinator does not answer.
+    pub async fn busy_keys(&self) -> Result<Vec<BusyKey>, BalanceError> {
         match self.ask_coordinator(Question::BusyKeys).await? {
             Answer::Keys(keys) => Ok(keys),
-            Answer::Text(why) | Answer::Refused(why) => Err(why),
+            Answer::Text(why) | Answer::Refused(why) => Err(BalanceError::Refused(why)),
         }
     }
 
     /// Describes the load and the plan for it. Unless it is a dry run, the plan is carried out, however young the evidence.
     ///
     /// # Errors
-    /// In words.
-    pub async fn balance(&self, is_dry_run: bool) -> Result<String, String> {
+    /// When no load is measured, or the coordinator refuses or does not answer.
+    pub async fn balance(&self, is_dry_run: bool) -> Result<String, BalanceError> {
         match self.ask_coordinator(Question::Balance { is_dry_run }).await? {
             Answer::Text(description) => Ok(description),
-            Answer::Refused(why) => Err(why),
-            Answer::Keys(_) => Err("the coordinator has answered another question".to_owned()),
+            Answer::Refused(why) => Err(BalanceError::Refused(why)),
+            Answer::Keys(_) => Err(BalanceError::UnexpectedAnswer),
         }
     }
 }

@@ -261,7 +261,11 @@ fn a_drained_node_helps_with_a_repair_and_a_lost_one_with_no_removal() {
     cluster.run(TIMEOUT_S + DELAY_S + 5);
     assert_eq!((cluster.held(1), cluster.held(2), cluster.led(2)), (0, 12, 0));
     let removal = Order::Remove { nodes: vec!["n3:1".to_owned()], are_dead: false, is_forced: false };
-    assert!(removal.apply(&mut cluster.state.clone(), &cluster.reports()).is_err_and(|why| why.contains("--force")));
+    assert!(
+        removal
+            .apply(&mut cluster.state.clone(), &cluster.reports())
+            .is_err_and(|why| why.to_string().contains("--force"))
+    );
 }
 
 #[test]

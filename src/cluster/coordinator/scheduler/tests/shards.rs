@@ -112,7 +112,7 @@ fn a_pause_and_an_old_level_keep_the_number() {
     assert!(cluster.state.ring.shards().count() == 12 && cluster.runs(job));
     let old = Cluster::new(3);
     let refusal = Order::Reshard(ShardCount::Automatic).apply(&mut old.state.clone(), &old.reports());
-    assert!(refusal.is_err_and(|why| why.contains("feature level 4")));
+    assert!(refusal.is_err_and(|why| why.to_string().contains("feature level 4")));
 }
 
 #[test]

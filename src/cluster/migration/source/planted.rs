@@ -1,0 +1,73 @@
+//! Faulty variants of the hand-over, which tests plant to show that they would find them. Only `DEBUG PLANT` gets here.
+
+use std::time::Duration;
+
+use super::{Attempt, Failure, finish, log_unsettled, open};
+use crate::cluster::migration::error::MigrationError;
+use crate::cluster::migration::leader::Leader;
+use crate::cluster::migration::messages::Reply;
+use crate::cluster::migration::reservation::Reservation;
+use crate::cluster::migration::settling;
+use crate::shard::slots::{Answer, Migration, Step};
+use crate::stats::migrations::Mistake;
+use crate::types::{ShardId, SlotSet, UnixMs};
+
+/// How long a planted mistake lets things go wrong.
+const MISTAKE_LASTS: Duration = Duration::from_millis(300);
+
+/// The mistake that a test has planted, if any.
+pub(super) fn mistake(leader: &Leader) -> Option<Mistake> {
+    *leader.node.factory.counters.migrations.planted.lock()
+}
+
+/// [`super::migrate`] with a mistake.
+pub(super) async fn migrate(
+    mistake: Mistake,
+    leader: &Leader,
+    target: ShardId,
+    slots: SlotSet,
+    keyspaces: Vec<u8>,
+    reservation: &mut Reservation,
+) -> Result<(), Failure> {
+    let migration = open(leader, target, slots, &keyspaces).await?;
+    let attempt = async {
+        let mut attempt = Attempt::begin(leader, target, &migration, keyspaces, reservation)?;
+        attempt.send_image().await?;
+        attempt.catch_up().await?;
+        if mistake == Mistake::TakesEarly { take_early(&mut attempt).await } else { attempt.hand_over().await }
+    };
+    let Err(failure) = attempt.await else { return Ok(finish(leader, target, &migration).await?) };
+    let is_given = leader.shard.holdings().given().get(&target) == Some(&migration);
+    if is_given && mistake == Mistake::TakesBackOnNo {
+        leader.take_step(Step::Close { target, id: migration.id, is_taken: false }).await?;
+    } else {
+        log_unsettled(leader, settle(mistake, leader, target, &migration).await);
+    }
+    Err(failure)
+}
+
+/// Has the target take the slots while the source still serves them.
+async fn take_early(attempt: &mut Attempt<'_>) -> Result<(), Failure> {
+    attempt.announce().await?;
+    attempt.have_taken(UnixMs(0)).await?;
+    tokio::time::sleep(MISTAKE_LASTS).await;
+    attempt.give().await?;
+    Ok(())
+}
+
+/// [`settling::settle`] with a mistake.
+pub(super) async fn settle(
+    mistake: Mistake,
+    leader: &Leader,
+    target: ShardId,
+    migration: &Migration,
+) -> Result<(), MigrationError> {
+    if mistake != Mistake::TakesBackOnTimeout {
+        return settling::settle(leader, target, migration).await;
+    }
+    let asking = async {
+        let reply = tokio::time::timeout(MISTAKE_LASTS, settling::ask_target(leader, target, migration)).await;
+        Ok(reply.ok().and_then(Result::ok).unwrap_or(Reply::Answer(Answer::NotTaken)))
+    };
+    settling::settle_with(leader, target, migration, asking).await
+}

@@ -1,0 +1,43 @@
+//! The errors of comparing histories and of rebuilding replicas.
+
+use std::io;
+
+use crate::cluster::node::errors::NodeError;
+use crate::level::Level;
+
+/// Why a peer's history is not compared.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClaimError {
+    #[error("feature level {0} is not in force")]
+    LevelNotInForce(Level),
+    #[error("another process of the node may still be running")]
+    MayRunTwice,
+}
+
+/// Why a replica cannot be rebuilt from the others now.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cluster) enum NoSource {
+    #[error("other nodes have joined since the copy was made")]
+    NodesJoined,
+    #[error("no other node has a replica")]
+    OnlyReplica,
+    #[error("this node's log has ended: {0}")]
+    LogFailed(String),
+    #[error(transparent)]
+    Lack(#[from] Lack),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Why a replica is still needed.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(in crate::cluster) enum Lack {
+    /// Nobody leads without it.
+    #[error("no other replica leads, so that nobody is known to have everything")]
+    Leader,
+    /// What it has confirmed is on too few other disks.
+    #[error("a majority does not have everything yet without this replica")]
+    Entries,
+}
