@@ -14,8 +14,8 @@
 //! records (see `writer`), synced, and only then given its name: a segment that has its name has
 //! a whole header.
 //!
-//! Overwriting a file is much cheaper than making it longer (docs/internals/log.md, "Files that are
-//! written over"), so the files of purged segments become *spare* ones, and new segments are written over them. What an
+//! Overwriting a file is much cheaper than making it longer (docs/internals/log.md, "Segment
+//! reuse"), so the files of purged segments become *spare* ones, and new segments are written over them. What an
 //! earlier life left behind the end of a segment is no record of it: checks of records depend on the
 //! number of the segment. In version 1 they did not, and a file ended with its last record; version 2 has no records of the
 //! kinds that came with 3. Both are read, and not written to any more.
