@@ -1,11 +1,11 @@
 //! Defects that tests plant to show that they would find them. Only `DEBUG PLANT` gets here.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::command_batch::Op;
 use super::log_entry::Encoder;
 use super::queue::Task;
+use super::queue::command_batch::Op;
 use super::{CommandBatch, Mailbox, Refusal, Shard};
 use crate::command::{CommandOutcome, WriteContext};
 use crate::resp::{Protocol, ReplyBuffer};
@@ -80,6 +80,25 @@ impl PlantedPanic {
     }
 }
 
+/// The defects that are planted in a shard.
+#[derive(Default)]
+pub(super) struct PlantedDefects {
+    acknowledges_early: AtomicBool,
+    panics_in_reads: AtomicBool,
+}
+
+impl PlantedDefects {
+    #[inline]
+    pub(super) fn acknowledges_early(&self) -> bool {
+        self.acknowledges_early.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(super) fn panics_in_reads(&self) -> bool {
+        self.panics_in_reads.load(Ordering::Relaxed)
+    }
+}
+
 impl Shard {
     /// Has commands of the entries to come panic; `None`: no more.
     pub fn plant_panic(&self, panic: Option<PlantedPanic>) {
@@ -89,9 +108,9 @@ impl Shard {
     /// Makes the shard defective until it is opened again.
     pub fn plant(&self, defect: Defect) {
         match defect {
-            Defect::AcknowledgesBeforeCommit => self.acknowledges_early.store(true, Ordering::Relaxed),
+            Defect::AcknowledgesBeforeCommit => self.defects.acknowledges_early.store(true, Ordering::Relaxed),
             Defect::ReadsWithoutLease => self.group().plant_reads_without_lease(),
-            Defect::PanicsInReads => self.panics_in_reads.store(true, Ordering::Relaxed),
+            Defect::PanicsInReads => self.defects.panics_in_reads.store(true, Ordering::Relaxed),
             Defect::ProposerPanics => {
                 let decide = Box::new(|_: &_, _, _: &mut Encoder<'_>| panic!("DEBUG PLANT: the proposer was to panic"));
                 self.queue.submit_task(Task { decide, done: Box::new(|_applied| ()) });

@@ -18,9 +18,9 @@ use parking_lot::{Mutex, RwLock};
 
 use super::Shard;
 use super::apply::Execution;
-use super::cross_engine::Engines;
+use super::lifecycle::tasks::Turn;
 use super::log_entry::Encoder;
-use super::tasks::Turn;
+use super::write::cross_engine::Engines;
 use crate::clock;
 use crate::command::CommandSpec;
 use crate::limits::{ENTRY_TARGET_BYTES, KEYSPACE_STEP_MAX_KEYS, LOG_PAYLOAD_MAX_BYTES};

@@ -8,8 +8,10 @@ use super::*;
 use crate::command::find;
 use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{LogOptions, StateMachine};
+use crate::resp::Protocol;
 use crate::storage::{EngineKind, KeyspaceRules};
 use crate::types::eviction::{Order, Policy};
+use crate::types::{Db, UnixMs};
 
 async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
     open_with_slots(dir, engine, SlotSet::all()).await
@@ -82,18 +84,18 @@ async fn readers_see_the_time_of_an_entry_with_the_entry() {
     let dir = tempfile::tempdir().unwrap();
     let shard = open(dir.path(), EngineKind::Hash).await;
     assert_eq!(reply(&set(&shard).unwrap()).await, "+OK\r\n");
-    let (before, index) = (shard.applied_now.load(Ordering::Relaxed), shard.applied_index());
+    let (before, index) = (shard.time.applied().0, shard.applied_index());
     let mailbox = {
         let _reader = shard.store.read();
         std::thread::sleep(Duration::from_millis(20));
         let mailbox = set(&shard).unwrap();
         // Long enough for the machine to come to the lock.
         std::thread::sleep(Duration::from_millis(100));
-        assert_eq!((shard.applied_now.load(Ordering::Relaxed), shard.applied_index()), (before, index));
+        assert_eq!((shard.time.applied().0, shard.applied_index()), (before, index));
         mailbox
     };
     assert_eq!(reply(&mailbox).await, "+OK\r\n");
-    assert!(shard.applied_now.load(Ordering::Relaxed) > before && shard.applied_index() > index);
+    assert!(shard.time.applied().0 > before && shard.applied_index() > index);
     shard.shutdown().await;
 }
 
@@ -164,7 +166,7 @@ async fn a_shard_that_has_stopped_writes_no_rows() {
     };
     fill(&shard);
     shard.stop();
-    proposer::sweep_garbage(&shard);
+    lifecycle::ticker::sweep_garbage(&shard);
     assert!(shard.store.read().has_garbage(), "an entry may have been executed in part");
 }
 

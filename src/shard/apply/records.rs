@@ -7,9 +7,9 @@ use crate::clock;
 use crate::command::events::EventClass;
 use crate::level::Level;
 use crate::limits::EXPIRE_SWEEP_MAX_KEYS;
-use crate::shard::key_events::KeyEvent;
+use crate::shard::events::key_events::KeyEvent;
 use crate::shard::log_entry::Record;
-use crate::shard::panics::Part;
+use crate::shard::recovery::panics::Part;
 use crate::shard::slots::{Capture, MigrationId};
 use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
@@ -25,7 +25,7 @@ impl Execution<'_, '_> {
             Record::Expire { until, limit } => {
                 self.sweeps += 1;
                 let part = Part::Sweep(self.sweeps);
-                if self.shard.panics.leave_out(self.index, part) {
+                if self.shard.recovery.panics().leave_out(self.index, part) {
                     self.shard.note_left_out(self.index);
                     return Ok(());
                 }
@@ -67,7 +67,7 @@ impl Execution<'_, '_> {
             }
             Record::Keyspaces { list } => self.begin_change(list),
             Record::Transfer { db, engines, key, expires_at, object } => {
-                self.shard.invalidations.note_expired(self.store, self.header.now, db, key);
+                self.shard.events.invalidations().note_expired(self.store, self.header.now, db, key);
                 self.transfer(Address::new(db, key), engines, expires_at, object)
             }
             Record::Reached { position } => {
@@ -86,7 +86,7 @@ impl Execution<'_, '_> {
         let mut propagate = |db, args: &[&[u8]]| {
             if let Some(effects) = &mut self.effects {
                 effects.push(db, args);
-                shard.feeds.send(effects);
+                shard.events.feeds().send(effects);
             }
         };
         self.store.for_each_engine(|kind, engine| {

@@ -1,10 +1,9 @@
-//! The state machine skips a batch whose [guard](crate::shard::guard) does not hold.
+//! The state machine skips a batch whose [guard](super::guard) does not hold.
 
-use super::Execution;
+use super::{Execution, guard};
 use crate::command::CommandSpec;
 use crate::level::Level;
 use crate::pubsub::TrackerId;
-use crate::shard::guard;
 use crate::shard::log_entry::{Guard, Record};
 use crate::storage::{StorageError, StorageResult};
 
@@ -21,7 +20,7 @@ impl<'p> Execution<'_, 'p> {
                 }
                 Some(other) => {
                     self.internal(other)?;
-                    self.shard.invalidations.report(TrackerId::NONE);
+                    self.shard.events.invalidations().report(TrackerId::NONE);
                 }
             }
         }

@@ -38,11 +38,11 @@ impl Shard {
     pub fn begin_copy(self: &Arc<Self>, slots: &SlotSet) -> StorageResult<Option<SlotCopy>> {
         let mut store = self.store.write();
         let mut capture = self.slots.capture.lock();
-        if capture.is_some() || !slots.is_subset(store.owned()) || self.out_of_service.load(Relaxed) {
+        if capture.is_some() || !slots.is_subset(store.owned()) || self.lifecycle.is_out_of_service() {
             return Ok(None);
         }
         let image = store.slot_image(slots)?;
-        *capture = Some(Capture::new(slots.clone(), UnixMs(self.applied_now.load(Relaxed))));
+        *capture = Some(Capture::new(slots.clone(), self.time.applied()));
         self.slots.is_copying.store(true, Relaxed);
         drop((capture, store));
         let spool = image.pins_pages().then(|| Spool::create_in(&self.slots.dir)).transpose().unwrap_or_else(|error| {

@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::holdings::MigrationId;
-use crate::shard::panics::replace_file;
+use crate::shard::recovery::panics::replace_file;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::ShardId;
 

@@ -17,7 +17,7 @@ use super::holdings::{Answer, MigrationId, Step};
 use super::redo::redo;
 use crate::fail_point::FailPoint;
 use crate::shard::Shard;
-use crate::shard::key_events::KeyEvent;
+use crate::shard::events::key_events::KeyEvent;
 use crate::shard::log_entry::Encoder;
 use crate::storage::store::Store;
 use crate::storage::{KeyspaceRules, StorageError, StorageResult};

@@ -1,0 +1,108 @@
+//! The commands of an entry, decoded a few ahead.
+
+use smallvec::SmallVec;
+
+use crate::command::looked_up_arguments;
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
+use crate::shard::log_entry::{Guard, Record, Records};
+use crate::storage::store::Store;
+use crate::storage::{Address, LookUp, StorageResult};
+use crate::types::{Db, Slot};
+
+/// A command decoded ahead.
+#[derive(Clone, Copy, Default)]
+struct Prefetched<'p> {
+    db: Db,
+    /// Where its arguments end.
+    end: usize,
+    /// Its likely key, with the slot of that.
+    first: Option<(&'p [u8], Slot)>,
+    /// The guard before it, until that is taken. Reading ahead goes on across batches.
+    guard: Option<Guard<'p>>,
+}
+
+/// Decodes records, and has the store read the memory of the next keys ahead.
+pub(in crate::shard) struct Commands<'p> {
+    records: Records<'p>,
+    /// Arguments of the commands decoded ahead, one after the other.
+    args: Vec<&'p [u8]>,
+    prefetched: [Prefetched<'p>; LOOK_AHEAD_COMMANDS_MAX],
+    decoded: usize,
+    taken: usize,
+    /// A record of another kind that comes after them.
+    other: Option<Record<'p>>,
+    scratch: Vec<&'p [u8]>,
+}
+
+impl<'p> Commands<'p> {
+    pub(in crate::shard) fn new(records: Records<'p>) -> Self {
+        let prefetched = [Prefetched::default(); LOOK_AHEAD_COMMANDS_MAX];
+        Self { records, args: Vec::new(), prefetched, decoded: 0, taken: 0, other: None, scratch: Vec::new() }
+    }
+
+    /// The next record; a command's arguments replace the contents of `args`.
+    #[inline]
+    pub(in crate::shard) fn next(
+        &mut self,
+        store: &Store,
+        args: &mut Vec<&'p [u8]>,
+    ) -> StorageResult<Option<Record<'p>>> {
+        if self.taken == self.decoded {
+            if self.other.is_some() {
+                return Ok(self.other.take());
+            }
+            self.decode(store)?;
+            if self.decoded == 0 {
+                return Ok(self.other.take());
+            }
+        }
+        if let Some(guard) = self.prefetched[self.taken].guard.take() {
+            return Ok(Some(Record::Guard(guard)));
+        }
+        let start = if self.taken == 0 { 0 } else { self.prefetched[self.taken - 1].end };
+        let Prefetched { db, end, .. } = self.prefetched[self.taken];
+        self.taken += 1;
+        args.clear();
+        args.extend_from_slice(&self.args[start..end]);
+        Ok(Some(Record::Command { db }))
+    }
+
+    /// The likely key of the last command, with the slot of that: it was computed to read ahead.
+    #[inline]
+    pub(super) fn first_argument(&self) -> Option<(&'p [u8], Slot)> {
+        self.prefetched[self.taken.checked_sub(1)?].first
+    }
+
+    fn decode(&mut self, store: &Store) -> StorageResult<()> {
+        self.args.clear();
+        (self.decoded, self.taken) = (0, 0);
+        let mut look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> = SmallVec::new();
+        let mut guard = None;
+        while self.decoded < LOOK_AHEAD_COMMANDS_MAX {
+            match self.records.next(&mut self.scratch)? {
+                Some(Record::Command { db }) => {
+                    let mut first = None;
+                    let (key, member) = looked_up_arguments(self.scratch.first().copied().unwrap_or_default());
+                    if let Some(&key) = self.scratch.get(key) {
+                        let member = self.scratch.get(member).copied();
+                        let at = Address::new(db, key);
+                        first = Some((key, at.slot));
+                        look_ups.push(LookUp { at, member });
+                    }
+                    self.args.append(&mut self.scratch);
+                    self.prefetched[self.decoded] = Prefetched { db, end: self.args.len(), first, guard: guard.take() };
+                    self.decoded += 1;
+                }
+                Some(Record::Guard(next)) if next.writes > 0 => guard = Some(next),
+                other => {
+                    self.other = other;
+                    break;
+                }
+            }
+        }
+        if look_ups.len() > 1 {
+            store.prefetch(&look_ups);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,150 @@
+//! Feeds: the effects of applied entries, on their way to Redis replicas.
+//!
+//! A feed has every change since its images were taken, or it has ended. The state machine never waits for one.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::command::effects::{Effects, request, word};
+use crate::types::{Db, SlotSet};
+
+/// The stream of one Redis replica. All shards append to it.
+pub struct Feed {
+    state: Mutex<State>,
+    max_bytes: usize,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    bytes: Vec<u8>,
+    taken_bytes: u64,
+    /// The database that the stream has selected.
+    db: Option<Db>,
+    /// The reason why nothing is appended any more.
+    end: Option<&'static str>,
+}
+
+impl State {
+    fn select(&mut self, db: Db) {
+        if self.db.replace(db) != Some(db) {
+            self.bytes.extend(request(&[b"SELECT", &word(db.0)]));
+        }
+    }
+}
+
+impl Feed {
+    /// A feed that ends when more than `max_bytes` wait in it.
+    pub fn new(max_bytes: usize) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), max_bytes, changed: Notify::new() })
+    }
+
+    /// Bytes that were ever appended.
+    pub fn offset(&self) -> u64 {
+        let state = self.state.lock();
+        state.taken_bytes + state.bytes.len() as u64
+    }
+
+    /// Appends a request that concerns no database.
+    pub fn push(&self, args: &[&[u8]]) {
+        self.change(|state| state.bytes.extend(request(args)));
+    }
+
+    /// Waits for bytes and takes them.
+    ///
+    /// # Errors
+    /// The reason why no more will come.
+    pub async fn take(&self) -> Result<Vec<u8>, &'static str> {
+        loop {
+            {
+                let mut state = self.state.lock();
+                if !state.bytes.is_empty() {
+                    state.taken_bytes += state.bytes.len() as u64;
+                    return Ok(std::mem::take(&mut state.bytes));
+                }
+                state.end.map_or(Ok(()), Err)?;
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        if state.end.is_none() {
+            change(&mut state);
+            if state.bytes.len() > self.max_bytes {
+                (state.bytes, state.end) = (Vec::new(), Some("it is over its client-output-buffer-limit"));
+            }
+            self.changed.notify_one();
+        }
+    }
+}
+
+/// The feeds of a shard.
+#[derive(Default)]
+pub(in crate::shard) struct Feeds {
+    any: AtomicBool,
+    /// Each with the slots that the shard owned when it began.
+    list: Mutex<Vec<(Weak<Feed>, SlotSet)>>,
+}
+
+impl Feeds {
+    /// Is true if there may be a feed. It becomes true only under the store's write lock.
+    pub(in crate::shard) fn any(&self) -> bool {
+        self.any.load(Relaxed)
+    }
+
+    pub(in crate::shard) fn add(&self, feed: &Arc<Feed>, owned: &SlotSet) {
+        let mut list = self.list.lock();
+        list.retain(|(feed, _)| feed.strong_count() > 0);
+        list.push((Arc::downgrade(feed), owned.clone()));
+        self.any.store(true, Relaxed);
+    }
+
+    /// Moves effects to all feeds. Several become a transaction.
+    #[cold]
+    pub(in crate::shard) fn send(&self, effects: &mut Effects) {
+        let Some(requests) = effects.take() else {
+            return self.end("a change is too large, or no request expresses it");
+        };
+        let Some(&(first_db, _)) = requests.first() else { return };
+        self.change(|state| {
+            state.select(first_db);
+            if requests.len() > 1 {
+                state.bytes.extend(request(&[b"MULTI"]));
+            }
+            for (db, bytes) in &requests {
+                state.select(*db);
+                state.bytes.extend_from_slice(bytes);
+            }
+            if requests.len() > 1 {
+                state.bytes.extend(request(&[b"EXEC"]));
+            }
+        });
+    }
+
+    /// Ends all feeds. Their replicas come back for a new copy.
+    pub(in crate::shard) fn end(&self, why: &'static str) {
+        self.change(|state| state.end = Some(why));
+    }
+
+    /// Ends the feeds that began with other slots. Nothing orders the writes of a slot's old and new owner, and the new one
+    /// may have no replica here.
+    #[cold]
+    pub(in crate::shard) fn end_unless_of(&self, owned: &SlotSet) {
+        let list = self.list.lock();
+        for feed in list.iter().filter(|(_, slots)| slots != owned).filter_map(|(feed, _)| feed.upgrade()) {
+            feed.change(|state| state.end = Some("slots have changed their shard"));
+        }
+    }
+
+    fn change(&self, change: impl Fn(&mut State)) {
+        let mut list = self.list.lock();
+        list.retain(|(feed, _)| feed.upgrade().map(|feed| feed.change(&change)).is_some());
+        self.any.store(!list.is_empty(), Relaxed);
+    }
+}

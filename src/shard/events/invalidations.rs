@@ -1,0 +1,102 @@
+//! The subscriber of key events that invalidates the caches of clients.
+//!
+//! Only a shard's leader reports, so each change is reported once. `cluster::invalidations` covers changes of the leader.
+//! The keys of a command batch are reported together, before its client gets the replies.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+
+use super::key_events::{KeyEvent, KeySubscriber};
+use crate::command::{CommandSpec, Databases};
+use crate::pubsub::{PubSub, TrackerId};
+use crate::shard::Shard;
+use crate::storage::store::Store;
+use crate::storage::{Address, Kind};
+use crate::types::{Db, UnixMs};
+
+/// Changed keys that are not reported yet. Only the state machine uses it.
+pub(in crate::shard) struct Invalidations {
+    pubsub: Arc<PubSub>,
+    /// The changes of the current entry are reported. A client that begins to track meanwhile reads behind the entry.
+    is_on: AtomicBool,
+    changed: Mutex<Vec<Vec<u8>>>,
+}
+
+impl Invalidations {
+    pub(in crate::shard) fn new(pubsub: Arc<PubSub>) -> Self {
+        Self { pubsub, is_on: AtomicBool::new(false), changed: Mutex::default() }
+    }
+
+    /// Reports the keys that have changed since the last call.
+    #[inline]
+    pub(in crate::shard) fn report(&self, writer: TrackerId) {
+        if self.any() {
+            let mut changed = self.changed.lock();
+            if !changed.is_empty() {
+                let keys = std::mem::take(&mut *changed);
+                self.pubsub.tracking.invalidate(writer, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            }
+        }
+    }
+
+    /// Reports a write to whole databases, such as FLUSHALL. Other writes name their keys.
+    #[inline]
+    pub(in crate::shard) fn note_write(&self, spec: &CommandSpec) {
+        if matches!(spec.databases, Databases::Whole(_) | Databases::All) && self.any() {
+            self.pubsub.tracking.invalidate_all();
+        }
+    }
+
+    /// Reports a key that is about to be written or moved, if it or one of its fields waits for the sweep. The write may
+    /// remove those without counting a change, and then no sweep finds them.
+    pub(in crate::shard) fn note_expired(&self, store: &Store, now: UnixMs, db: Db, key: &[u8]) {
+        if self.any() && waits_for_sweep(store, now, Address::new(db, key)) {
+            self.pubsub.tracking.invalidate(TrackerId::NONE, &[key]);
+        }
+    }
+}
+
+fn waits_for_sweep(store: &Store, now: UnixMs, at: Address<'_>) -> bool {
+    let engine = store.engine(at.db, at.key);
+    let Ok(Some(meta)) = engine.meta(at, UnixMs(i64::MIN)) else { return false };
+    let has_due_fields = || match engine.hash(at, now) {
+        Ok(Some(hash)) => hash.has_due_fields(),
+        Ok(None) | Err(_) => true,
+    };
+    meta.expires_at.is_some_and(|expiry| expiry < now) || (meta.kind == Kind::Hash && has_due_fields())
+}
+
+impl KeySubscriber for Invalidations {
+    #[inline]
+    fn any(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    fn has(&self, _db: Db, key: &[u8]) -> bool {
+        self.any() && self.pubsub.tracking.wants(key)
+    }
+
+    fn keys_of(&self, _wanted: &dyn Fn(Db) -> bool) -> Vec<(Db, Vec<u8>)> {
+        Vec::new()
+    }
+
+    fn hear(&self, event: KeyEvent<'_>) {
+        match event {
+            KeyEvent::Changed(_, key) | KeyEvent::Expired(_, key) | KeyEvent::Evicted(_, key) => {
+                self.changed.lock().push(key.to_vec())
+            }
+            KeyEvent::Given(_) | KeyEvent::Restored => self.pubsub.tracking.invalidate_all(),
+        }
+    }
+}
+
+impl Shard {
+    /// Decides whether the changes of an entry are reported. To be called with the store locked.
+    pub(in crate::shard) fn begin_invalidations(&self) {
+        let is_on = self.pubsub.tracking.is_wanted() && self.group.get().is_some() && self.is_leader();
+        self.events.invalidations.is_on.store(is_on, Relaxed);
+    }
+}

@@ -1,0 +1,61 @@
+//! Who is told about changes: watches, blocked clients, client caches, keyspace notifications and Redis replicas.
+
+pub(super) mod blocked_clients;
+pub(super) mod feed;
+mod invalidations;
+pub(super) mod key_events;
+pub(super) mod notifications;
+pub(super) mod propagation;
+pub(super) mod watch;
+
+use std::sync::Arc;
+
+use crate::pubsub::PubSub;
+use blocked_clients::BlockedClients;
+use feed::Feeds;
+use invalidations::Invalidations;
+use watch::Watches;
+
+/// The subscribers to a shard's changes.
+pub(super) struct Events {
+    /// What clients watch.
+    watches: Watches,
+    /// Clients that wait for a key.
+    blocked: BlockedClients,
+    /// Changed keys that clients may have cached.
+    invalidations: Invalidations,
+    /// Effects on their way to Redis replicas.
+    feeds: Feeds,
+}
+
+impl Events {
+    /// `origin` is a random number that distinguishes these watches from those of other replicas and earlier runs.
+    pub(super) fn new(origin: u64, pubsub: Arc<PubSub>) -> Self {
+        Self {
+            watches: Watches::new(origin),
+            blocked: BlockedClients::default(),
+            invalidations: Invalidations::new(pubsub),
+            feeds: Feeds::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn watches(&self) -> &Watches {
+        &self.watches
+    }
+
+    #[inline]
+    pub(super) fn blocked(&self) -> &BlockedClients {
+        &self.blocked
+    }
+
+    #[inline]
+    pub(super) fn invalidations(&self) -> &Invalidations {
+        &self.invalidations
+    }
+
+    #[inline]
+    pub(super) fn feeds(&self) -> &Feeds {
+        &self.feeds
+    }
+}

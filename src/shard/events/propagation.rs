@@ -1,0 +1,140 @@
+//! Finds the [`Effects`] of a write.
+//!
+//! Most requests are their own effect. The effects of those with times, conditions or fractions are read from the store
+//! afterwards. A handler names its effects itself if only it knows them ([`WriteContext::effect`]).
+
+use std::collections::BTreeSet;
+
+use super::key_events::{ChangedKeys, changed_keys};
+use crate::command::effects::{Effects, word};
+use crate::command::{CommandSpec, Databases, Group, WriteContext, keys_of};
+use crate::storage::{Address, StorageResult, StringValue};
+use crate::types::{Db, UnixMs};
+
+fn written_keys<'k>(context: &WriteContext<'_>, spec: &CommandSpec, args: &[&'k [u8]]) -> Vec<(Db, &'k [u8])> {
+    match changed_keys(spec, context.db, context.shared.databases, args) {
+        ChangedKeys::Keys(keys) => keys.into_vec(),
+        ChangedKeys::Databases(_) | ChangedKeys::All => Vec::new(),
+    }
+}
+
+/// Prepares a write. Its keys that wait for the sweep are removed first: a replica expires nothing by itself.
+#[cold]
+pub(in crate::shard) fn before(
+    effects: &mut Effects,
+    context: &mut WriteContext<'_>,
+    spec: &CommandSpec,
+    args: &[&[u8]],
+) -> StorageResult<()> {
+    context.effects = Some(Box::default());
+    let mut keys = written_keys(context, spec, args);
+    keys.extend(keys_of(spec, args).unwrap_or_default().iter().map(|&(index, _)| (context.db, args[index])));
+    keys.sort_unstable();
+    keys.dedup();
+    for (db, key) in keys {
+        let stored = context.store.engine(db, key).meta(Address::new(db, key), UnixMs(i64::MIN))?;
+        if stored.and_then(|meta| meta.expires_at).is_some_and(|at| at < context.now) {
+            effects.push(db, &[b"DEL", key]);
+        }
+    }
+    Ok(())
+}
+
+/// Adds the effects of a write that has succeeded. Answers false if no request expresses them.
+#[cold]
+pub(in crate::shard) fn after(
+    effects: &mut Effects,
+    context: &mut WriteContext<'_>,
+    spec: &CommandSpec,
+    args: &[&[u8]],
+) -> StorageResult<bool> {
+    let Some(named) = context.effects.take().and_then(|mut named| named.take()) else { return Ok(false) };
+    if !named.is_empty() {
+        named.into_iter().for_each(|(db, request)| effects.push_encoded(db, || request));
+    } else if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
+        if !context.shared.one_shard || !context.store.owns_all() {
+            // The request would concern the keys of the other shards too.
+            return Ok(context.dirty == 0);
+        }
+        effects.push(context.db, args);
+    } else if context.dirty > 0 {
+        derive(effects, context, spec, args)?;
+    }
+    Ok(true)
+}
+
+fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec, args: &[&[u8]]) -> StorageResult<()> {
+    let (db, key) = (context.db, args[1]);
+    let find = |from: usize, option: &[u8]| (from..args.len()).find(|&at| args[at].eq_ignore_ascii_case(option));
+    let written = || written_keys(context, spec, args).into_iter().map(|(_, key)| key);
+    match spec.name {
+        "SET" if args.len() > 3 => {
+            // The word may also be the value of a condition.
+            let keeps_expiry = args.len() == 4 && find(3, b"KEEPTTL").is_some();
+            string(effects, context, key, keeps_expiry)?;
+        }
+        "INCRBYFLOAT" => string(effects, context, key, true)?,
+        "SETEX" | "PSETEX" | "MSETEX" | "INCREX" | "BITOP" | "GETDEL" | "DELEX" | "DELIFEQ" => {
+            written().try_for_each(|key| string(effects, context, key, false))?;
+        }
+        "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" | "GETEX" => match context.meta(key)?.map(|it| it.expires_at) {
+            Some(Some(at)) => effects.push(db, &[b"PEXPIREAT", key, &word(at.0)]),
+            Some(None) => effects.push(db, &[b"PERSIST", key]),
+            None => effects.push(db, &[b"DEL", key]),
+        },
+        "RESTORE" => match context.meta(key)?.map(|meta| meta.expires_at) {
+            Some(Some(at)) if find(4, b"ABSTTL").is_none() => {
+                effects.push(db, &[&[args[0], key, &word(at.0)], &args[3..], &[b"ABSTTL"]].concat());
+            }
+            Some(_) => effects.push(db, args),
+            None => effects.push(db, &[b"DEL", key]),
+        },
+        "BLMOVE" => effects.push(db, &[b"LMOVE", key, args[2], args[3], args[4]]),
+        "BRPOPLPUSH" => effects.push(db, &[b"RPOPLPUSH", key, args[2]]),
+        "SORT" | "SPOP" | "GEORADIUS" | "GEORADIUSBYMEMBER" | "GEOSEARCHSTORE" => {
+            written().try_for_each(|key| effects.push_value(context.store, context.at(key), context.now))?;
+        }
+        "HSET" | "HMSET" | "HDEL" => effects.push(db, args),
+        "HSETNX" | "HINCRBY" | "HINCRBYFLOAT" => field(effects, context, key, args[2])?,
+        _ if spec.group == Group::Hash => {
+            // The others end with `FIELDS count …`.
+            let fields = args.iter().skip(find(2, b"FIELDS").map_or(2, |at| at + 2));
+            let step = if spec.name == "HSETEX" { 2 } else { 1 };
+            let mut seen = BTreeSet::new();
+            fields
+                .step_by(step)
+                .filter(|&name| seen.insert(name))
+                .try_for_each(|name| field(effects, context, key, name))?;
+        }
+        _ => effects.push(db, args),
+    }
+    Ok(())
+}
+
+/// Adds a string as it is now.
+fn string(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], keeps_expiry: bool) -> StorageResult<()> {
+    let (db, expires_at) = (context.db, context.meta(key)?.and_then(|meta| meta.expires_at));
+    match (context.string(key)?.map(StringValue::into_bytes), expires_at) {
+        (None, _) => effects.push(db, &[b"DEL", key]),
+        (Some(value), _) if keeps_expiry => effects.push(db, &[b"SET", key, &value, b"KEEPTTL"]),
+        (Some(value), Some(at)) => effects.push(db, &[b"SET", key, &value, b"PXAT", &word(at.0)]),
+        (Some(value), None) => effects.push(db, &[b"SET", key, &value]),
+    }
+    Ok(())
+}
+
+/// Adds a field of a hash as it is now.
+fn field(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], name: &[u8]) -> StorageResult<()> {
+    let Some(hash) = context.hash(key)? else {
+        effects.push(context.db, &[b"DEL", key]);
+        return Ok(());
+    };
+    match hash.get(name)? {
+        Some(value) => effects.push(context.db, &[b"HSET", key, name, &value]),
+        None => effects.push(context.db, &[b"HDEL", key, name]),
+    }
+    if let Some(at) = hash.field_expiry(name)?.flatten() {
+        effects.push(context.db, &[b"HPEXPIREAT", key, &word(at.0), b"FIELDS", b"1", name]);
+    }
+    Ok(())
+}

@@ -1,0 +1,333 @@
+//! Keys that clients watch, for transactions that are executed only if none of them has changed.
+//!
+//! The leader of a shard keeps the watches, in memory only: by key who watches it, and by watch whether one of its
+//! keys was changed. The marks are set by the machine, under the store's write lock, after each command that changed
+//! something; a watch begins under the read lock. So no change is missed between the two, and none that
+//! came before counts. While nobody watches, a write pays one load of an atomic for this.
+//!
+//! # When a transaction may be executed
+//! A mark says nothing about entries that are still under way. So a transaction on a condition does not join the
+//! entry being gathered: it waits in a queue of its own until nothing is under way
+//! ([`Queue::take_conditional`](crate::shard::queue::Queue::take_conditional)). Then the marks are final, and all waiting
+//! transactions are decided at once: a watch that was marked is answered nil, and nothing goes into the log; those
+//! that hold become one entry, unless one of them writes what a later one watches, which then has to wait for the
+//! next. So transactions on different keys do not wait for each other, and of several on one key exactly the
+//! first succeeds.
+//!
+//! # What a change of the leader does
+//! The marks know only what this replica has applied, and what was proposed by a leader that it does not know of yet is
+//! not among it. A watch therefore belongs to a term, and a transaction that is decided in another term is answered
+//! nil, even where nothing was changed. Between the decision and the entry's place in the log leadership could still be
+//! lost and won again; the entry carries its term as a *fence*, and every replica skips an entry that the log
+//! has under another term ([`log_entry`](crate::shard::log_entry)). Replicating the watches instead would let transactions succeed across
+//! a change of the leader, and would cost an entry for each WATCH.
+//!
+//! # What counts as a change
+//! Watches go by [key events](crate::shard::events::key_events). A key that was there when it was watched and has expired since counts as
+//! changed; one that had expired before does not, whenever it is removed. In the decision which transactions go into one
+//! entry only their arguments are known. So there a write counts for all keys that it may change.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
+use crate::clock;
+use crate::limits::WATCH_MAX_BYTES;
+use crate::types::slot::slot_of;
+use crate::types::{Db, SlotSet};
+
+/// Names a watch. The number alone would be another's after a restart of the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchId {
+    /// A random number that the leader drew when it started.
+    pub origin: u64,
+    /// Counts its watches.
+    pub number: u64,
+}
+
+/// What a watched key costs besides its name.
+const WATCHED_KEY_BYTES: usize = 160;
+/// How long a watch is kept for a client of another node, which may be gone without a word. A transaction that
+/// comes later is answered nil.
+pub const REMOTE_WATCH_LASTS: Duration = Duration::from_secs(3600);
+
+/// What watching a key costs.
+fn bytes_of(key: &[u8]) -> usize {
+    // It is there twice, in a tree and in a list.
+    2 * key.len() + WATCHED_KEY_BYTES
+}
+
+struct Watch {
+    /// The term in which this replica led when the watch began.
+    term: u64,
+    changed: bool,
+    /// The keys, and whether each was there.
+    keys: Vec<(Db, Vec<u8>, bool)>,
+    /// What they take.
+    bytes: usize,
+    /// When it is forgotten.
+    until: Option<Instant>,
+}
+
+#[derive(Default)]
+struct State {
+    last_number: u64,
+    watches: BTreeMap<u64, Watch>,
+    keys: KeyIndex<SmallVec<[u64; 2]>>,
+}
+
+/// The watches of a shard.
+pub(in crate::shard) struct Watches {
+    origin: u64,
+    count: AtomicUsize,
+    state: Mutex<State>,
+}
+
+impl Watches {
+    pub(in crate::shard) fn new(origin: u64) -> Self {
+        Self { origin, count: AtomicUsize::new(0), state: Mutex::default() }
+    }
+
+    /// Whether keys may be added to a watch, or be a new one: others wait while it ends.
+    pub(in crate::shard) fn has_room(&self, to: Option<WatchId>, keys: &[&[u8]]) -> bool {
+        let held = to.and_then(|id| self.state.lock().watches.get(&id.number).map(|watch| watch.bytes));
+        held.unwrap_or(0) + keys.iter().map(|key| bytes_of(key)).sum::<usize>() <= WATCH_MAX_BYTES
+    }
+
+    /// Begins a watch, or adds keys to one. To be called under the store's lock. `None` when the watch to add
+    /// to is not known here.
+    pub(in crate::shard) fn watch<'k>(
+        &self,
+        to: Option<WatchId>,
+        term: u64,
+        lasts: Option<Duration>,
+        keys: impl Iterator<Item = (Db, &'k [u8], bool)>,
+    ) -> Option<WatchId> {
+        let mut state = self.state.lock();
+        let State { last_number, watches, keys: by_key } = &mut *state;
+        let number = match to {
+            None => {
+                *last_number += 1;
+                let watch = Watch { term, changed: false, keys: Vec::new(), bytes: 0, until: None };
+                watches.insert(*last_number, watch);
+                self.count.store(watches.len(), Ordering::Relaxed);
+                *last_number
+            }
+            Some(id) if id.origin == self.origin => id.number,
+            Some(_) => return None,
+        };
+        let watch = watches.get_mut(&number)?;
+        watch.until = lasts.map(|lasts| clock::instant() + lasts);
+        for (db, key, is_there) in keys {
+            // Few clients watch one key, but one may watch hundreds of thousands, and all others wait meanwhile.
+            let who = by_key.entry(db, key);
+            if who.contains(&number) {
+                continue;
+            }
+            who.push(number);
+            watch.bytes += bytes_of(key);
+            watch.keys.push((db, key.to_vec(), is_there));
+        }
+        Some(WatchId { origin: self.origin, number })
+    }
+
+    /// Ends a watch.
+    pub(in crate::shard) fn forget(&self, id: WatchId) {
+        if id.origin == self.origin {
+            let mut state = self.state.lock();
+            self.drop_watch(&mut state, id.number);
+        }
+    }
+
+    fn drop_watch(&self, state: &mut State, number: u64) {
+        let Some(watch) = state.watches.remove(&number) else { return };
+        self.count.store(state.watches.len(), Ordering::Relaxed);
+        for (db, key, _) in watch.keys {
+            state.keys.remove(db, &key, |numbers| {
+                numbers.retain(|other| *other != number);
+                numbers.is_empty()
+            });
+        }
+    }
+
+    /// Ends the watches whose time is over, and those of other terms: they cannot hold any more, and their clients may not know
+    /// that they are here.
+    pub(in crate::shard) fn forget_overdue(&self, term: u64) {
+        if !self.any() {
+            return;
+        }
+        let now = clock::instant();
+        let mut state = self.state.lock();
+        let is_overdue = |watch: &Watch| watch.term != term || watch.until.is_some_and(|until| until < now);
+        let overdue = state.watches.iter().filter(|(_, watch)| is_overdue(watch));
+        let overdue: Vec<u64> = overdue.map(|(&number, _)| number).collect();
+        for number in overdue {
+            self.drop_watch(&mut state, number);
+        }
+    }
+
+    /// Marks the watches of a key.
+    fn touch(&self, db: Db, key: &[u8]) {
+        let mut state = self.state.lock();
+        let State { watches, keys, .. } = &mut *state;
+        for number in keys.get(db, key).into_iter().flatten() {
+            if let Some(watch) = watches.get_mut(number) {
+                watch.changed = true;
+            }
+        }
+    }
+
+    /// Marks the watches of keys in slots: another shard will change them.
+    fn touch_slots(&self, slots: &SlotSet) {
+        for watch in self.state.lock().watches.values_mut() {
+            watch.changed |= watch.keys.iter().any(|(_, key, _)| slots.contains(slot_of(key)));
+        }
+    }
+
+    /// Marks all watches: nobody knows what changed.
+    fn touch_all(&self) {
+        self.state.lock().watches.values_mut().for_each(|watch| watch.changed = true);
+    }
+
+    /// Whether a watch is known, began in this term, and nothing has changed. To be called under the store's lock, with
+    /// nothing under way. `is_there` tells whether a key is there now.
+    pub(in crate::shard) fn holds(&self, id: WatchId, term: u64, is_there: impl Fn(Db, &[u8]) -> bool) -> bool {
+        let state = self.state.lock();
+        let watch = state.watches.get(&id.number).filter(|_| id.origin == self.origin);
+        watch.is_some_and(|watch| {
+            watch.term == term
+                && !watch.changed
+                && watch.keys.iter().all(|(db, key, was_there)| !was_there || is_there(*db, key))
+        })
+    }
+
+    /// The keys of a watch.
+    pub(in crate::shard) fn keys(&self, id: WatchId) -> Vec<(Db, Vec<u8>)> {
+        let state = self.state.lock();
+        let keys = state.watches.get(&id.number).map(|watch| watch.keys.iter());
+        keys.into_iter().flatten().map(|(db, key, _)| (*db, key.clone())).collect()
+    }
+}
+
+impl KeySubscriber for Watches {
+    #[inline]
+    fn any(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
+    }
+
+    fn has(&self, db: Db, key: &[u8]) -> bool {
+        self.state.lock().keys.get(db, key).is_some()
+    }
+
+    fn keys_of(&self, wanted: &dyn Fn(Db) -> bool) -> Vec<(Db, Vec<u8>)> {
+        self.state.lock().keys.keys_of(wanted)
+    }
+
+    fn hear(&self, event: KeyEvent<'_>) {
+        match event {
+            KeyEvent::Changed(db, key) | KeyEvent::Evicted(db, key) => self.touch(db, key),
+            // `holds` sees that a key is gone. A key that had expired before it was watched does not count.
+            KeyEvent::Expired(..) => {}
+            KeyEvent::Given(slots) => self.touch_slots(slots),
+            KeyEvent::Restored => self.touch_all(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const THERE: fn(Db, &[u8]) -> bool = |_, _| true;
+
+    fn watching(keys: &[(&'static str, bool)]) -> (Watches, WatchId) {
+        let watches = Watches::new(7);
+        let keys = keys.iter().map(|&(key, is_there)| (Db(0), key.as_bytes(), is_there));
+        let id = watches.watch(None, 3, None, keys).expect("a new watch");
+        (watches, id)
+    }
+
+    #[test]
+    fn a_touch_marks_who_watches_the_key() {
+        let (watches, id) = watching(&[("a", true), ("b", false)]);
+        let other = watches.watch(None, 3, None, [(Db(1), b"a".as_slice(), true)].into_iter()).expect("a watch");
+        assert!(watches.holds(id, 3, THERE));
+        watches.touch(Db(0), b"c");
+        assert!(watches.holds(id, 3, THERE));
+        watches.touch(Db(0), b"b");
+        assert!(!watches.holds(id, 3, THERE));
+        assert!(watches.holds(other, 3, THERE));
+        watches.touch_all();
+        assert!(!watches.holds(other, 3, THERE));
+    }
+
+    #[test]
+    fn a_hand_over_marks_who_watches_a_key_of_its_slots() {
+        let (watches, id) = watching(&[("a", true), ("b", false)]);
+        for (given, holds) in [(b"c", true), (b"b", false)] {
+            watches.hear(KeyEvent::Given(&[slot_of(given)].into_iter().collect()));
+            assert_eq!(watches.holds(id, 3, THERE), holds);
+        }
+    }
+
+    #[test]
+    fn many_keys_are_cheap() {
+        let names: Vec<String> = (0..200_000).map(|number| format!("key:{}", number % 150_000)).collect();
+        let watches = Watches::new(7);
+        let id = watches.watch(None, 3, None, names.iter().map(|name| (Db(0), name.as_bytes(), true)));
+        assert_eq!(watches.keys(id.expect("a new watch")).len(), 150_000, "each once");
+    }
+
+    #[test]
+    fn a_watch_has_a_bound() {
+        let key = vec![b'k'; WATCH_MAX_BYTES / 4];
+        let watches = Watches::new(7);
+        assert!(watches.has_room(None, &[&key]));
+        let id = watches.watch(None, 3, None, [(Db(0), key.as_slice(), true)].into_iter());
+        assert!(watches.has_room(None, &[&key]) && !watches.has_room(id, &[&key]));
+        assert!(!watches.has_room(None, &[&key, &key]));
+        // A key that is watched already costs nothing more.
+        for _ in 0..10 {
+            watches.watch(id, 3, None, [(Db(0), key.as_slice(), true)].into_iter());
+        }
+        assert!(watches.has_room(id, &[b"short"]));
+    }
+
+    #[test]
+    fn another_term_or_origin_does_not_hold() {
+        let (watches, id) = watching(&[("a", true)]);
+        assert!(!watches.holds(id, 4, THERE));
+        assert!(!watches.holds(WatchId { origin: 8, ..id }, 3, THERE));
+        assert!(watches.watch(Some(WatchId { origin: 8, ..id }), 3, None, std::iter::empty()).is_none());
+    }
+
+    #[test]
+    fn a_key_that_went_counts_and_one_that_was_not_there_does_not() {
+        let (watches, id) = watching(&[("a", true), ("b", false)]);
+        assert!(watches.holds(id, 3, |_, key| key == b"a"));
+        assert!(!watches.holds(id, 3, |_, key| key == b"b"));
+    }
+
+    #[test]
+    fn what_is_forgotten_leaves_nothing() {
+        let (watches, id) = watching(&[("a", true)]);
+        watches.watch(Some(id), 3, Some(Duration::ZERO), [(Db(0), b"b".as_slice(), true)].into_iter());
+        assert!(watches.has(Db(0), b"a") && watches.has(Db(0), b"b"));
+        std::thread::sleep(Duration::from_millis(2));
+        watches.forget_overdue(3);
+        assert!(!watches.any() && !watches.has(Db(0), b"a") && !watches.has(Db(0), b"b"));
+        assert!(!watches.holds(id, 3, THERE));
+        let (watches, id) = watching(&[("a", true)]);
+        watches.forget(id);
+        assert!(!watches.any());
+        let (watches, _) = watching(&[("a", true)]);
+        watches.forget_overdue(3);
+        assert!(watches.any());
+        watches.forget_overdue(4);
+        assert!(!watches.any(), "another term has begun");
+    }
+}

@@ -1,0 +1,99 @@
+//! Active expiry: the leader proposes sweeps that remove expired keys.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use super::Shard;
+use crate::clock;
+use crate::storage::store::Store;
+use crate::types::UnixMs;
+
+/// Whether expired keys are swept, and whether a sweep is in flight.
+pub(super) struct ActiveExpiry {
+    /// A sweep is in flight.
+    sweeping: AtomicBool,
+    /// `DEBUG SET-ACTIVE-EXPIRE` can turn sweeping off.
+    is_on: AtomicBool,
+    /// No expired key is removed before this time, in ms (`CLIENT PAUSE`).
+    paused_until: AtomicI64,
+}
+
+impl ActiveExpiry {
+    pub(super) fn new() -> Self {
+        Self { sweeping: AtomicBool::new(false), is_on: AtomicBool::new(true), paused_until: AtomicI64::new(0) }
+    }
+}
+
+impl Shard {
+    /// Turns the sweeping of expired keys on or off (`DEBUG SET-ACTIVE-EXPIRE`).
+    pub fn set_active_expire(&self, on: bool) {
+        self.expiry.is_on.store(on, Ordering::Relaxed);
+    }
+
+    /// Removes no key because its time has come until then, so that the data does not change while clients are
+    /// paused. Reads do not find such keys all the same.
+    pub fn pause_expiry(&self, until: UnixMs) {
+        self.expiry.paused_until.store(until.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn expiry_is_paused(&self) -> bool {
+        if self.recovery.panics().hinder_sweeps() {
+            return true;
+        }
+        let until = self.expiry.paused_until.load(Ordering::Relaxed);
+        until != 0 && clock::now().0 < until
+    }
+
+    /// Whether a sweep would remove a key whose time has come.
+    pub fn has_due_keys(&self, store: &Store, now: UnixMs) -> bool {
+        if self.expiry_is_paused() {
+            return false;
+        }
+        let now = self.read_time(now);
+        store.has_due(now)
+    }
+
+    /// Removes keys whose time has come, unless a sweep is under way already or expiry is paused; returns when they
+    /// are gone.
+    pub async fn sweep_due(self: &Arc<Self>) {
+        if !self.takes_deletions() || self.expiry_is_paused() || self.expiry.sweeping.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let shard = Arc::clone(self);
+        // Not after the await: the client that waits for the sweep may be gone before it is over.
+        let done = Box::new(move |_applied| {
+            shard.expiry.sweeping.store(false, Ordering::Release);
+            let _ = sender.send(());
+        });
+        self.queue.submit_sweep(done);
+        let _ = receiver.await;
+    }
+}
+
+pub(super) fn sweep_expired(shard: &Arc<Shard>) {
+    let off = !shard.expiry.is_on.load(Ordering::Relaxed) || shard.expiry_is_paused() || !shard.leads();
+    if off || shard.expiry.sweeping.load(Ordering::Relaxed) {
+        return;
+    }
+    let now = shard.read_time(clock::now());
+    let due = {
+        // A writer is busy: the next tick will do.
+        let Some(store) = shard.store.try_read() else { return };
+        store.has_due(now)
+    };
+    if due && shard.takes_deletions() {
+        propose_sweep(shard);
+    }
+}
+
+fn propose_sweep(shard: &Arc<Shard>) {
+    shard.expiry.sweeping.store(true, Ordering::Relaxed);
+    let again = Arc::clone(shard);
+    let done = Box::new(move |_applied| {
+        again.expiry.sweeping.store(false, Ordering::Relaxed);
+        // More may be due than one sweep takes.
+        sweep_expired(&again);
+    });
+    shard.queue.submit_sweep(done);
+}

@@ -1,0 +1,74 @@
+//! A shard from start to stop: whether it is in service, and the tasks that run meanwhile.
+
+mod joining;
+mod open;
+mod shutdown;
+pub(super) mod tasks;
+pub(super) mod ticker;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::Shard;
+use tasks::Tasks;
+
+/// Whether a shard runs and serves, and its background tasks.
+pub(super) struct Lifecycle {
+    /// There are, or may be, other replicas.
+    replicated: AtomicBool,
+    stopped: AtomicBool,
+    /// It stopped after an error that says nothing about its files.
+    stopped_in_passing: AtomicBool,
+    /// It has stopped, its rows are foreign, or a snapshot is being restored.
+    out_of_service: AtomicBool,
+    /// The proposer and the ticker, which keep the shard alive until they end.
+    tasks: Tasks,
+}
+
+impl Lifecycle {
+    fn new(replicated: bool, out_of_service: bool) -> Self {
+        Self {
+            replicated: AtomicBool::new(replicated),
+            stopped: AtomicBool::new(false),
+            stopped_in_passing: AtomicBool::new(false),
+            out_of_service: AtomicBool::new(out_of_service),
+            tasks: Tasks::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+    }
+
+    /// Whether the error that stopped the shard may be transient.
+    pub(super) fn has_stopped_in_passing(&self) -> bool {
+        self.stopped_in_passing.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(super) fn is_out_of_service(&self) -> bool {
+        self.out_of_service.load(Ordering::Relaxed)
+    }
+
+    /// Takes the replica out of service until the next [`Shard::note_service`].
+    pub(super) fn suspend_service(&self) {
+        self.out_of_service.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Shard {
+    /// Whether there are, or may be, other replicas.
+    #[inline]
+    pub fn is_replicated(&self) -> bool {
+        self.lifecycle.replicated.load(Ordering::Acquire)
+    }
+
+    /// To be called when something has changed that decides whether this replica serves anybody.
+    pub(super) fn note_service(&self) {
+        let is_out = self.lifecycle.is_stopped() || self.recovery.is_foreign();
+        self.lifecycle.out_of_service.store(is_out, Ordering::Relaxed);
+        if is_out {
+            self.events.feeds().end("a replica of this node is out of service");
+        }
+    }
+}

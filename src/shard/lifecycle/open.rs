@@ -1,0 +1,115 @@
+//! Opens a shard: builds its parts, starts its raft group, then its tasks.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::RwLock;
+
+use super::{Lifecycle, ticker};
+use crate::clock;
+use crate::command::Shared;
+use crate::raft::{Group, GroupOptions};
+use crate::runtime::block_in_place;
+use crate::shard::applied::Applied;
+use crate::shard::apply::Machine;
+use crate::shard::events::Events;
+use crate::shard::expiry::ActiveExpiry;
+use crate::shard::fault_injection::PlantedDefects;
+use crate::shard::moving::Keyspaces;
+use crate::shard::queue::Queue;
+use crate::shard::read::Reads;
+use crate::shard::recovery::Recovery;
+use crate::shard::recovery::history::History;
+use crate::shard::recovery::integrity::Integrity;
+use crate::shard::recovery::panics::Panics;
+use crate::shard::scripts::Scripts;
+use crate::shard::scripts::slow_scripts::SlowScripts;
+use crate::shard::slots::{FailedParts, Holdings, Slots};
+use crate::shard::snapshot::SnapshotSchedule;
+use crate::shard::space::Space;
+use crate::shard::time::Time;
+use crate::shard::write::proposer;
+use crate::shard::{Shard, ShardError, ShardOptions};
+use crate::stats::ShardStats;
+use crate::storage::keyed_hash;
+use crate::storage::rows::{LogSync, RowOptions};
+use crate::storage::store::Store;
+use crate::types::SlotSet;
+
+impl Shard {
+    /// Opens the store, restores the last snapshot, replays the log, and starts the proposer.
+    /// Returns when the shard can serve, if this is its only replica.
+    ///
+    /// # Errors
+    /// When files cannot be read or are damaged; the error names them.
+    pub async fn open(options: ShardOptions) -> Result<Arc<Self>, ShardError> {
+        keyed_hash::draw_secret(clock::entropy());
+        let log_end = options.log.view(options.id).last_index().unwrap_or_default();
+        let panics = Panics::open(&options.dir, options.cluster.is_some(), log_end)?;
+        let slow_scripts = SlowScripts::open(&options.dir, log_end)?;
+        let failed_parts = FailedParts::open(&options.dir)?;
+        let history = History::open(&options.dir, options.cluster.is_some())?;
+        let keyspaces = Keyspaces::new(Arc::clone(&options.rules));
+        let log = Arc::clone(&options.log);
+        let rows = RowOptions { log: LogSync::new(move || log.sync()), ..options.rows };
+        // Other tasks answer clients meanwhile.
+        let mut store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
+        store.set_slots(options.first_slots.clone(), SlotSet::new(), false);
+        let queue = Queue::new(clock::entropy(), options.cluster.is_some());
+        let (Shared { databases, bulk_max_bytes, .. }, encoding) = (options.shared, options.encoding);
+        queue.change_settings(|settings| {
+            (settings.databases, settings.bulk_max_bytes) = (databases, bulk_max_bytes);
+            settings.encoding = encoding.clone();
+        });
+        let shard = Arc::new(Self {
+            id: options.id,
+            node: options.node,
+            keyspaces,
+            slots: Slots::new(Holdings::new(options.id, options.first_slots), failed_parts, options.dir.clone()),
+            space: Space::new(&options.counters, &mut store),
+            store: RwLock::new(store),
+            shared: RwLock::new(Arc::new(options.shared)),
+            queue,
+            events: Events::new(clock::entropy(), Arc::clone(&options.pubsub)),
+            group: OnceLock::new(),
+            log: Arc::clone(&options.log),
+            applied: Applied::new(log_end),
+            time: Time::default(),
+            expiry: ActiveExpiry::new(),
+            snapshots: SnapshotSchedule::new(options.snapshot_log_bytes, options.snapshot_log_entries),
+            lifecycle: Lifecycle::new(options.cluster.is_some(), history.is_foreign()),
+            recovery: Recovery::new(history, Integrity::open(&options.dir, options.cluster.is_some()), panics),
+            scripts: Scripts::new(slow_scripts),
+            reads: Reads::default(),
+            defects: PlantedDefects::default(),
+            counters: options.counters,
+            pubsub: options.pubsub,
+            stats: ShardStats::default(),
+        });
+        let machine = Machine::new(Arc::clone(&shard));
+        let group_options = GroupOptions {
+            id: options.id,
+            node: options.node,
+            dir: options.dir.clone(),
+            log: options.log,
+            cluster: options.cluster,
+        };
+        let group = Group::open(group_options, machine).await?;
+        if !shard.is_replicated() {
+            if let Err(error) = group.wait_ready().await {
+                group.shutdown().await;
+                return Err(error.into());
+            }
+            // The replay followed the settings of the log.
+            shard.queue.change_settings(|settings| settings.encoding = encoding);
+        }
+        shard.tell_time(&group);
+        let _ = shard.group.set(group);
+        shard.snapshots.set_last_index(shard.status().snapshot_index.unwrap_or(0));
+        shard.keep_running("the task that writes to the log", proposer::propose_forever(Arc::clone(&shard)));
+        if !shard.is_replicated() {
+            shard.pass_engines().await;
+        }
+        shard.keep_running("the task that looks after the shard", ticker::tick_forever(Arc::clone(&shard)));
+        Ok(shard)
+    }
+}

@@ -1,0 +1,80 @@
+//! Stops a shard, on request or after an error, and answers the clients that wait.
+
+use std::sync::atomic::Ordering;
+
+use crate::clock;
+use crate::raft::Role;
+use crate::shard::Shard;
+use crate::shard::write::proposer;
+use crate::storage::StorageError;
+use crate::storage::store::Store;
+
+/// How long a shard that ends goes on executing what is sent to it.
+const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+
+impl Shard {
+    /// Finishes what is under way, refuses what comes, and stops the group and the shard's own tasks.
+    /// The files of the engines are closed when the last handle to the shard is dropped.
+    pub async fn shutdown(&self) {
+        let writable = || self.log.is_stalled().is_none() && !self.lifecycle.is_stopped();
+        let begun = clock::instant();
+        // Clients that write without a pause are told that it is over.
+        while !self.queue.is_empty() && writable() && begun.elapsed() < DRAIN_MAX {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+        let drained = writable() && self.submit_and_wait_bounded().await;
+        tracing::debug!(drained, "shard stops");
+        self.stop();
+        self.end_tasks().await;
+        self.queue.close_for_good();
+        for proposal in self.queue.refuse_waiting() {
+            if self.is_replicated() {
+                // It came when leadership was handed over already.
+                proposer::bounce(proposal);
+            } else {
+                proposer::refuse(proposal, "ERR the shard has stopped; the command was not executed");
+            }
+        }
+        self.group().shutdown().await;
+    }
+
+    /// Whether the shard has ended by itself, after an error that other replicas would not have.
+    pub fn has_failed(&self) -> bool {
+        self.lifecycle.is_stopped() || self.leadership().borrow().role == Role::Stopped
+    }
+
+    /// Ends the shard for good in a process that goes on, and lets its memory and the files of its engines go, whoever
+    /// still has a handle to it.
+    pub async fn close(&self) {
+        self.shutdown().await;
+        let empty = Store::scratch(self.store.read().encoding());
+        let store = {
+            let mut store = self.store.write();
+            // Who is writing a snapshot or a file of it goes on with what was there.
+            store.hash_engine_mut().clear();
+            self.space.report(&store);
+            std::mem::replace(&mut *store, empty)
+        };
+        // Closing files takes its time.
+        let _ = tokio::task::spawn_blocking(move || drop(store)).await;
+    }
+
+    /// Stops the shard after an error that other replicas would not have.
+    pub(in crate::shard) fn fail(&self, what: &str, error: &StorageError) {
+        self.lifecycle.stopped_in_passing.store(!error.is_damage(), Ordering::Release);
+        tracing::error!(shard = self.id.0, %error, "{what}; the shard stops");
+        self.end();
+    }
+
+    pub(in crate::shard) fn stop(&self) {
+        self.lifecycle.stopped.store(true, Ordering::Relaxed);
+        self.note_service();
+    }
+
+    /// Answers everybody whose commands wait for a shard that has stopped.
+    pub(in crate::shard) fn refuse_all(&self) {
+        for proposal in self.queue.refuse_waiting() {
+            proposer::refuse(proposal, "ERR the shard has stopped; the command was not executed. See the server's log");
+        }
+    }
+}

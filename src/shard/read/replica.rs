@@ -1,0 +1,414 @@
+//! A shard as one replica of several: who leads, what this replica has, and batches that come from elsewhere.
+//!
+//! Commands of this node's connections take the short way while this replica leads: [`Shard::read`] and
+//! [`Shard::submit`]. Here is the long way, which waits for what the short way takes for granted.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::RwLockReadGuard;
+use tokio::sync::watch;
+
+use super::store_lock::READ_TIMEOUT;
+use crate::clock;
+use crate::command::CommandOutcome;
+use crate::command::error::OUT_OF_MEMORY;
+use crate::limits::{OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
+use crate::raft::{Leadership, MembershipError, ReadError, Role};
+use crate::resp::{Protocol, ReplyBuffer};
+use crate::runtime::block_in_place;
+use crate::shard::log_entry::Records;
+use crate::shard::moving::KEYS_ARE_MOVING;
+use crate::shard::queue::command_batch::{Op, Step};
+use crate::shard::write::{cross_engine, proposer};
+use crate::shard::{CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, wait_done};
+use crate::stats::counters::{ReplicaUsage, Tally};
+use crate::stats::waits::{Wait, Waited};
+use crate::storage::store::Store;
+use crate::storage::{Address, EngineKind, StorageError, StorageResult, digest};
+use crate::types::{Db, LogIndex, NodeId, ReadPolicy, UnixMs};
+
+/// How long a batch of reads holds the store at a time.
+const READ_TURN_MAX: Duration = Duration::from_nanos(TURN_MAX_NS);
+
+/// The room that is made at once for the reply to a read.
+const TYPICAL_REPLY_BYTES: usize = 128;
+
+/// How the replies to a batch are made.
+#[derive(Clone, Copy, Debug)]
+pub struct ExecuteOptions {
+    /// RESP version.
+    pub protocol: Protocol,
+    /// Whether look-ups leave a trace.
+    pub touch: bool,
+    /// How reads make sure that they miss nothing.
+    pub policy: ReadPolicy,
+    /// Whether the commands are counted: parts of a command are not.
+    pub count: bool,
+}
+
+/// What became of a batch.
+#[derive(Debug)]
+pub enum Executed {
+    /// The replies.
+    Done(Replies),
+    /// Nothing was executed and nothing will be: this replica does not lead. Who does, if known.
+    NotLeader(Option<NodeId>),
+    /// Nothing was executed: the answer to every command.
+    Refused(&'static str),
+    /// Nothing was executed and nothing will be: the shard does not own all slots of the batch.
+    Moved(Moved),
+}
+
+fn keys_in(store: &Store, db: Db) -> (u64, u64) {
+    let keys = store.engines_of(db).map(|(_, engine)| (engine.len(db), engine.expires(db)));
+    keys.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
+}
+
+impl Shard {
+    /// Whether this replica leads and may answer reads at once.
+    #[inline]
+    pub fn leads(&self) -> bool {
+        self.group().read_gate() && !self.lifecycle.is_out_of_service()
+    }
+
+    /// Who leads, if known.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.group().leadership().borrow().leader
+    }
+
+    /// Who leads, now and at each change.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.group().leadership()
+    }
+
+    /// Whether this replica is the leader by the last it heard; [`Shard::leads`] also asks whether it may read.
+    pub fn is_leader(&self) -> bool {
+        self.group().leadership().borrow().role == Role::Leader
+    }
+
+    /// Hands leadership to another replica.
+    ///
+    /// # Errors
+    /// See [`MembershipError`].
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
+        self.group().transfer_leader(to).await
+    }
+
+    /// Accepts that acknowledged entries are lost; see [`crate::raft::Group::trust_log`].
+    pub fn trust_log(&self) {
+        self.accept_loss();
+        self.group().trust_log();
+    }
+
+    /// What this replica has, up to date or not. Whoever waits for it long, as while a snapshot is restored, holds up no other task.
+    pub fn replica(&self) -> RwLockReadGuard<'_, Store> {
+        self.store.try_read_for(READ_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.read()))
+    }
+
+    /// The same, unless somebody is busy with it for longer than most are. Who is told so waits once for all that ask next.
+    pub fn replica_unless_busy(&self) -> Option<RwLockReadGuard<'_, Store>> {
+        if !self.reads.busy.load(Ordering::Relaxed) {
+            return self.try_lock_for_read();
+        }
+        let store = self.store.try_read()?;
+        self.note_free();
+        Some(store)
+    }
+
+    /// Keys of a database that this replica has, and those among them that expire.
+    pub fn replica_keys(&self, db: Db) -> (u64, u64) {
+        keys_in(&self.replica(), db)
+    }
+
+    /// The same, if this replica may answer reads now.
+    pub fn keys(&self, db: Db) -> Option<(u64, u64)> {
+        self.read().map(|store| keys_in(&store, db))
+    }
+
+    /// Bytes that a key of this replica takes, judged by so many elements of a collection. `None` if the shard does not own
+    /// its slot.
+    pub fn memory_usage(&self, at: Address<'_>, samples: usize) -> Option<StorageResult<Option<u64>>> {
+        let store = Some(self.replica()).filter(|store| store.owns(at.slot))?;
+        let bytes = store.engine(at.db, at.key).memory_usage(at, samples, self.read_time(clock::now()));
+        Some(bytes.map(|bytes| bytes.map(|bytes| bytes as u64)))
+    }
+
+    /// The same as [`replica_keys`](Self::replica_keys), for those who only show it: while the store is busy, what it was when somebody looked last.
+    pub fn replica_keys_about(&self, db: Db) -> (u64, u64) {
+        let Some(store) = self.replica_unless_busy() else {
+            return self.reads.seen_keys.lock().get(&db).copied().unwrap_or_default();
+        };
+        let keys = keys_in(&store, db);
+        self.reads.seen_keys.lock().insert(db, keys);
+        keys
+    }
+
+    /// An estimate of the size of this replica's data. While the store is busy, the last one.
+    pub fn bytes_about(&self) -> u64 {
+        self.sample_usage();
+        self.stats.seen_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The same by engine.
+    pub fn usage_about(&self) -> ReplicaUsage {
+        self.sample_usage();
+        *self.stats.seen_usage.lock()
+    }
+
+    fn sample_usage(&self) {
+        let Some(store) = self.store.try_read() else { return };
+        let (mut bytes, mut total) = (0, ReplicaUsage::default());
+        for (kind, engine) in store.engines() {
+            let usage = engine.usage();
+            bytes += usage.memory_bytes.max(usage.disk_bytes);
+            total.compression_saved_bytes += usage.compression_saved_bytes;
+            total.memory_bytes += usage.memory_bytes;
+            match kind {
+                EngineKind::Hash => total.hash_bytes = usage.memory_bytes,
+                EngineKind::Lsm => total.lsm_bytes = usage.disk_bytes,
+                EngineKind::BTree => total.btree_bytes = usage.disk_bytes,
+            }
+        }
+        self.stats.seen_bytes.store(bytes, Ordering::Relaxed);
+        *self.stats.seen_usage.lock() = total;
+    }
+
+    /// The digest of what this replica has, and up to which entry it has applied: what is there now, or was when that entry was
+    /// applied. The latter is the same wherever it is asked for.
+    pub fn replica_digest(&self, now: Option<UnixMs>) -> (LogIndex, Result<[u8; 20], StorageError>) {
+        let store = self.store.read();
+        let applied_at = || self.time.applied();
+        (self.applied_index(), digest::digest_store(&store, now.map_or_else(applied_at, |now| self.read_time(now))))
+    }
+
+    /// Waits until this replica, if it leads, has everything that was acknowledged before; answers whether it
+    /// leads.
+    pub async fn read_barrier(&self) -> bool {
+        self.barrier(ReadPolicy::Lease).await.is_ok()
+    }
+
+    /// Waits until this replica has everything that was acknowledged before, whether it leads or not; answers
+    /// whether it does.
+    pub async fn catch_up(&self) -> bool {
+        self.barrier(ReadPolicy::Follower).await.is_ok()
+    }
+
+    /// Waits until a read of this replica is what the policy promises. Answers what time the leader told for it.
+    async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
+        match policy {
+            ReadPolicy::Stale => Ok(None),
+            _ if self.lifecycle.is_out_of_service() => Err(ReadError::Stopped),
+            ReadPolicy::Lease if self.leads() => Ok(None),
+            ReadPolicy::Lease | ReadPolicy::ReadIndex => {
+                let index = self.group().read_index().await?;
+                self.group().wait_applied(index).await.map(|()| None)
+            }
+            ReadPolicy::Follower => Ok(self.group().follower_read_index().await?.time_ms.map(UnixMs)),
+        }
+    }
+
+    /// Whether a batch is one write, or one transaction, that reads one engine and changes another: it cannot be in the
+    /// log as it is.
+    pub fn executes_alone(&self, batch: &CommandBatch) -> bool {
+        self.keyspaces.are_several_engines() && batch.alone().is_some_and(|steps| self.spans(&steps))
+    }
+
+    fn spans(&self, steps: &[Step]) -> bool {
+        steps.iter().any(|step| self.spans_engines(step.spec, step.db, &step.borrowed()))
+    }
+
+    /// Executes a batch, on whatever replica this is, and waits for its replies.
+    pub async fn execute(
+        self: &Arc<Self>,
+        batch: &mut CommandBatch,
+        mailbox: &Arc<Mailbox>,
+        options: ExecuteOptions,
+    ) -> Executed {
+        loop {
+            let executed = self.execute_once(batch, mailbox, options).await;
+            let Executed::Moved(moved) = &executed else { return executed };
+            let slots: Vec<_> = moved.slots.iter().map(|&(slot, _)| slot).collect();
+            if slots.is_empty() || !Box::pin(self.wait_for_take(&slots)).await {
+                return executed;
+            }
+            // Clients that have come with the slots take their places first.
+            drop(self.events.blocked().arriving.write().await);
+        }
+    }
+
+    /// The answer to a batch that was not executed, for lack of leadership or of a slot.
+    fn not_executed(&self, batch: &CommandBatch) -> Executed {
+        match self.moved(batch) {
+            Some(moved) => Executed::Moved(moved),
+            // Its scope may have become a part of the shard, and is to be made anew.
+            None if batch.only_whole && self.is_leader() => {
+                Executed::Moved(Moved { shard: self.id, slots: Vec::new() })
+            }
+            None => Executed::NotLeader(self.leader().filter(|_| !self.is_leader())),
+        }
+    }
+
+    async fn execute_once(
+        self: &Arc<Self>,
+        batch: &mut CommandBatch,
+        mailbox: &Arc<Mailbox>,
+        options: ExecuteOptions,
+    ) -> Executed {
+        if self.lifecycle.is_out_of_service() {
+            return Executed::NotLeader(None);
+        }
+        let term = self.leadership().borrow().term;
+        if batch.is_read_only() {
+            let watches = batch.condition.is_some();
+            let policy = if watches { options.policy.stricter(ReadPolicy::Lease) } else { options.policy };
+            // Another may lead right after the barrier, and let a key live on.
+            let asked_at = clock::now();
+            let is_free = policy == ReadPolicy::Stale || (policy == ReadPolicy::Lease && self.leads());
+            let barrier_at = (!is_free).then(clock::instant);
+            return match self.barrier(policy).await {
+                Ok(told) => self.read_batch(batch, (term, asked_at, told), barrier_at, mailbox, options).await,
+                Err(ReadError::NotLeader { leader }) => Executed::NotLeader(leader),
+                Err(ReadError::Leader(_) | ReadError::NoQuorum | ReadError::Stopped) => Executed::NotLeader(None),
+            };
+        }
+        if !self.is_leader() {
+            return Executed::NotLeader(self.leader());
+        }
+        if self.must_wait_for_eviction(batch) && !Box::pin(self.counters.budget.room()).await {
+            return Executed::Refused(OUT_OF_MEMORY);
+        }
+        if self.keyspaces.are_several_engines() && batch.alone().is_none() && self.spans(&batch.in_transactions()) {
+            // In the log, it would be executed in part. Whoever sent it does not know yet where the keys are now.
+            return Executed::Refused(KEYS_ARE_MOVING);
+        }
+        let mut steps =
+            self.keyspaces.are_several_engines().then(|| batch.alone()).flatten().filter(|steps| self.spans(steps));
+        if let Some(steps) = &steps {
+            // What it reads must be what all replicas will have.
+            if self.barrier(ReadPolicy::Lease).await.is_err() {
+                return Executed::NotLeader(self.leader().filter(|_| !self.is_leader()));
+            }
+            if let Some(refusal) = cross_engine::refusal(steps) {
+                return Executed::Done(Replies::error(&refusal, 1, options.protocol));
+            }
+        }
+        batch.want_ends();
+        batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
+        loop {
+            let submitted = if self.lacks_disk_for_batch(batch) {
+                Err(Refusal::DiskFull)
+            } else if let Some(steps) = &mut steps {
+                self.queue.submit_cross_engine(batch, steps, mailbox, options.protocol)
+            } else if let Some(watch) = batch.condition {
+                self.queue.submit_conditional((batch, watch), mailbox, options.protocol, options.touch)
+            } else {
+                self.submit(batch, mailbox, options.protocol, options.touch)
+            };
+            match submitted {
+                Ok(()) => break,
+                Err(Refusal::Full) => self.room().await,
+                Err(Refusal::DiskFull) => return Executed::Refused(proposer::DISK_FULL),
+                Err(Refusal::Stopped) => return Executed::NotLeader(None),
+            }
+        }
+        let mut bytes = ReplyBuffer::default();
+        match wait_done(mailbox, &mut bytes).await {
+            Some(outcome) => Executed::Done(Replies { bytes, ends: mailbox.take_ends(), outcome }),
+            None => self.not_executed(batch),
+        }
+    }
+
+    /// Executes a batch of reads on what this replica has: at the time that the leader has told, or that it was when they were asked.
+    async fn read_batch(
+        self: &Arc<Self>,
+        batch: &CommandBatch,
+        (term, asked_at, told): (u64, UnixMs, Option<UnixMs>),
+        mut barrier_at: Option<Instant>,
+        mailbox: &Arc<Mailbox>,
+        options: ExecuteOptions,
+    ) -> Executed {
+        let mut replies = mailbox.take_buffer();
+        replies.open().reserve(OUTPUT_CHUNK_BYTES.min(batch.len() * TYPICAL_REPLY_BYTES));
+        let mut ends = Vec::with_capacity(batch.len());
+        let mut outcome = CommandOutcome::Done;
+        let mut records = Records::over(&batch.local);
+        let mut tally = Tally::default();
+        let (mut missed, mut inner) = (false, 0);
+        let mut ops = batch.ops.iter();
+        let (mut has_due, mut worked) = (None, Duration::ZERO);
+        while has_due.is_none() {
+            if !ends.is_empty() {
+                tokio::task::yield_now().await;
+            }
+            let shared = self.shared();
+            let mut waited = Waited::default();
+            waited[Wait::ReadBarrier] = barrier_at.take().map(|at| at.elapsed()).unwrap_or_default();
+            let contended_at =
+                (self.store.is_locked_exclusive() || self.reads.busy.load(Ordering::Relaxed)).then(clock::instant);
+            let (_permit, store) = self.wait_for_batch(batch).await;
+            waited[Wait::Lock] = contended_at.map(|at| at.elapsed()).unwrap_or_default();
+            tally.note_waits(&self.counters, waited);
+            // By the time of the state that is read: the next entry may let the time go back.
+            let now = told.unwrap_or_else(|| self.read_time(asked_at));
+            if self.lifecycle.is_out_of_service() {
+                return Executed::NotLeader(None);
+            }
+            if batch.condition.is_some_and(|watch| !self.watch_holds(watch, &store, asked_at, term)) {
+                replies.reply(options.protocol).null_array();
+                return Executed::Done(Replies::single(replies, CommandOutcome::Nothing));
+            }
+            let mut args = Vec::new();
+            let locked = clock::instant();
+            let mut begun = locked;
+            // Who waits for the lock waits for one command, or one transaction.
+            while (inner > 0 || begun - locked < READ_TURN_MAX)
+                && let Some(op) = ops.next()
+            {
+                if let Op::Transaction { commands } = *op {
+                    replies.reply(options.protocol).array(commands as usize);
+                    (inner, outcome) = (commands, CommandOutcome::Done);
+                    if inner == 0 {
+                        ends.push(replies.len());
+                    }
+                }
+                let Op::Read { spec, db } = *op else { continue };
+                if records.next(&mut args).is_err() {
+                    return Executed::Refused("ERR a forwarded command was damaged");
+                }
+                let scope = batch.scope.as_ref();
+                if !scope.map_or_else(|| owns_keys(&store, spec, &args, inner > 0), |it| it.is_subset(store.owned())) {
+                    // Reads can be repeated, so the replies so far are dropped.
+                    drop(store);
+                    return self.not_executed(batch);
+                }
+                let mut context = self.read_context(&store, &shared, db, now);
+                (context.touch, context.now, context.scope) = (options.touch, self.not_before_applied(now), scope);
+                let read = Read { spec, args: &args, begun, is_counted: options.count };
+                let reply = &mut replies.reply(options.protocol);
+                let (executed, ended) = self.serve_read(&read, &context, reply, &mut tally, mailbox);
+                begun = ended;
+                if inner == 0 {
+                    outcome = executed;
+                }
+                missed |= context.misses.get() > 0;
+                inner = inner.saturating_sub(1);
+                if inner == 0 {
+                    ends.push(replies.len());
+                }
+            }
+            worked += begun - locked;
+            if ops.len() == 0 {
+                has_due = Some(missed && self.is_leader() && self.has_due_keys(&store, clock::now()));
+            }
+        }
+        mailbox.note_work(worked);
+        tally.flush(&self.counters);
+        self.counters.reads_of(options.policy).fetch_add(batch.len() as u64, Ordering::Relaxed);
+        if has_due == Some(true) {
+            self.sweep_due().await;
+        }
+        Executed::Done(Replies { bytes: replies, ends, outcome })
+    }
+}

@@ -1,0 +1,130 @@
+//! Reads on what a replica has.
+//!
+//! Every read of a client is executed by [`Shard::serve_read`], or by the state machine when it has to see the writes before it
+//! in its batch. Whoever calls has seen to it that the replica may answer.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use crate::clock;
+use crate::command::events::EventClass;
+use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
+use crate::level::Level;
+use crate::resp::Reply;
+use crate::runtime::block_in_place;
+use crate::script::as_sent;
+use crate::shard::apply::outcome::{LEFT_OUT, conclude, fail};
+use crate::shard::events::notifications::misses_of_read;
+use crate::shard::{Mailbox, Shard};
+use crate::stats::counters::Tally;
+use crate::storage::store::Store;
+use crate::storage::{StorageError, StorageResult};
+use crate::types::rng::Rng;
+use crate::types::{Db, UnixMs};
+
+/// A read of a client.
+pub struct Read<'a> {
+    /// What to run.
+    pub spec: &'static CommandSpec,
+    /// Its arguments, the name first.
+    pub args: &'a [&'a [u8]],
+    /// When it began.
+    pub begun: Instant,
+    /// Whether it counts as a command: a part of one does not.
+    pub is_counted: bool,
+}
+
+impl Shard {
+    /// What a read sees of a store.
+    pub fn read_context<'a>(&self, store: &'a Store, shared: &'a Shared, db: Db, now: UnixMs) -> ReadContext<'a> {
+        ReadContext {
+            store,
+            db,
+            now: self.read_time(now),
+            level: Level::in_force(),
+            shared,
+            rng: Cell::new(Rng::new(self.counters.next_read_seed())),
+            hits: Cell::default(),
+            misses: Cell::default(),
+            touch: true,
+            found_nothing: Cell::default(),
+            scope: None,
+        }
+    }
+
+    /// Executes a read and counts it. Answers what became of it and when it ended.
+    #[inline]
+    pub fn serve_read(
+        &self,
+        read: &Read<'_>,
+        context: &ReadContext<'_>,
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+        mailbox: &Mailbox,
+    ) -> (CommandOutcome, Instant) {
+        let &Read { spec, args, begun, is_counted } = read;
+        let start = reply.len();
+        let outcome = self.execute_read(spec, context, args, reply, tally).unwrap_or_else(|error| {
+            tracing::error!(%error, command = spec.name, "a read failed");
+            fail(CommandError::Text(format!("ERR {error}")), reply, start)
+        });
+        let ended = clock::instant();
+        let nanos = ended.duration_since(begun).as_nanos() as u64;
+        let (spec, args) = as_sent(spec, args);
+        self.counters.load.observe(spec, args, nanos, || self.is_leader());
+        if self.counters.traffic.is_watched() {
+            self.counters.traffic.note(spec, args, nanos, reply.len().saturating_sub(start), || mailbox.origin());
+        }
+        if is_counted {
+            tally.note(&self.counters, (spec, args), nanos, &outcome, || mailbox.origin());
+        }
+        (outcome, ended)
+    }
+
+    /// Executes a read and counts its hits and misses.
+    ///
+    /// An error of the command is its reply. So is a panic: the commands around it go on.
+    #[inline]
+    pub(in crate::shard) fn execute_read(
+        &self,
+        spec: &'static CommandSpec,
+        context: &ReadContext<'_>,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+    ) -> StorageResult<CommandOutcome> {
+        let Handler::Read(handler) = spec.handler else {
+            let detail = format!("{} is not a read", spec.name);
+            return Err(StorageError::Corrupt { what: "batch of commands", detail });
+        };
+        if reply.is_cut() {
+            // Nobody will see what it answers.
+            return Ok(CommandOutcome::Done);
+        }
+        let start = reply.len();
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            assert!(!self.defects.panics_in_reads(), "DEBUG PLANT: this read was to panic");
+            if spec.flags.has(Flags::DANGEROUS) {
+                // It looks at all keys.
+                block_in_place(|| handler(context, args, reply))
+            } else if spec.flags.has(Flags::SCRIPT) {
+                self.read_script(context, args, reply, tally)
+            } else {
+                handler(context, args, reply)
+            }
+        }));
+        tally.hits += context.hits.get();
+        tally.misses += context.misses.get();
+        if context.shared.events.has(EventClass::KeyMiss) {
+            self.notify_all(context.shared.events, &misses_of_read(context, spec, args));
+        }
+        match result {
+            Ok(result) => conclude(result, context.found_nothing.get(), reply, start),
+            Err(_) => {
+                self.log_panic(self.applied_index(), 0, spec, args);
+                Ok(fail(CommandError::Static(LEFT_OUT), reply, start))
+            }
+        }
+    }
+}

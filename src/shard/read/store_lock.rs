@@ -1,0 +1,144 @@
+//! The store's lock: long work holds up only those who need the same store.
+//!
+//! In a cluster, raft's groups share their threads: a machine that waits for a store, or works long on an entry, would keep
+//! the leaders of all other shards from their followers. So it does both in `block_in_place`: another thread takes the
+//! runtime's other tasks. Reads do not queue up behind it on the threads that serve connections: while a store is busy
+//! they wait without a thread. On a server without peers they wait with one, and another takes its tasks: SCRIPT KILL must get through.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
+
+use crate::clock;
+use crate::command::table;
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+use crate::shard::log_entry::{Header, Record};
+use crate::shard::queue::Proposal;
+use crate::shard::queue::command_batch::Op;
+use crate::stats::counters::Tally;
+use crate::stats::waits::{Wait, Waited};
+use crate::storage::EngineKind;
+use crate::storage::store::Store;
+
+/// Arguments of LPOP and its like that pop one element.
+const ONE_ELEMENT_ARGS: usize = 2;
+/// How long the machine keeps its thread while it waits for the store.
+const MACHINE_TIMEOUT: Duration = Duration::from_millis(1);
+/// How long a read does: longer than nearly all entries take.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(5);
+/// How often a read that waits looks for itself.
+const BUSY_LOOK: Duration = Duration::from_millis(50);
+
+/// Whether an entry may take long: it has commands whose work depends on what their keys hold, or an engine may wait for the
+/// disk.
+pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Option<&Proposal>) -> bool {
+    if shard.has_row_engines() {
+        return true;
+    }
+    if let Some(proposal) = proposal {
+        if proposal.step.is_some() {
+            return true;
+        }
+        let specs = proposal.ops.iter().filter_map(|op| match op {
+            Op::Write { spec } | Op::Read { spec, .. } => Some(spec),
+            Op::Transaction { .. } => None,
+        });
+        let mut depends_on_arguments = false;
+        for spec in specs {
+            if !spec.is_short() {
+                return true;
+            }
+            depends_on_arguments |= spec.pops_a_count();
+        }
+        if !depends_on_arguments {
+            return false;
+        }
+    }
+    let Ok((_, mut records)) = Header::read(payload) else { return false };
+    let mut args = Vec::new();
+    while let Ok(Some(record)) = records.next(&mut args) {
+        if matches!(record, Record::Step { .. }) {
+            return true;
+        }
+        let Some(spec) = args.first().and_then(|name| table::find(name)) else { continue };
+        if !spec.is_short() || (args.len() > ONE_ELEMENT_ARGS && spec.pops_a_count()) {
+            return true;
+        }
+    }
+    false
+}
+
+impl Shard {
+    /// Whether keys are kept in files, so that a read may wait for a disk.
+    pub fn has_row_engines(&self) -> bool {
+        self.keyspaces.are_several_engines()
+            || self.keyspaces().iter().any(|rules| rules.default_engine() != EngineKind::Hash)
+    }
+
+    /// The store for the machine, however long that takes.
+    pub(in crate::shard) fn lock_for_machine(&self) -> RwLockWriteGuard<'_, Store> {
+        self.store.try_write_for(MACHINE_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.write()))
+    }
+
+    /// The store for a read, unless that takes too long: then the read has to wait for it without a thread.
+    #[inline]
+    pub(in crate::shard) fn lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
+        if !self.is_replicated() {
+            return Some(self.replica());
+        }
+        self.stats.read_batches.fetch_add(1, Relaxed);
+        if self.reads.busy.load(Relaxed) { None } else { self.try_lock_for_read() }
+    }
+
+    /// [`Shard::read`] for clients: a wait for the lock is counted.
+    #[inline]
+    pub fn read_timed(&self, tally: &mut Tally) -> Option<RwLockReadGuard<'_, Store>> {
+        if self.store.is_locked_exclusive() { self.read_contended(tally) } else { self.read() }
+    }
+
+    #[cold]
+    fn read_contended(&self, tally: &mut Tally) -> Option<RwLockReadGuard<'_, Store>> {
+        let (begun, mut waited) = (clock::instant(), Waited::default());
+        let store = self.read()?;
+        waited[Wait::Lock] = begun.elapsed();
+        tally.note_waits(&self.counters, waited);
+        Some(store)
+    }
+
+    pub(super) fn try_lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
+        let store = self.store.try_read_for(READ_TIMEOUT);
+        if store.is_none() {
+            // Those who come next need not try.
+            self.reads.busy.store(true, Relaxed);
+        }
+        store
+    }
+
+    /// The store for a read that can wait.
+    pub(in crate::shard) async fn wait_for_read(&self) -> RwLockReadGuard<'_, Store> {
+        loop {
+            let free = self.reads.free_again.notified();
+            if let Some(store) = self.lock_for_read() {
+                return store;
+            }
+            // Somebody may have found it busy just when it was free again.
+            if tokio::time::timeout(BUSY_LOOK, free).await.is_err()
+                && let Some(store) = self.try_lock_for_read()
+            {
+                self.note_free();
+                return store;
+            }
+        }
+    }
+
+    /// The machine is done with the store.
+    #[inline]
+    pub(in crate::shard) fn note_free(&self) {
+        if self.reads.busy.load(Relaxed) {
+            self.reads.busy.store(false, Relaxed);
+            self.reads.free_again.notify_waiters();
+        }
+    }
+}

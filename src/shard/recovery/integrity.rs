@@ -1,0 +1,149 @@
+//! What a replica does about damage, and how its B+ tree gains checksums.
+//!
+//! A replica is *damaged* once a read has found damage in an engine's files, or a majority has other data. If the shard has other
+//! voters, it then counts as one of another history (`history`): it serves nothing, hands leadership over, gives no copy, and is
+//! rebuilt when the others can do without it. Until then it keeps voting. The only replica goes on serving what is intact.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::scrub::Digests;
+use crate::clock;
+use crate::level::Level;
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+
+/// Holds the reason in the directory of a replica that waits to be rebuilt. Rebuilding deletes it.
+const MARKER: &str = "DAMAGED";
+/// Rows that gain checksums in one step, with the store locked.
+const CONVERSION_STEP_BYTES: usize = 512 << 10;
+/// The pause after a step is this many times as long as the step.
+const CONVERSION_PAUSE: u32 = 9;
+/// The pause after a step that found no room on the disk.
+const CONVERSION_RETRY: Duration = Duration::from_secs(10);
+
+/// What is known about the integrity of a replica.
+pub(in crate::shard) struct Integrity {
+    pub(super) dir: PathBuf,
+    damage: OnceLock<String>,
+    lacks_checksums: AtomicBool,
+    convert_at: Mutex<Instant>,
+    /// The scrub has not looked at the files since they were opened.
+    pub(super) is_unverified: AtomicBool,
+    pub(super) digests: Digests,
+}
+
+impl Integrity {
+    pub(in crate::shard) fn open(dir: &Path, replicated: bool) -> Self {
+        let reason = fs::read(dir.join(MARKER)).ok().filter(|_| replicated);
+        Self {
+            dir: dir.to_owned(),
+            damage: reason.map_or_else(OnceLock::new, |text| String::from_utf8_lossy(&text).into_owned().into()),
+            lacks_checksums: AtomicBool::new(false),
+            convert_at: Mutex::new(clock::instant()),
+            is_unverified: AtomicBool::new(true),
+            digests: Digests::default(),
+        }
+    }
+
+    fn mark(&self, reason: &str) -> io::Result<()> {
+        let mut file = fs::File::create(self.dir.join(MARKER))?;
+        file.write_all(reason.as_bytes())?;
+        file.sync_all()
+    }
+}
+
+impl Shard {
+    /// Why this replica is damaged, if it is.
+    pub fn damage(&self) -> Option<&str> {
+        self.recovery.integrity.damage.get().map(String::as_str)
+    }
+
+    /// The damage and the next step, for an operator.
+    pub fn damage_problem(&self) -> Option<String> {
+        let reason = self.damage()?;
+        let next = if self.has_other_voters() {
+            "it serves nothing, and is rebuilt as soon as an intact replica leads"
+        } else {
+            "there is no other replica: restore the data directory from a backup"
+        };
+        Some(format!("the replica of shard {} is damaged ({reason}); {next}", self.id.0))
+    }
+
+    /// Whether some rows of its B+ tree have no checksum yet.
+    pub fn lacks_checksums(&self) -> bool {
+        self.recovery.integrity.lacks_checksums.load(Relaxed)
+    }
+
+    /// Marks this replica as damaged.
+    pub fn report_damage(&self, reason: &str) {
+        if self.recovery.integrity.damage.set(reason.to_owned()).is_ok()
+            && let Some(problem) = self.damage_problem()
+        {
+            tracing::error!(shard = self.id.0, "{problem}");
+            self.counters.scrub.note_finding(&problem);
+        }
+    }
+
+    fn has_other_voters(&self) -> bool {
+        self.is_replicated() && self.status().voters.iter().any(|voter| *voter != self.node)
+    }
+
+    /// Acts on damage that reads have found, and adds checksums. Called by the ticker.
+    pub(in crate::shard) fn maintain_integrity(&self) {
+        let mut is_conversion_due = false;
+        // A writer is busy: the next tick will do.
+        if let Some(store) = self.store.try_read() {
+            store.damage().filter(|_| self.damage().is_none()).into_iter().for_each(|it| self.report_damage(it));
+            self.recovery.integrity.lacks_checksums.store(store.lacks_checksums(), Relaxed);
+            is_conversion_due =
+                store.lacks_checksums() && clock::instant() >= *self.recovery.integrity.convert_at.lock();
+        }
+        match self.damage() {
+            Some(reason) => self.withdraw(reason),
+            None if is_conversion_due && !self.is_full() && Level::INTEGRITY.is_in_force() => {
+                block_in_place(|| self.add_checksums())
+            }
+            None => {}
+        }
+    }
+
+    fn withdraw(&self, reason: &str) {
+        if self.recovery.history.is_foreign.load(Acquire) || !self.has_other_voters() {
+            return;
+        }
+        if let Err(error) = self.recovery.integrity.mark(reason) {
+            tracing::error!(shard = self.id.0, %error, "cannot record that the replica is damaged");
+        }
+        self.set_rows_are_foreign(true);
+    }
+
+    fn add_checksums(&self) {
+        let mut store = self.store.write();
+        if self.lifecycle.is_stopped() {
+            return;
+        }
+        let begun = clock::instant();
+        let result = store.add_checksums(CONVERSION_STEP_BYTES);
+        drop(store);
+        self.note_free();
+        let mut pause = begun.elapsed() * CONVERSION_PAUSE;
+        match result {
+            Ok(()) => {}
+            Err(error) if error.is_storage_full() => {
+                tracing::warn!(shard = self.id.0, "adding checksums to the B+ tree waits for free disk space");
+                pause = CONVERSION_RETRY;
+            }
+            Err(error) if error.is_damage() => self.report_damage(&error.to_string()),
+            Err(error) => self.fail("adding checksums to the B+ tree failed", &error),
+        }
+        *self.recovery.integrity.convert_at.lock() = clock::instant() + pause;
+    }
+}

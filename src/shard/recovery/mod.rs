@@ -1,0 +1,34 @@
+//! Detects a damaged or diverged replica, and decides how it recovers.
+
+pub(super) mod history;
+pub(super) mod integrity;
+pub(super) mod panics;
+pub(super) mod remedy;
+pub(super) mod scrub;
+
+use history::History;
+use integrity::Integrity;
+use panics::Panics;
+
+/// What a replica knows about its divergence, its damaged files and the commands that panicked.
+pub(super) struct Recovery {
+    history: History,
+    integrity: Integrity,
+    panics: Panics,
+}
+
+impl Recovery {
+    pub(super) fn new(history: History, integrity: Integrity, panics: Panics) -> Self {
+        Self { history, integrity, panics }
+    }
+
+    /// Whether the replica's state has diverged from the log.
+    pub(super) fn is_foreign(&self) -> bool {
+        self.history.is_foreign()
+    }
+
+    #[inline]
+    pub(super) fn panics(&self) -> &Panics {
+        &self.panics
+    }
+}

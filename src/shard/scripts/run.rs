@@ -1,0 +1,287 @@
+//! Runs a script for a read, for a log entry or for a dry run, and watches its time.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use parking_lot::RwLockReadGuard;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::clock::{self, processor_time};
+use crate::command::error::CommandResult;
+use crate::command::{
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, Handler, ReadContext, ServerCommand,
+    keys_of,
+};
+use crate::limits::READING_SCRIPTS_MAX;
+use crate::resp::Reply;
+use crate::runtime::block_in_place;
+use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
+use crate::shard::apply::guard;
+use crate::shard::{CommandBatch, Shard};
+use crate::stats::counters::Tally;
+use crate::stats::scripts::LongScript;
+use crate::storage::EngineKind;
+use crate::storage::store::Store;
+use crate::types::Db;
+use crate::types::rng::Rng;
+
+/// After this time a script is long, and again after each it lets the other tasks of its thread go.
+const TURN: Duration = Duration::from_millis(10);
+/// The time in which another thread takes those tasks.
+const HAND_OVER: Duration = Duration::from_micros(200);
+/// A script has escaped its budget when it has used the processor for so long for each step, and for [`ESCAPE_MIN`].
+const ESCAPE_NS_PER_STEP: u64 = 60;
+pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
+/// A follower allows so many times as long: it should finish a script that its leader has answered.
+const FOLLOWER_PATIENCE: u32 = 2;
+/// FUNCTION STATS shows so many arguments, and so many bytes of each.
+const SHOWN_MAX: usize = 128;
+
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+const TOO_SLOW: &str = "ERR the script was ended: it takes far more time than script-max-steps stands for";
+const OTHER_ENGINE: &str =
+    "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
+
+/// Bounds the interpreters that batches of reads use. A leader's own clients are held up while a script runs long.
+static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
+
+/// Executes a read, a write, PUBLISH or SPUBLISH of a script.
+pub(in crate::shard) type Execute<'e> =
+    dyn FnMut(&'static CommandSpec, Db, &[&[u8]], &mut Reply<'_>) -> Result<CommandOutcome, Abort> + 'e;
+
+/// The occasion of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) enum Occasion {
+    Read,
+    /// An entry that this process has proposed.
+    OwnEntry,
+    /// A script whose end this replica has noted before. No time ends it.
+    Repetition,
+    /// Any other entry.
+    Replay,
+    DryRun,
+}
+
+impl Occasion {
+    /// Whether the script's commands appear in statistics and in MONITOR.
+    fn is_counted(self) -> bool {
+        matches!(self, Self::Read | Self::OwnEntry)
+    }
+}
+
+/// The end of a run.
+pub(in crate::shard) struct Ran {
+    pub(in crate::shard) result: CommandResult,
+    /// The error, if the time or a client has ended the script. Another run would end elsewhere.
+    pub(in crate::shard) interruption: Option<&'static str>,
+    /// Without its first steps.
+    pub(in crate::shard) took: Duration,
+}
+
+struct Run<'r> {
+    shard: &'r Shard,
+    args: &'r [&'r [u8]],
+    occasion: Occasion,
+    execute: &'r mut Execute<'r>,
+    /// The time of the last command that the shard has executed.
+    command_ns: u64,
+    /// The beginnings of its first turn and of the current one.
+    began: Option<(Instant, Instant)>,
+    interruption: Option<&'static str>,
+    /// Once it is long: its entry in the list, and the thread's processor time at which it has escaped.
+    long: Option<(Arc<LongScript>, Duration)>,
+}
+
+impl Shard {
+    pub(in crate::shard) fn run_script(
+        &self,
+        args: &[&[u8]],
+        (environment, occasion): (Environment<'_>, Occasion),
+        reply: &mut Reply<'_>,
+        execute: &mut Execute<'_>,
+    ) -> Ran {
+        let mut run =
+            Run { shard: self, args, occasion, execute, command_ns: 0, began: None, interruption: None, long: None };
+        let result = script::run(args, environment, &mut run, reply);
+        let took = run.began.map_or(Duration::ZERO, |(first, _)| first.elapsed());
+        Ran { result, interruption: run.interruption, took }
+    }
+
+    /// Runs a script that only reads.
+    pub(in crate::shard) fn read_script(
+        &self,
+        context: &ReadContext<'_>,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+    ) -> CommandResult {
+        let seed = || context.with_rng(Rng::next_u64);
+        let environment = Environment {
+            db: context.db,
+            now: context.now,
+            seed: seed(),
+            level: context.level,
+            shared: *context.shared,
+            full_keyspaces: FullKeyspaces::NONE,
+        };
+        self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {
+            if let Some(error) = guard::refusal_in_script(context.store, spec, args) {
+                return Ok(CommandOutcome::Failed(error));
+            }
+            let (rng, hits, misses, found_nothing) = (Rng::new(seed()).into(), 0.into(), 0.into(), Cell::default());
+            let context = ReadContext { db, rng, hits, misses, found_nothing, ..*context };
+            self.execute_read(spec, &context, args, reply, tally).map_err(Abort::Storage)
+        })
+        .result
+        .map_err(Fault::to_reply)
+    }
+
+    /// The store for a batch of reads. A batch with scripts also needs a permit, for which it waits without a lock or a thread.
+    pub(in crate::shard) async fn wait_for_batch(
+        &self,
+        batch: &CommandBatch,
+    ) -> (Option<SemaphorePermit<'static>>, RwLockReadGuard<'_, Store>) {
+        if batch.sources.is_empty() {
+            return (None, self.wait_for_read().await);
+        }
+        loop {
+            let permit = READING_SCRIPTS.acquire().await.ok();
+            if let Some(store) = self.lock_for_read() {
+                return (permit, store);
+            }
+            // One busy shard must not hold the permits of all.
+            drop(permit);
+            drop(self.wait_for_read().await);
+        }
+    }
+
+    /// Sends the message of a script's PUBLISH or SPUBLISH.
+    pub(in crate::shard) fn publish_for_script(&self, spec: &CommandSpec, args: &[&[u8]]) {
+        if matches!(spec.handler, Handler::Server(ServerCommand::Spublish)) {
+            self.pubsub.publish_sharded(args[1], args[2]);
+        } else {
+            self.pubsub.publish(args[1], args[2]);
+        }
+    }
+}
+
+/// Holds a script in the log to one engine, which its first command chooses: no entry may read one engine to change another.
+#[derive(Default)]
+pub(in crate::shard) struct OneEngine(Option<EngineKind>);
+
+impl OneEngine {
+    /// The engine of a command, if that is the script's.
+    pub(in crate::shard) fn admit(
+        &mut self,
+        store: &Store,
+        databases: u16,
+        (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
+    ) -> Result<EngineKind, CommandError> {
+        let placement = store.placement();
+        let used = || EngineKind::ALL.into_iter().filter(|&kind| placement.uses(kind));
+        let mut engines = smallvec::SmallVec::<[EngineKind; 8]>::new();
+        if used().count() == 1 || matches!(spec.databases, Databases::Whole(_) | Databases::All) {
+            engines.extend(used());
+        } else {
+            let keys = keys_of(spec, args)?;
+            engines.extend(keys.iter().map(|&(at, _)| placement.engine_for(db, args[at])));
+            let has_pattern = || args[2..].iter().any(|arg| arg.contains(&b'*'));
+            if keys.is_empty() || (spec.flags.has(Flags::READS_BY_PATTERN) && has_pattern()) {
+                engines.extend(placement.engines_of(db));
+            }
+            if let (Databases::Destination(of), Some(&(last, _))) = (spec.databases, keys.last()) {
+                engines.push(placement.engine_for(of(db, databases, args)?, args[last]));
+            }
+        }
+        let own = *self.0.get_or_insert(engines[0]);
+        if engines.iter().all(|&engine| engine == own) { Ok(own) } else { Err(CommandError::Static(OTHER_ENGINE)) }
+    }
+}
+
+impl Run<'_> {
+    fn become_long(&self, begun: Instant) -> (Arc<LongScript>, Duration) {
+        let (invocation, request) = Invocation::split(self.args).expect("it runs");
+        let name = invocation.kind.spec().name.to_ascii_lowercase().into_bytes();
+        let shown = request[1..].iter().take(SHOWN_MAX).map(|arg| arg[..arg.len().min(SHOWN_MAX)].to_vec());
+        let script = Arc::new(LongScript {
+            shard: self.shard.id(),
+            begun,
+            request: [name].into_iter().chain(shown).collect(),
+            is_function: invocation.kind.is_function(),
+            is_logged: !matches!(self.occasion, Occasion::Read | Occasion::DryRun),
+            is_killed: false.into(),
+        });
+        self.shard.counters.scripts.begin(&script);
+        let allowed = Duration::from_nanos(invocation.budget.steps.saturating_mul(ESCAPE_NS_PER_STEP)).max(ESCAPE_MIN);
+        let escaped_at = match self.occasion {
+            Occasion::Repetition => Duration::MAX,
+            Occasion::Replay if self.shard.is_replicated() => processor_time() + allowed * FOLLOWER_PATIENCE,
+            _ => processor_time() + allowed,
+        };
+        (script, escaped_at)
+    }
+}
+
+impl Host for Run<'_> {
+    fn execute(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> Result<CommandOutcome, Abort> {
+        let begun = self.occasion.is_counted().then(clock::instant);
+        let outcome = (self.execute)(spec, db, args, reply);
+        self.command_ns = begun.map_or(0, |begun| begun.elapsed().as_nanos() as u64);
+        outcome
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.occasion != Occasion::Read
+    }
+
+    fn note(&mut self, event: Event<'_>) {
+        let counters = &self.shard.counters;
+        let Some(observer) = counters.scripts.observer.get().filter(|_| self.occasion.is_counted()) else { return };
+        match event {
+            Event::Executed(spec, db, args, has_failed) => {
+                let nanos = std::mem::take(&mut self.command_ns);
+                counters.of_request(spec, args).record(nanos, has_failed, counters.tracks_latency());
+                observer.executed(spec, db, args);
+            }
+            Event::Rejected(spec) => drop(counters.of(spec).rejected.fetch_add(1, Relaxed)),
+            Event::Denied(user, denial) => observer.denied(user, denial),
+            Event::Error(text) => counters.errors.count(text),
+        }
+    }
+
+    fn poll(&mut self) -> Result<(), Abort> {
+        let now = clock::instant();
+        let (began, turn_began) = *self.began.get_or_insert((now, now));
+        if now - turn_began < TURN {
+            return Ok(());
+        }
+        let long = self.long.take().unwrap_or_else(|| self.become_long(began));
+        let (script, escaped_at) = self.long.insert(long);
+        // A thread whose tasks were taken does not get them back.
+        block_in_place(|| std::thread::sleep(HAND_OVER));
+        // On a busy machine the sleep may take longer than a turn.
+        self.began = Some((began, clock::instant()));
+        if processor_time() > *escaped_at {
+            self.interruption = Some(TOO_SLOW);
+        } else if script.is_killed.load(Relaxed) && !script.is_logged {
+            self.interruption = Some(KILLED);
+        }
+        self.interruption.map_or(Ok(()), |text| Err(Abort::Ended(text)))
+    }
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        if let Some((script, _)) = &self.long {
+            self.shard.counters.scripts.end(script);
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Bounds what the commands of a script store and do beyond their arguments, for which the script pays in steps.
+//!
+//! `maxmemory` does not stop a script that has written. A loop of SETRANGE or COPY would use up the memory of every replica, and
+//! again after each restart. Sizes are those of the values and not of an engine's memory, so all replicas agree.
+//!
+//! A script may add as many bytes as it has steps. Before level 5 every stored copy counts in full, and the interpreter charges
+//! a price from the arguments. From level 5 on only growth counts, and the measured work has a bound of its own.
+
+use std::collections::BTreeMap;
+
+use crate::command::{Access, CommandOutcome, CommandSpec, Growth, keys_of};
+use crate::level::Level;
+use crate::script::{Abort, Environment, Invocation};
+use crate::shard::events::key_events::{ChangedKeys, changed_keys};
+use crate::storage::store::Store;
+use crate::storage::{Address, Kind, Object, StorageError, StorageResult};
+use crate::types::Db;
+
+/// The price of a command covers so many bytes.
+const FREE_BYTES: u64 = 256;
+/// Growth of at least this much is refunded when the script deletes the key. Keys with less are not worth remembering.
+const REFUND_MIN_BYTES: u64 = 4096;
+/// Bytes that are copied in one step.
+const BYTES_PER_STEP: u64 = 16;
+const STEPS_PER_READ_ELEMENT: u64 = 4;
+const STEPS_PER_STORED_ELEMENT: u64 = 16;
+/// A merge visits all registers, however short the value is.
+const STEPS_PER_HYPERLOGLOG: u64 = 2048;
+
+type Command<'c> = (&'c CommandSpec, Db, &'c [&'c [u8]]);
+
+/// The size of values.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    bytes: u64,
+    elements: u64,
+}
+
+impl Size {
+    fn steps(self) -> u64 {
+        self.bytes / BYTES_PER_STEP + self.elements * STEPS_PER_STORED_ELEMENT
+    }
+}
+
+/// What one run of a script has added and done.
+pub(in crate::shard) struct ScriptGrowth<'s> {
+    request: &'s [&'s [u8]],
+    environment: &'s Environment<'s>,
+    added_bytes: u64,
+    work_steps: u64,
+    /// The size of what the current command writes, if it may grow by more than the arguments.
+    before: Option<Size>,
+    /// The part of `added_bytes` that deleting a key refunds.
+    refunds: BTreeMap<(Db, Vec<u8>), u64>,
+}
+
+fn copies(spec: &CommandSpec) -> bool {
+    // The two that are named unpack a value.
+    spec.growth == Growth::Copy || matches!(spec.name, "RESTORE" | "PFMERGE")
+}
+
+fn written_keys<'c>((spec, db, args): Command<'c>, databases: u16) -> impl Iterator<Item = (Db, &'c [u8])> {
+    let keys = if let ChangedKeys::Keys(keys) = changed_keys(spec, db, databases, args) { Some(keys) } else { None };
+    keys.into_iter().flatten()
+}
+
+impl<'s> ScriptGrowth<'s> {
+    pub(in crate::shard) fn new(request: &'s [&'s [u8]], environment: &'s Environment<'s>) -> Self {
+        Self { request, environment, added_bytes: 0, work_steps: 0, before: None, refunds: BTreeMap::new() }
+    }
+
+    fn measures_work(&self) -> bool {
+        self.environment.level >= Level::INTEGRITY
+    }
+
+    /// Looks at the store before a command.
+    pub(in crate::shard) fn before(&mut self, store: &Store, command: Command<'_>) -> Result<(), Abort> {
+        self.measure_before(store, command).map_err(Abort::Storage)
+    }
+
+    fn measure_before(&mut self, store: &Store, command @ (spec, db, args): Command<'_>) -> StorageResult<()> {
+        self.before = None;
+        if matches!(spec.growth, Growth::Offset(_)) && spec.growth.bytes(args) > FREE_BYTES {
+            self.before = Some(self.written_size(store, command)?);
+        } else if copies(spec) && self.measures_work() {
+            let before = self.written_size(store, command)?;
+            self.work_steps += before.steps() / 4 + self.source_steps(store, command)?;
+            self.before = Some(before);
+        } else if copies(spec) {
+            self.before = Some(Size::default());
+        } else if !self.refunds.is_empty() && matches!(spec.name, "DEL" | "UNLINK") {
+            for &key in &args[1..] {
+                if let Some(refund_bytes) = self.refunds.remove(&(db, key.to_vec())) {
+                    // The value may have been renamed since.
+                    self.added_bytes -= refund_bytes.min(self.size(store, db, key)?.bytes);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the script if it has added more bytes, or caused more work, than it has steps.
+    pub(in crate::shard) fn after(
+        &mut self,
+        store: &Store,
+        command: Command<'_>,
+        outcome: &CommandOutcome,
+    ) -> Result<(), Abort> {
+        let Some(before) = self.before else { return Ok(()) };
+        if outcome.error().is_none() || !copies(command.0) {
+            let after = self.written_size(store, command).map_err(Abort::Storage)?;
+            let added_bytes = after.bytes.saturating_sub(before.bytes);
+            self.added_bytes += added_bytes;
+            if self.measures_work() {
+                self.work_steps += if copies(command.0) { after.steps() } else { added_bytes / BYTES_PER_STEP };
+                if added_bytes >= REFUND_MIN_BYTES
+                    && let Some((db, key)) = written_keys(command, self.environment.shared.databases).next()
+                {
+                    *self.refunds.entry((db, key.to_vec())).or_default() += added_bytes;
+                }
+            }
+        }
+        let (invocation, _) = Invocation::split(self.request).expect("it runs");
+        if self.added_bytes.max(self.work_steps) > invocation.budget.steps { Err(Abort::Steps) } else { Ok(()) }
+    }
+
+    fn written_size(&self, store: &Store, command @ (spec, db, args): Command<'_>) -> StorageResult<Size> {
+        if !copies(spec) {
+            return Ok(Size { bytes: self.string_length(store, db, args[1])?, elements: 0 });
+        }
+        written_keys(command, self.environment.shared.databases).try_fold(Size::default(), |sum, (db, key)| {
+            let size = self.size(store, db, key)?;
+            Ok(Size { bytes: sum.bytes + size.bytes, elements: sum.elements + size.elements })
+        })
+    }
+
+    fn string_length(&self, store: &Store, db: Db, key: &[u8]) -> StorageResult<u64> {
+        match store.engine(db, key).string(Address::new(db, key), self.environment.now) {
+            Err(StorageError::WrongType) => Ok(0),
+            found => Ok(found?.map_or(0, |string| string.into_bytes().len() as u64)),
+        }
+    }
+
+    fn size(&self, store: &Store, db: Db, key: &[u8]) -> StorageResult<Size> {
+        let Some((object, _)) = store.engine(db, key).object(Address::new(db, key), self.environment.now)? else {
+            return Ok(Size::default());
+        };
+        let elements = match &object {
+            Object::String(_) => 0,
+            Object::Hash(pairs) => pairs.len(),
+            Object::ExpiringHash(fields) => fields.len(),
+            Object::List(strings) | Object::Set(strings) => strings.len(),
+            Object::Zset(members) => members.len(),
+            Object::Stream(stream) => {
+                stream.len() as usize + stream.groups.iter().map(|it| it.pending.len()).sum::<usize>()
+            }
+        };
+        Ok(Size { bytes: object.nominal_bytes() as u64, elements: elements as u64 })
+    }
+
+    /// The work of reading a command's sources, which its result does not show.
+    fn source_steps(&self, store: &Store, (spec, db, args): Command<'_>) -> StorageResult<u64> {
+        let sources = keys_of(spec, args).unwrap_or_default().into_iter().filter(|&(_, access)| access == Access::Read);
+        let each = sources.map(|(at, _)| self.scan_steps(store, db, args[at]));
+        let all = || each.collect::<StorageResult<Vec<u64>>>();
+        Ok(match spec.name {
+            "SUNIONSTORE" | "ZUNIONSTORE" | "SORT" | "BITOP" => all()?.iter().sum(),
+            "PFMERGE" => (args.len() as u64 - 1) * STEPS_PER_HYPERLOGLOG,
+            // These walk one source, and look each element up in the others.
+            "SINTERSTORE" | "ZINTERSTORE" => all()?.into_iter().min().unwrap_or(0),
+            "SDIFFSTORE" | "ZDIFFSTORE" => all()?.first().copied().unwrap_or(0),
+            // The others read about what they store.
+            _ => 0,
+        })
+    }
+
+    fn scan_steps(&self, store: &Store, db: Db, key: &[u8]) -> StorageResult<u64> {
+        let (engine, at, now) = (store.engine(db, key), Address::new(db, key), self.environment.now);
+        let elements = match engine.meta(at, now)?.map(|meta| meta.kind) {
+            Some(Kind::String) => return Ok(self.string_length(store, db, key)? / BYTES_PER_STEP),
+            Some(Kind::Set) => engine.members(at, now)?.map(|set| set.len()),
+            Some(Kind::Zset) => engine.zset(at, now)?.map(|zset| zset.len()),
+            Some(Kind::List) => engine.list(at, now)?.map(|list| list.len()),
+            Some(Kind::Hash | Kind::Stream) | None => None,
+        };
+        Ok(elements.unwrap_or(0) * STEPS_PER_READ_ELEMENT)
+    }
+}

@@ -1,0 +1,127 @@
+//! Snapshots and images of a shard, and the schedule that decides when a snapshot is taken.
+
+mod body;
+pub(super) mod image;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::Shard;
+use super::lifecycle::tasks::Turn;
+use crate::clock;
+use crate::raft::SnapshotError;
+use crate::types::LogIndex;
+
+pub(super) use body::{begin, begin_whole, restore, rests_on_files};
+
+/// How much the log has grown since the last snapshot, and the limits that trigger the next.
+pub(super) struct SnapshotSchedule {
+    /// Bytes of payload applied since the last snapshot.
+    applied_bytes: AtomicU64,
+    bytes_limit: AtomicU64,
+    entries_limit: AtomicU64,
+    /// Index of the last entry in the last snapshot.
+    last_index: AtomicU64,
+    /// Size at which a log that is in memory only is trimmed.
+    memory_log_max_bytes: AtomicU64,
+    running: AtomicBool,
+}
+
+impl SnapshotSchedule {
+    pub(super) fn new(log_bytes: u64, log_entries: u64) -> Self {
+        Self {
+            applied_bytes: AtomicU64::new(0),
+            bytes_limit: AtomicU64::new(log_bytes),
+            entries_limit: AtomicU64::new(log_entries),
+            last_index: AtomicU64::new(0),
+            memory_log_max_bytes: AtomicU64::new(crate::limits::MEMORY_LOG_MAX_BYTES),
+            running: AtomicBool::new(false),
+        }
+    }
+
+    /// Counts bytes towards the next snapshot.
+    #[inline]
+    pub(super) fn add_applied_bytes(&self, bytes: u64) {
+        self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_last_index(&self, index: u64) {
+        self.last_index.store(index, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_memory_log_max_bytes(&self, max_bytes: u64) {
+        self.memory_log_max_bytes.store(max_bytes, Ordering::Relaxed);
+    }
+}
+
+impl Shard {
+    /// Changes when snapshots are taken.
+    pub fn set_snapshot_limits(&self, log_bytes: u64, log_entries: u64) {
+        self.snapshots.bytes_limit.store(log_bytes, Ordering::Relaxed);
+        self.snapshots.entries_limit.store(log_entries, Ordering::Relaxed);
+    }
+
+    /// Whether a snapshot is being taken.
+    pub fn snapshot_running(&self) -> bool {
+        self.snapshots.running.load(Ordering::Relaxed)
+    }
+
+    /// Takes a snapshot now and drops the log before it.
+    ///
+    /// # Errors
+    /// When one is being taken already, or its file cannot be written.
+    pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
+        let turn = Turn::take(&self.snapshots.running).ok_or(SnapshotError::InProgress)?;
+        self.stats.snapshot_begins(clock::now());
+        let bytes_before = self.snapshots.applied_bytes.load(Ordering::Relaxed);
+        let result = self.group().snapshot().await;
+        drop(turn);
+        if let Ok(index) = &result {
+            self.snapshots.applied_bytes.fetch_sub(bytes_before, Ordering::Relaxed);
+            self.snapshots.last_index.store(index.0, Ordering::Relaxed);
+        }
+        self.stats.snapshot_done(result.is_ok(), clock::now());
+        result
+    }
+
+    /// Drops of the log what the snapshot has; see [`Group::trim_log`](crate::raft::Group::trim_log).
+    ///
+    /// # Errors
+    /// When the group has stopped.
+    pub async fn trim_log(&self) -> Result<(), SnapshotError> {
+        self.group().trim_log().await
+    }
+
+    /// Whether a replica is sent a copy or catches up after one, so that the log is to be trimmed again soon.
+    pub fn sends_copies(&self) -> bool {
+        self.group().sends_copies()
+    }
+
+    /// Whether the log is held for such a replica.
+    pub fn holds_log(&self) -> bool {
+        self.group().holds_log()
+    }
+}
+
+pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
+    let bytes = shard.snapshots.applied_bytes.load(Ordering::Relaxed);
+    let entries = shard.applied_index().0.saturating_sub(shard.snapshots.last_index.load(Ordering::Relaxed));
+    // A snapshot writes everything: it must not come round more often than the data is rewritten.
+    let bytes_limit = shard.snapshots.bytes_limit.load(Ordering::Relaxed).max(shard.stats.snapshot_bytes());
+    let bytes_limit = if shard.is_cache() {
+        bytes_limit.min(shard.snapshots.memory_log_max_bytes.load(Ordering::Relaxed))
+    } else {
+        bytes_limit
+    };
+    let due = bytes >= bytes_limit
+        || (entries >= shard.snapshots.entries_limit.load(Ordering::Relaxed) && bytes >= bytes_limit / 4);
+    if !due || shard.snapshot_running() || !shard.stats.snapshot_may_retry(clock::now()) {
+        return;
+    }
+    let shard = Arc::clone(shard);
+    tokio::spawn(async move {
+        if let Err(error) = shard.snapshot().await {
+            tracing::warn!(shard = shard.id.0, %error, "snapshot failed; the log is kept and it will be tried again");
+        }
+    });
+}

@@ -1,0 +1,234 @@
+//! A shard's part of eviction: it reports its data, its leader offers keys and logs the victims, and every replica removes them.
+//!
+//! Only the leader sees the reads, so only it can rank keys. The log names each victim, so replicas agree. The evictor of the
+//! node that is full (`cluster/evictor.rs`) compares the offers of several shards.
+//!
+//! Eviction concerns the hash engine only. Writes go on between the offer and the entry. So a record says whether it holds only
+//! for a key with a time to live, and it spares a key that has moved to an engine on disk.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use smallvec::smallvec;
+
+use crate::clock;
+use crate::command::events::{EventClass, EventFilter};
+use crate::command::find;
+use crate::limits::{ENTRY_TARGET_BYTES, EVICTION_ROUND_MAX_KEYS};
+use crate::shard::events::key_events::KeyEvent;
+use crate::shard::log_entry::Records;
+use crate::shard::{CommandBatch, Shard, log_entry};
+use crate::stats::Counters;
+use crate::stats::budget::{Usage, bytes_in};
+use crate::storage::hash::KeyClass;
+use crate::storage::store::Store;
+use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, StorageResult};
+use crate::types::eviction::{Order, Policy};
+use crate::types::rng::Rng;
+use crate::types::{Db, UnixMs};
+
+/// Asks a leader for keys to evict.
+#[derive(Clone, Copy, Debug, crate::codec::Encode, crate::codec::Decode)]
+pub struct Inquiry {
+    /// The scope that is full; see [`budget`](crate::stats::budget).
+    pub scope: usize,
+    /// Only keyspaces whose policies have this order take part.
+    pub order: Order,
+    /// One of so many keys is looked at.
+    pub stride: u64,
+    /// Most keys that are offered.
+    pub keys_max: usize,
+}
+
+/// A key that a leader offers.
+#[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
+pub struct Candidate {
+    db: u16,
+    key: Vec<u8>,
+    /// The memory that its eviction frees.
+    pub bytes: u64,
+    /// Keys of a higher rank are evicted first.
+    pub rank: u64,
+}
+
+/// A leader's answer to an [`Inquiry`].
+#[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
+pub struct Offer {
+    /// The shard's bytes in the scope.
+    pub bytes: u64,
+    /// The keys that it misses least.
+    pub candidates: Vec<Candidate>,
+}
+
+/// The data of a replica as the node's budget knows them. They leave the budget with the replica.
+pub(in crate::shard) struct Reported {
+    counters: Arc<Counters>,
+    usage: Mutex<Usage>,
+}
+
+impl Reported {
+    /// Begins to meter a store that has no keys yet.
+    pub(in crate::shard) fn new(counters: &Arc<Counters>, store: &mut Store) -> Self {
+        store.hash_engine_mut().meter(counters.budget.keyspaces().iter().map(|keyspace| &keyspace.prefix[..]));
+        Self { counters: Arc::clone(counters), usage: Mutex::default() }
+    }
+
+    /// Tells the budget what the store holds.
+    pub(super) fn update(&self, store: &Store) {
+        let budget = &self.counters.budget;
+        let mut usage: Usage = smallvec![Default::default(); budget.keyspaces().len() + 1];
+        store.hash_engine().for_each_class(|class, amount| {
+            let sum = &mut usage[budget.keyspace_of(class.db, class.prefix)][usize::from(class.is_volatile)];
+            *sum = *sum + amount;
+        });
+        let mut reported = self.usage.lock();
+        if *reported != usage {
+            budget.note_usage(&reported, &usage);
+            *reported = usage;
+        }
+    }
+}
+
+impl Drop for Reported {
+    fn drop(&mut self) {
+        self.counters.budget.note_usage(self.usage.get_mut(), &Usage::new());
+    }
+}
+
+impl Shard {
+    /// Tells the budget what this replica holds, unless the store is being changed.
+    pub fn report_memory(&self) {
+        if let Some(store) = self.store.try_read() {
+            self.space.report(&store);
+        }
+    }
+
+    /// The bytes of this replica in a scope, as they were reported last.
+    pub fn reported_bytes(&self, scope: usize) -> u64 {
+        let usage = self.space.reported.usage.lock();
+        if scope < usage.len() { bytes_in(&usage, scope) } else { 0 }
+    }
+
+    /// Sets how long a log may grow that is kept in memory only.
+    pub fn limit_memory_log(&self, max_bytes: u64) {
+        self.snapshots.set_memory_log_max_bytes(max_bytes);
+    }
+
+    /// Is true if a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
+    #[inline]
+    pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
+        self.counters.budget.holds_writers() && (batch.takes_memory() || !batch.sources.is_empty()) && !self.is_full()
+    }
+
+    /// Is true if a command of the batch may need memory in a keyspace that is full.
+    pub fn writes_to_full_keyspace(&self, batch: &CommandBatch) -> bool {
+        let budget = &self.counters.budget;
+        let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
+        while budget.has_full_keyspace()
+            && let Ok(Some(record)) = records.next(&mut args)
+        {
+            if let log_entry::Record::Command { db } = record
+                && args.first().and_then(|name| find(name)).is_some_and(|spec| budget.refuses(spec, db, &args))
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn may_evict(&self) -> bool {
+        self.leads() && self.takes_deletions() && !self.expiry_is_paused() && !self.counters.import.is_held()
+    }
+
+    /// Offers keys for eviction. Answers `None` if this replica cannot evict now.
+    ///
+    /// `configured` are the node's keyspaces. A key that they give to a disk is spared while it waits for its move.
+    pub async fn offer(&self, inquiry: Inquiry, configured: &KeyspaceRules) -> Option<Offer> {
+        let Inquiry { scope, order, stride, keys_max } = inquiry;
+        if !self.may_evict() {
+            return None;
+        }
+        let budget = &self.counters.budget;
+        let policies = budget.policies();
+        let is_wanted = |class: KeyClass<'_>| {
+            let keyspace = budget.keyspace_of(class.db, class.prefix);
+            let is_inside = scope == keyspace || scope == budget.keyspaces().len();
+            is_inside && policies[keyspace].order() == Some(order) && policies[keyspace].evicts(class.is_volatile)
+        };
+        let store = self.wait_for_read().await;
+        self.space.report(&store);
+        let (now, rng) = (self.read_time(clock::now()), Rng::new(self.counters.next_read_seed()));
+        let mut samples = store.hash_engine().sample(is_wanted, (order, stride), now, rng);
+        samples.retain(|sample| configured.engine_for(sample.db, sample.key) == EngineKind::Hash);
+        let keys_max = keys_max.min(EVICTION_ROUND_MAX_KEYS);
+        if samples.len() > keys_max {
+            samples.select_nth_unstable_by_key(keys_max, |sample| Reverse(sample.rank));
+            samples.truncate(keys_max);
+        }
+        let (mut candidates, mut key_bytes) = (Vec::with_capacity(samples.len()), 0);
+        for sample in samples {
+            candidates.push(Candidate {
+                db: sample.db.0,
+                key: sample.key.to_vec(),
+                bytes: sample.bytes,
+                rank: sample.rank,
+            });
+            key_bytes += sample.key.len();
+            if key_bytes >= ENTRY_TARGET_BYTES {
+                break;
+            }
+        }
+        Some(Offer { bytes: self.reported_bytes(scope), candidates })
+    }
+
+    /// Logs the eviction of keys that were offered. Answers whether the entry was applied.
+    pub async fn evict(&self, victims: &[Candidate]) -> bool {
+        let budget = &self.counters.budget;
+        let policies = budget.policies();
+        let encode = |encoder: &mut log_entry::Encoder<'_>| {
+            for victim in victims {
+                let (db, key) = (Db(victim.db), &victim.key);
+                match policies[budget.keyspace_of(db, key)] {
+                    // The policy has changed since the offer.
+                    Policy::NoEviction => {}
+                    Policy::Volatile(_) => encoder.evict(db, key, true),
+                    Policy::AllKeys(_) => encoder.evict(db, key, false),
+                }
+            }
+        };
+        self.may_evict() && self.submit_and_wait(encode).await
+    }
+
+    /// Executes the record of an eviction. Answers whether the key has gone.
+    pub(in crate::shard) fn apply_eviction(
+        &self,
+        store: &mut Store,
+        at: Address<'_>,
+        only_volatile: bool,
+        now: UnixMs,
+        events: EventFilter,
+    ) -> StorageResult<bool> {
+        // The slot may have been given away since the offer.
+        if !store.owns(at.slot) {
+            return Ok(false);
+        }
+        let engine = store.hash_engine_mut();
+        let Some(meta) = engine.meta(at, UnixMs(i64::MIN))? else { return Ok(false) };
+        if only_volatile && meta.expires_at.is_none() {
+            return Ok(false);
+        }
+        if engine.remove(at, now)? {
+            self.counters.budget.evicted_keys.fetch_add(1, Relaxed);
+            self.stats.dirty.fetch_add(1, Relaxed);
+            self.tell(KeyEvent::Evicted(at.db, at.key));
+            self.notify(events, EventClass::Evicted, "evicted", at.db, at.key);
+        } else {
+            self.counters.expired.fetch_add(1, Relaxed);
+            self.tell(KeyEvent::Expired(at.db, at.key));
+            self.notify(events, EventClass::Expired, "expired", at.db, at.key);
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,120 @@
+//! What a shard does on a full disk: which writes it still takes, and how its engines give space back.
+
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::command::{CommandSpec, Flags};
+use crate::shard::queue::command_batch::Op;
+use crate::shard::{CommandBatch, Shard};
+use crate::storage::rows::RowEngine;
+use crate::storage::store::Footprint;
+
+/// Most live rows that are copied to shrink an engine's files while the shard still takes writes.
+const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
+
+impl Shard {
+    /// Whether a write is refused for lack of disk space. As with `maxmemory`, commands that add no data are let through.
+    #[inline]
+    pub fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
+        self.refuses_growth() && !self.takes_from_reserve(spec)
+    }
+
+    /// The same for a batch.
+    pub(in crate::shard) fn lacks_disk_for_batch(&self, batch: &CommandBatch) -> bool {
+        self.refuses_growth() && !self.takes_batch_from_reserve(batch)
+    }
+
+    /// Counts a batch against the free space; answers whether it may be logged.
+    #[inline]
+    pub(in crate::shard) fn admit_to_disk(&self, batch: &CommandBatch) -> bool {
+        (!self.refuses_growth() && self.log.admit(batch.log.len())) || self.takes_batch_from_reserve(batch)
+    }
+
+    /// Whether deletions can be logged: those of clients, expiry and eviction.
+    pub(in crate::shard) fn takes_deletions(&self) -> bool {
+        self.log.is_stalled().is_none() && self.log.reserve().covers_deletions()
+    }
+
+    /// Notes that no majority of the voters has disk space. Ordinary writes would then use up the reserve of a replica without which
+    /// no deletion can commit.
+    pub fn set_majority_is_full(&self, is_full: bool) {
+        self.space.majority_is_full.store(is_full, Relaxed);
+    }
+
+    #[inline]
+    fn refuses_growth(&self) -> bool {
+        self.is_full() || self.space.majority_is_full.load(Relaxed)
+    }
+
+    fn takes_batch_from_reserve(&self, batch: &CommandBatch) -> bool {
+        batch.ops.iter().all(|op| !matches!(op, Op::Write { spec } if !self.takes_from_reserve(spec)))
+    }
+
+    fn takes_from_reserve(&self, spec: &CommandSpec) -> bool {
+        if spec.flags.has(Flags::DENYOOM) || spec.flags.has(Flags::SCRIPT) {
+            return false;
+        }
+        if spec.is_flush() { self.log.is_stalled().is_none() } else { self.takes_deletions() }
+    }
+
+    /// What the replica's data means for the disk. Blocking.
+    pub fn footprint(&self) -> Footprint {
+        self.store.read().footprint()
+    }
+
+    /// Replaces the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocking.
+    pub fn shrink_files(&self, room_bytes: u64) {
+        if !self.has_replayed() || self.store.read().row_engine_bits() == 0 {
+            return;
+        }
+        let mut store = self.store.write();
+        if self.lifecycle.is_out_of_service() || self.lifecycle.is_stopped() {
+            return;
+        }
+        if let Err(error) = store.shrink_files(room_bytes) {
+            // An engine may be closed now: nobody must get to the store.
+            self.stop();
+            drop(store);
+            self.fail("replacing an engine's files failed", &error);
+            return;
+        }
+        let directories = store.row_directories();
+        drop(store);
+        self.remove_replaced_files(&directories);
+    }
+
+    fn remove_replaced_files(&self, directories: &[PathBuf]) {
+        if let Err(error) = directories.iter().try_for_each(|directory| RowEngine::remove_replaced(directory)) {
+            tracing::warn!(shard = self.id.0, %error, "an engine's replaced files cannot be deleted now");
+        }
+    }
+
+    /// Gives back the disk space of flushed databases and of large deleted collections, if that is much. Blocking.
+    pub fn release_dead_space(&self) {
+        let Some(store) = self.store.try_read() else { return };
+        let (is_hollow, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
+        let directories = store.row_directories();
+        drop(store);
+        // A crash may have left them.
+        self.remove_replaced_files(&directories);
+        let reserve = self.log.reserve();
+        if reserve.is_tight() {
+            self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(reserve.free_bytes() / 4));
+        } else if is_hollow {
+            self.shrink_files(0);
+        }
+        if !has_dead_ranges {
+            return;
+        }
+        let job = {
+            let mut store = self.store.write();
+            if self.lifecycle.is_out_of_service() || self.lifecycle.is_stopped() {
+                return;
+            }
+            store.prepare_compaction()
+        };
+        if let Err(error) = job.and_then(|job| job.map_or(Ok(()), |job| job())) {
+            tracing::warn!(shard = self.id.0, %error, "the space of deleted values cannot be released now");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Memory and disk space: eviction, and what a shard does on a full disk.
+
+pub(super) mod eviction;
+mod full_disk;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::Shard;
+use crate::stats::Counters;
+use crate::storage::StorageError;
+use crate::storage::store::Store;
+use eviction::Reported;
+
+/// The memory that a shard has reported, and whether it has disk space.
+pub(super) struct Space {
+    reported: Reported,
+    /// The files of a row engine cannot grow: the disk is full. The ticker retries.
+    engine_full: AtomicBool,
+    /// See [`Shard::set_majority_is_full`].
+    majority_is_full: AtomicBool,
+}
+
+impl Space {
+    pub(super) fn new(counters: &Arc<Counters>, store: &mut Store) -> Self {
+        Self {
+            reported: Reported::new(counters, store),
+            engine_full: AtomicBool::new(false),
+            majority_is_full: AtomicBool::new(false),
+        }
+    }
+
+    /// Reports the store's memory usage to the process's budget.
+    #[inline]
+    pub(super) fn report(&self, store: &Store) {
+        self.reported.update(store);
+    }
+
+    #[inline]
+    pub(super) fn is_engine_full(&self) -> bool {
+        self.engine_full.load(Ordering::Relaxed)
+    }
+}
+
+impl Shard {
+    /// Whether ordinary writes are refused because the disk is full.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.log.is_disk_full() || self.space.is_engine_full()
+    }
+
+    /// Notes that a row engine could not write its files for lack of room; passes on any other error.
+    pub(super) fn engine_result(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
+        match result {
+            Err(error) if error.is_storage_full() => {
+                if !self.space.engine_full.swap(true, Ordering::Relaxed) {
+                    tracing::error!(shard = self.id.0, %error, "an engine's files cannot grow; writes are refused");
+                }
+                Ok(())
+            }
+            other => other,
+        }
+    }
+}
+
+/// Tries again to write what an engine could not write for lack of room.
+pub(super) fn retry_engines(shard: &Shard) {
+    let retried = {
+        let mut store = shard.store.write();
+        if shard.lifecycle.is_stopped() {
+            return;
+        }
+        store.retry()
+    };
+    match retried {
+        Ok(()) => {
+            shard.space.engine_full.store(false, Ordering::Relaxed);
+            tracing::warn!(shard = shard.id.0, "the engine's files can grow again");
+        }
+        Err(error) if error.is_storage_full() => {}
+        Err(error) => shard.fail("writing an engine's files failed", &error),
+    }
+}

@@ -1,0 +1,528 @@
+//! Commands that read one engine and change another.
+//!
+//! The engines of a shard become durable each at its own pace: after a crash the files of one may
+//! hold log entries that another still has to replay. A command in the log must therefore not read
+//! one engine to decide what to write to another. RENAME, COPY, SINTERSTORE and others do that when their keys are in
+//! different engines; they take this road instead: with nothing under way, the leader executes them in a dry run on a scratch
+//! store, and the effects (whole values and removals) are what goes into the log, as the next entry. Nothing can come
+//! between: nobody but the proposer decides, and the entry carries the leader's term as a fence
+//! ([`log_entry`](crate::shard::log_entry)).
+//!
+//! All that wait are in one dry run, one behind the other on the same scratch store, so that each sees what those
+//! before it did, and their effects are one entry. A client is answered when that entry is applied.
+//!
+//! The scratch store has a hash engine only, and holds the keys that the commands look at. Which these are shows when
+//! they run: a key that was asked for and is not there yet is loaded, and the dry run begins anew with the same
+//! time and random numbers. So the command's own handler makes the reply, whatever the command is, and keys that
+//! its arguments do not name (`SORT … BY`) are found as well.
+//!
+//! Values are copied whole: this road costs what the values of all keys concerned take, in time, memory and log, once for
+//! each entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+
+use super::deciding::Header;
+use super::proposer;
+use super::proposer::clock_seed;
+use crate::command::error::OUT_OF_MEMORY;
+use crate::command::events::{EventClass, EventFilter, Notification};
+use crate::command::{
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, KeySpec, ReadContext, Shards, Shared,
+    WriteContext, keys_of,
+};
+use crate::level::Level;
+use crate::limits::{DRY_RUN_MAX_COMMANDS, ENTRY_TARGET_BYTES, OUTPUT_TURN_BYTES};
+use crate::resp::Reply;
+use crate::script::{Abort, Environment};
+use crate::shard::apply::guard::NOT_OWNED;
+use crate::shard::apply::outcome::conclude;
+use crate::shard::events::key_events::{ChangedKeys, KeyBefore, changed_keys};
+use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
+use crate::shard::log_entry::Encoder;
+use crate::shard::queue::command_batch::{Step, Submitted};
+use crate::shard::queue::{CrossEngineWrite, Proposal};
+use crate::shard::scripts::run::Occasion;
+use crate::shard::scripts::script_growth::ScriptGrowth;
+use crate::shard::{Replies, Shard};
+use crate::stats::counters::Tally;
+use crate::storage::placement::EngineSet;
+use crate::storage::store::Store;
+use crate::storage::{Address, Engine, KeyspaceLists, Object, StorageResult};
+use crate::types::rng::Rng;
+use crate::types::slot::slot_of;
+use crate::types::{Db, UnixMs};
+
+/// How often a dry run begins anew because a command asked for more keys. Each time the keys are found by the
+/// contents of others; no command goes further than from a key to another by its contents and on to a third.
+const DRY_RUNS_MAX: usize = 16;
+
+const ALL_KEYS_IN_SCRIPT: CommandError =
+    CommandError::Static("ERR This Redis command is not allowed from a script with keys in several storage engines");
+
+/// What is to be written.
+enum Effect {
+    Put { db: Db, key: Vec<u8>, expires_at: Option<UnixMs>, object: Vec<u8> },
+    Remove { db: Db, key: Vec<u8> },
+}
+
+/// A key of a database.
+type Key = (Db, Vec<u8>);
+/// A value and its expiry.
+type Value = Option<(Object, Option<UnixMs>)>;
+
+/// The answers to the first of those that waited, and what is to be written before they are given.
+#[derive(Default)]
+struct Plan {
+    effects: Vec<Effect>,
+    replies: Vec<Replies>,
+    dirty: u64,
+    notifications: Vec<Notification>,
+    messages: Vec<Step>,
+}
+
+/// Why a dry run did not come to its end.
+enum Stop {
+    /// A command asked for keys that are not on the scratch store.
+    Asks(BTreeSet<Key>),
+    /// In words.
+    Fails(String),
+    /// Nothing is executed, and this is the reply.
+    Refused(&'static str),
+}
+
+/// The values that a dry run works on.
+struct Scene<'a> {
+    store: &'a Store,
+    now: UnixMs,
+    scratch: Store,
+    /// The values as they are in the store.
+    before: BTreeMap<Key, Value>,
+    /// The keys that its commands have changed.
+    changed: BTreeSet<Key>,
+}
+
+/// The changes that commands made on a scratch store.
+#[derive(Default)]
+pub(in crate::shard) struct Changes {
+    count: u64,
+    /// The keys that count as changed, by the rules of [key events](crate::shard::events::key_events).
+    keys: BTreeSet<Key>,
+    notifications: Vec<Notification>,
+    messages: Vec<Step>,
+    /// The error of a script that was killed or took too long. None of the changes counts then.
+    interruption: Option<&'static str>,
+}
+
+/// Whether a command may read one engine and change another. `databases` is how many there are.
+pub fn spans_engines(lists: &KeyspaceLists, databases: u16, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+    let engines = Engines { for_key: &|db, key| lists.engines_for(db, key), of_db: &|db| lists.engines_of(db) };
+    may_span_engines(spec) && engines.are_spanned(databases, spec, db, args)
+}
+
+/// Whether a command can have several keys, or one in two databases.
+#[inline]
+pub(in crate::shard) fn may_span_engines(spec: &CommandSpec) -> bool {
+    match spec.keys {
+        [] => false,
+        [KeySpec::Range { first, last, .. }] if first == last => matches!(spec.databases, Databases::Destination(_)),
+        _ => true,
+    }
+}
+
+/// The engines in which keys are, or may be.
+pub(in crate::shard) struct Engines<'e> {
+    /// Those of a key.
+    pub(in crate::shard) for_key: &'e dyn Fn(Db, &[u8]) -> EngineSet,
+    /// Those of all keys of a database.
+    pub(in crate::shard) of_db: &'e dyn Fn(Db) -> EngineSet,
+}
+
+impl Engines<'_> {
+    /// Whether a command reads one engine and changes another.
+    pub(in crate::shard) fn are_spanned(&self, databases: u16, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+        // What a command that can be divided does to a key does not depend on any other.
+        if !matches!(spec.handler, Handler::Write(_)) || matches!(spec.shards, Shards::ByKey { .. }) {
+            return false;
+        }
+        let Ok(keys) = keys_of(spec, args) else { return false };
+        let all = || keys.iter().map(|&(index, _)| (self.for_key)(db, args[index])).reduce(EngineSet::or);
+        // What the arguments do not name rightly, the handler refuses.
+        let destination = match spec.databases {
+            Databases::Destination(of) => of(db, databases, args).ok(),
+            _ if keys.len() < 2 => return false,
+            // Its patterns may name any key.
+            _ if spec.flags.has(Flags::READS_BY_PATTERN) && reads_by_pattern(args) => {
+                return all().unwrap_or_default().or((self.of_db)(db)).are_several();
+            }
+            _ => return all().unwrap_or_default().are_several(),
+        };
+        let (Some(other), Some(first), Some(last)) = (destination, keys.first(), keys.last()) else { return false };
+        (self.for_key)(db, args[first.0]).or((self.for_key)(other, args[last.0])).are_several()
+    }
+}
+
+fn reads_by_pattern(args: &[&[u8]]) -> bool {
+    args.windows(2).skip(1).any(|pair| {
+        (pair[0].eq_ignore_ascii_case(b"by") || pair[0].eq_ignore_ascii_case(b"get")) && pair[1].contains(&b'*')
+    })
+}
+
+impl Shard {
+    /// Whether a command reads one engine and changes another.
+    pub fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+        spans_engines(&self.keyspaces(), self.shared().databases, spec, db, args)
+    }
+
+    /// Decides commands across engines that wait. Answers the payload of an entry with the effects of as many as one entry
+    /// takes, if they have any.
+    pub(super) fn decide_cross_engine(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
+        let mut waiting = self.queue.take_cross_engine();
+        let Some(term) = term else {
+            let batches = waiting.into_iter().map(|commands| commands.submitted).collect();
+            proposer::bounce(Proposal { batches, ..Proposal::default() });
+            return None;
+        };
+        if !waiting.is_empty() {
+            // Their effects are the next entry, so no hand-over comes between.
+            let store = self.store.read();
+            waiting.retain(|commands| {
+                let is_owned = commands.needs.are_owned(&store);
+                if !is_owned {
+                    commands.submitted.bounce();
+                }
+                is_owned
+            });
+        }
+        while !waiting.is_empty() {
+            let Plan { effects, replies, dirty, notifications, messages } = {
+                let store = self.store.read();
+                self.dry_run(&store, header.1, header.2, term, waiting.make_contiguous())
+            };
+            let answers = waiting.drain(..replies.len()).map(|commands| commands.submitted).zip(replies);
+            if effects.is_empty() {
+                self.notify_all(self.shared().events, &notifications);
+                messages.iter().for_each(|step| self.publish_for_script(step.spec, &step.borrowed()));
+                answers.for_each(|(batch, reply)| answer(&batch, reply));
+                continue;
+            }
+            let answers = answers.collect();
+            self.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
+            self.queue.return_cross_engine(waiting);
+            let payload =
+                self.queue.close_decided(header, term, |encoder| encode(&effects, encoder), (answers, Vec::new()));
+            self.queue.attach_notifications(notifications, messages);
+            return payload;
+        }
+        None
+    }
+
+    /// Executes on scratch values as many of those that wait as one entry takes, and at least the first.
+    fn dry_run(&self, store: &Store, now: UnixMs, seed: u64, term: u64, waiting: &[CrossEngineWrite]) -> Plan {
+        let mut waiting = &waiting[..waiting.len().min(DRY_RUN_MAX_COMMANDS)];
+        let mut asked = BTreeSet::new();
+        let mut why = "a command goes from key to key across engines for too long".to_owned();
+        for _ in 0..DRY_RUNS_MAX {
+            match self.dry_run_once(store, now, seed, term, waiting, &asked) {
+                Ok(plan) => return plan,
+                // Those before it are decided without it. What it did is on the scratch store, so they begin anew.
+                Err((position, _)) if position > 0 => waiting = &waiting[..position],
+                Err((_, Stop::Asks(more))) => asked.extend(more),
+                Err((_, Stop::Refused(text))) => {
+                    let refusal = Replies::error(text, 1, waiting[0].submitted.protocol);
+                    return Plan { replies: vec![refusal], ..Plan::default() };
+                }
+                Err((_, Stop::Fails(text))) => {
+                    why = text;
+                    break;
+                }
+            }
+        }
+        let refusal = Replies::error(&format!("ERR {why}"), 1, waiting[0].submitted.protocol);
+        Plan { replies: vec![refusal], ..Plan::default() }
+    }
+
+    /// `Err` has the position of the one at which it ended.
+    fn dry_run_once(
+        &self,
+        store: &Store,
+        now: UnixMs,
+        seed: u64,
+        term: u64,
+        waiting: &[CrossEngineWrite],
+        asked: &BTreeSet<Key>,
+    ) -> Result<Plan, (usize, Stop)> {
+        let scratch = Store::scratch(store.encoding());
+        let mut scene = Scene { store, now, scratch, before: BTreeMap::new(), changed: BTreeSet::new() };
+        let mut plan = Plan::default();
+        let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
+        for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
+            // Only the first is not tried again after a stop, so only there a script can be killed.
+            if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
+                break;
+            }
+            let stops = |stop| (position, stop);
+            // It takes no more than its client may be sent.
+            let mut replies = submitted.mailbox.take_buffer();
+            if let Some(Some(watch)) = *transaction {
+                if !self.watch_holds(watch, store, now, term) {
+                    replies.reply(submitted.protocol).null_array();
+                    plan.replies.push(Replies::single(replies, CommandOutcome::Nothing));
+                    continue;
+                }
+                if self.events.watches().keys(watch).iter().any(|key| scene.changed.contains(key)) {
+                    // Whether it holds is seen when those before it are applied.
+                    break;
+                }
+            }
+            let named = steps.iter().flat_map(|step| {
+                let args = step.borrowed();
+                let keys = keys_of(step.spec, &args).unwrap_or_default();
+                keys.into_iter().map(|(index, _)| (step.db, args[index].to_vec())).collect::<Vec<Key>>()
+            });
+            for key in named.chain(asked.iter().cloned()) {
+                scene.load(key).map_err(|error| stops(fails(error)))?;
+            }
+            let seed = clock_seed(now, seed.wrapping_add(position as u64));
+            let is_transaction = transaction.is_some();
+            // What a handler leaves behind when it panics is on the scratch store only.
+            let executed = catch_unwind(AssertUnwindSafe(|| {
+                let reply = replies.reply(submitted.protocol);
+                self.run_steps(&mut scene.scratch, now, seed, steps, is_transaction, reply)
+            }));
+            let Ok(executed) = executed else {
+                std::mem::forget(scene.scratch);
+                let name = steps.first().map_or("", |step| step.spec.name);
+                tracing::error!(shard = self.id().0, command = name, "a command panicked; it was not executed");
+                return Err((position, Stop::Fails(format!("{name} failed: this is a defect of the server"))));
+            };
+            let (changes, outcome) = executed.map_err(|error| stops(fails(error)))?;
+            if let Some(text) = changes.interruption {
+                return Err(stops(Stop::Refused(text)));
+            }
+            let more: BTreeSet<Key> = scene.scratch.take_asked();
+            let more: BTreeSet<Key> = more.into_iter().filter(|key| !scene.before.contains_key(key)).collect();
+            if more.iter().any(|(_, key)| !store.owns(slot_of(key))) {
+                return Err(stops(Stop::Refused(NOT_OWNED)));
+            }
+            if !more.is_empty() {
+                return Err(stops(Stop::Asks(more)));
+            }
+            // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
+            if self.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
+                return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
+            }
+            scene.changed.extend(changes.keys);
+            plan.replies.push(Replies::single(replies, outcome));
+            plan.dirty += changes.count;
+            plan.messages.extend(changes.messages);
+            plan.notifications.extend(changes.notifications);
+            let waiting_bytes: usize = plan.replies.iter().map(|replies| replies.bytes.len()).sum();
+            let value_bytes = scene.scratch.hash_engine().usage().memory_bytes;
+            if value_bytes >= ENTRY_TARGET_BYTES as u64 || waiting_bytes >= OUTPUT_TURN_BYTES {
+                break;
+            }
+        }
+        plan.effects = scene.effects().map_err(|error| (0, fails(error)))?;
+        Ok(plan)
+    }
+
+    /// Runs commands on a scratch store. Answers their changes, and what became of the last, or of the transaction.
+    pub(in crate::shard) fn run_steps(
+        &self,
+        scratch: &mut Store,
+        now: UnixMs,
+        seed: u64,
+        steps: &[Step],
+        is_transaction: bool,
+        mut reply: Reply<'_>,
+    ) -> StorageResult<(Changes, CommandOutcome)> {
+        let (mut changes, mut outcome) = (Changes::default(), CommandOutcome::Done);
+        if is_transaction {
+            reply.array(steps.len());
+        }
+        for (step, ordinal) in steps.iter().zip(1..) {
+            let command = (step.spec, step.db, &step.borrowed()[..]);
+            let executed =
+                self.run_step(scratch, (now, seed.wrapping_add(ordinal)), command, &mut changes, &mut reply)?;
+            if !is_transaction {
+                outcome = executed;
+            }
+        }
+        Ok((changes, outcome))
+    }
+
+    fn run_step(
+        &self,
+        scratch: &mut Store,
+        (now, seed): (UnixMs, u64),
+        (spec, db, args): (&'static CommandSpec, Db, &[&[u8]]),
+        changes: &mut Changes,
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        let (shared, start) = (self.shared(), reply.len());
+        Ok(match spec.handler {
+            _ if spec.flags.has(Flags::SCRIPT) => {
+                let mut rng = Rng::new(seed);
+                let full_keyspaces = &self.counters.budget.full_keyspaces();
+                let environment = Environment {
+                    db,
+                    now,
+                    seed: rng.next_u64(),
+                    level: Level::in_force(),
+                    shared: *shared,
+                    full_keyspaces,
+                };
+                let mut growth = ScriptGrowth::new(args, &environment);
+                let how = (environment, Occasion::DryRun);
+                let ran = self.run_script(args, how, reply, &mut |spec, db, args, reply| {
+                    if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
+                        return Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT));
+                    }
+                    let command = (spec, db, args);
+                    growth.before(scratch, command)?;
+                    let outcome = self
+                        .run_step(scratch, (now, rng.next_u64()), command, changes, reply)
+                        .map_err(Abort::Storage)?;
+                    growth.after(scratch, command, &outcome).map(|()| outcome)
+                });
+                changes.interruption = changes.interruption.or(ran.interruption);
+                conclude(ran.result, false, reply, start)?
+            }
+            Handler::Write(handler) => {
+                let mut before = Vec::new();
+                if let ChangedKeys::Keys(keys) = changed_keys(spec, db, shared.databases, args) {
+                    before.extend(keys.into_iter().map(|(db, key)| KeyBefore::new(scratch, now, db, key.to_vec())));
+                }
+                let mut rng = Rng::new(seed);
+                let mut context = WriteContext::new(scratch, db, now, Level::in_force(), &shared, &mut rng);
+                let absent = AbsentKeys::before(&context, spec, args);
+                let result = handler(&mut context, args, reply);
+                if let Some(absent) = absent {
+                    changes.notifications.extend(absent.events(&context, result.is_ok()));
+                }
+                let WriteContext { dirty, only_changed, found_nothing, .. } = context;
+                before.retain(|key| dirty > 0 && key.is_changed(scratch, now, only_changed.as_deref()));
+                changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
+                changes.count += dirty;
+                conclude(result, found_nothing, reply, start)?
+            }
+            Handler::Read(_) => {
+                let silent = Shared { events: EventFilter::OFF, ..*shared };
+                let context = ReadContext {
+                    rng: std::cell::Cell::new(Rng::new(seed)),
+                    ..self.read_context(scratch, &silent, db, now)
+                };
+                // A dry run may be repeated, so its look-ups do not count and publish nothing.
+                let read = self.execute_read(spec, &context, args, reply, &mut Tally::default())?;
+                if shared.events.has(EventClass::KeyMiss) {
+                    changes.notifications.extend(misses_of_read(&context, spec, args));
+                }
+                read
+            }
+            // A script's PUBLISH.
+            Handler::Server(_) => {
+                changes.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
+                reply.integer(0);
+                CommandOutcome::Done
+            }
+        })
+    }
+}
+
+impl Scene<'_> {
+    /// Puts the value of a key on the scratch store, unless it is there.
+    fn load(&mut self, key: Key) -> StorageResult<()> {
+        if self.before.contains_key(&key) {
+            return Ok(());
+        }
+        let at = Address::new(key.0, &key.1);
+        let value = self.store.engine(key.0, &key.1).object(at, self.now)?;
+        if let Some((object, expires_at)) = &value {
+            self.scratch.hash_engine_mut().put_object(at, object.clone(), *expires_at)?;
+        }
+        self.before.insert(key, value);
+        Ok(())
+    }
+
+    /// Whether a key of the hash engine is new on the scratch store, or larger than it was.
+    fn grows_in_memory(&self, key: &Key) -> bool {
+        let size = |value: &Value| {
+            let mut bytes = Vec::new();
+            value.iter().for_each(|(object, _)| object.encode(&mut bytes));
+            bytes.len()
+        };
+        let after = || self.scratch.hash_engine().object(Address::new(key.0, &key.1), self.now);
+        self.store.is_in_memory(key.0, &key.1)
+            && after().is_ok_and(|after| size(&after) > self.before.get(key).map_or(0, size))
+    }
+
+    /// What makes the store of what it was before into what the scratch store is.
+    fn effects(&self) -> StorageResult<Vec<Effect>> {
+        let mut effects = Vec::new();
+        for (key, before) in &self.before {
+            let after = self.scratch.hash_engine().object(Address::new(key.0, &key.1), self.now)?;
+            // A key that was changed and is as before is written all the same: who watches it is to hear of it.
+            if !self.changed.contains(key) && is_same(before, &after) {
+                continue;
+            }
+            let (db, key) = key.clone();
+            effects.push(match after {
+                None => Effect::Remove { db, key },
+                Some((object, expires_at)) => {
+                    let mut bytes = Vec::new();
+                    object.encode(&mut bytes);
+                    Effect::Put { db, key, expires_at, object: bytes }
+                }
+            });
+        }
+        Ok(effects)
+    }
+}
+
+/// Why a transaction with a command across engines is not executed, if it is not.
+pub(in crate::shard) fn refusal(steps: &[Step]) -> Option<String> {
+    let concerns_all = |step: &&Step| keys_of(step.spec, &step.borrowed()).is_ok_and(|keys| keys.is_empty());
+    steps.iter().find(concerns_all).map(|step| {
+        format!(
+            "EXECABORT Transaction discarded because of: {} concerns all keys, and another command of the transaction \
+             has keys in different storage engines",
+            step.spec.name
+        )
+    })
+}
+
+/// Gives a client its reply.
+fn answer(batch: &Submitted, replies: Replies) {
+    batch.mailbox.put_ends(replies.ends);
+    if let Some(waker) = batch.deliver(replies.bytes, replies.outcome) {
+        waker.wake();
+    }
+}
+
+/// Whether a value is what it was. The order of a set's members is the engine's own affair: a set of numbers that a
+/// command only reads has another one in the scratch store than in a row engine.
+fn is_same(before: &Value, after: &Value) -> bool {
+    match (before, after) {
+        (Some((Object::Set(before), before_expiry)), Some((Object::Set(after), after_expiry))) => {
+            let sorted = |members: &[Vec<u8>]| {
+                let mut members: Vec<_> = members.to_vec();
+                members.sort_unstable();
+                members
+            };
+            let is_same = before == after || (before.len() == after.len() && sorted(before) == sorted(after));
+            before_expiry == after_expiry && is_same
+        }
+        (before, after) => before == after,
+    }
+}
+
+fn encode(effects: &[Effect], encoder: &mut Encoder<'_>) {
+    for effect in effects {
+        match effect {
+            Effect::Put { db, key, expires_at, object } => encoder.put(*db, key, *expires_at, object),
+            Effect::Remove { db, key } => encoder.remove(*db, key),
+        }
+    }
+}

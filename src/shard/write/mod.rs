@@ -1,0 +1,87 @@
+//! The write path: batches are submitted to the queue, and the proposer turns them into log entries.
+
+pub(super) mod cross_engine;
+pub(super) mod deciding;
+pub(super) mod proposer;
+pub(super) mod transactions;
+
+use std::sync::Arc;
+
+use super::events::key_events::KeySubscriber;
+use super::{CommandBatch, Mailbox, Refusal, Shard, log_entry};
+use crate::resp::Protocol;
+use crate::types::UnixMs;
+
+impl Shard {
+    /// Submits a batch; its replies come through the mailbox.
+    ///
+    /// # Errors
+    /// When the shard takes no writes now.
+    pub fn submit(
+        &self,
+        batch: &CommandBatch,
+        mailbox: &Arc<Mailbox>,
+        protocol: Protocol,
+        touch: bool,
+    ) -> Result<(), Refusal> {
+        if self.lifecycle.is_out_of_service() {
+            return Err(Refusal::Stopped);
+        }
+        if !self.admit_to_disk(batch) {
+            return Err(Refusal::DiskFull);
+        }
+        if self.defects.acknowledges_early()
+            && let Some(submitted) = self.acknowledge_early(batch, mailbox, protocol, touch)
+        {
+            return submitted;
+        }
+        self.queue.submit(batch, mailbox, protocol, touch)?;
+        if self.events.blocked().any() && !batch.is_part {
+            self.serve_behind(batch);
+        }
+        Ok(())
+    }
+
+    /// Waits until the queue may have room.
+    pub async fn room(&self) {
+        let _ = tokio::time::timeout(std::time::Duration::from_millis(100), self.queue.room.notified()).await;
+    }
+
+    /// Bytes of commands that wait for the next entry.
+    pub fn waiting_bytes(&self) -> usize {
+        self.queue.waiting_bytes()
+    }
+
+    /// Changes the threshold of an encoding for all entries to come: replicas have it from them, also when they lead.
+    /// Answers whether it was applied.
+    pub async fn replicate_setting(&self, name: &str, value: &str) -> bool {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |applied| {
+            let _ = sender.send(applied);
+        });
+        self.queue.submit_setting(name, value, done);
+        receiver.await.unwrap_or(false)
+    }
+
+    pub(super) async fn submit_and_wait(&self, encode: impl FnOnce(&mut log_entry::Encoder<'_>)) -> bool {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |applied| {
+            let _ = sender.send(applied);
+        });
+        self.queue.submit_records(encode, done);
+        receiver.await.unwrap_or(false)
+    }
+
+    /// Waits a while until everything that was sent before is applied, where this replica leads.
+    pub async fn apply_all(&self) {
+        if self.is_leader() {
+            self.submit_and_wait_bounded().await;
+        }
+    }
+
+    /// An empty sweep as the last entry: when it is applied, all before it are.
+    pub(super) async fn submit_and_wait_bounded(&self) -> bool {
+        let last = self.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0));
+        tokio::time::timeout(std::time::Duration::from_secs(5), last).await.unwrap_or(false)
+    }
+}

@@ -1,0 +1,196 @@
+//! Drains the queue into log entries, one after the other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock;
+use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
+use crate::raft::{FsyncPolicy, Leadership, ProposeError, Role};
+use crate::shard::Shard;
+use crate::shard::queue::Proposal;
+use crate::shard::time::TICK;
+use crate::types::{LogIndex, UnixMs};
+
+/// A sync that takes this long, in microseconds, is worth waiting a little to share.
+const SLOW_SYNC_US: u64 = 1000;
+/// How often the other tasks get a turn before an entry is closed.
+const JOIN_ROUNDS_MAX: usize = 8;
+/// How long an entry waits for more commands at most.
+const GATHER_MAX: Duration = Duration::from_millis(1);
+
+/// How long a shard that was just opened writes nothing because its time is not known yet.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(4);
+pub(in crate::shard) const OUTCOME_UNKNOWN: &str =
+    "ERR outcome unknown: leadership was lost while the command was in flight; it may or may not be executed";
+
+/// Turns what connections submit into log entries until the shard stops.
+pub(in crate::shard) async fn propose_forever(shard: Arc<Shard>) {
+    let mut sequence = 0u64;
+    let mut last_now = UnixMs(0);
+    // How many batches the last entry had: so many connections have just been answered, or will be.
+    let mut expected = 0;
+    // Of the kinds that are decided with nothing under way, each has its turn.
+    let mut turn = 0;
+    let mut leadership = shard.leadership();
+    let begun = clock::instant();
+    loop {
+        shard.queue.changed.notified().await;
+        let_others_join(&shard).await;
+        gather(&shard, expected).await;
+        while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
+            if shard.lifecycle.is_stopped() {
+                // What was being decided when the shard stopped has come back to the queue.
+                return shard.refuse_all();
+            }
+            let Leadership { role, term, .. } = *leadership.borrow_and_update();
+            if shard.is_replicated() && role == Role::Leader && shard.group().applied_term() != term {
+                // What the leaders before this one wrote is still to be applied: their time may be ahead of the time here.
+                let _ = tokio::time::timeout(TICK, leadership.changed()).await;
+                continue;
+            }
+            if shard.is_replicated() && !clock::is_settled_on() && begun.elapsed() < CLOCK_TIMEOUT {
+                // The others' clocks are being asked for.
+                tokio::time::sleep(TICK).await;
+                continue;
+            }
+            // Should this replica begin to lead just now, the entry does not count.
+            let term = if role == Role::Leader { term } else { 0 };
+            let full_keyspaces = shard.counters.budget.full_keyspaces();
+            shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
+            sequence += 1;
+            if shard.queue.in_flight() == 0 {
+                // What was applied says how late it is; another leader may have let the time go back since.
+                last_now = UnixMs(0);
+            }
+            let machine_now = clock::now();
+            if shard.is_ahead_of_time(machine_now) {
+                if shard.queue.in_flight() > 0 {
+                    break;
+                }
+                if let Some(payload) =
+                    shard.decide_to_go_back((sequence, machine_now, clock_seed(machine_now, sequence)))
+                {
+                    last_now = machine_now;
+                    propose(&shard, sequence, payload).await;
+                    continue;
+                }
+            }
+            let choose = |sequence, last_now| {
+                shard.time.entries().choose(sequence, || shard.entry_time(clock::now()).max(last_now))
+            };
+            if shard.queue.has_deciding() {
+                // What is under way may change what they depend on.
+                if shard.queue.in_flight() > 0 {
+                    break;
+                }
+                turn += 1;
+                let now = choose(sequence, last_now);
+                if let Some(payload) = shard.decide((sequence, now, clock_seed(now, sequence)), turn) {
+                    last_now = now;
+                    propose(&shard, sequence, payload).await;
+                } else {
+                    shard.time.entries().forget(sequence);
+                }
+                // Those that have to wait must not hold up all others.
+                sequence += 1;
+            }
+            expected = shard.queue.next_batches();
+            // Not before the commands are taken: none is executed at a time before it was sent.
+            let header = || {
+                last_now = choose(sequence, last_now);
+                (sequence, last_now, clock_seed(last_now, sequence))
+            };
+            let Some(payload) = shard.queue.take(header, term) else { break };
+            propose(&shard, sequence, payload).await;
+        }
+    }
+}
+
+/// Lets the connections that are ready add their commands to the next entry, again as long as that brings more. An entry
+/// costs as much as several commands with their system calls. Nobody who is not ready is waited for.
+async fn let_others_join(shard: &Shard) {
+    let begun = clock::instant();
+    for _ in 0..JOIN_ROUNDS_MAX {
+        let before = shard.queue.next_batches();
+        tokio::task::yield_now().await;
+        if shard.queue.next_batches() == before || begun.elapsed() >= GATHER_MAX {
+            return;
+        }
+    }
+}
+
+/// Where a sync is slow, waits for those whose last commands were just answered, so that one sync does for all
+/// of them. Without this the first few to come back get a sync for themselves, all others wait for it, and
+/// half of the syncs are nearly empty.
+async fn gather(shard: &Shard, expected: usize) {
+    if shard.log.policy() != FsyncPolicy::Always || shard.log.stats().last_fsync_us < SLOW_SYNC_US {
+        return;
+    }
+    while shard.queue.in_flight() > 0 && !shard.lifecycle.is_stopped() {
+        shard.queue.changed.notified().await;
+    }
+    let all_are_back = async {
+        while shard.queue.next_batches() < expected {
+            shard.queue.changed.notified().await;
+        }
+    };
+    let _ = tokio::time::timeout(GATHER_MAX, all_are_back).await;
+}
+
+/// Seeds differ between entries; that they can be guessed does no harm.
+pub(super) fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
+    now.0.unsigned_abs().rotate_left(32) ^ sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+async fn propose(shard: &Arc<Shard>, sequence: u64, payload: Vec<u8>) {
+    let done = {
+        let shard = Arc::clone(shard);
+        move |result: Result<LogIndex, ProposeError>| {
+            if let Err(error) = result {
+                abandon(&shard, sequence, &error);
+            }
+            shard.time.entries().forget(sequence);
+            shard.queue.entry_done();
+        }
+    };
+    // On an error `done` has run already.
+    let _ = shard.group().propose(Bytes::from(payload), done).await;
+}
+
+fn abandon(shard: &Shard, sequence: u64, error: &ProposeError) {
+    let Some(proposal) = shard.queue.abandon(sequence) else { return };
+    let text = match error {
+        ProposeError::NotLeader { .. } | ProposeError::Stopped if shard.is_replicated() => return bounce(proposal),
+        ProposeError::NotLeader { .. } => "CLUSTERDOWN this node does not lead the shard; the command was not executed",
+        ProposeError::Unknown => OUTCOME_UNKNOWN,
+        ProposeError::Stopped => "ERR the shard has stopped; the command was not executed",
+        ProposeError::TooLarge => "ERR the commands are too large for one log entry; they were not executed",
+    };
+    refuse(proposal, text);
+}
+
+/// Gives every batch of a proposal back: another replica may execute it.
+pub(in crate::shard) fn bounce(mut proposal: Proposal) {
+    for batch in proposal.clients() {
+        batch.bounce();
+    }
+    for done in proposal.done {
+        done(false);
+    }
+}
+
+/// Answers every command of a proposal that has no answer yet with the same error.
+pub(in crate::shard) fn refuse(mut proposal: Proposal, text: &str) {
+    for batch in proposal.clients() {
+        batch.refuse(text);
+    }
+    for done in proposal.done {
+        done(false);
+    }
+}
+
+/// The answer to writes on a full disk.
+pub const DISK_FULL: &str =
+    "MISCONF the disk is full; the write was not executed; writes are accepted again when there is room";

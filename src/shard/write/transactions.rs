@@ -1,0 +1,166 @@
+//! Transactions on a condition: they are executed only if no watched key has changed.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use super::deciding::Header;
+use crate::clock;
+use crate::command::{CommandOutcome, Flags, find};
+use crate::shard::events::key_events::{ChangedKeys, changed_keys, is_there};
+use crate::shard::log_entry::{Record, Records};
+use crate::shard::queue::{Conditional, Verdict};
+use crate::shard::{SentTo, Shard, WatchId};
+use crate::storage::store::Store;
+use crate::types::slot::slot_of;
+use crate::types::{Db, NodeId, UnixMs};
+
+/// What became of a WATCH.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Watched {
+    /// The keys are watched.
+    Yes(WatchId),
+    /// The watch that they should be added to is gone: its transaction will not be executed.
+    Gone,
+    /// They would be too many for one watch. It is as it was.
+    TooMany,
+    /// This replica does not lead. Who does, if known.
+    NotLeader(Option<NodeId>),
+    /// The shard does not own the slot of the first key.
+    Moved(SentTo),
+}
+
+/// What the transactions of one entry change, as far as their arguments say it.
+enum Changes {
+    Keys(HashSet<(Db, Vec<u8>)>),
+    Anything,
+}
+
+impl Shard {
+    /// Watches keys, or adds them to a watch, if this replica may answer reads at once. `lasts` bounds the time that
+    /// the watch is kept.
+    pub fn watch_now(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Option<Watched> {
+        let term = self.leadership().borrow().term;
+        let store = self.read()?;
+        Some(self.watch_keys(&store, term, db, keys, to, lasts))
+    }
+
+    /// Watches keys, or adds them to a watch.
+    pub async fn watch(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Watched {
+        let term = self.leadership().borrow().term;
+        if !self.read_barrier().await {
+            return Watched::NotLeader(self.leader());
+        }
+        // What another leader has changed meanwhile is in another term.
+        self.watch_keys(&self.replica(), term, db, keys, to, lasts)
+    }
+
+    fn watch_keys(
+        &self,
+        store: &Store,
+        term: u64,
+        db: Db,
+        keys: &[&[u8]],
+        to: Option<WatchId>,
+        lasts: Option<Duration>,
+    ) -> Watched {
+        let now = self.read_time(clock::now());
+        if !store.owns_all()
+            && let Some(at) = keys.iter().position(|key| !store.owns(slot_of(key)))
+        {
+            // Keys of several slots were let in while one shard had all.
+            return if at == 0 { Watched::Moved(SentTo(self.sent_to(slot_of(keys[0])))) } else { Watched::Gone };
+        }
+        if !self.events.watches().has_room(to, keys) {
+            return Watched::TooMany;
+        }
+        let keys = keys.iter().map(|&key| (db, key, is_there(store, now, db, key)));
+        self.events.watches().watch(to, term, lasts, keys).map_or(Watched::Gone, Watched::Yes)
+    }
+
+    /// Ends a watch.
+    pub fn unwatch(&self, watch: WatchId) {
+        self.events.watches().forget(watch);
+    }
+
+    /// Whether nothing that is watched has changed, by what is applied.
+    pub(in crate::shard) fn watch_holds(&self, watch: WatchId, store: &Store, now: UnixMs, term: u64) -> bool {
+        let now = self.read_time(now);
+        self.events.watches().holds(watch, term, |db, key| is_there(store, now, db, key))
+    }
+
+    /// Decides the transactions that wait on a condition. Answers the payload of an entry with those that are to be
+    /// executed, if there are any.
+    pub(super) fn decide_conditional(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
+        let mut failed = Vec::new();
+        let payload = {
+            let now = header.1;
+            let store = self.store.read();
+            let databases = self.shared().databases;
+            let mut changes = Changes::Keys(HashSet::new());
+            let mut decide = |transaction: &Conditional| {
+                // A watch that ends in between does not hold.
+                let keys = self.events.watches().keys(transaction.watch);
+                if !term.is_some_and(|term| self.watch_holds(transaction.watch, &store, now, term)) {
+                    return Verdict::Fails;
+                }
+                if changes.concern(&keys) {
+                    return Verdict::Later;
+                }
+                changes.add(&transaction.log, databases);
+                Verdict::Holds
+            };
+            self.queue.take_conditional(header, term.unwrap_or(0), &mut decide, &mut failed)
+        };
+        for batch in failed {
+            let mut replies = batch.mailbox.take_buffer();
+            replies.reply(batch.protocol).null_array();
+            if batch.wants_ends {
+                batch.mailbox.put_ends(vec![replies.len()]);
+            }
+            if let Some(waker) = batch.deliver(replies, CommandOutcome::Nothing) {
+                waker.wake();
+            }
+        }
+        payload
+    }
+}
+
+impl Changes {
+    fn concern(&self, keys: &[(Db, Vec<u8>)]) -> bool {
+        match self {
+            Self::Anything => true,
+            Self::Keys(changed) => keys.iter().any(|key| changed.contains(key)),
+        }
+    }
+
+    fn add(&mut self, log: &[u8], databases: u16) {
+        let mut records = Records::over(log);
+        let mut args = Vec::new();
+        while let Ok(Some(Record::Command { db })) = records.next(&mut args) {
+            let Some(spec) = args.first().and_then(|name| find(name)) else { continue };
+            match (&mut *self, changed_keys(spec, db, databases, &args)) {
+                // A script may change keys that it has not named.
+                (Self::Keys(changed), ChangedKeys::Keys(keys)) if !spec.flags.has(Flags::SCRIPT) => {
+                    changed.extend(keys.into_iter().map(|(db, key)| (db, key.to_vec())));
+                }
+                _ => *self = Self::Anything,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_changes_and_many_watched_keys_are_compared_at_once() {
+        let keys =
+            |prefix: &str| (0..100_000).map(|n| (Db(0), format!("{prefix}{n}").into_bytes())).collect::<Vec<_>>();
+        let (changed, watched) = (keys("changed"), keys("watched"));
+        let changes = Changes::Keys(changed.iter().cloned().collect());
+        assert!(!changes.concern(&watched));
+        assert!(changes.concern(&changed[7..8]));
+        assert!(Changes::Anything.concern(&watched));
+    }
+}
