@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::Server;
 use super::save::SaveError;
@@ -31,9 +33,17 @@ pub(super) enum FileNeed {
     Never,
 }
 
+/// The shutdown state of the process.
+#[derive(Default)]
+pub(super) struct Shutdown {
+    ends: Mutex<Ends>,
+    /// Notified when the process is asked to end.
+    asked: Notify,
+}
+
 /// The ends that are under way.
 #[derive(Debug, Default)]
-pub(super) struct Ends {
+struct Ends {
     /// How often they were taken back.
     aborts: u64,
     /// Those whose last file is being written.
@@ -98,7 +108,7 @@ impl<'a> LastFile<'a> {
 
     /// Whether its end was not taken back.
     fn is_wanted(&self) -> bool {
-        self.server.ends.lock().aborts == self.begun
+        self.server.shutdown.ends.lock().aborts == self.begun
     }
 
     /// Answers whether the process ends.
@@ -118,16 +128,16 @@ impl Drop for LastFile<'_> {
 
 impl Server {
     fn change_ends<T>(&self, change: impl FnOnce(&mut Ends) -> T) -> T {
-        let mut ends = self.ends.lock();
+        let mut ends = self.shutdown.ends.lock();
         let result = change(&mut ends);
-        self.hold_writes(ends.hold_writes());
+        self.pause.hold_writes(ends.hold_writes(), || self.replicas());
         result
     }
 
     /// Asks the process to end.
     pub fn ask_shutdown(&self) {
         self.change_ends(|ends| ends.asked = true);
-        self.shutdown_asked.notify_one();
+        self.shutdown.asked.notify_one();
     }
 
     /// Takes back that the process should end; answers whether it was going to.
@@ -138,7 +148,7 @@ impl Server {
     /// Waits until the process is asked to end. From then on that cannot be taken back.
     pub async fn shutdown_asked(&self) {
         loop {
-            self.shutdown_asked.notified().await;
+            self.shutdown.asked.notified().await;
             if self.change_ends(Ends::settle) {
                 return;
             }
@@ -147,7 +157,7 @@ impl Server {
 
     /// Waits until an end that was asked for is taken back.
     pub(super) async fn shutdown_aborted(&self) {
-        while self.ends.lock().asked {
+        while self.shutdown.ends.lock().asked {
             tokio::time::sleep(POLL).await;
         }
     }
@@ -190,7 +200,7 @@ impl Server {
         if let Err(error) = saved {
             tracing::error!(%error, "the last file could not be written");
         }
-        self.shutdown_asked.notify_one();
+        self.shutdown.asked.notify_one();
         Ok(())
     }
 

@@ -4,24 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
-
 use super::connection::clients::{Client, ClientMemory, Clients};
 use super::connection::monitor::Monitors;
-use super::ending::Ends;
+use super::ending::Shutdown;
 use super::import::status::Import;
 use super::keyspaces::KnownKeyspaces;
 use super::memory;
+use super::pause::Pause;
+pub use super::pause::PauseMode;
 use super::registry::UserRegistry;
+use super::routing::RoutingTable;
 use super::save::Saves;
+use super::snapshot_flags::SnapshotFlags;
 use super::tls::Tls;
 use crate::clock;
 use crate::cluster::node::errors::OUT_OF_MEMORY;
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, OptionalNode};
-use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand};
+use crate::command::{CommandError, CommandSpec, Flags};
 use crate::datadir::DataDir;
 use crate::level::Level;
 use crate::pubsub::PubSub;
@@ -31,7 +32,7 @@ use crate::shard::DISK_FULL;
 use crate::stats::Counters;
 use crate::stats::process::Stats;
 use crate::storage::KeyspaceRules;
-use crate::types::{ReadPolicy, UnixMs};
+use crate::types::ReadPolicy;
 
 /// Settings that are looked at in every turn of a connection, copied out of [`Settings`] when they change.
 #[derive(Default)]
@@ -79,32 +80,8 @@ pub struct OutputLimit {
     pub soft_ms: AtomicI64,
 }
 
-/// Which commands a pause holds up (`CLIENT PAUSE`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PauseMode {
-    /// Writes.
-    Write,
-    /// All.
-    All,
-}
-
-/// How often a client looks for itself whether a pause is over: the clock by which it ends may be changed.
-const PAUSE_LOOK_MS: i64 = 1000;
-/// How often it looks whether the node has got its cluster's users, or a long script has ended.
+/// How often a waiting client checks whether the node has got its cluster's users, or a long script has ended.
 const USERS_LOOK: Duration = Duration::from_millis(10);
-
-/// A pause of clients.
-#[derive(Default)]
-struct Pause {
-    /// In ms since the Unix epoch; 0 for no pause.
-    until_ms: AtomicI64,
-    all: AtomicBool,
-    /// Writes are held up for the last file of the process, whatever clients order.
-    for_last_file: AtomicBool,
-    over: Notify,
-    /// Held while the shards are told, so that whoever does so last has seen all changes.
-    telling: Mutex<()>,
-}
 
 /// The shards, and what they have in common.
 pub struct Data {
@@ -126,9 +103,7 @@ pub struct Server {
     pub settings: Arc<Settings>,
     /// Those looked at often.
     pub limits: HotLimits,
-    pub(super) router: RwLock<Arc<Router>>,
-    /// The epoch of `router`.
-    pub(super) router_epoch: AtomicU64,
+    pub(super) routing: RoutingTable,
     /// The keyspaces in this node's configuration.
     pub rules: Arc<KeyspaceRules>,
     /// Those that may be in force.
@@ -166,16 +141,12 @@ pub struct Server {
     /// Certificates, and the port for TLS.
     pub tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
-    /// An RDB file is being written.
-    pub(super) saving: AtomicBool,
-    /// A snapshot of all shards is being taken.
-    pub(super) rewriting: AtomicBool,
+    pub(super) snapshot_flags: SnapshotFlags,
     /// The RDB files that were written.
     pub saves: Saves,
     pub(super) import: Import,
-    pause: Pause,
-    pub(super) ends: Mutex<Ends>,
-    pub(super) shutdown_asked: Notify,
+    pub(super) pause: Pause,
+    pub(super) shutdown: Shutdown,
 }
 
 impl Server {
@@ -196,8 +167,7 @@ impl Server {
         let server = Self {
             settings,
             limits: HotLimits::default(),
-            router_epoch: AtomicU64::new(router.epoch()),
-            router: RwLock::new(Arc::new(router)),
+            routing: RoutingTable::new(router),
             keyspaces: KnownKeyspaces::new(&rules),
             rules,
             counters,
@@ -217,13 +187,11 @@ impl Server {
             port,
             tls,
             client_memory: ClientMemory::default(),
-            saving: AtomicBool::new(false),
-            rewriting: AtomicBool::new(false),
+            snapshot_flags: SnapshotFlags::default(),
             saves: Saves::new(clock::now().0, changes),
             import: Import::default(),
             pause: Pause::default(),
-            ends: Mutex::default(),
-            shutdown_asked: Notify::new(),
+            shutdown: Shutdown::default(),
         };
         if let Some(node) = cluster {
             server.cluster.set(node);
@@ -268,79 +236,18 @@ impl Server {
 
     /// Pauses clients until a time, in ms since the Unix epoch.
     pub fn pause(&self, until_ms: i64, mode: PauseMode) {
-        // A pause under way is never made shorter or weaker (as in Redis).
-        let active = self.pause.until_ms.load(Ordering::Relaxed) > clock::now().0;
-        let all = mode == PauseMode::All || (active && self.pause.all.load(Ordering::Relaxed));
-        self.pause.all.store(all, Ordering::Relaxed);
-        self.pause.until_ms.fetch_max(until_ms, Ordering::Relaxed);
-        self.pause_expiry();
+        self.pause.begin(until_ms, mode, || self.replicas());
     }
 
     /// Ends a pause.
     pub fn unpause(&self) {
-        self.pause.until_ms.store(0, Ordering::Relaxed);
-        self.pause.all.store(false, Ordering::Relaxed);
-        self.pause_expiry();
-        self.pause.over.notify_waiters();
-    }
-
-    /// Holds clients' writes up for the last file of the process, or lets them go on.
-    pub(super) fn hold_writes(&self, held: bool) {
-        if self.pause.for_last_file.swap(held, Ordering::Relaxed) != held {
-            self.pause_expiry();
-            self.pause.over.notify_waiters();
-        }
-    }
-
-    /// During a pause nothing is to change, so that a copy can catch up.
-    fn pause_expiry(&self) {
-        let _last = self.pause.telling.lock();
-        let for_last_file = self.pause.for_last_file.load(Ordering::Relaxed);
-        let until_ms = if for_last_file { i64::MAX } else { self.pause.until_ms.load(Ordering::Relaxed) };
-        self.replicas().iter().for_each(|shard| shard.pause_expiry(UnixMs(until_ms)));
-    }
-
-    /// The pause that a client has ordered, if it is in force: its mode and its end in ms since the Unix epoch.
-    pub fn paused(&self) -> Option<(PauseMode, i64)> {
-        let until = self.pause.until_ms.load(Ordering::Relaxed);
-        if until == 0 {
-            return None;
-        }
-        if until <= clock::now().0 {
-            // Another client may have ordered one just now.
-            if self.pause.until_ms.compare_exchange(until, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
-                self.pause_expiry();
-                self.pause.over.notify_waiters();
-            }
-            return None;
-        }
-        let mode = if self.pause.all.load(Ordering::Relaxed) { PauseMode::All } else { PauseMode::Write };
-        Some((mode, until))
+        self.pause.end(|| self.replicas());
     }
 
     /// Whether a pause holds this command up.
     #[inline]
     pub fn pause_concerns(&self, spec: &CommandSpec) -> bool {
-        if self.pause.for_last_file.load(Ordering::Relaxed) && spec.is_write() {
-            return true;
-        }
-        if self.pause.until_ms.load(Ordering::Relaxed) == 0 {
-            return false;
-        }
-        match self.paused() {
-            None => false,
-            // Who ends the pause must get through, also where there is a password.
-            Some(_)
-                if matches!(
-                    spec.handler,
-                    Handler::Server(ServerCommand::Client | ServerCommand::Auth | ServerCommand::Hello)
-                ) =>
-            {
-                false
-            }
-            Some((PauseMode::All, _)) => true,
-            Some((PauseMode::Write, _)) => spec.is_write() || spec.flags.has(Flags::MAY_REPLICATE),
-        }
+        self.pause.concerns(spec, || self.replicas())
     }
 
     /// Waits until a pause is over, or may be.
@@ -348,15 +255,7 @@ impl Server {
         if self.acl.is_awaited() || self.counters.scripts.any_long() {
             return tokio::time::sleep(USERS_LOOK).await;
         }
-        let mut over = std::pin::pin!(self.pause.over.notified());
-        // From here on no end of the pause is missed.
-        over.as_mut().enable();
-        let for_last_file = self.pause.for_last_file.load(Ordering::Relaxed);
-        let until_ms = self.paused().map(|(_, until_ms)| until_ms).or(for_last_file.then_some(i64::MAX));
-        if let Some(until_ms) = until_ms {
-            let left_ms = until_ms.saturating_sub(clock::now().0).clamp(1, PAUSE_LOOK_MS);
-            let _ = tokio::time::timeout(Duration::from_millis(left_ms.unsigned_abs()), over).await;
-        }
+        self.pause.wait(|| self.replicas()).await;
     }
 
     /// Whether a client may run commands: it has authenticated, or the password was taken away.
@@ -405,7 +304,7 @@ impl Subscriber for Server {
     }
 
     fn set_router(&self, router: Router) {
-        self.set_router(router);
+        self.routing.replace(router);
     }
 
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]) {

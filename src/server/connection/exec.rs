@@ -15,6 +15,7 @@ use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
 use crate::server::dispatch::gather::execute_batch;
+use crate::server::dispatch::request::Request;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
 use crate::shard::{ExecuteOptions, Replies};
 
@@ -165,7 +166,9 @@ impl Connection {
         let outcome = {
             let mut dispatcher = Dispatcher::new(&server, &router, clock::now());
             let args = queued.borrowed();
-            let outcome = dispatcher.serve(&mut self.session, queued.spec, command, &args, &mut replies);
+            let (session, batches) = (&mut self.session, &mut self.batches);
+            let mut request = Request { session, batches, spec: queued.spec, args: &args, out: &mut replies };
+            let outcome = dispatcher.serve(&mut request, command);
             dispatcher.finish();
             outcome
         };

@@ -63,7 +63,7 @@ pub(super) struct Connection {
     input: Vec<u8>,
     /// The shards, as they were when the commands in `batches` were dispatched.
     pub(super) router: Arc<Router>,
-    batches: PendingBatches,
+    pub(super) batches: PendingBatches,
     /// Requests that are parsed and not dispatched.
     read_ahead: ReadAhead,
     /// An inline request that comes after those.
@@ -187,7 +187,7 @@ impl Connection {
         let now = clock::now();
         let server = Arc::clone(&self.server);
         if self.batches.is_empty() {
-            server.refresh(&mut self.router);
+            server.routing.refresh(&mut self.router);
         }
         let router = Arc::clone(&self.router);
         let mut dispatcher = Dispatcher::new(&server, &router, now);

@@ -1,8 +1,6 @@
 //! What concerns all shards of the process at once.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::clock;
@@ -12,6 +10,7 @@ use crate::command::Shared;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::server::Server;
+use crate::server::snapshot_flags::Saving;
 use crate::shard::{Moved, SentTo, Shard};
 use crate::storage::EngineKind;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
@@ -30,19 +29,6 @@ pub struct KeyCount {
     pub expires: u64,
 }
 
-/// Something is being saved.
-pub(in crate::server) struct Saving<'a>(&'a AtomicBool);
-
-impl Drop for Saving<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Relaxed);
-    }
-}
-
-fn begin(flag: &AtomicBool) -> Result<Saving<'_>, SnapshotError> {
-    if flag.swap(true, Relaxed) { Err(SnapshotError::InProgress) } else { Ok(Saving(flag)) }
-}
-
 /// A shard cannot be read now.
 #[derive(Debug, thiserror::Error)]
 #[error("a shard cannot be read now")]
@@ -51,7 +37,7 @@ pub struct CannotRead;
 impl Server {
     /// The shards as they are now.
     pub fn router(&self) -> Arc<Router> {
-        Arc::clone(&self.router.read())
+        self.routing.current()
     }
 
     /// The open replicas of this process. The table of routes lacks those of shards without slots.
@@ -72,14 +58,6 @@ impl Server {
         others.map(|id| node.target(&state, *id)).collect()
     }
 
-    /// Puts another table of shards in force. Requests under way keep the one they began with, except those that block.
-    pub fn set_router(&self, router: Router) {
-        let mut current = self.router.write();
-        assert!(router.epoch() > current.epoch(), "epochs grow");
-        self.router_epoch.store(router.epoch(), Relaxed);
-        *current = Arc::new(router);
-    }
-
     /// Waits until it is known who leads each shard.
     pub async fn knows_leaders(&self) {
         let is_known = |router: &Router| {
@@ -87,14 +65,6 @@ impl Server {
         };
         while !is_known(&self.router()) {
             tokio::time::sleep(FORWARD_RETRY).await;
-        }
-    }
-
-    /// Replaces a connection's table of shards if there is a newer one.
-    #[inline]
-    pub fn refresh(&self, router: &mut Arc<Router>) {
-        if router.epoch() != self.router_epoch.load(Relaxed) {
-            *router = self.router();
         }
     }
 
@@ -231,7 +201,7 @@ impl Server {
     /// # Errors
     /// When one is being taken already, or a file cannot be written.
     pub async fn snapshot(&self) -> Result<(), SnapshotError> {
-        let _rewriting = begin(&self.rewriting)?;
+        let _rewriting = self.snapshot_flags.begin_rewriting()?;
         let deadline = clock::instant() + SNAPSHOT_WAITS_FOR_START;
         while self.cluster.as_ref().is_some_and(|node| node.is_starting()) {
             if clock::instant() >= deadline {
@@ -247,12 +217,12 @@ impl Server {
 
     /// Whether somebody has asked for an RDB file that is still being written.
     pub fn is_saving(&self) -> bool {
-        self.saving.load(Relaxed)
+        self.snapshot_flags.is_saving()
     }
 
     /// Whether somebody has asked for a snapshot of all shards that is still being taken.
     pub fn is_rewriting(&self) -> bool {
-        self.rewriting.load(Relaxed)
+        self.snapshot_flags.is_rewriting()
     }
 
     /// Notes that a file is being written, until what is answered is dropped. Snapshots are not in the way.
@@ -260,7 +230,7 @@ impl Server {
     /// # Errors
     /// When a file is being written already.
     pub(in crate::server) fn begin_saving(&self) -> Result<Saving<'_>, SnapshotError> {
-        begin(&self.saving)
+        self.snapshot_flags.begin_saving()
     }
 
     pub(in crate::server) async fn snapshot_shards(&self) -> Result<(), SnapshotError> {

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::dispatcher::{Dispatcher, NO_AUTH, Outcome};
-use super::pending::PendingBatches;
+use super::request::Request;
 use super::transaction::selected;
 use crate::acl::{Context, Denial};
 use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, ServerCommand, keys_of};
-use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::replies::CANNOT_SERVE_TEXT;
@@ -32,76 +31,65 @@ fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
 impl Dispatcher<'_> {
     /// Answers `None` if the request may be executed or queued. For a user without restrictions that is one relaxed load.
     #[inline]
-    pub(super) fn authorize(
-        &mut self,
-        session: &mut Session,
-        batches: &PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Option<Outcome> {
-        let is_current = session.user_generation == self.server.acl.generation.load(Relaxed);
-        if is_current && session.user.permissions().is_unrestricted() {
+    pub(super) fn authorize(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
+        let is_current = request.session.user_generation == self.server.acl.generation.load(Relaxed);
+        if is_current && request.session.user.permissions().is_unrestricted() {
             return None;
         }
-        self.authorize_by_rules(session, batches, spec, args, out)
+        self.authorize_by_rules(request)
     }
 
     #[inline(never)]
-    fn authorize_by_rules(
-        &mut self,
-        session: &mut Session,
-        batches: &PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Option<Outcome> {
+    fn authorize_by_rules(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
+        let Request { spec, args, .. } = *request;
         let is_unknown = |server: &Server| server.acl.shared.get().is_some_and(|shared| shared.is_unknown());
         // Before the user is looked up, because the list may arrive at any moment.
         let lacks_users = is_unknown(self.server) && !self.router.is_empty() && reaches_data(spec, args);
-        if session.user_generation != self.server.acl.generation.load(Relaxed)
-            && let Some(outcome) = self.refresh_user(session, batches)
+        if request.session.user_generation != self.server.acl.generation.load(Relaxed)
+            && let Some(outcome) = self.refresh_user(request)
         {
             return Some(outcome);
         }
-        let is_admitted = spec.flags.has(Flags::NO_AUTH) || self.server.admits(&session.client);
-        let error = match self.check(session, spec, args) {
+        let is_admitted = spec.flags.has(Flags::NO_AUTH) || self.server.admits(&request.session.client);
+        let error = match self.check(request.session, spec, args) {
             Ok(()) if is_admitted && !lacks_users => return None,
-            _ if !batches.is_empty() => return Some(Outcome::FlushFirst),
+            _ if !request.batches.is_empty() => return Some(Outcome::FlushFirst),
             _ if lacks_users && !is_unknown(self.server) => return Some(Outcome::Paused),
             _ if lacks_users => CommandError::Static(CANNOT_SERVE_TEXT),
             Err(denial) if is_admitted => {
-                let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
-                session.client.note_command(spec);
-                self.server.log_denial(&session.client, session.user.name(), &denial, context);
-                CommandError::Text(denial.error(session.user.name()))
+                let context = if request.session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
+                request.session.client.note_command(spec);
+                self.server.log_denial(&request.session.client, request.session.user.name(), &denial, context);
+                CommandError::Text(denial.error(request.session.user.name()))
             }
             _ => NO_AUTH,
         };
         self.release();
-        let error = self.spoil_transaction(session, args[0], error);
+        let error = self.spoil_transaction(request.session, args[0], error);
         self.note_rejection(args);
-        self.refuse(session, &error, out);
+        self.refuse(request.session, &error, request.out);
         Some(Outcome::Done)
     }
 
     /// Gives the session its user as it is now. Answers an outcome if the request cannot go on.
-    fn refresh_user(&mut self, session: &mut Session, batches: &PendingBatches) -> Option<Outcome> {
+    fn refresh_user(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         self.release();
         let acl = &self.server.acl;
         let is_confirmed = acl.shared.get().is_none_or(|shared| shared.is_confirmed());
         if acl.is_awaited() {
-            return Some(if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst });
+            return Some(if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst });
         }
         let users = acl.users.read();
-        let Some(user) = users.get(session.user.name()).filter(|_| !session.client.login.lock().is_revoked) else {
-            session.closing = batches.is_empty();
-            return Some(if batches.is_empty() { Outcome::Done } else { Outcome::FlushFirst });
+        let Some(user) =
+            users.get(request.session.user.name()).filter(|_| !request.session.client.login.lock().is_revoked)
+        else {
+            request.session.closing = request.batches.is_empty();
+            return Some(if request.batches.is_empty() { Outcome::Done } else { Outcome::FlushFirst });
         };
-        session.user = Arc::clone(user);
-        session.authenticated = session.client.authenticated.load(Relaxed);
+        request.session.user = Arc::clone(user);
+        request.session.authenticated = request.session.client.authenticated.load(Relaxed);
         if is_confirmed {
-            session.user_generation = acl.generation.load(Relaxed);
+            request.session.user_generation = acl.generation.load(Relaxed);
         }
         None
     }

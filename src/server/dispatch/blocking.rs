@@ -18,17 +18,17 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::dispatcher::{Dispatcher, Outcome, Timed};
+use super::request::Request;
 use crate::clock;
 use crate::cluster::forwarding::remote_wait;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, errors};
-use crate::command::{CommandSpec, Waiting};
+use crate::command::Waiting;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::connection::clients::Client;
-use crate::server::connection::session::Session;
 use crate::server::connection::waiter::Waiter;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Moved, SentTo, Unserved};
@@ -67,22 +67,18 @@ impl Drop for Shown {
 
 impl Dispatcher<'_> {
     /// Executes a request that waits if there is nothing to answer.
-    pub(super) fn wait(
-        &mut self,
-        session: &Session,
-        (spec, waiting): (&'static CommandSpec, Waiting),
-        args: &[&[u8]],
-    ) -> Outcome {
-        self.begin(session, spec, args);
+    pub(super) fn wait(&mut self, request: &Request<'_>, waiting: Waiting) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        self.begin(request);
         self.release();
         let mut batch = CommandBatch::default();
-        batch.tracker = session.client.mailbox.tracker();
-        batch.push(spec, session.db, args);
+        batch.tracker = request.session.client.mailbox.tracker();
+        batch.push(spec, request.session.db, args);
         // What is wrong with the arguments any shard can say.
         let slot = waiting.keys(spec, args).first().map_or(Slot(0), |key| slot_of(key));
         let server = Arc::clone(self.server);
-        let (client, options) = (Arc::clone(&session.client), session.options());
-        let user_generation = session.user_generation;
+        let (client, options) = (Arc::clone(&request.session.client), request.session.options());
+        let user_generation = request.session.user_generation;
         let deadline =
             waiting.timeout_ms.and_then(|millis| clock::instant().checked_add(Duration::from_millis(millis)));
         let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
@@ -90,8 +86,8 @@ impl Dispatcher<'_> {
             let waiter = Arc::new(Waiter { request: args, ..Waiter::default() });
             let shown = Shown::new(&client, &waiter);
             server.check_again(&client, user_generation);
-            let request = Request { server: &server, slot, options, deadline };
-            let end = request.wait(&mut batch, &waiter.call_off).await;
+            let wait = Wait { server: &server, slot, options, deadline };
+            let end = wait.run(&mut batch, &waiter.call_off).await;
             drop(shown);
             let error = match end {
                 End::Served(bytes) => {
@@ -125,16 +121,16 @@ enum End {
     Failed(String),
 }
 
-struct Request<'a> {
+struct Wait<'a> {
     server: &'a Arc<Server>,
     slot: Slot,
     options: ExecuteOptions,
     deadline: Option<Instant>,
 }
 
-impl Request<'_> {
+impl Wait<'_> {
     /// Waits wherever the shard is led.
-    async fn wait(&self, batch: &mut CommandBatch, call_off: &CallOff) -> End {
+    async fn run(&self, batch: &mut CommandBatch, call_off: &CallOff) -> End {
         let mut order = None;
         // Whether a leader has looked at the keys: without that nobody knows that there is nothing.
         let mut was_tried = false;

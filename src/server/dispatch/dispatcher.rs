@@ -13,16 +13,15 @@ use std::time::Instant;
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
-use super::gather::{MultiShardRead, Parts, execute_batch};
-use super::pending::{PendingBatches, Routed};
+use super::pending::PendingBatches;
+use super::request::Request;
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock;
-use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
-use crate::command::error::{OUT_OF_MEMORY, arity_error, unavailable_command, unknown_command, unknown_subcommand};
+use crate::cluster::node::router::Router;
+use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
-    CommandError, CommandSpec, Flags, Growth, Handler, ReadContext, ServerCommand, Shared, Waiting, find,
-    find_subcommand, keys_of, slot_of_only_key,
+    CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, find, find_subcommand,
 };
 use crate::level::Level;
 use crate::limits::{BATCH_TARGET_BYTES, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, TURN_MAX_NS};
@@ -33,13 +32,13 @@ use crate::server::connection::clients::Client;
 use crate::server::connection::pushes::check_listener;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::redact::redacted;
-use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, NO_CLUSTER, Pending};
-use crate::shard::{CommandBatch, ExecuteOptions, Read, is_heavy, owns_keys};
+use crate::server::replies::{CANNOT_SERVE_TEXT, NO_CLUSTER, Pending};
+use crate::shard::Read;
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp};
 use crate::types::rng::Rng;
-use crate::types::{Db, ReadPolicy, Slot, UnixMs};
+use crate::types::{Db, UnixMs};
 
 /// What became of a command.
 pub enum Outcome {
@@ -172,13 +171,7 @@ impl<'s> Dispatcher<'s> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         match self.checked(session, args) {
-            Ok(spec) if let Some(outcome) = self.authorize(session, batches, spec, args, out) => outcome,
-            Ok(spec) if let Some(outcome) = self.hold_if_busy(session, batches, spec, args, out) => outcome,
-            Ok(spec) if session.transaction.is_some() && !is_executed_at_once(spec) => {
-                self.queue(session, batches, spec, args, out)
-            }
-            Ok(spec) if spec.flags.has(Flags::SCRIPT) => self.script(session, batches, spec, args, out),
-            Ok(spec) => self.route(session, batches, spec, args, out),
+            Ok(spec) => self.dispatch_checked(&mut Request { session, batches, spec, args, out }),
             Err(_) if !batches.is_empty() => Outcome::FlushFirst,
             Err(_) if is_http(args[0]) => {
                 let client = &session.client;
@@ -194,6 +187,23 @@ impl<'s> Dispatcher<'s> {
                 self.refuse(session, &error, out);
                 Outcome::Done
             }
+        }
+    }
+
+    /// Dispatches a request for a known command.
+    #[inline(always)]
+    fn dispatch_checked(&mut self, request: &mut Request<'_>) -> Outcome {
+        let spec = request.spec;
+        if let Some(outcome) = self.authorize(request) {
+            outcome
+        } else if let Some(outcome) = self.hold_if_busy(request) {
+            outcome
+        } else if request.session.transaction.is_some() && !is_executed_at_once(spec) {
+            self.queue(request)
+        } else if spec.flags.has(Flags::SCRIPT) {
+            self.script(request)
+        } else {
+            self.route(request)
         }
     }
 
@@ -263,7 +273,13 @@ impl<'s> Dispatcher<'s> {
 
     /// Notes that a command begins, where others can see it.
     #[inline]
-    pub(super) fn begin(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
+    pub(super) fn begin(&self, request: &Request<'_>) {
+        self.begin_command(request.session, request.spec, request.args);
+    }
+
+    /// The same for any command, such as one that a transaction has queued.
+    #[inline]
+    pub(super) fn begin_command(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
         session.client.note_command(spec);
         if session.tracker.is_some() {
             session.track(self.server, spec, args);
@@ -273,313 +289,16 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    pub(super) fn route(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        if self.server.pause_concerns(spec) {
-            return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
-        }
-        if let Handler::Server(command) = spec.handler {
-            if matches!(
-                command,
-                ServerCommand::Multi
-                    | ServerCommand::Exec
-                    | ServerCommand::Discard
-                    | ServerCommand::Watch
-                    | ServerCommand::Unwatch
-            ) {
-                return self.transact(session, batches, (spec, command), args, out);
-            }
-            if !batches.is_empty() {
-                return Outcome::FlushFirst;
-            }
-            return self.serve(session, spec, command, args, out);
-        }
-        let writes = matches!(spec.handler, Handler::Write(_));
-        let policy = if writes { ReadPolicy::Lease } else { self.policy(session, spec, args) };
-        let redirects = self.server.limits.redirects.load(Ordering::Relaxed);
-        if redirects && let Some(error) = self.redirection(session, policy, spec, args) {
-            return self.refuse_in_turn(session, batches, args, &error, out);
-        }
-        if self.server.counters.budget.refuses(spec, session.db, args) {
-            return self.reject_write(session, batches, spec, &CommandError::Static(OUT_OF_MEMORY), out);
-        }
-        if self.needs_scopes(spec) {
-            return self.execute_in_scopes(session, batches, spec, args, out);
-        }
-        let mut slot = None;
-        // Clients that are redirected ask every node about all keys, also where one shard has them.
-        let route = if redirects && !writes && spec.keys.is_empty() && self.router.len() == 1 {
-            self.router.route_without_keys(spec, args)
-        } else {
-            self.router.route_noting(spec, args, &mut slot)
-        };
-        if let (Route::One(position), Some(waiting)) = (&route, Waiting::of(spec, args)) {
-            let refusal = || self.server.write_refusal(spec, Some(self.router.target(*position)));
-            if let Some(error) = writes.then(refusal).flatten() {
-                return self.reject_write(session, batches, spec, &error, out);
-            }
-            if !batches.is_empty() {
-                return Outcome::FlushFirst;
-            }
-            return self.wait(session, (spec, waiting), args);
-        }
-        match route {
-            Route::One(position) if writes => {
-                // The router of one shard computes no slot, but a cluster's guard needs it and would parse the command again.
-                let slot = slot.or_else(|| self.server.cluster.as_ref().and_then(|_| slot_of_only_key(spec, args)));
-                self.write(session, batches, Routed { position, slot }, spec, args, out)
-            }
-            Route::One(position) if batches.concern(position) => {
-                if batches.heavy() >= session.batch_heavy_max {
-                    return Outcome::FlushFirst;
-                }
-                self.begin(session, spec, args);
-                batches.push(Routed { position, slot }, spec, session.db, args);
-                batches.demand(position, policy);
-                full(batches)
-            }
-            Route::One(position) if !self.may_read(policy, position, (spec, args, slot)) => {
-                // It goes to a replica that may, or waits until this one may.
-                self.begin(session, spec, args);
-                self.release();
-                batches.push(Routed { position, slot }, spec, session.db, args);
-                batches.demand(position, policy);
-                full(batches)
-            }
-            Route::One(position) if batches.is_empty() => {
-                self.begin(session, spec, args);
-                self.read(session, position, spec, args, out)
-            }
-            Route::One(position) => {
-                self.begin(session, spec, args);
-                // A key whose time has come is removed another time.
-                batches.hold(|held| self.read(session, position, spec, args, held));
-                full(batches)
-            }
-            Route::Split(split) if writes => self.write_split(session, batches, &split, spec, args, out),
-            Route::NoShards => {
-                self.note_rejection(args);
-                self.refuse(session, &CommandError::Static(NO_SHARDS), out);
-                Outcome::Done
-            }
-            // Whatever reads several shards, or none, has its own way to its reply.
-            _ if !batches.is_empty() => Outcome::FlushFirst,
-            Route::Split(split) => {
-                let parts = Parts::of(&split);
-                self.read_shards(session, policy, spec, args, |read| Box::pin(read.split(parts)))
-            }
-            Route::Scan => self.read_shards(session, policy, spec, args, |read| Box::pin(read.scan())),
-            Route::RandomKey => self.read_shards(session, policy, spec, args, |read| Box::pin(read.random_key())),
-            Route::CrossSlot => {
-                self.note_rejection(args);
-                self.refuse(session, &CommandError::Static(CROSS_SLOT), out);
-                Outcome::Done
-            }
-        }
-    }
-
-    /// How a read makes sure that it misses nothing: as the connection has chosen, else as its keyspaces say, else as
-    /// the node's setting does. Of several keyspaces the strictest counts.
-    #[inline]
-    pub(super) fn policy(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) -> ReadPolicy {
-        self.policy_in(session.db, session, spec, args)
-    }
-
-    /// The same for a command that will be executed in another database, since a SELECT is before it.
-    pub(super) fn policy_in(
-        &self,
-        db: Db,
-        session: &Session,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-    ) -> ReadPolicy {
-        if self.server.cluster.is_none() || spec.is_write() {
-            return ReadPolicy::Lease;
-        }
-        let policy = match session.read_policy {
-            Some(chosen) => chosen,
-            None if self.server.rules.has_read_policies() => self.policy_of_keys(db, spec, args),
-            None => self.server.read_policy(),
-        };
-        // What is read after WATCH is what EXEC relies on. A stale value in a cache would stay: its invalidation is past.
-        let is_watching = session.client.watched_keys.load(Ordering::Relaxed) > 0;
-        if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }
-    }
-
-    fn policy_of_keys(&self, db: Db, spec: &'static CommandSpec, args: &[&[u8]]) -> ReadPolicy {
-        let default = self.server.read_policy();
-        let keys = keys_of(spec, args).unwrap_or_default();
-        let of_key = |index: usize| {
-            self.server.rules.rule_for(db, args[index]).and_then(|rule| rule.read_policy).unwrap_or(default)
-        };
-        keys.iter().map(|&(index, _)| of_key(index)).reduce(ReadPolicy::stricter).unwrap_or(default)
-    }
-
-    /// Whether a read may be executed on this node's replica now, without waiting for anybody. The lock is kept for it.
-    #[inline]
-    fn may_read(
-        &mut self,
-        policy: ReadPolicy,
-        position: usize,
-        (spec, args, slot): (&CommandSpec, &[&[u8]], Option<Slot>),
-    ) -> bool {
-        if policy != ReadPolicy::Lease {
-            return false;
-        }
-        self.lock(position);
-        let owns = |store: &Store| slot.map_or_else(|| owns_keys(store, spec, args, false), |slot| store.owns(slot));
-        self.store.as_ref().is_some_and(|(_, store)| store.owns_all() || owns(store))
-    }
-
-    /// The shards that a read of all keys concerns: all, or, for clients that ask every node, those that this node
-    /// leads.
-    fn positions(&self) -> Vec<usize> {
-        let all = 0..self.router.len();
-        if self.server.limits.redirects.load(Ordering::Relaxed) {
-            all.filter(|&position| self.router.target(position).local().is_some_and(|shard| shard.is_leader()))
-                .collect()
-        } else {
-            all.collect()
-        }
-    }
-
-    /// Executes a read of several shards.
-    fn read_shards(
-        &mut self,
-        session: &Session,
-        policy: ReadPolicy,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        start: impl FnOnce(MultiShardRead) -> Pending,
-    ) -> Outcome {
-        self.begin(session, spec, args);
-        self.release();
-        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
-        let read = MultiShardRead {
-            server: Arc::clone(self.server),
-            router: Arc::clone(self.router),
-            positions: self.positions(),
-            mailbox: session.client.mailbox.sibling(),
-            spec,
-            args: args.iter().map(|arg| arg.to_vec()).collect(),
-            db: session.db,
-            options: ExecuteOptions { policy, ..session.options() },
-        };
-        timed.until_the_end(args, start(read))
-    }
-
-    /// Adds a write to the batch of its shard.
-    #[inline]
-    fn write(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        routed @ Routed { position, .. }: Routed,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        let target = self.router.target(position);
-        let shard = target.serving();
-        if let Some(error) = self.server.write_refusal(spec, Some(target)) {
-            return self.reject_write(session, batches, spec, &error, out);
-        }
-        if self.server.spans_engines(spec, session.db, args) {
-            match shard {
-                _ if !batches.is_empty() => return Outcome::FlushFirst,
-                Some(_) => return self.cross_engine(session, position, spec, args),
-                // It goes alone to whoever leads.
-                None => {
-                    self.begin(session, spec, args);
-                    self.release();
-                    batches.push(routed, spec, session.db, args);
-                    return Outcome::Submit;
-                }
-            }
-        }
-        if batches.heavy() >= session.batch_heavy_max && is_heavy(spec, args.len()) {
-            return Outcome::FlushFirst;
-        }
-        self.begin(session, spec, args);
-        self.release();
-        batches.push(routed, spec, session.db, args);
-        if spec.growth != Growth::Arguments && self.may_use_up_memory(batches, spec, args) {
-            return Outcome::Submit;
-        }
-        full(batches)
-    }
-
-    /// Counts the memory that a write may add, and answers whether the batches may add much beside `maxmemory`. They have
-    /// to end then, because nothing in the log can be refused.
-    #[cold]
-    pub(super) fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {
-        let max = self.server.limits.memory_max_bytes.load(Ordering::Relaxed);
-        // The shard's leader may have a limit although this node has none.
-        (max > 0 || self.server.counters.budget.is_active() || self.server.cluster.is_some())
-            && batches.add_growth(spec.growth.bytes(args)) >= crate::limits::BATCH_GROWTH_MAX_BYTES
-    }
-
-    /// Adds a write to the batches of several shards.
-    fn write_split(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        split: &Split<'_>,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        let mut targets = split.parts.iter().map(|&(position, _)| self.router.target(position));
-        if let Some(error) = targets.find_map(|target| self.server.write_refusal(spec, Some(target))) {
-            return self.reject_write(session, batches, spec, &error, out);
-        }
-        if batches.heavy() >= session.batch_heavy_max && is_heavy(spec, args.len()) {
-            return Outcome::FlushFirst;
-        }
-        self.begin(session, spec, args);
-        self.release();
-        batches.push_split(split, spec, session.db);
-        full(batches)
-    }
-
-    fn reject_write(
-        &self,
-        session: &Session,
-        batches: &PendingBatches,
-        spec: &'static CommandSpec,
-        error: &CommandError,
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        if !batches.is_empty() {
-            return Outcome::FlushFirst;
-        }
-        self.server.counters.of(spec).rejected.fetch_add(1, Ordering::Relaxed);
-        self.refuse(session, error, out);
-        Outcome::Done
-    }
-
     /// Executes a command that concerns the session or the process.
-    pub(in crate::server) fn serve(
-        &mut self,
-        session: &mut Session,
-        spec: &'static CommandSpec,
-        command: ServerCommand,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        self.begin(session, spec, args);
+    pub(in crate::server) fn serve(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        self.begin(request);
         self.release();
         let started = clock::instant();
-        let length = out.len();
-        let result = commands::execute(self.server, session, command, args, out);
+        let length = request.out.len();
+        let result = commands::execute(self.server, request.session, command, args, request.out);
         let secretless = redacted(command, args);
-        let timed = Timed { spec, started, server: self.server, client: &session.client };
+        let timed = Timed { spec, started, server: self.server, client: &request.session.client };
         let shown = secretless.as_deref().unwrap_or(args);
         match result {
             // It holds nobody up while it waits for the other nodes, so that time is not for the slow log.
@@ -589,42 +308,21 @@ impl<'s> Dispatcher<'s> {
             }
             Ok(Some(pending)) => timed.until_the_end(shown, pending),
             Ok(None) => {
-                self.busy_ns += timed.answered(shown, false, out.len().saturating_sub(length));
+                self.busy_ns += timed.answered(shown, false, request.out.len().saturating_sub(length));
                 Outcome::Done
             }
             Err(error) => {
                 timed.over(shown, true);
-                out.truncate(length);
-                self.refuse(session, &error, out);
+                request.out.truncate(length);
+                self.refuse(request.session, &error, request.out);
                 Outcome::Done
             }
         }
     }
 
-    /// A command that reads one engine and changes another.
-    fn cross_engine(
-        &mut self,
-        session: &Session,
-        position: usize,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-    ) -> Outcome {
-        self.begin(session, spec, args);
-        self.release();
-        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
-        let (server, router) = (Arc::clone(self.server), Arc::clone(self.router));
-        let (mailbox, options) = (session.client.mailbox.sibling(), session.options());
-        let mut batch = CommandBatch::default();
-        batch.push_write(spec, session.db, args);
-        let pending = Box::pin(async move {
-            let replies = execute_batch(&server, router.target(position), &mut batch, &mailbox, options).await;
-            LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
-        });
-        timed.until_the_end(args, pending)
-    }
-
+    /// Executes a read on this node's replica. The reply goes to `out`, which may be a buffer of held replies.
     #[inline]
-    fn read(
+    pub(super) fn read(
         &mut self,
         session: &Session,
         position: usize,

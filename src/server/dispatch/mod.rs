@@ -3,6 +3,7 @@
 //! The [`dispatcher`] executes reads at once, hands commands about the session or the process to [`commands`](super::commands), and
 //! gathers writes in [`pending`]. Reads of several shards are in [`gather`], MULTI and EXEC in [`transact`], BLPOP and its like in [`blocking`].
 //! Where slots can migrate, commands about all keys are in [`all_keys`].
+//! The steps pass one `Request` along; `route` has those that choose where it is executed.
 
 pub mod all_keys;
 pub mod all_shards;
@@ -13,6 +14,8 @@ pub mod gather;
 mod owner;
 pub mod pending;
 mod redirect;
+pub(super) mod request;
+mod route;
 mod scoped;
 mod scripts;
 mod slot_scan;

@@ -4,12 +4,10 @@ use std::sync::atomic::Ordering;
 
 use super::all_keys::AllKeys;
 use super::dispatcher::{Dispatcher, Outcome, Timed};
-use super::pending::PendingBatches;
+use super::request::Request;
 use crate::clock;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Shards};
-use crate::resp::ReplyBuffer;
-use crate::server::connection::session::Session;
 use crate::server::replies::LateReply;
 use crate::shard::ExecuteOptions;
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
@@ -25,26 +23,20 @@ impl Dispatcher<'_> {
 
     /// Executes such a command, behind all that came before it.
     #[cold]
-    pub(super) fn execute_in_scopes(
-        &mut self,
-        session: &Session,
-        batches: &PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        if !batches.is_empty() {
+    pub(super) fn execute_in_scopes(&mut self, request: &mut Request<'_>) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        if !request.batches.is_empty() {
             return Outcome::FlushFirst;
         }
         let refusal = || self.router.targets().iter().find_map(|target| self.server.write_refusal(spec, Some(target)));
         if let Some(error) = spec.is_write().then(refusal).flatten() {
-            return self.refuse_in_turn(session, batches, args, &error, out);
+            return self.refuse_in_turn(request, &error);
         }
-        self.begin(session, spec, args);
+        self.begin(request);
         self.release();
-        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
-        let options = ExecuteOptions { policy: self.policy(session, spec, args), ..session.options() };
-        let command = AllKeys::new(self.server, session.client.mailbox.sibling(), session.db, options);
+        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &request.session.client };
+        let options = ExecuteOptions { policy: self.policy(request), ..request.session.options() };
+        let command = AllKeys::new(self.server, request.session.client.mailbox.sibling(), request.session.db, options);
         let slots = self.slots_concerned(spec);
         let kept: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
         let executing = Box::pin(async move {

@@ -7,13 +7,12 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::dispatcher::{Dispatcher, Outcome};
-use super::pending::PendingBatches;
+use super::request::Request;
 use super::transaction::{Queued, Transaction};
 use crate::cluster::node::router::{Route, Router};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find, find_subcommand, split_keys};
 use crate::level::Level;
-use crate::resp::ReplyBuffer;
 use crate::script::{Invocation, Kind, Program, ScriptFlags};
 use crate::server::Server;
 use crate::server::connection::session::Session;
@@ -52,49 +51,43 @@ enum Busy {
 
 impl Dispatcher<'_> {
     /// Dispatches a request that runs a script.
-    pub(super) fn script(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
+    pub(super) fn script(&mut self, request: &mut Request<'_>) -> Outcome {
+        let Request { spec, args, .. } = *request;
         if self.server.pause_concerns_request(spec, args) {
-            return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
+            return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
         // Compiling may take long.
         self.release();
-        match self.server.prepare_script((self.router, session), spec, args) {
+        match self.server.prepare_script((self.router, request.session), spec, args) {
             Ok(prepared) => {
-                let outcome = self.route(session, batches, prepared.spec, &prepared.request(args), out);
-                session.client.note_command(spec);
+                let outcome = self.route(&mut Request {
+                    session: request.session,
+                    batches: request.batches,
+                    spec: prepared.spec,
+                    args: &prepared.request(args),
+                    out: request.out,
+                });
+                request.session.client.note_command(spec);
                 outcome
             }
-            Err(error) => self.refuse_in_turn(session, batches, args, &error, out),
+            Err(error) => self.refuse_in_turn(request, &error),
         }
     }
 
     /// Answers `None` unless a script that runs long is in the way of a request.
     #[inline]
-    pub(super) fn hold_if_busy(
-        &mut self,
-        session: &mut Session,
-        batches: &PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Option<Outcome> {
+    pub(super) fn hold_if_busy(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
+        let Request { spec, args, .. } = *request;
         if !self.server.counters.scripts.any_long() {
             return None;
         }
         Some(match self.server.busy(self.router, spec, args)? {
-            _ if !batches.is_empty() => Outcome::FlushFirst,
+            _ if !request.batches.is_empty() => Outcome::FlushFirst,
             // Were SELECT refused, the commands behind it would use another database.
-            Busy::Refused(error) if session.transaction.is_some() || !spec.flags.has(Flags::STATEFUL) => {
+            Busy::Refused(error) if request.session.transaction.is_some() || !spec.flags.has(Flags::STATEFUL) => {
                 self.release();
-                let error = self.spoil_transaction(session, args[0], error);
-                self.refuse_in_turn(session, batches, args, &error, out)
+                let error = self.spoil_transaction(request.session, args[0], error);
+                self.refuse_in_turn(request, &error)
             }
             Busy::Refused(_) => return None,
             Busy::Waits => Outcome::Paused,

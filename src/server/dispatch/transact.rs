@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::dispatcher::{Dispatcher, Outcome, Timed, full};
-use super::pending::PendingBatches;
+use super::request::Request;
 use super::transaction::{Block, Exec, OfShard, Queued, Transaction, WatchList, selected};
 use crate::clock;
 use crate::cluster::node::ask;
@@ -26,7 +26,7 @@ use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find_subcommand, keys_of};
 use crate::limits::TRANSACTION_MAX_BYTES;
-use crate::resp::{Protocol, Reply, ReplyBuffer};
+use crate::resp::{Protocol, Reply};
 use crate::server::connection::session::Session;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{CommandBatch, WatchId, Watched};
@@ -88,58 +88,40 @@ impl Dispatcher<'_> {
     }
 
     /// Answers in the turn of the command, without waiting for those before it.
-    fn answer(
-        session: &Session,
-        batches: &mut PendingBatches,
-        out: &mut ReplyBuffer,
-        write: impl FnOnce(&mut Reply<'_>),
-    ) -> Outcome {
-        if batches.is_empty() {
-            write(&mut out.reply(session.protocol));
+    fn answer(request: &mut Request<'_>, write: impl FnOnce(&mut Reply<'_>)) -> Outcome {
+        if request.batches.is_empty() {
+            write(&mut request.out.reply(request.session.protocol));
             return Outcome::Done;
         }
-        batches.hold(|held| write(&mut held.reply(session.protocol)));
-        full(batches)
+        request.batches.hold(|held| write(&mut held.reply(request.session.protocol)));
+        full(request.batches)
     }
 
     /// Answers with an error, after the replies to what came before.
-    pub(super) fn refuse_in_turn(
-        &self,
-        session: &Session,
-        batches: &PendingBatches,
-        args: &[&[u8]],
-        error: &CommandError,
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        if !batches.is_empty() {
+    pub(super) fn refuse_in_turn(&self, request: &mut Request<'_>, error: &CommandError) -> Outcome {
+        if !request.batches.is_empty() {
             return Outcome::FlushFirst;
         }
-        self.note_rejection(args);
-        self.refuse(session, error, out);
+        self.note_rejection(request.args);
+        self.refuse(request.session, error, request.out);
         Outcome::Done
     }
 
     /// A command between MULTI and EXEC.
-    pub(super) fn queue(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
+    pub(super) fn queue(&mut self, request: &mut Request<'_>) -> Outcome {
+        let Request { spec, args, .. } = *request;
         if self.server.pause_concerns_request(spec, args) {
-            return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
+            return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
-        let error = self.refusal_in_transaction(session, spec, args);
-        let Some(transaction) = &mut session.transaction else { return Outcome::Done };
+        let error = self.refusal_in_transaction(request);
+        let Some(transaction) = &mut request.session.transaction else { return Outcome::Done };
         let bytes = Queued::cost(args);
         let error = error.or_else(|| (transaction.bytes + bytes > TRANSACTION_MAX_BYTES).then_some(TOO_LARGE));
         if let Some(error) = error {
-            if batches.is_empty() {
-                session.abort_transaction();
+            if request.batches.is_empty() {
+                request.session.abort_transaction();
             }
-            return self.refuse_in_turn(session, batches, args, &error, out);
+            return self.refuse_in_turn(request, &error);
         }
         if !transaction.aborted {
             transaction.bytes += bytes;
@@ -147,18 +129,14 @@ impl Dispatcher<'_> {
                 transaction.selected = selected(args, self.server.shared().databases).or(transaction.selected);
             }
             transaction.commands.push(Queued::new(spec, args));
-            session.note_transaction();
+            request.session.note_transaction();
         }
-        Self::answer(session, batches, out, |reply| reply.simple("QUEUED"))
+        Self::answer(request, |reply| reply.simple("QUEUED"))
     }
 
     /// Why a command cannot be in a transaction, if it cannot.
-    fn refusal_in_transaction(
-        &self,
-        session: &Session,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-    ) -> Option<CommandError> {
+    fn refusal_in_transaction(&self, request: &Request<'_>) -> Option<CommandError> {
+        let Request { spec, args, .. } = *request;
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
         if subcommand.map_or(spec.flags, |subcommand| subcommand.flags).has(Flags::NO_MULTI) {
             return Some(NO_MULTI);
@@ -170,7 +148,7 @@ impl Dispatcher<'_> {
             return Some(error);
         }
         if self.server.limits.redirects.load(Ordering::Relaxed)
-            && let Some(error) = self.redirection(session, self.policy(session, spec, args), spec, args)
+            && let Some(error) = self.redirection(request.session, self.policy(request), spec, args)
         {
             return Some(error);
         }
@@ -186,15 +164,9 @@ impl Dispatcher<'_> {
     }
 
     /// MULTI, EXEC, DISCARD, WATCH and UNWATCH.
-    pub(super) fn transact(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        (spec, command): (&'static CommandSpec, ServerCommand),
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        let is_open = session.transaction.is_some();
+    pub(super) fn transact(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        let is_open = request.session.transaction.is_some();
         let refusal = match command {
             ServerCommand::Multi if is_open => Some(NESTED),
             ServerCommand::Watch if is_open => Some(LATE_WATCH),
@@ -203,57 +175,51 @@ impl Dispatcher<'_> {
             _ => None,
         };
         if let Some(error) = refusal {
-            return self.refuse_in_turn(session, batches, args, &error, out);
+            return self.refuse_in_turn(request, &error);
         }
         match command {
-            ServerCommand::Exec => return self.exec(session, batches, spec, args, out),
-            ServerCommand::Watch if !batches.is_empty() => return Outcome::FlushFirst,
-            ServerCommand::Watch => return self.watch(session, batches, spec, args, out),
+            ServerCommand::Exec => return self.exec(request),
+            ServerCommand::Watch if !request.batches.is_empty() => return Outcome::FlushFirst,
+            ServerCommand::Watch => return self.watch(request),
             _ => {}
         }
-        self.begin(session, spec, args);
+        self.begin(request);
         let started = clock::instant();
         if command == ServerCommand::Multi {
-            session.begin_transaction();
+            request.session.begin_transaction();
         } else {
-            session.take_transaction();
-            session.unwatch(self.server);
+            request.session.take_transaction();
+            request.session.unwatch(self.server);
         }
-        let outcome = Self::answer(session, batches, out, |reply| reply.ok());
-        Timed { spec, started, server: self.server, client: &session.client }.over(args, false);
+        let outcome = Self::answer(request, |reply| reply.ok());
+        Timed { spec, started, server: self.server, client: &request.session.client }.over(args, false);
         outcome
     }
 
     /// `WATCH key …`
-    fn watch(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
+    fn watch(&mut self, request: &mut Request<'_>) -> Outcome {
+        let Request { spec, args, .. } = *request;
         let slot = slot_of(args[1]);
         let error = if self.router.is_empty() {
-            session.watches.lock().lost = true;
+            request.session.watches.lock().lost = true;
             Some(CommandError::Static(NO_SHARDS))
         } else if !self.router.is_undivided() && args[2..].iter().any(|key| slot_of(key) != slot) {
             Some(CommandError::Static(CROSS_SLOT))
         } else if self.server.limits.redirects.load(Ordering::Relaxed) {
             // Only the leader knows what changes a key.
-            self.redirection(session, ReadPolicy::Lease, spec, args)
+            self.redirection(request.session, ReadPolicy::Lease, spec, args)
         } else {
             None
         };
         if let Some(error) = error {
-            return self.refuse_in_turn(session, batches, args, &error, out);
+            return self.refuse_in_turn(request, &error);
         }
-        self.begin(session, spec, args);
+        self.begin(request);
         self.release();
-        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
+        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &request.session.client };
         let position = if self.router.len() == 1 { 0 } else { self.router.position_of(slot) };
         let target = self.router.target(position);
-        let known = session.watches.lock().at(target.id());
+        let known = request.session.watches.lock().at(target.id());
         let keys = args.len() - 1;
         let note = move |list: &mut WatchList, shard, watched| {
             list.keys += keys;
@@ -265,26 +231,27 @@ impl Dispatcher<'_> {
             list.keys
         };
         let serving = target.serving().cloned();
-        match serving.and_then(|shard| shard.watch_now(session.db, &args[1..], known, None)) {
+        match serving.and_then(|shard| shard.watch_now(request.session.db, &args[1..], known, None)) {
             Some(Watched::TooMany) => {
-                session.watches.lock().lost = true;
+                request.session.watches.lock().lost = true;
                 timed.over(args, true);
                 self.server.counters.errors.count(TOO_MANY_WATCHED);
-                out.reply(session.protocol).error(TOO_MANY_WATCHED);
+                request.out.reply(request.session.protocol).error(TOO_MANY_WATCHED);
                 Outcome::Done
             }
             Some(watched @ (Watched::Yes(_) | Watched::Gone)) => {
                 let watch = if let Watched::Yes(watch) = watched { Some(watch) } else { None };
-                let keys = note(&mut session.watches.lock(), target.id(), watch);
-                session.client.watched_keys.store(keys, Ordering::Relaxed);
+                let keys = note(&mut request.session.watches.lock(), target.id(), watch);
+                request.session.client.watched_keys.store(keys, Ordering::Relaxed);
                 timed.over(args, false);
-                out.reply(session.protocol).ok();
+                request.out.reply(request.session.protocol).ok();
                 Outcome::Done
             }
             Some(Watched::NotLeader(_) | Watched::Moved(_)) | None => {
-                let (db, keys): (_, Vec<_>) = (session.db.0, args[1..].iter().map(|key| key.to_vec()).collect());
+                let (db, keys): (_, Vec<_>) =
+                    (request.session.db.0, args[1..].iter().map(|key| key.to_vec()).collect());
                 let server = Arc::clone(self.server);
-                let (watches, client) = (Arc::clone(&session.watches), Arc::clone(&session.client));
+                let (watches, client) = (Arc::clone(&request.session.watches), Arc::clone(&request.session.client));
                 let asked = Box::pin(async move {
                     let question = |shard: ShardId| {
                         let to = watches.lock().at(shard).map(|watch| (watch.origin, watch.number));
@@ -380,43 +347,37 @@ impl Dispatcher<'_> {
     }
 
     /// `EXEC`
-    fn exec(
-        &mut self,
-        session: &mut Session,
-        batches: &mut PendingBatches,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        out: &mut ReplyBuffer,
-    ) -> Outcome {
-        let Some(transaction) = &session.transaction else { return Outcome::Done };
+    fn exec(&mut self, request: &mut Request<'_>) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        let Some(transaction) = &request.session.transaction else { return Outcome::Done };
         let mut concerned = transaction.commands.iter().filter(|queued| self.server.pause_concerns(queued.spec));
         if concerned.any(|queued| self.server.pause_concerns_request(queued.spec, &queued.borrowed())) {
-            return if batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
+            return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
-        let planned = if transaction.aborted { Err(ABORTED) } else { self.plan(session, transaction) };
+        let planned = if transaction.aborted { Err(ABORTED) } else { self.plan(request.session, transaction) };
         let planned = planned.and_then(|plan| {
-            let refusal = self.refusal_of_exec(session, transaction, &plan);
+            let refusal = self.refusal_of_exec(request.session, transaction, &plan);
             refusal.map_or(Ok(plan), Err)
         });
         let plan = match planned {
             Ok(plan) => plan,
             Err(error) => {
-                if batches.is_empty() {
-                    self.begin(session, spec, args);
-                    session.take_transaction();
-                    session.unwatch(self.server);
+                if request.batches.is_empty() {
+                    self.begin(request);
+                    request.session.take_transaction();
+                    request.session.unwatch(self.server);
                 }
-                return self.refuse_in_turn(session, batches, args, &error, out);
+                return self.refuse_in_turn(request, &error);
             }
         };
-        let joins = !plan.mixed && plan.writes && !plan.watches && !self.spans(session, &plan);
-        if !batches.is_empty() && (!joins || batches.heavy() >= session.batch_heavy_max) {
+        let joins = !plan.mixed && plan.writes && !plan.watches && !self.spans(request.session, &plan);
+        if !request.batches.is_empty() && (!joins || request.batches.heavy() >= request.session.batch_heavy_max) {
             return Outcome::FlushFirst;
         }
         let started = clock::instant();
-        let Some(mut transaction) = session.take_transaction() else { return Outcome::Done };
+        let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
-        let _scripts = self.server.prepare_scripts((self.router, session), &mut transaction);
+        let _scripts = self.server.prepare_scripts((self.router, request.session), &mut transaction);
         if joins {
             let mut databases = plan.databases.iter();
             let commands: Vec<_> = transaction
@@ -426,28 +387,28 @@ impl Dispatcher<'_> {
                 .map(|(queued, &db)| (queued.spec, db, queued.borrowed()))
                 .collect();
             for (spec, _, args) in &commands {
-                self.begin(session, spec, args);
+                self.begin_command(request.session, spec, args);
             }
-            self.begin(session, spec, args);
-            batches.push_transaction(plan.position, &commands);
-            let policies = commands.iter().map(|(spec, db, args)| self.policy_in(*db, session, spec, args));
-            batches.demand(plan.position, policies.reduce(ReadPolicy::stricter).unwrap_or_default());
-            Timed { spec, started, server: self.server, client: &session.client }.over(args, false);
-            let is_last = commands.iter().any(|(spec, _, args)| self.may_use_up_memory(batches, spec, args));
-            return if is_last { Outcome::Submit } else { full(batches) };
+            self.begin(request);
+            request.batches.push_transaction(plan.position, &commands);
+            let policies = commands.iter().map(|(spec, db, args)| self.policy_in(*db, request.session, spec, args));
+            request.batches.demand(plan.position, policies.reduce(ReadPolicy::stricter).unwrap_or_default());
+            Timed { spec, started, server: self.server, client: &request.session.client }.over(args, false);
+            let is_last = commands.iter().any(|(spec, _, args)| self.may_use_up_memory(request.batches, spec, args));
+            return if is_last { Outcome::Submit } else { full(request.batches) };
         }
-        let batch = if plan.lost { None } else { self.block(session, &transaction, &plan) };
+        let batch = if plan.lost { None } else { self.block(request.session, &transaction, &plan) };
         let keyed = transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
         let reads = keyed.zip(&plan.databases).filter(|(queued, _)| matches!(queued.spec.handler, Handler::Read(_)));
-        let policies = reads.map(|(queued, &db)| self.policy_in(db, session, queued.spec, &queued.borrowed()));
+        let policies = reads.map(|(queued, &db)| self.policy_in(db, request.session, queued.spec, &queued.borrowed()));
         // What depends on watched keys only the leader knows.
         let policies = policies.chain(plan.watches.then_some(ReadPolicy::Lease));
         let policy = policies.reduce(ReadPolicy::stricter).unwrap_or_default();
-        self.begin(session, spec, args);
-        Timed { spec, started, server: self.server, client: &session.client }.over(args, false);
+        self.begin(request);
+        Timed { spec, started, server: self.server, client: &request.session.client }.over(args, false);
         if plan.lost {
-            session.unwatch(self.server);
-            out.reply(session.protocol).null_array();
+            request.session.unwatch(self.server);
+            request.out.reply(request.session.protocol).null_array();
             return Outcome::Done;
         }
         let shard = || plan.watch.map_or_else(|| self.router.target(plan.position).id(), |(shard, _)| shard);
@@ -480,7 +441,7 @@ impl Dispatcher<'_> {
                 Handler::Write(_) => batch.push_write(queued.spec, *databases.next().unwrap_or(&session.db), &args),
                 Handler::Read(_) => batch.push_read(queued.spec, *databases.next().unwrap_or(&session.db), &args),
             }
-            self.begin(session, queued.spec, &args);
+            self.begin_command(session, queued.spec, &args);
         }
         if let Some((_, watch)) = plan.watch {
             batch.require(watch);

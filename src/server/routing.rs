@@ -1,0 +1,44 @@
+//! The routing table that is in force.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::RwLock;
+
+use crate::cluster::node::router::Router;
+
+/// The current [`Router`]. Each connection keeps a reference of its own, and checks it without taking the lock.
+pub(super) struct RoutingTable {
+    router: RwLock<Arc<Router>>,
+    /// The epoch of `router`.
+    epoch: AtomicU64,
+}
+
+impl RoutingTable {
+    pub(super) fn new(router: Router) -> Self {
+        Self { epoch: AtomicU64::new(router.epoch()), router: RwLock::new(Arc::new(router)) }
+    }
+
+    /// The shards as they are now.
+    #[inline]
+    pub(super) fn current(&self) -> Arc<Router> {
+        Arc::clone(&self.router.read())
+    }
+
+    /// Puts another table in force. Requests in flight keep the one they began with, except those that block.
+    pub(super) fn replace(&self, router: Router) {
+        let mut current = self.router.write();
+        assert!(router.epoch() > current.epoch(), "epochs grow");
+        self.epoch.store(router.epoch(), Relaxed);
+        *current = Arc::new(router);
+    }
+
+    /// Replaces a connection's table if there is a newer one.
+    #[inline]
+    pub(super) fn refresh(&self, router: &mut Arc<Router>) {
+        if router.epoch() != self.epoch.load(Relaxed) {
+            *router = self.current();
+        }
+    }
+}
