@@ -9,7 +9,7 @@
 //! | `SAVE-POINTS` | only where the data was never written under `appendonly yes`: a cache may move it to `before-cache-N` |
 //! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
 //! | `cluster-secret` | only if an operator has put it there: the secret of the bus, where no setting gives one |
-//! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/users.rs`) |
+//! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/shared/users.rs`) |
 //! | `history` | only in a cluster: tells a restored copy of the directory from the original (`cluster/restore`) |
 //! | `RESTORED` | only until the next start: the directory is an older copy |
 //! | `REPLACED` | only until the next start: the node has left its cluster, and starts as a new one |

@@ -4,7 +4,7 @@
 //! which one must allow the whole request: its command, databases, keys and channels.
 //!
 //! This layer only computes. `server/dispatch/authorize.rs` asks it about every request, `server/users.rs` puts users in force,
-//! and `cluster/users.rs` shares them between nodes.
+//! and `cluster/shared/users.rs` shares them between nodes.
 //!
 //! # Invariants
 //! - A check depends on the rules and the request alone, so all replicas agree on what a script may do.

@@ -19,7 +19,7 @@
 //! [`RESUME_MAX_MS`], which no pull would mend soon.
 //!
 //! # In a cluster
-//! the nodes ask each other for the time of day (`cluster::clocks`), and each goes by what a majority of them
+//! the nodes ask each other for the time of day (`cluster::shared::clocks`), and each goes by what a majority of them
 //! agrees on, within [`SKEW_MAX_MS`], instead of its own. Until that is known, which takes a round at the start, a shard's time
 //! goes on from its last entry at the pace of the steady clock, and new leaders wait a little before they write. If nobody answers, each
 //! node goes by its own clock after all. Where the times of day of no majority agree, what a majority has

@@ -1,6 +1,6 @@
 //! A shard's leader compares the replicas, one range of slots at a time.
 //!
-//! Each range is digested at a log entry of its own (`shard/scrub.rs`). Ranges are small because a replica has to keep the old
+//! Each range is digested at a log entry of its own (`shard/recovery/scrub.rs`). Ranges are small because a replica has to keep the old
 //! state of a range while it reads it, and a B+ tree's file grows meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! The subscriber of key events that invalidates the caches of clients.
 //!
-//! Only a shard's leader reports, so each change is reported once. `cluster::invalidations` covers changes of the leader.
+//! Only a shard's leader reports, so each change is reported once. `cluster::relay::invalidations` covers changes of the leader.
 //! The keys of a command batch are reported together, before its client gets the replies.
 
 use std::sync::Arc;

@@ -200,7 +200,7 @@ impl CommandBatch {
         }
     }
 
-    /// Appends the commands, to be sent to another node; `cluster::forward` says how.
+    /// Appends the commands, to be sent to another node; `cluster::forwarding` says how.
     pub fn encode(&self, out: &mut Vec<u8>) {
         push_varint(out, self.ops.len() as u64);
         for op in &self.ops {

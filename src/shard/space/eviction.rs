@@ -1,7 +1,7 @@
 //! A shard's part of eviction: it reports its data, its leader offers keys and logs the victims, and every replica removes them.
 //!
 //! Only the leader sees the reads, so only it can rank keys. The log names each victim, so replicas agree. The evictor of the
-//! node that is full (`cluster/evictor.rs`) compares the offers of several shards.
+//! node that is full (`cluster/relay/evictor.rs`) compares the offers of several shards.
 //!
 //! Eviction concerns the hash engine only. Writes go on between the offer and the entry. So a record says whether it holds only
 //! for a key with a time to live, and it spares a key that has moved to an engine on disk.
