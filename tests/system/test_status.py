@@ -63,6 +63,8 @@ def test_a_replaced_node_that_returns_with_its_old_volume(cluster, tmp_path):
     victim.start()
     wait_until("the empty node replaces it", lambda: old_id not in {node["id"] for node in status(asked)["nodes"]})
     wait_healthy(asked)
+    # Otherwise the node rejoins by itself, and the problem lasts only for node-timeout.
+    cluster.cli("pause", "--node", asked.address)
     victim.stop()
     shutil.rmtree(victim.directory)
     (tmp_path / "volume").rename(victim.directory)
