@@ -4,7 +4,8 @@
 //! cluster of many nodes differs from one of a single node in the number of voters only.
 //!
 //! The folders, lowest first. None imports one below it, except that [`ClusterNode`] names the struct in which each keeps its
-//! state. That struct's fields are private to its folder. `tests/tidy/folders.rs` checks both rules.
+//! state, and `metadata` uses `plan` to lay out a new cluster. The fields of such a struct are private to its folder.
+//! `tests/tidy/folders.rs` checks both rules.
 //!
 //! | folder | what it is |
 //! |---|---|
