@@ -50,7 +50,8 @@ async fn round_trips(load: &Load, mut stream: TcpStream, seed: u64, until: Insta
     vary(&mut requests);
     let lines = count_lines(&mut stream, &requests).await?;
     let (mut times, mut replies) = (Vec::new(), Vec::with_capacity(1 << 16));
-    while Instant::now() < until {
+    // At least one, or a slow machine has no percentile.
+    while times.is_empty() || Instant::now() < until {
         vary(&mut requests);
         let begun = Instant::now();
         stream.write_all(&requests).await?;
