@@ -1,14 +1,4 @@
-# Builds kvorum and puts it into a small image:
-#
-#   docker build -t kvorum .
-#   docker run -p 6379:6379 -v kvorum-data:/data kvorum
-#
-# Settings are arguments (docker run kvorum --maxmemory 1gb), or a file (--config /etc/kvorum/engines.toml). Both are stronger than
-# configs/container.toml, which is in force otherwise: leave dir, bind and protected-mode out of a file of yours.
-# A directory of the host in the place of the volume has to belong to user 999.
-# Nodes of a cluster need a secret, the same for all:
-#
-#   docker run -e KVORUM_CLUSTER_SECRET kvorum --cluster-enabled yes
+# Builds kvorum and puts it into a small image. docs/deployment.md says how to run it.
 
 FROM rust:1.95-bookworm AS build
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]
