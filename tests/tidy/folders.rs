@@ -48,14 +48,19 @@ fn upward_imports(file: &str, source: &str) -> Vec<String> {
     upward.map(|part| format!("{own} must not use {part}")).collect()
 }
 
-/// The fields of a folder's `…State` struct that are visible outside that folder.
-fn leaked_fields(source: &str) -> Vec<String> {
+/// The field declarations of the structs with a wanted name.
+fn fields_of(source: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let code = code_only(source);
     let bodies = code.split("struct ").skip(1).filter_map(|rest| rest.split_once(" {\n"));
-    let fields = bodies
-        .filter(|(name, _)| name.ends_with("State"))
-        .flat_map(|(_, body)| body.lines().take_while(|line| *line != "}"));
-    let leaked = fields.map(str::trim).filter(|field| field.starts_with("pub") && !field.starts_with("pub(super)"));
+    let lines =
+        bodies.filter(|(name, _)| is_wanted(name)).flat_map(|(_, body)| body.lines().take_while(|line| *line != "}"));
+    lines.map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+}
+
+/// The fields of a folder's `…State` struct that are visible outside that folder.
+fn leaked_fields(source: &str) -> Vec<String> {
+    let fields = fields_of(source, |name| name.ends_with("State")).into_iter();
+    let leaked = fields.filter(|field| field.starts_with("pub") && !field.starts_with("pub(super)"));
     leaked.map(|field| format!("the field `{field}` must be private to its folder")).collect()
 }
 
@@ -76,6 +81,23 @@ fn parts_of_cluster_keep_their_state_private() {
     sources.retain(|path| !path.starts_with("src/cluster/metadata"));
     assert!(!sources.is_empty());
     check(&sources, |_, source| leaked_fields(source));
+}
+
+#[test]
+fn parts_of_shard_keep_their_state_private() {
+    let read = |path: &str| std::fs::read_to_string(path).ok();
+    let fields = fields_of(&read("src/shard/mod.rs").expect("it exists"), |name| name == "Shard");
+    // A part is a field like `queue: queue::Queue,`.
+    let parts: Vec<_> =
+        fields.iter().filter_map(|field| field.split_once(": ")?.1.trim_end_matches(',').split_once("::")).collect();
+    assert!(parts.len() > 10, "{parts:?}");
+    for (module, name) in parts {
+        let source = read(&format!("src/shard/{module}/mod.rs")).or_else(|| read(&format!("src/shard/{module}.rs")));
+        let fields = fields_of(&source.expect("a part is a module of shard"), |found| found == name);
+        assert!(!fields.is_empty(), "{name} is not declared at the top of {module}");
+        let leaked: Vec<_> = fields.iter().filter(|field| field.starts_with("pub")).collect();
+        assert!(leaked.is_empty(), "the fields of {name} must be private to {module}: {leaked:?}");
+    }
 }
 
 #[test]

@@ -236,8 +236,8 @@ impl ClusterNode {
 
     /// The shard that this node leads and that owns a slot or is about to, if there is one.
     pub fn leads_owner_of(&self, slot: Slot) -> Option<ShardId> {
-        let has_slot = |shard: &&Arc<Shard>| shard.is_leader() && (shard.owns(slot) || shard.is_about_to_take(slot));
-        self.shards.all().iter().find(has_slot).map(|shard| shard.id())
+        let has_slot = |shard: &Shard| shard.is_leader() && (shard.owns(slot) || shard.is_about_to_take(slot));
+        self.shards.find(has_slot)
     }
 
     /// What is heard of the leader of a shard.

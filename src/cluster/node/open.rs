@@ -23,6 +23,11 @@ impl OpenReplicas {
         self.0.read().clone()
     }
 
+    /// The first one that meets a condition. It does not allocate: every redirect asks.
+    pub(super) fn find(&self, condition: impl Fn(&Shard) -> bool) -> Option<ShardId> {
+        self.0.read().values().find(|shard| condition(shard)).map(|shard| shard.id())
+    }
+
     pub(super) fn get(&self, id: ShardId) -> Option<Arc<Shard>> {
         self.0.read().get(&id).cloned()
     }

@@ -130,7 +130,7 @@ fn apply(
         return skip(shard, index, term);
     }
     if header.level >= Level::SLOTS {
-        shard.queue.knows_slots.store(true, Ordering::Relaxed);
+        shard.queue.set_knows_slots(true);
     }
     let settings = Settings::of(payload).map_err(io::Error::other)?;
     if !is_own {
@@ -138,7 +138,7 @@ fn apply(
         shard.queue.change_settings(|own| own.encoding.clone_from(&settings.encoding));
     }
     if !settings.sources.is_empty() {
-        shard.queue.texts.lock().add(&settings.sources);
+        shard.queue.texts().add(&settings.sources);
     }
     let mut wakers = Wakers::default();
     let is_long = shard.is_replicated() && takes_long(shard, payload, proposal.as_ref());
@@ -295,7 +295,7 @@ impl StateMachine for Machine {
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
             // The entries that it stands for may have been steps of migrations.
             if !shard.has_first_holdings() {
-                shard.queue.knows_slots.store(true, Ordering::Relaxed);
+                shard.queue.set_knows_slots(true);
             }
             shard.note_service();
             shard.note_free();

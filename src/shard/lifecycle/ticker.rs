@@ -50,7 +50,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         shard.serve_again();
         if shard.queue.has_deciding() || (shard.is_ahead_of_time(clock::now()) && shard.is_leader()) {
             // What waits may have waited for the first entry of a term.
-            shard.queue.changed.notify_one();
+            shard.queue.wake_proposer();
         }
         start_snapshot_if_due(&shard);
         moving::start_if_due(&shard);

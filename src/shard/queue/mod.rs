@@ -6,6 +6,7 @@
 //! way, and what they become is the next entry. So each decision has seen everything that is before it in the log.
 
 pub(super) mod command_batch;
+mod settings;
 pub(super) mod waits;
 
 use std::collections::VecDeque;
@@ -13,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
 
 use super::events::watch::WatchId;
@@ -39,6 +41,7 @@ use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::number::{parse_i64, parse_u64};
 use crate::types::{NodeId, UnixMs};
 use command_batch::{CommandBatch, Mailbox, Op, Step, Submitted};
+pub(crate) use settings::Settings;
 use waits::Moments;
 
 /// Called when an entry was applied, or failed.
@@ -156,81 +159,6 @@ impl Waiting {
     }
 }
 
-/// Settings that decide what commands do.
-#[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    /// How many databases there are.
-    pub(crate) databases: u16,
-    /// The longest string that a command may build.
-    pub(crate) bulk_max_bytes: i64,
-    /// The thresholds of encodings.
-    pub(crate) encoding: EncodingSettings,
-    /// The entry says whose rows are the shard's; see `history`.
-    pub(crate) rows_of: Option<NodeId>,
-    /// The texts of scripts that the entry brings.
-    pub(crate) sources: Vec<Arc<Source>>,
-    /// The keyspaces that are at their limit on the leader. Only entries with scripts carry them.
-    pub(crate) full_keyspaces: FullKeyspaces,
-    /// A defect that tests plant.
-    pub(crate) planted: Option<PlantedPanic>,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            databases: DATABASES_DEFAULT,
-            bulk_max_bytes: BULK_MAX_BYTES_DEFAULT,
-            encoding: EncodingSettings::DEFAULT,
-            rows_of: None,
-            sources: Vec::new(),
-            full_keyspaces: FullKeyspaces::default(),
-            planted: None,
-        }
-    }
-}
-
-impl Settings {
-    /// The settings that an entry is executed with.
-    pub(crate) fn of(entry: &[u8]) -> StorageResult<Self> {
-        let (mut settings, mut full_keyspaces) = (Self::default(), Ok(FullKeyspaces::default()));
-        settings_of(entry, |name, value| {
-            if name == BULK_MAX_BYTES {
-                settings.bulk_max_bytes = parse_i64(value).unwrap_or(settings.bulk_max_bytes);
-            } else if name == ROWS_OF {
-                settings.rows_of = parse_u64(value).map(NodeId);
-            } else if name == SCRIPT_TEXT {
-                settings.sources.push(Source::of(value));
-            } else if name == FULL_KEYSPACES {
-                full_keyspaces = FullKeyspaces::decode(value);
-            } else if name == PLANTED_PANIC {
-                settings.planted = PlantedPanic::decode(value);
-            } else if name == DATABASES {
-                let databases = parse_i64(value).and_then(|databases| u16::try_from(databases).ok());
-                settings.databases = databases.unwrap_or(settings.databases);
-            } else {
-                settings.encoding.set(name, value);
-            }
-        })?;
-        Ok(Self { full_keyspaces: full_keyspaces?, ..settings })
-    }
-
-    pub(super) fn write(&self, encoder: &mut Encoder<'_>) {
-        if self.databases != DATABASES_DEFAULT {
-            encoder.setting(DATABASES, self.databases.to_string().as_bytes());
-        }
-        let bytes = Some(self.bulk_max_bytes).filter(|&bytes| bytes != BULK_MAX_BYTES_DEFAULT);
-        if let Some(bytes) = bytes {
-            encoder.setting(BULK_MAX_BYTES, bytes.to_string().as_bytes());
-        }
-        if let Some(planted) = &self.planted {
-            encoder.setting(PLANTED_PANIC, &planted.encode());
-        }
-        for (name, value) in self.encoding.changed() {
-            encoder.setting(name.as_bytes(), value.to_string().as_bytes());
-        }
-    }
-}
-
 /// The queue of one shard.
 pub(crate) struct Queue {
     /// Entries of other processes have another origin.
@@ -238,11 +166,11 @@ pub(crate) struct Queue {
     /// Every entry has a fence: there are other replicas, which may lead.
     fences: AtomicBool,
     /// The log shows that slots may migrate, although this node may not have heard of that level yet.
-    pub(crate) knows_slots: AtomicBool,
+    knows_slots: AtomicBool,
     /// What the entries gathered here are executed with. To be locked after `waiting`.
     settings: Mutex<Settings>,
     /// The texts of scripts in the entries that are applied.
-    pub(crate) texts: Mutex<ScriptTexts>,
+    texts: Mutex<ScriptTexts>,
     waiting: Mutex<VecDeque<Waiting>>,
     deciding: Mutex<Deciding>,
     under_way: Mutex<VecDeque<Proposal>>,
@@ -251,9 +179,9 @@ pub(crate) struct Queue {
     /// Most keys that the next sweep removes.
     sweep_max_keys: AtomicU32,
     /// Signalled when something was added or an entry is done.
-    pub(crate) changed: Notify,
+    changed: Notify,
     /// Signalled when the queue has room again.
-    pub(crate) room: Notify,
+    room: Notify,
     /// Nothing is taken any more. Set with `waiting` and `deciding` locked.
     closed: AtomicBool,
 }
@@ -275,6 +203,34 @@ impl Queue {
             room: Notify::new(),
             closed: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the log has shown that slots may migrate.
+    pub(crate) fn knows_slots(&self) -> bool {
+        self.knows_slots.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_knows_slots(&self, knows: bool) {
+        self.knows_slots.store(knows, Ordering::Relaxed);
+    }
+
+    /// The texts of scripts in the applied entries.
+    pub(crate) fn texts(&self) -> MutexGuard<'_, ScriptTexts> {
+        self.texts.lock()
+    }
+
+    /// Completes when something was added or an entry is done.
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    pub(crate) fn wake_proposer(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Completes when a full queue has room again.
+    pub(crate) fn room(&self) -> Notified<'_> {
+        self.room.notified()
     }
 
     /// Makes the next sweeps shorter after a long one: keys whose rows have to be read from a disk take a thousand times longer

@@ -125,7 +125,7 @@ impl Shard {
 
     /// Whether this replica has seen in its log that slots may migrate.
     pub fn knows_migrations(&self) -> bool {
-        self.queue.knows_slots.load(std::sync::atomic::Ordering::Relaxed)
+        self.queue.knows_slots()
     }
 
     /// Whether no step has changed the holdings yet.

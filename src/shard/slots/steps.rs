@@ -66,7 +66,7 @@ impl Shard {
         if term != place.0 || !suits_engines(store, &step, data) {
             return Ok(Answer::Refused);
         }
-        self.queue.knows_slots.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.queue.set_knows_slots(true);
         if is_own && matches!(step, Step::Give { .. }) {
             FailPoint::GiveCommitted.reach();
         }

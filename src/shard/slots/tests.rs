@@ -169,7 +169,7 @@ async fn a_flush_without_a_scope_belongs_to_each_shard_until_slots_migrate() {
     batch.push(crate::command::find(b"FLUSHALL").unwrap(), Db(0), &[b"FLUSHALL"]);
     assert_eq!(run(&shard, &[b"SET", b"other", b"value"]).await, "+OK\r\n");
     // As below level 4.
-    shard.queue.knows_slots.store(false, std::sync::atomic::Ordering::Relaxed);
+    shard.queue.set_knows_slots(false);
     assert_eq!(shard.moved(&batch), None);
     send(&shard, &[]).await;
     assert_eq!(shard.moved(&batch).map(|moved| moved.slots.len()), Some(1));

@@ -93,7 +93,7 @@ pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
         now_ms,
         engines,
         placement,
-        texts: shard.queue.texts.lock().encode(),
+        texts: shard.queue.texts().encode(),
         holdings: shard.slots.encode()?,
         sync,
         rows: None,
@@ -124,7 +124,7 @@ pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
         now_ms,
         engines,
         placement,
-        texts: shard.queue.texts.lock().encode(),
+        texts: shard.queue.texts().encode(),
         holdings: shard.slots.encode()?,
         sync: Vec::new(),
         rows,
@@ -269,7 +269,7 @@ pub(in crate::shard) fn restore(
     if header[0] >= MIGRATED_BODY_VERSION {
         read_chunks(&mut input, |chunk| Ok(crate::codec::decode(chunk).map(|read| holdings = Some(read))?))?;
     }
-    *shard.queue.texts.lock() = texts;
+    *shard.queue.texts() = texts;
     let now_ms = i64::from_le_bytes(header[1..9].try_into().expect("eight bytes"));
     let mut store = shard.store.write();
     if let Some(placement) = placement {

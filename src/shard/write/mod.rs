@@ -44,7 +44,7 @@ impl Shard {
 
     /// Waits until the queue may have room.
     pub async fn room(&self) {
-        let _ = tokio::time::timeout(std::time::Duration::from_millis(100), self.queue.room.notified()).await;
+        let _ = tokio::time::timeout(std::time::Duration::from_millis(100), self.queue.room()).await;
     }
 
     /// Bytes of commands that wait for the next entry.

@@ -36,7 +36,7 @@ pub(in crate::shard) async fn propose_forever(shard: Arc<Shard>) {
     let mut leadership = shard.leadership();
     let begun = clock::instant();
     loop {
-        shard.queue.changed.notified().await;
+        shard.queue.changed().await;
         let_others_join(&shard).await;
         gather(&shard, expected).await;
         while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
@@ -129,11 +129,11 @@ async fn gather(shard: &Shard, expected: usize) {
         return;
     }
     while shard.queue.in_flight() > 0 && !shard.lifecycle.is_stopped() {
-        shard.queue.changed.notified().await;
+        shard.queue.changed().await;
     }
     let all_are_back = async {
         while shard.queue.next_batches() < expected {
-            shard.queue.changed.notified().await;
+            shard.queue.changed().await;
         }
     };
     let _ = tokio::time::timeout(GATHER_MAX, all_are_back).await;

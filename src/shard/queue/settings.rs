@@ -1,0 +1,89 @@
+//! The settings that a log entry carries, so that every replica executes it alike.
+
+use std::sync::Arc;
+
+use crate::command::FullKeyspaces;
+use crate::limits::{BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT};
+use crate::script::Source;
+use crate::shard::PlantedPanic;
+use crate::shard::log_entry::{
+    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, settings_of,
+};
+use crate::storage::{EncodingSettings, StorageResult};
+use crate::types::NodeId;
+use crate::types::number::{parse_i64, parse_u64};
+
+/// Settings that decide what commands do.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// How many databases there are.
+    pub(crate) databases: u16,
+    /// The longest string that a command may build.
+    pub(crate) bulk_max_bytes: i64,
+    /// The thresholds of encodings.
+    pub(crate) encoding: EncodingSettings,
+    /// The entry says whose rows are the shard's; see `history`.
+    pub(crate) rows_of: Option<NodeId>,
+    /// The texts of scripts that the entry brings.
+    pub(crate) sources: Vec<Arc<Source>>,
+    /// The keyspaces that are at their limit on the leader. Only entries with scripts carry them.
+    pub(crate) full_keyspaces: FullKeyspaces,
+    /// A defect that tests plant.
+    pub(crate) planted: Option<PlantedPanic>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            databases: DATABASES_DEFAULT,
+            bulk_max_bytes: BULK_MAX_BYTES_DEFAULT,
+            encoding: EncodingSettings::DEFAULT,
+            rows_of: None,
+            sources: Vec::new(),
+            full_keyspaces: FullKeyspaces::default(),
+            planted: None,
+        }
+    }
+}
+
+impl Settings {
+    /// The settings that an entry is executed with.
+    pub(crate) fn of(entry: &[u8]) -> StorageResult<Self> {
+        let (mut settings, mut full_keyspaces) = (Self::default(), Ok(FullKeyspaces::default()));
+        settings_of(entry, |name, value| {
+            if name == BULK_MAX_BYTES {
+                settings.bulk_max_bytes = parse_i64(value).unwrap_or(settings.bulk_max_bytes);
+            } else if name == ROWS_OF {
+                settings.rows_of = parse_u64(value).map(NodeId);
+            } else if name == SCRIPT_TEXT {
+                settings.sources.push(Source::of(value));
+            } else if name == FULL_KEYSPACES {
+                full_keyspaces = FullKeyspaces::decode(value);
+            } else if name == PLANTED_PANIC {
+                settings.planted = PlantedPanic::decode(value);
+            } else if name == DATABASES {
+                let databases = parse_i64(value).and_then(|databases| u16::try_from(databases).ok());
+                settings.databases = databases.unwrap_or(settings.databases);
+            } else {
+                settings.encoding.set(name, value);
+            }
+        })?;
+        Ok(Self { full_keyspaces: full_keyspaces?, ..settings })
+    }
+
+    pub(in crate::shard) fn write(&self, encoder: &mut Encoder<'_>) {
+        if self.databases != DATABASES_DEFAULT {
+            encoder.setting(DATABASES, self.databases.to_string().as_bytes());
+        }
+        let bytes = Some(self.bulk_max_bytes).filter(|&bytes| bytes != BULK_MAX_BYTES_DEFAULT);
+        if let Some(bytes) = bytes {
+            encoder.setting(BULK_MAX_BYTES, bytes.to_string().as_bytes());
+        }
+        if let Some(planted) = &self.planted {
+            encoder.setting(PLANTED_PANIC, &planted.encode());
+        }
+        for (name, value) in self.encoding.changed() {
+            encoder.setting(name.as_bytes(), value.to_string().as_bytes());
+        }
+    }
+}
