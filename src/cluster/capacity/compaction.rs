@@ -95,19 +95,19 @@ impl Plan {
         if self.frees_log
             && let Err(error) = block_in_place(|| node.log.seal_segment())
         {
-            tracing::debug!(%error, "no new log segment for a compaction");
+            tracing::debug!(%error, "compaction failed to start a new log segment");
         }
         if let Some(metadata) = node.metadata()
             && let Err(error) = metadata.snapshot().await
         {
-            tracing::debug!(%error, "no snapshot of the metadata for a compaction");
+            tracing::debug!(%error, "compaction failed to snapshot the metadata");
         }
         release_log(node).await;
         for (shard, bytes) in &self.snapshots {
             if disk::free_bytes(&node.factory.dir).is_some_and(|free_bytes| free_bytes >= bytes + self.margin_bytes)
                 && let Err(error) = shard.snapshot().await
             {
-                tracing::debug!(shard = shard.id().0, %error, "no snapshot for a compaction");
+                tracing::debug!(shard = shard.id().0, %error, "compaction failed to snapshot a shard");
             }
         }
         release_log(node).await;

@@ -83,7 +83,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
             }
             tokio::spawn(async move {
                 if let Err(error) = node.enter(invitation.cluster).await {
-                    tracing::error!(%error, "joining a cluster failed");
+                    tracing::error!(%error, "failed to join the cluster");
                 }
             });
             Err(COMING.to_owned())

@@ -72,7 +72,7 @@ pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
         reshard(&mut next, &survey, &census);
         schedule(&mut next, &survey);
         if let Err(error) = commit(metadata, &state, &next).await {
-            tracing::debug!(%error, "the decisions of a round were not committed; the next round decides anew");
+            tracing::debug!(%error, "failed to commit the coordinator's changes; retrying in the next round");
         }
         if probing.as_ref().is_none_or(JoinHandle::is_finished) {
             probing = Some(tokio::spawn(replace_wiped(node, next)));
@@ -89,10 +89,10 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
     for (node, record) in &next.nodes {
         let (was, is, name) = (before.details(*node), next.details(*node), before.label(*node));
         if before.nodes.get(node) != Some(record) {
-            tracing::warn!("node {name} is at {} now", record.client_address());
+            tracing::warn!("node {name} changed its address to {}", record.client_address());
         }
         if is.is_lost && !was.is_lost {
-            tracing::warn!("node {name} is lost: its replicas are built elsewhere as far as there is room");
+            tracing::warn!("node {name} is lost: its replicas will be rebuilt on other nodes that have room");
         }
     }
     let (was, is) = (before.staying_shards(), next.staying_shards());
@@ -105,7 +105,7 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
         }
     }
     for (_, record) in next.moves.iter().filter(|(shard, record)| before.moves.get(shard) != Some(record)) {
-        let does = if record.is_aborted { "gives up" } else { "begins" };
+        let does = if record.is_aborted { "aborts the move of" } else { "starts the move of" };
         tracing::info!("job {} {does} {}", record.job, describe_move(next, &record.planned));
         FailPoint::ReplicasChanged.reach();
     }
@@ -124,7 +124,7 @@ async fn replace_wiped(node: Arc<ClusterNode>, state: ClusterState) {
         let Some(name) = name.filter(|name| state.node_by_name(name).is_none()) else { continue };
         let (address, new) = (old.client_address(), NodeRecord { name, ..old.clone() });
         match node.order(&Order::Replace(old.name.clone(), new)).await {
-            Ok(_) => tracing::warn!("an empty node at {address} takes the place of node {}", old.short_name()),
+            Ok(_) => tracing::warn!("an empty node at {address} is replacing node {}", old.short_name()),
             Err(why) => tracing::warn!("the empty node at {address} has not joined yet: {why}"),
         }
     }

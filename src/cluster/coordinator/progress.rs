@@ -25,7 +25,7 @@ pub(super) fn describe_move(state: &ClusterState, planned: &Move) -> String {
     let way = match (planned.from.map(|node| state.address(node)), planned.to.map(|node| state.address(node))) {
         (Some(from), Some(to)) => format!("the replica on {from} moves to {to}"),
         (None, to) => format!("{} gets a replica", to.unwrap_or_default()),
-        (Some(from), None) => format!("{from} gives up its replica"),
+        (Some(from), None) => format!("the replica on {from} is removed"),
     };
     format!("shard {}: {way} ({})", planned.shard.0, planned.reason.text())
 }
@@ -40,7 +40,7 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
         view.shards.entry(planned.shard).and_modify(|shard| shard.replicas = planned.applied_to(&shard.replicas));
     }
     for (shard, leader) in plan_leaders(&view) {
-        text += &format!("shard {}: {} leads it afterwards\n", shard.0, state.address(leader));
+        text += &format!("shard {}: {} becomes its leader\n", shard.0, state.address(leader));
     }
     for shortfall in Shortfall::all(state, survey, &plan) {
         text += &format!("{}\n", shortfall.text);
@@ -48,7 +48,7 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
     let work = Work::of(survey, &plan);
     let (bytes, time) = (human::bytes(work.bytes), human::duration(work.seconds));
     text + &format!(
-        "{} moves, {bytes}, about {time}. Nothing was changed. Among equal shards the job may choose others.\n",
+        "{} moves, {bytes}, about {time}. Nothing was changed. The job may choose other, equivalent shards.\n",
         work.moves
     )
 }
@@ -218,12 +218,12 @@ fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) 
         survey.view(state).nodes.iter().filter(|(id, it)| it.takes_replicas && survey.reports.has(**id)).count();
     let copies = state.replication_factor.min(state.view().staying());
     Some(match state.shards_in_use().find(lacks_majority) {
-        _ if state.is_paused => "it waits for 'kvorum cluster resume'".to_owned(),
-        _ if state.import.is_some() => "it waits for the end of the live import".to_owned(),
-        Some(id) => format!("it waits for a majority of the replicas of shard {}", id.0),
-        None if lack.is_some() => format!("it waits for room for {missing} new shards: {}", lack?),
-        None if missing > 0 && takers < copies => format!("it waits for {copies} nodes that can take replicas"),
-        None if !state.sharding.coming.is_empty() => "the new shards are being founded".to_owned(),
+        _ if state.is_paused => "waiting for 'kvorum cluster resume'".to_owned(),
+        _ if state.import.is_some() => "waiting for the end of the live import".to_owned(),
+        Some(id) => format!("waiting for a majority of the replicas of shard {}", id.0),
+        None if lack.is_some() => format!("waiting for room for {missing} new shards: {}", lack?),
+        None if missing > 0 && takers < copies => format!("waiting for {copies} nodes that can take replicas"),
+        None if !state.sharding.coming.is_empty() => "the new shards are being created".to_owned(),
         None if misplaced == 0 && !state.sharding.going.is_empty() => "the emptied shards are being retired".to_owned(),
         None => return None,
     })
@@ -238,10 +238,10 @@ fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move], la
         let mut led = state.shards.iter().filter(|(id, _)| survey.reports.leader(**id) == job.node);
         let can_lead = |id, node: &NodeId| state.may_lead(*node) && survey.reports.is_healthy(id, *node);
         let (id, _) = led.find(|(id, shard)| !shard.replicas.iter().any(|node| can_lead(**id, node)))?;
-        return Some(format!("it waits for another replica that may lead shard {}", id.0));
+        return Some(format!("waiting for another replica that can lead shard {}", id.0));
     }
     if state.is_paused && !moves.is_empty() {
-        return Some("it waits for 'kvorum cluster resume'".to_owned());
+        return Some("waiting for 'kvorum cluster resume'".to_owned());
     }
     // During a hand-over a shard has no leader either, so the voters are counted.
     let lacks_majority = |planned: &&Move| {
@@ -249,17 +249,17 @@ fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move], la
         voters.iter().filter(|node| survey.reports.has(**node)).count() * 2 <= voters.len()
     };
     if let Some(planned) = moves.iter().find(lacks_majority) {
-        return Some(format!("it waits for a majority of the replicas of shard {}", planned.shard.0));
+        return Some(format!("waiting for a majority of the replicas of shard {}", planned.shard.0));
     }
     if lack.is_some() {
         return lack;
     }
     let node = job.node?;
     if job.kind == JobKind::AddNode && state.details(node).suspect_since_ms.is_some() {
-        return Some("it waits for the node to answer".to_owned());
+        return Some("waiting for the node to answer".to_owned());
     }
     let is_stuck = job.kind.is_departure()
         && moves.is_empty()
         && state.held_by(node).any(|id| !state.sharding.going.contains(&id));
-    is_stuck.then(|| "it waits for a node that can take the replicas".to_owned())
+    is_stuck.then(|| "waiting for a node that can take the replicas".to_owned())
 }

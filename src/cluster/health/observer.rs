@@ -104,7 +104,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
             match peers.note(number, there.is_ok(), clock::instant()) {
                 Some(Change::Away) => {
                     let why = there.err().map_or_else(String::new, |error| error.to_string());
-                    tracing::warn!("node {} is away: {why}", name(number));
+                    tracing::warn!("node {} is unreachable: {why}", name(number));
                 }
                 Some(Change::Back(after)) => {
                     tracing::warn!("node {} is back after {:.1} s", name(number), after.as_secs_f64());
@@ -193,11 +193,11 @@ impl Leaders {
         }
         let changes = changes.into_iter().map(|((leader, before), shards)| match before {
             Some(before) => {
-                format!("node {} leads {} now, before it was {}", name(leader), list(&shards), name(before))
+                format!("node {} leads {} now (previous leader: {})", name(leader), list(&shards), name(before))
             }
             None => format!("node {} leads {}", name(leader), list(&shards)),
         });
-        let leaderless = (!leaderless.is_empty()).then(|| format!("no leader is known of {}", list(&leaderless)));
+        let leaderless = (!leaderless.is_empty()).then(|| format!("no known leader for {}", list(&leaderless)));
         changes.chain(leaderless).collect()
     }
 }
@@ -251,10 +251,10 @@ mod tests {
         assert!(leaders.note(all(None), after(2000), name).is_empty(), "an election");
         assert_eq!(
             leaders.note(all(Some(2)), after(3000), name),
-            ["node n2 leads shards 1-1000 now, before it was n1"]
+            ["node n2 leads shards 1-1000 now (previous leader: n1)"]
         );
         assert!(leaders.note(all(None), after(4000), name).is_empty());
-        assert_eq!(leaders.note(all(None), after(7000), name), ["no leader is known of shards 1-1000"]);
+        assert_eq!(leaders.note(all(None), after(7000), name), ["no known leader for shards 1-1000"]);
         assert!(leaders.note(all(None), after(8000), name).is_empty());
         assert_eq!(leaders.note(all(Some(2)), after(9000), name), ["node n2 leads shards 1-1000"]);
     }

@@ -61,12 +61,12 @@ pub enum MetadataError {
         leader: Option<NodeId>,
     },
     /// Another transaction came first; nothing was changed.
-    #[error("the metadata were changed by somebody else meanwhile")]
+    #[error("the metadata was changed concurrently")]
     Conflict,
     /// The keys are divided otherwise.
     #[error(
-        "setting shards is {configured}, but the keys in this data directory are divided over {existing} shards; \
-         restore the setting, or start with an empty data directory and import the data"
+        "setting shards is {configured}, but the keys in this data directory are divided among {existing} \
+         shards; restore the setting, or start with an empty data directory and import the data"
     )]
     ShardsChanged {
         /// What the configuration says.

@@ -208,7 +208,7 @@ impl Reason {
             Self::Lost => "its node is lost",
             Self::Broken => "it is broken",
             Self::TooFew => "the shard has too few replicas",
-            Self::Leaving => "its node leaves",
+            Self::Leaving => "its node is leaving",
             Self::TooMany => "the shard has too many replicas",
             Self::Zone => "to spread the replicas over zones",
             Self::Count => "to even out the number of replicas",

@@ -168,7 +168,7 @@ impl ClusterState {
     /// # Errors
     /// When a record cannot be encoded.
     pub fn creation(&self) -> io::Result<Changes> {
-        let id = self.id.ok_or_else(|| io::Error::other("a cluster without a number"))?;
+        let id = self.id.ok_or_else(|| io::Error::other("the cluster has no ID"))?;
         let mut changes = self.changes_since(&Self::default())?;
         changes.push((ID.to_owned(), Some(id.to_le_bytes().to_vec())));
         Ok(changes)
@@ -452,10 +452,10 @@ pub fn node_number(name: &str) -> Option<NodeId> {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum LayoutError {
     /// There is nothing to lay it out on.
-    #[error("a cluster has at least one node")]
+    #[error("a cluster needs at least one node")]
     NoNodes,
     /// No replicas are asked for.
-    #[error("a shard has at least one replica")]
+    #[error("a shard needs at least one replica")]
     NoReplicas,
     /// A number of shards that the slots cannot be divided over.
     #[error("the number of shards must be between 1 and {}", SHARDS_MAX)]

@@ -164,7 +164,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             && mode(&node) == "auto"
             && let Err(why) = balance(&node, Urge::Due).await
         {
-            tracing::debug!(why = why.to_string(), "the load was not balanced; the next round decides anew");
+            tracing::debug!(why = why.to_string(), "load balancing failed; retrying in the next round");
         }
     }
 }
@@ -192,10 +192,10 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
         return Some("the cluster is paused".to_owned());
     }
     if state.import.is_some() {
-        return Some("an import runs".to_owned());
+        return Some("an import is in progress".to_owned());
     }
     if let Some((number, job)) = state.running_jobs().find(|(_, job)| job.kind != JobKind::Balance) {
-        return Some(format!("job {number} runs: {}", job.kind.name()));
+        return Some(format!("job {number} is running: {}", job.kind.name()));
     }
     let is_unwell = |node: &&NodeId| {
         let details = state.details(**node);
@@ -203,7 +203,7 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
         !details.is_lost && !is_well
     };
     if let Some(node) = state.nodes.keys().find(is_unwell) {
-        return Some(format!("{} is not well, or was not a moment ago", state.address(*node)));
+        return Some(format!("{} is drained, unhealthy or recovering from a failure", state.address(*node)));
     }
     if !state.owners.misplaced(&state.ring).is_empty() {
         return Some("slots are migrating".to_owned());
@@ -250,7 +250,7 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError>
     }
     node.coordinator.evidence.lock().iter_mut().for_each(|evidence| evidence.balancer.note(&plan, &policy));
     plan.decisions.iter().for_each(|decision| tracing::info!("balance: {}", text::decision(&state, &plan, decision)));
-    description += "The cluster is carrying this out.\n";
+    description += "The cluster is executing this plan.\n";
     Ok(description)
 }
 

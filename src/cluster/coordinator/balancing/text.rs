@@ -64,7 +64,7 @@ pub(super) fn decision(state: &ClusterState, plan: &Plan, Decision { action, why
     match why {
         Why::Load(node) => {
             format!(
-                "{what}; this relieves {}, which has {:.2} of the mean",
+                "{what}; this relieves {}, which has {:.2} times the mean load",
                 state.address(*node),
                 over_mean(plan, *node, 0)
             )
@@ -106,7 +106,7 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
         slots.iter().take(SLOTS_MAX).map(|(slot, owner, sums)| sums.row(slot.to_string(), owner.0.to_string()));
     let shard_rows = shards.iter().map(|(id, sums)| sums.row(id.0.to_string(), sums.slots.to_string()));
     let mut lines = vec![
-        table(["NODE", "KEYS", "SIZE", "COMMANDS/S", "CPU", "LOAD", "OF THE MEAN", "AFTERWARDS"], nodes.into_iter()),
+        table(["NODE", "KEYS", "SIZE", "COMMANDS/S", "CPU", "LOAD", "LOAD/MEAN", "AFTERWARDS"], nodes.into_iter()),
         table(["SHARD", "SLOTS", "KEYS", "SIZE", "COMMANDS/S", "LOAD"], shard_rows),
         table(["SLOT", "SHARD", "KEYS", "SIZE", "COMMANDS/S", "LOAD"], busiest),
     ];
@@ -122,18 +122,22 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
     lines.push(match evidence.balancer.overloaded_ms() {
         _ if !plan.decisions.is_empty() => {
             format!(
-                "The busiest node goes from {before:.2} to {after:.2} of the mean; {} are copied.",
+                "The busiest node goes from {before:.2} to {after:.2} times the mean load; {} will be copied.",
                 human::bytes(bytes)
             )
         }
-        Some(_) => format!("The busiest node has {before:.2} of the mean. Nothing that may move now would relieve it."),
+        Some(_) => format!(
+            "The busiest node has {before:.2} times the mean load. No move that is allowed now would relieve it."
+        ),
         None if before * plan.mean <= policy.load_min => {
             "No node has more load than cluster-balance-min-load: there is nothing to do.".to_owned()
         }
         None if before > OVERLOAD => {
-            format!("The busiest node has {before:.2} of the mean. Nearly all of that is one slot's.")
+            format!("The busiest node has {before:.2} times the mean load. Nearly all of it comes from one slot.")
         }
-        None => format!("The busiest node has {before:.2} of the mean. No node is overloaded: there is nothing to do."),
+        None => format!(
+            "The busiest node has {before:.2} times the mean load. No node is overloaded: there is nothing to do."
+        ),
     });
     lines.join("\n") + "\n"
 }
@@ -142,12 +146,13 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
 pub(super) fn outlook(evidence: &Evidence, plan: &Plan, policy: &Policy, mode: &str, obstacle: Option<&str>) -> String {
     let time = |ms: u64| human::duration(ms as f64 / 1e3);
     let outlook = match (obstacle, evidence.balancer.overloaded_ms()) {
-        (Some(why), _) => format!(" The balance has to wait: {why}."),
+        (Some(why), _) => format!(" Balancing has to wait: {why}."),
         _ if plan.decisions.is_empty() => String::new(),
-        _ if mode != "auto" => " 'kvorum cluster balance' carries it out.".to_owned(),
-        (None, None) => " The cluster does it by itself if this lasts.".to_owned(),
+        _ if mode != "auto" => " Run 'kvorum cluster balance' to execute this plan.".to_owned(),
+        (None, None) => " The cluster executes this plan automatically if the imbalance persists.".to_owned(),
         (None, Some(so_far_ms)) => format!(
-            " The overload has lasted {}; the cluster changes leaders by itself after {}, and moves data after {}.",
+            " The overload has lasted {}; the cluster automatically transfers leaders after {}, and moves \
+             data after {}.",
             time(so_far_ms),
             time(LEADERS_AGE * policy.half_life_ms),
             time(DATA_AGE * policy.half_life_ms)

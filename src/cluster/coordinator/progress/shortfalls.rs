@@ -49,7 +49,7 @@ pub(in crate::cluster) fn describe_shortfalls(
     let lines = |shortfalls: Vec<Shortfall>| {
         let more = shortfalls.len().saturating_sub(SHOWN_MAX);
         let shown = shortfalls.into_iter().take(SHOWN_MAX).map(|it| it.text);
-        shown.chain((more > 0).then(|| format!("{more} more replicas wait for room"))).collect::<Vec<_>>()
+        shown.chain((more > 0).then(|| format!("{more} more replicas are waiting for room"))).collect::<Vec<_>>()
     };
     (lines(problems), lines(notes))
 }

@@ -183,7 +183,9 @@ impl Facts {
         let mut notes = Vec::new();
         let (nodes, wanted) = (state.nodes.len(), state.replication_factor);
         if nodes < wanted {
-            notes.push(format!("each shard has {nodes} of {wanted} replicas: 'kvorum cluster add-node' adds more"));
+            notes.push(format!(
+                "each shard has {nodes} of {wanted} replicas: use 'kvorum cluster add-node' to add nodes"
+            ));
         }
         if let (slots @ 1.., false) = (self.slots_to_migrate(), state.is_resharding()) {
             let when = match state.import {
@@ -191,11 +193,11 @@ impl Facts {
                 Some(_) => " after the live import",
                 None => "",
             };
-            notes.push(format!("{slots} slots are still to migrate to other shards{when}"));
+            notes.push(format!("{slots} slots have yet to migrate to other shards{when}"));
         }
         notes.extend(self.delays.iter().take(DELAYS_SHOWN_MAX).cloned());
         if let more @ 1.. = self.delays.len().saturating_sub(DELAYS_SHOWN_MAX) {
-            notes.push(format!("{more} more migrations are held up"));
+            notes.push(format!("{more} more migrations are stalled"));
         }
         notes.extend(describe_shortfalls(state, &self.survey, &self.plan).1);
         let shares_a_zone = |shard: &&ShardRecord| {
@@ -213,7 +215,7 @@ impl Facts {
             let address = state.address(*node);
             if let Some(until_ms) = state.details(*node).probation_until_ms {
                 let left = human::duration((until_ms - self.survey.now_ms) as f64 / 1e3);
-                notes.push(format!("{address} was away, and leads nothing for another {left}"));
+                notes.push(format!("{address} is on probation after an outage, and leads no shard for another {left}"));
             }
             if report.is_over_memory {
                 notes.push(format!("{address} is over maxmemory: it gets no new replicas"));
@@ -221,33 +223,35 @@ impl Facts {
             if report.clock_ahead_ms.abs() > clock::SKEW_MAX_MS {
                 let way = if report.clock_ahead_ms > 0 { "behind" } else { "ahead of" };
                 let by = human::duration(report.clock_ahead_ms.abs() as f64 / 1e3);
-                notes.push(format!("the clock of {address} is {by} {way} the cluster's time, by which keys expire"));
+                notes.push(format!(
+                    "the clock of {address} is {by} {way} the cluster's time, which is used for key expiry"
+                ));
             }
         }
         // Whoever may see the status may not have the right to see keys.
         notes.extend(self.busy_keys.iter().filter(|key| key.is_hot).map(|key| {
             format!(
-                "a hot key in slot {} of shard {} has {:.0} % of all load; KEYSPACE HOT names it. No balance divides a key: \
-                 read it at followers, or use several keys",
+                "a hot key in slot {} of shard {} has {:.0} % of all load; KEYSPACE HOT names it. Balancing \
+                 cannot split a key: read it from followers, or split it into several keys",
                 key.slot,
                 key.shard.0,
                 key.share * 100.0
             )
         }));
         for (node, newest) in &self.held_back_by {
-            let knows = newest.map_or_else(|| "does not answer".to_owned(), |it| format!("knows levels up to {it}"));
+            let knows = newest.map_or_else(|| "does not answer".to_owned(), |it| format!("supports levels up to {it}"));
             notes.push(format!("feature level {} waits for {}, which {knows}", Level::newest(), state.address(*node)));
         }
         let keyspaces::Summary { differing, moved, trouble } = &self.keyspaces;
         notes.extend(differing.iter().map(|node| {
             format!(
-                "{} is configured with other keyspaces than the cluster carries out: a changed list takes effect when \
-                 all nodes are configured with it and were restarted",
+                "{} is configured with keyspaces that differ from the cluster's: a change takes effect once \
+                 all nodes have been restarted with the same keyspaces",
                 state.address(*node)
             )
         }));
-        notes.extend(moved.map(|it| format!("changed keyspaces are being carried out: {}.{} %", it / 10, it % 10)));
-        notes.extend(trouble.iter().map(|why| format!("changed keyspaces are not carried out further: {why}")));
+        notes.extend(moved.map(|it| format!("keyspace changes are being applied: {}.{} %", it / 10, it % 10)));
+        notes.extend(trouble.iter().map(|why| format!("keyspace changes are stalled: {why}")));
         notes
     }
 }

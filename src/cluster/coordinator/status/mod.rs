@@ -41,10 +41,10 @@ fn outside(node: &ClusterNode, as_json: bool) -> String {
         return format!("{status}\n");
     }
     let what = match node.bus.cluster() {
-        0 => "is in no cluster yet",
+        0 => "is not in a cluster yet",
         _ if node.is_removed() => "was removed from its cluster and can be stopped; until then it forwards commands",
         _ => "has no metadata yet",
     };
-    let troubles = node.troubles().into_iter().map(|trouble| format!("this node has trouble: {trouble}\n"));
+    let troubles = node.troubles().into_iter().map(|trouble| format!("this node reports a problem: {trouble}\n"));
     format!("node {} {what}\n{}", node.name, troubles.collect::<String>())
 }

@@ -40,15 +40,15 @@ impl BrokenLinks {
             if others().all(|other| self.contains(other, node)) {
                 rest.retain(|(_, to)| *to != node);
                 lines.push(format!(
-                    "node {label} runs, but is unreachable in one direction: no other node can connect to its bus \
-                     address {}; check its firewall and the address that it announces",
+                    "node {label} is running, but is unreachable in one direction: no other node can connect \
+                     to its bus address {}; check its firewall and the address that it announces",
                     bus_address(node)
                 ));
             } else if others().all(|other| self.contains(node, other)) {
                 rest.retain(|(from, _)| *from != node);
                 lines.push(format!(
-                    "node {label} runs, but cannot connect to any other node, so its clients are not served; check its \
-                     firewall and routes for outgoing connections"
+                    "node {label} is running, but cannot connect to any other node, so its clients are not \
+                     served; check its firewall and routes for outgoing connections"
                 ));
             }
         }
@@ -58,11 +58,14 @@ impl BrokenLinks {
             let (one, other) = (state.label(from), state.label(to));
             if rest.contains(&(to, from)) {
                 format!(
-                    "the link between node {one} and node {other} is cut, and both run; check the network between them"
+                    "the link between node {one} and node {other} is cut, although both are running; check \
+                     the network between them"
                 )
             } else {
                 let address = bus_address(to);
-                format!("node {one} cannot connect to node {other}, which runs; check the network path to {address}")
+                format!(
+                    "node {one} cannot connect to node {other}, which is running; check the network path to {address}"
+                )
             }
         }));
         if let more @ 1.. = pairs.len().saturating_sub(LINKS_SHOWN_MAX) {
@@ -81,8 +84,8 @@ pub(super) fn describe_identities(state: &ClusterState, reports: &Reports) -> Ve
         duplicates.extend(network.duplicates.clone());
         if !network.unknown_peers.is_empty() {
             lines.push(format!(
-                "node {} has outdated metadata, which lack the nodes at {}; ask one of those for the status, and check \
-                 whether this node's directory was restored from a copy",
+                "node {} has outdated metadata, which lacks the nodes at {}; ask one of those nodes for the \
+                 status, and check whether this node's directory was restored from a copy",
                 state.label(*node),
                 network.unknown_peers.join(" and ")
             ));

@@ -46,9 +46,9 @@ fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Stri
         [] => {
             let (healthy, all) = (facts.healthy_voters(group).count(), voters.len());
             let remedy = match healthy * 2 > all {
-                true => "they are electing one",
-                false if voters.iter().all(|voter| facts.reports().has(*voter)) => "repair the replicas of the others",
-                false => "start the nodes of the others",
+                true => "an election is in progress",
+                false if voters.iter().all(|voter| facts.reports().has(*voter)) => "repair the other replicas",
+                false => "start the nodes that are down",
             };
             Some(format!("{name} has no leader: {healthy} of {all} voters are healthy; {remedy}"))
         }
@@ -66,12 +66,13 @@ fn unowned_slots(facts: &Facts) -> Option<String> {
     let unowned = facts.unowned.as_ref()?;
     let cause = match unowned.hand_overs.first() {
         Some((source, target, _)) => format!(
-            "shard {} has given slots up, and shard {} has not taken them; check the leaders of both and the link between them",
+            "shard {} has released slots, but shard {} has not taken them over; check the leaders of both and \
+             the link between them",
             source.0, target.0
         ),
         None => "no shard claims them; see the logs of the shards' leaders".to_owned(),
     };
-    Some(format!("{} slots have no owner that serves them: {cause}", unowned.slots))
+    Some(format!("{} slots are not served by any shard: {cause}", unowned.slots))
 }
 
 /// What a node reports about itself.
@@ -87,10 +88,10 @@ fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<String> {
     };
     let has_full_engine = report.health.replicas.values().any(|it| it.refusal == Some(WriteRefusal::EngineFull));
     if report.is_disk_full {
-        lines.push(format!("the disk of node {label} is full; make room there{effect}"));
+        lines.push(format!("the disk of node {label} is full; free some disk space{effect}"));
     } else if has_full_engine {
         lines.push(format!(
-            "the disk of node {label} is full: the engine of {} cannot grow; make room there, or raise \
+            "the disk of node {label} is full: the engine of {} cannot grow; free some disk space, or raise \
              btree-map-bytes if a B+ tree has reached it{effect}",
             names(&refusing)
         ));
@@ -118,14 +119,15 @@ fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
              stop that process, empty its directory and start it again"
         )),
         Some(other) if !state.nodes.contains_key(other) && !state.is_leaving(node) => Some(format!(
-            "node {label} does not answer: the process at its address has another or an empty data directory; if its \
-             volume is missing, stop it and mount the volume before the empty node replaces it, else see 'kvorum cluster replace'"
+            "node {label} does not answer: the process at its address has another or an empty data directory; \
+             if its volume is missing, stop it and mount the volume before the empty node replaces it; \
+             otherwise see 'kvorum cluster replace'"
         )),
         // The broken link has a line of its own.
         _ if links.contains(facts.asked, node) => {
             let is_suspect = state.details(node).suspect_since_ms.is_some();
             is_suspect
-                .then(|| format!("node {label} counts as failed while it is unreachable; {}", remedy(facts, node)))
+                .then(|| format!("node {label} is considered failed while it is unreachable; {}", remedy(facts, node)))
         }
         _ => Some(format!("node {label} does not answer; {}", remedy(facts, node))),
     }
@@ -152,11 +154,11 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
         let is_planned = facts.plan.iter().chain(under_way).any(|planned| planned.shard == *group);
         let remedy = match voters.len() {
             count if count < recorded => {
-                "the metadata name more; if the leader's directory was restored from a copy, stop that node"
+                "the metadata lists more; if the leader's directory was restored from a copy, stop that node"
             }
             count if count >= wanted => continue,
             _ if *group == METADATA_GROUP => "more are added when their nodes have caught up",
-            _ if state.is_paused => "nothing is added until 'kvorum cluster resume'",
+            _ if state.is_paused => "none are added until you run 'kvorum cluster resume'",
             _ if is_planned => "more are being added",
             _ => "no other node can take a replica: make room on one, or use 'kvorum cluster add-node'",
         };
@@ -186,7 +188,9 @@ fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
                     lines.push(format!("{name} is broken on {address}; {}", rebuilding(facts, node, *since_ms)));
                 }
                 (Some(_), false) => {
-                    lines.push(format!("the copy of {name} to {address} makes no progress; see the log of that node"));
+                    lines.push(format!(
+                        "the copy of {name} to {address} is making no progress; see the log of that node"
+                    ));
                 }
                 (None, true) if !is_full && !reports.nodes[&node].is_disk_full => *behind.entry(node).or_default() += 1,
                 (None, _) => {}
@@ -195,7 +199,7 @@ fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
     }
     lines.extend(behind.into_iter().map(|(node, count)| {
         let label = state.label(node);
-        format!("node {label} has {count} replicas that are not open, behind, or cut off from their leader")
+        format!("node {label} has {count} replicas that are closed, lagging, or disconnected from their leader")
     }));
     lines
 }
@@ -208,7 +212,7 @@ fn remedy(facts: &Facts, node: NodeId) -> String {
     }
     if state.held_by(node).next().is_none() {
         let name = state.nodes[&node].short_name();
-        return format!("it keeps no replicas: start it, or run 'kvorum cluster remove-node {name} --dead'");
+        return format!("it has no replicas: start it, or run 'kvorum cluster remove-node {name} --dead'");
     }
     rebuilding(facts, node, state.details(node).suspect_since_ms.unwrap_or(survey.now_ms + survey.node_timeout_ms))
 }
@@ -222,12 +226,12 @@ fn rebuilding(facts: &Facts, node: NodeId, since_ms: i64) -> String {
     match facts.survey.replaced_in_ms(since_ms) {
         _ if state.level < Level::MEMBERSHIP => "nothing is rebuilt until all nodes are upgraded",
         _ if facts.survey.too_many_are_silent(state) => {
-            "nothing is rebuilt while more than a third of the nodes is silent"
+            "nothing is rebuilt while more than a third of the nodes are unreachable"
         }
-        _ if state.is_paused => "nothing is rebuilt until 'kvorum cluster resume'",
+        _ if state.is_paused => "nothing is rebuilt until you run 'kvorum cluster resume'",
         _ if is_planned => "rebuilding on other nodes now",
         ms @ 1.. if has_room => return format!("rebuilding on other nodes in {}", human::duration(ms as f64 / 1e3)),
-        _ => "no node is free to rebuild on: bring this one back, or use 'kvorum cluster replace'",
+        _ => "no spare node to rebuild on: bring this one back, or use 'kvorum cluster replace'",
     }
     .to_owned()
 }

@@ -11,13 +11,13 @@ use crate::types::{NodeId, ShardId};
 
 /// Nodes that the first line names, at most.
 const NAMED_MAX: usize = 4;
-const PAUSED: &str = "paused: no moves begin and nothing is repaired until 'kvorum cluster resume'";
+const PAUSED: &str = "paused: no moves start and nothing is repaired until you run 'kvorum cluster resume'";
 
 const MAY_LACK_ENTRIES: &str = "
-Replicas that may lack entries were on a machine that went down before everything was on disk. Their leader gives them what
-they lack. Where there is none, one is elected as soon as all replicas of the shard are there. If one never comes back,
-'CLUSTER FAILOVER TAKEOVER', sent to a node with another, elects whoever has most, and accepts that acknowledged writes may
-be lost.
+Replicas that may lack entries were on a machine that went down before all writes were on disk. They catch up from their
+leader. A shard without a leader elects one as soon as all of its replicas are running. If a replica will never return,
+send 'CLUSTER FAILOVER TAKEOVER' to a node with another replica. This elects the replica with the longest log, and
+acknowledged writes may be lost.
 ";
 
 pub(super) fn status(facts: &Facts) -> String {
@@ -44,7 +44,7 @@ pub(super) fn status(facts: &Facts) -> String {
     nodes.sort_by_key(|(_, record)| (&record.host, record.port));
     let head = ["NODE", "ADDRESS", "ZONE", "STATE", "LEADS", "REPLICAS", "SIZE", "METADATA"];
     lines.push(table(head, nodes.into_iter().map(|(node, _)| node_row(facts, *node))));
-    let head = ["SHARD", "SLOTS", "TERM", "KEYS", "LEADER", "OTHER REPLICAS, AND THE ENTRIES THAT THEY LACK"];
+    let head = ["SHARD", "SLOTS", "TERM", "KEYS", "LEADER", "OTHER REPLICAS (LAG IN ENTRIES)"];
     lines.push(table(head, state.shards.keys().map(|shard| shard_row(facts, *shard))));
     let mut voters = facts.voters.iter().flat_map(|(group, voters)| voters.iter().map(|node| (*group, *node)));
     let is_in_doubt = voters.any(|(group, node)| reports.replica(group, node).is_some_and(|replica| replica.untrusted));
@@ -56,7 +56,7 @@ pub(super) fn jobs(facts: &Facts) -> String {
     let mut lines: Vec<String> = facts.jobs.iter().map(|job| job.text()).collect();
     lines.extend(facts.jobs.is_empty().then(|| "there are no jobs".to_owned()));
     lines.extend(state.moves.values().map(|record| {
-        let does = if record.is_aborted { "gives up" } else { "works on" };
+        let does = if record.is_aborted { "is aborting the move of" } else { "is moving" };
         format!("  job {} {does} {}", record.job, describe_move(state, &record.planned))
     }));
     lines.extend(state.is_paused.then(|| PAUSED.to_owned()));
@@ -105,7 +105,7 @@ fn shard_row(facts: &Facts, shard: ShardId) -> [String; 6] {
             (None, ..) => "is being opened".to_owned(),
             (_, _, None) => "CLOSED".to_owned(),
             (_, Some(copy), _) => format!("copied {} %", copy.sent_bytes * 100 / copy.total_bytes.max(1)),
-            (.., Some(lag)) if !facts.voters[&shard].contains(&node) => format!("{lag} (no voter)"),
+            (.., Some(lag)) if !facts.voters[&shard].contains(&node) => format!("{lag} (non-voter)"),
             (Some(replica), _, Some(lag)) if replica.untrusted => format!("{lag} (may lack entries)"),
             (.., Some(lag)) => lag.to_string(),
         };

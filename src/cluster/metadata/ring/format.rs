@@ -48,7 +48,7 @@ impl Ring {
             let shard = ShardId(input.u32()?);
             let member = Member { weight: input.u32()?, virtual_nodes: input.u16()? };
             if members.last_key_value().is_some_and(|(last, _)| *last >= shard) {
-                return Err(RingError::Damaged("shards do not ascend"));
+                return Err(RingError::Damaged("shards are not in ascending order"));
             }
             if member.weight == 0 || member.virtual_nodes == 0 {
                 return Err(RingError::Damaged("a shard without weight or virtual nodes"));
@@ -61,11 +61,11 @@ impl Ring {
         for _ in 0..input.u16()? {
             let slot = input.u16()?;
             let position = usize::from(input.u16()?);
-            let &shard = shards.get(position).ok_or(RingError::Damaged("a token of no shard"))?;
+            let &shard = shards.get(position).ok_or(RingError::Damaged("a token belongs to an unknown shard"))?;
             let least = tokens.last().map_or(0, |last| last.slot + 1);
             let in_place = if tokens.is_empty() { slot == 0 } else { (least..SLOT_COUNT).contains(&slot) };
             if !in_place {
-                return Err(RingError::Damaged("tokens do not ascend from slot 0"));
+                return Err(RingError::Damaged("tokens are not in ascending order from slot 0"));
             }
             has_token[position] = true;
             tokens.push(Token { slot, shard });
@@ -74,7 +74,7 @@ impl Ring {
             return Err(RingError::Damaged("a shard without tokens"));
         }
         if !input.0.is_empty() {
-            return Err(RingError::Damaged("bytes after its end"));
+            return Err(RingError::Damaged("trailing bytes"));
         }
         Ok(Self::from_parts(members, tokens))
     }
@@ -90,7 +90,7 @@ struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {
     fn take<const LENGTH: usize>(&mut self) -> Result<[u8; LENGTH], RingError> {
-        let (first, rest) = self.0.split_first_chunk().ok_or(RingError::Damaged("it ends early"))?;
+        let (first, rest) = self.0.split_first_chunk().ok_or(RingError::Damaged("truncated data"))?;
         self.0 = rest;
         Ok(*first)
     }

@@ -44,7 +44,7 @@ pub const DEFAULT_WEIGHT: u32 = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
     /// The shard to add is there already.
-    #[error("shard {} is in the ring already", .0.0)]
+    #[error("shard {} is already in the ring", .0.0)]
     AlreadyMember(ShardId),
     /// The shard is not there.
     #[error("shard {} is not in the ring", .0.0)]
@@ -56,7 +56,7 @@ pub enum RingError {
     #[error("a shard must have at least 1 virtual node")]
     NoVirtualNodes,
     /// Every shard owns a single slot.
-    #[error("every shard owns a single slot, there is none to give to another")]
+    #[error("every shard owns only one slot, so none is left for a new shard")]
     Full,
     /// The change would take the last slot from a shard.
     #[error("shard {} would have no slot left", .0.0)]

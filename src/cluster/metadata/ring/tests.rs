@@ -149,13 +149,13 @@ fn damaged_rings_are_refused() {
     };
     // Version, then two shards of ten bytes after their number, then four tokens of four bytes after theirs.
     assert_eq!(damaged(0, 2), RingError::Damaged("unknown version"));
-    assert_eq!(damaged(3, 9), RingError::Damaged("shards do not ascend"));
+    assert_eq!(damaged(3, 9), RingError::Damaged("shards are not in ascending order"));
     assert_eq!(damaged(7, 0), RingError::Damaged("a shard without weight or virtual nodes"));
-    assert_eq!(damaged(25, 1), RingError::Damaged("tokens do not ascend from slot 0"));
-    assert_eq!(damaged(27, 2), RingError::Damaged("a token of no shard"));
+    assert_eq!(damaged(25, 1), RingError::Damaged("tokens are not in ascending order from slot 0"));
+    assert_eq!(damaged(27, 2), RingError::Damaged("a token belongs to an unknown shard"));
     let mut longer = bytes.clone();
     longer.push(0);
-    assert_eq!(Ring::decode(&longer), Err(RingError::Damaged("bytes after its end")));
+    assert_eq!(Ring::decode(&longer), Err(RingError::Damaged("trailing bytes")));
 }
 
 /// A change of a ring; the number picks the shard where one must exist.
