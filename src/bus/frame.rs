@@ -97,12 +97,12 @@ impl Header {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes, "bus frame");
         if reader.u8()? != VERSION {
-            return Err(reader.error("a frame of an unknown version"));
+            return Err(reader.error("unknown frame version"));
         }
-        let kind = Kind::from_code(reader.u8()?).ok_or_else(|| reader.error("a frame of an unknown kind"))?;
+        let kind = Kind::from_code(reader.u8()?).ok_or_else(|| reader.error("unknown frame type"))?;
         let service = reader.u8()?;
         if reader.u8()? != 0 {
-            return Err(reader.error("a frame's reserved byte is not zero"));
+            return Err(reader.error("the frame's reserved byte is not zero"));
         }
         Ok(Self { kind, service, group: reader.u32()?, request: reader.u64()? })
     }

@@ -112,9 +112,9 @@ impl Opening {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes, "bus greeting");
+        let mut reader = Reader::new(bytes, "bus handshake");
         if reader.bytes(MAGIC.len())? != MAGIC {
-            return Err(reader.error("this is not a kvorum bus"));
+            return Err(reader.error("the peer does not speak the kvorum bus protocol"));
         }
         let levels = Level(reader.u8()?)..=Level(reader.u8()?);
         Ok(Self { levels, class: reader.u8()?, nonce: reader.array::<NONCE_BYTES>()? })
@@ -128,8 +128,8 @@ impl Opening {
             return Ok(());
         }
         refused(format!(
-            "one of the two nodes works at feature level {needed}, and the build of the other knows levels up to {known}: \
-             start the other with a newer build"
+            "incompatible versions: one node works at feature level {needed}, but the other supports only levels \
+             up to {known}; upgrade the older node"
         ))
     }
 }
@@ -181,17 +181,15 @@ impl<'a> Introduction<'a> {
     }
 
     fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes, "bus introduction");
+        let mut reader = Reader::new(bytes, "bus authentication message");
         let proofs = (0..reader.u8()?).map(|_| reader.array::<PROOF_BYTES>()).collect::<Result<_, _>>()?;
         let proven = reader.clone().take_rest();
         Ok(Self { proofs, cluster: reader.u128()?, node: NodeId(reader.u64()?), proven })
     }
 }
 
-const NO_SECRET: &str =
-    "one of the two nodes has no secret: the setting cluster-secret must be on all nodes of a cluster";
-const OTHER_SECRET: &str =
-    "the nodes have different secrets: the setting cluster-secret must be the same on all nodes of a cluster";
+const NO_SECRET: &str = "one of the two nodes has no secret: set cluster-secret on all nodes";
+const OTHER_SECRET: &str = "the nodes have different secrets: set the same cluster-secret on all nodes";
 
 /// The secret in common, if there have to be any.
 fn check_secret(own: &Secrets, said: &[u8], proofs: &[Proof]) -> Result<Secrets, GreetingError> {
@@ -208,8 +206,8 @@ fn check_secret(own: &Secrets, said: &[u8], proofs: &[Proof]) -> Result<Secrets,
 fn check_cluster(own: &Own<'_>, cluster: u128, node: NodeId) -> Result<bool, GreetingError> {
     if node == own.node && node.0 != 0 {
         return refused(
-            "both nodes have the same id: one of them runs on a copy of the other's data directory, or this node \
-            has called a former member at its own address",
+            "both nodes have the same id: one runs on a copy of the other's data directory, or this node \
+             connected to itself at a former member's address",
         );
     }
     match (own.cluster, cluster) {
@@ -306,11 +304,11 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, own: Side) ->
         Ok(Some((Header { kind: Kind::Refusal, .. }, Some(why)))) if matches!(own, Side::Dialled) => {
             refused(String::from_utf8_lossy(&why))
         }
-        Ok(Some(_)) => refused("it does not greet"),
+        Ok(Some(_)) => refused("the peer did not complete the handshake"),
         Ok(None) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
         // It speaks something else.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            refused(format!("this is no greeting: {error}; the setting tls-cluster must be the same on all nodes"))
+            refused(format!("invalid handshake: {error}; check that tls-cluster is the same on all nodes"))
         }
         Err(error) => Err(error.into()),
     }

@@ -69,7 +69,7 @@ impl Inbound {
     fn answer(&self, request: &Header, answer: Answer, urgency: Urgency) {
         match answer {
             Ok(body) if body.len() > BUS_FRAME_MAX_BYTES => {
-                self.reply(request, Kind::Refusal, b"the answer is too long".to_vec().into(), urgency);
+                self.reply(request, Kind::Refusal, b"the response is too large".to_vec().into(), urgency);
             }
             Ok(body) => self.reply(request, Kind::Answer, body, urgency),
             Err(why) => self.reply(request, Kind::Refusal, why.into_bytes().into(), urgency),
@@ -111,7 +111,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
                 tokio::spawn(receive(Arc::clone(&shared), Arc::clone(&doors), socket, address));
             }
             Err(error) => {
-                tracing::warn!(%error, "the bus cannot accept a connection");
+                tracing::warn!(%error, "cannot accept a bus connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -126,7 +126,9 @@ async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address
     let place = doors.greetings.enter(from);
     let greeted = tokio::select! {
         greeted = greet(&shared, socket) => greeted,
-        () = place.is_lost() => return shared.log_stranger(&from.to_string(), "it does not greet"),
+        () = place.is_lost() => {
+            return shared.log_stranger(&from.to_string(), "the peer did not complete the handshake");
+        }
     };
     let (reader, writer, peer) = match greeted {
         Ok(greeted) => greeted,
@@ -155,7 +157,7 @@ async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address
         shared.is_back(inbound.node);
         serve(shared, inbound, reader, writer, changes).await;
     } else {
-        shared.log_stranger(&from.to_string(), "nodes have too many connections to this one");
+        shared.log_stranger(&from.to_string(), "too many connections from other nodes");
     }
 }
 

@@ -273,7 +273,7 @@ impl Link {
             error = writing => error,
             () = self.watch() => io::ErrorKind::TimedOut.into(),
         };
-        tracing::debug!(target = %self.target, class = ?self.class, %error, "bus connection broke");
+        tracing::debug!(target = %self.target, class = ?self.class, %error, "bus connection lost");
         BusError::Disconnected
     }
 
@@ -336,7 +336,7 @@ impl Link {
                 Kind::Unserved => Err(BusError::Unserved(text(payload))),
                 Kind::Pong => continue,
                 Kind::Hello | Kind::Request | Kind::OneWay | Kind::Ping => {
-                    return io::Error::new(io::ErrorKind::InvalidData, "the side that was dialled asks");
+                    return io::Error::new(io::ErrorKind::InvalidData, "unexpected request on an outgoing connection");
                 }
             };
             let waiting = {

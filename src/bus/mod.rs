@@ -169,22 +169,22 @@ pub enum BusError {
     #[error("the address of node {0} is not known")]
     NoAddress(u64),
     /// Who answers there is not who was meant. The request was not sent.
-    #[error("the peer is a stranger: {0}")]
+    #[error("handshake failed: {0}")]
     Stranger(String),
     /// The connection broke. Whether the request was handled is unknown.
-    #[error("the connection broke")]
+    #[error("connection lost")]
     Disconnected,
     /// There was no answer in time. Whether the request was handled is unknown.
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Timeout,
     /// The peer's service said no.
     #[error("refused: {0}")]
     Refused(String),
     /// The peer's service panicked. Whether the request was handled is unknown.
-    #[error("a defect of the peer: {PANICKED}")]
+    #[error("internal error on the peer: {PANICKED}")]
     Panicked,
     /// The peer has no such service, or not for this node. The request was not handled.
-    #[error("not served: {0}")]
+    #[error("service unavailable: {0}")]
     Unserved(String),
     /// The request is longer than a frame may be. It was not sent.
     #[error("the request is too large")]
@@ -364,7 +364,7 @@ impl Shared {
         }
         let has_room = strangers.named.len() < BUS_STRANGERS_LOGGED_MAX;
         if has_room && strangers.named.insert((address.to_owned(), reason)) {
-            tracing::warn!(%address, %why, "a bus connection was refused; said once");
+            tracing::warn!(%address, %why, "bus connection refused; repeats are not logged");
         }
     }
 

@@ -50,7 +50,7 @@ fn proof(key: &hmac::Key, said: &[u8]) -> Proof {
 pub(super) fn nonce() -> std::io::Result<Nonce> {
     let mut nonce = Nonce::default();
     let filled = SystemRandom::new().fill(&mut nonce);
-    filled.map_err(|_| std::io::Error::other("the operating system gives no random bytes"))?;
+    filled.map_err(|_| std::io::Error::other("cannot get random bytes from the operating system"))?;
     Ok(nonce)
 }
 

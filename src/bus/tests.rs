@@ -400,7 +400,7 @@ async fn with_tls_only_certificates_of_the_authority_are_let_in() {
     let stranger = why(ask_from(Some(other.sign(&ours).expect("usable")), small.clone()).await);
     let untrusted = why(ask_from(Some(ours.sign(&other).expect("usable")), small).await);
     // Depending on which bytes arrive before the end of the connection.
-    let is_closed = |text: &str| text.contains("this is no greeting") || text.contains("cannot connect");
+    let is_closed = |text: &str| text.contains("invalid handshake") || text.contains("cannot connect");
     assert!(is_closed(&plain) && is_closed(&stranger), "{plain}; {stranger}");
     assert!(untrusted.contains("invalid peer certificate"), "{untrusted}");
 }
@@ -415,7 +415,7 @@ fn tls_files_that_cannot_be_used_are_named() {
     };
     assert!(load("absent", "key", "authority").starts_with("tls-cert-file /"));
     assert!(load("certificate", "certificate", "authority").starts_with("tls-key-file /"));
-    assert!(load("certificate", "key", "key").contains("no certificate in it"));
+    assert!(load("certificate", "key", "key").contains("contains no certificate"));
     std::fs::write(at("other-key"), rcgen::KeyPair::generate().expect("a key").serialize_pem()).expect("written");
     assert!(load("certificate", "other-key", "authority").contains("cannot be used together"));
 }

@@ -98,7 +98,7 @@ fn file(setting: &'static str, path: &Path, why: &dyn std::fmt::Display) -> TlsE
 pub(crate) fn certificates(setting: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match read {
-        Ok(found) if found.is_empty() => Err(file(setting, path, &"there is no certificate in it")),
+        Ok(found) if found.is_empty() => Err(file(setting, path, &"the file contains no certificate")),
         Ok(found) => Ok(found),
         Err(error) => Err(file(setting, path, &error)),
     }

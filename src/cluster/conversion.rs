@@ -60,7 +60,7 @@ impl ClusterNode {
         let id = server.data_dir.cluster_id()?.unwrap_or_else(fresh_id);
         let node = Self::with_bus(options, name, Some(id))?;
         node.take_over(server, id, record, replicas).await.inspect_err(|_| node.bus.shutdown())?;
-        tracing::warn!(cluster = format!("{id:032x}"), "this server is the first node of a cluster now");
+        tracing::warn!(cluster = format!("{id:032x}"), "this server is now the first node of a cluster");
         Ok(node)
     }
 
@@ -75,7 +75,7 @@ impl ClusterNode {
         let changes = self.first_values(&server, id, record, replicas)?;
         server.metadata.transact(Transaction::new(None, changes)).await?;
         block_in_place(|| {
-            self.log.sync().context("the log cannot be synced")?;
+            self.log.sync().context("cannot sync the log")?;
             server.data_dir.rename_to_first_node()?;
             FailPoint::ConversionPrepared.reach();
             anyhow::Ok(datadir::set_cluster_id(server.data_dir.path(), id, &peers)?)
@@ -128,7 +128,7 @@ impl ClusterNode {
     /// # Errors
     /// When the metadata cannot be written.
     pub async fn adopt_settings(&self) -> anyhow::Result<()> {
-        let metadata = self.metadata().context("the metadata are not open")?;
+        let metadata = self.metadata().context("the metadata is not open")?;
         loop {
             let epoch = metadata.epoch();
             match metadata.transact(Transaction::new(Some(epoch), self.changed_settings(metadata))).await {
@@ -144,7 +144,7 @@ impl ClusterNode {
     /// # Errors
     /// When a shard has stopped. The next start makes it a replica.
     pub async fn adopt_shards(&self) -> anyhow::Result<()> {
-        let state = self.state().context("the metadata have no cluster")?;
+        let state = self.state().context("the metadata contains no cluster")?;
         let (cluster, shards) = (self.raft_options(), self.shards.by_id());
         let joining = shards.iter().map(|(id, shard)| shard.join(&cluster, state.first_ring.slots_of(*id)));
         futures_util::future::try_join_all(joining).await?;

@@ -74,7 +74,8 @@ impl ClusterNode {
         cluster: Option<u128>,
     ) -> anyhow::Result<Arc<Self>> {
         let ClusterNodeOptions { listener, port, access: Access { tls, secrets }, factory, raft } = options;
-        let number = node_number(&name).ok_or_else(|| anyhow::anyhow!("the node's name {name} has no number"))?;
+        let number = node_number(&name)
+            .ok_or_else(|| anyhow::anyhow!("cannot derive a node number from the node name {name}"))?;
         let bus = {
             // Sockets and tasks belong to the runtime that they are made in.
             let listener = listener.into_std()?;

@@ -11,23 +11,23 @@ use crate::shard::ShardError;
 /// Why a replica of a shard or of the metadata cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReplicaError {
-    #[error("its files are half deleted, and no other node has a sound replica now")]
+    #[error("its files are partly deleted, and no other node has an intact replica now")]
     HalfDeleted,
     /// With the addresses of the voters that do not answer.
-    #[error("this node has forgotten its votes, {} ('CLUSTER FAILOVER TAKEOVER', sent to this node, does without what nobody can \
-         tell any more)", describe_silent(.0))]
+    #[error("this node has lost its Raft votes, {} (to continue without them, send 'CLUSTER FAILOVER \
+         TAKEOVER' to this node)", describe_silent(.0))]
     ForgottenVotes(Vec<String>),
     #[error("{0}; {1}")]
     DamagedMetadata(GroupError, NoSource),
-    #[error("cannot find out whether the shard is new: {0}")]
+    #[error("cannot determine whether the shard is new: {0}")]
     FoundingUnknown(NodeError),
     #[error("it has moved to another node")]
     Moved,
-    #[error("its log is damaged or gone, and it is not known yet whether another node has a replica")]
+    #[error("its log is damaged or missing, and it is not yet known whether another node has a replica")]
     CopiesUnknown,
     #[error(
-        "its log is damaged or gone, and no other node has a replica: put a sound copy back, or accept the loss \
-         with 'CLUSTER FAILOVER TAKEOVER'"
+        "its log is damaged or missing, and no other node has a replica: restore an intact copy, or accept the \
+         loss with 'CLUSTER FAILOVER TAKEOVER'"
     )]
     OnlyCopyLost,
     #[error("{0}; {1}")]
@@ -44,16 +44,16 @@ pub(super) enum ReplicaError {
 
 fn describe_silent(voters: &[String]) -> String {
     if voters.is_empty() {
-        "and no other node can tell them".to_owned()
+        "and cannot recover them from any other node".to_owned()
     } else {
-        format!("which {} may count on, and cannot ask there", voters.join(" and "))
+        format!("and cannot reach {} to recover them", voters.join(" and "))
     }
 }
 
 /// Why another node's controller gets no answer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ServiceError {
-    #[error("this node gives no copies of the metadata")]
+    #[error("this node cannot provide a copy of the metadata")]
     NoCopies,
     #[error("this node has no replica of the shard")]
     NoReplica,

@@ -53,7 +53,7 @@ pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
     tokio::spawn(async move {
         let deadline = Instant::now() + TELL_TIMEOUT;
         if let Err(error) = node.commit(Transaction::new(None, changes), deadline).await {
-            tracing::debug!(%error, "the metadata were not told of new shards; they will be");
+            tracing::debug!(%error, "cannot record new shards in the metadata; will retry");
         }
         // Nobody is told twice.
         let is_here = |state: &Arc<ClusterState>| new.is_subset(&state.founded);

@@ -86,11 +86,11 @@ pub(in crate::cluster) async fn hand_over(group: &Group, candidates: Vec<NodeId>
     let id = group.id().0;
     for to in candidates {
         match group.transfer_leader(to).await {
-            Ok(()) => return tracing::debug!(group = id, to = format!("{:016x}", to.0), "leadership was handed over"),
+            Ok(()) => return tracing::debug!(group = id, to = format!("{:016x}", to.0), "leadership transferred"),
             Err(error @ MembershipError::Unwilling { .. }) => {
-                tracing::debug!(group = id, %error, "leadership was not handed over");
+                tracing::debug!(group = id, %error, "leadership transfer failed");
             }
-            Err(error) => return tracing::warn!(group = id, %error, "leadership was not handed over"),
+            Err(error) => return tracing::warn!(group = id, %error, "leadership transfer failed"),
         }
     }
 }

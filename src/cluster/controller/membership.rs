@@ -80,9 +80,9 @@ async fn change_members(node: &ClusterNode, group: &Group, shard: Option<&Shard>
         match take_step(node, group, shard).await {
             Ok(Step::Done) => break,
             Ok(Step::Wait) => tokio::time::sleep(LOOK).await,
-            Ok(step) => tracing::debug!(group = group.id().0, ?step, "the members have changed"),
+            Ok(step) => tracing::debug!(group = group.id().0, ?step, "Raft membership changed"),
             Err(error) => {
-                tracing::debug!(group = group.id().0, %error, "the members were not changed");
+                tracing::debug!(group = group.id().0, %error, "Raft membership change failed");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -108,7 +108,7 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
         let contained = shard.snapshot().await?;
         group.purge(contained.min(LogIndex(1))).await?;
     }
-    anyhow::ensure!(group.leadership().borrow().term == members.term, "another node has led meanwhile");
+    anyhow::ensure!(group.leadership().borrow().term == members.term, "the leader changed in the meantime");
     let change = async {
         match &step {
             Step::AddLearner(learner) => {

@@ -96,7 +96,7 @@ pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>)
 fn note(node: &ClusterNode, troubles: Vec<String>) {
     let mut known = node.controller.troubles.lock();
     for trouble in troubles.iter().filter(|trouble| !known.contains(trouble)) {
-        tracing::error!(%trouble, "this node cannot do what the metadata say");
+        tracing::error!(%trouble, "this node cannot apply the cluster metadata");
     }
     *known = troubles;
 }

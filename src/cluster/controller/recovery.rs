@@ -57,7 +57,11 @@ impl ClusterNode {
             if self.bus.cluster() == 0 {
                 return Ok(());
             }
-            anyhow::ensure!(clock::instant() < deadline, "there are no metadata yet: {}", self.troubles().join("; "));
+            anyhow::ensure!(
+                clock::instant() < deadline,
+                "the metadata is not available yet: {}",
+                self.troubles().join("; ")
+            );
             tokio::time::sleep(LOOK).await;
         }
         // The rest is accepted when their replicas are next tried.
@@ -159,7 +163,7 @@ impl ClusterNode {
             found => found,
         };
         let source = source?;
-        tracing::warn!(group = group.0, from = %self.name_of(source), "a replica begins anew and is copied from another");
+        tracing::warn!(group = group.0, from = %self.name_of(source), "rebuilding a replica from another node");
         Ok(rebuild::empty_replica(&self.log, group, dir).await?)
     }
 
@@ -266,7 +270,7 @@ impl ClusterNode {
             // Nobody counts on its votes.
             tracing::warn!(
                 group = group.0,
-                "the log of the only replica was deleted; it goes on with what else it has"
+                "the log of the only replica was deleted; continuing with its remaining data"
             );
             return Ok(());
         }
@@ -295,10 +299,10 @@ impl ClusterNode {
             tracing::warn!(
                 group = group.0,
                 term = greatest.term,
-                "the other voters have told what this node had forgotten"
+                "recovered this node's lost votes from the other voters"
             );
         } else if self.accepts_losses() && !told.is_empty() && !silent.iter().any(|node| self.is_connected(*node)) {
-            tracing::warn!(group = group.0, "an operator accepts that votes are forgotten which nobody can tell");
+            tracing::warn!(group = group.0, "TAKEOVER: continuing without the lost votes");
             // Should those come back who know them, nobody follows what they began. The vote is its own: no other node knows of
             // that term.
             greatest = Promise { term: greatest.term.saturating_add(UNHEARD_TERMS), node: self.number.0 };
@@ -377,7 +381,7 @@ pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
         };
         let is_news = !node.controller.troubles.lock().contains(&trouble);
         if is_news {
-            tracing::error!(%trouble, "this node waits for the others");
+            tracing::error!(%trouble, "waiting for the other nodes");
             *node.controller.troubles.lock() = vec![trouble];
         }
         tokio::time::sleep(RETRY).await;

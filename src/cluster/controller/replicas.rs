@@ -108,9 +108,9 @@ async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
         Stop::Failed(shard.remedy())
     };
     node.closed.stopped(id, why);
-    const WHY: &str = "it has stopped after an error, which this node's log tells";
+    const WHY: &str = "it stopped after an error (see this node's log)";
     if node.closed.failed(id, WHY) {
-        tracing::error!(shard = id.0, "a replica has stopped after an error; it is opened again");
+        tracing::error!(shard = id.0, "a replica stopped after an error; reopening it");
     }
 }
 
@@ -195,7 +195,7 @@ impl Wanted {
         if self.is_spoilt
             && let Err(why) = node.empty_replica(self.id, &dir, &self.replicas).await
         {
-            tracing::warn!(shard = self.id.0, %why, "a replica that stops again and again keeps what it has");
+            tracing::warn!(shard = self.id.0, %why, "cannot rebuild a replica that keeps failing; keeping its data");
         }
         let error = match self.open(node).await {
             Ok(shard) => return Ok(shard),
@@ -225,7 +225,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
         Ok(Ok(shard)) => {
             if let Err(error) = check_databases(&node.factory.settings, std::slice::from_ref(&shard)) {
                 // The replicas are equal all the same: entries say how many databases there are.
-                tracing::error!(%error, "clients of this node do not reach all data");
+                tracing::error!(%error, "some data is inaccessible to this node's clients");
             }
             if node.accepts_losses() {
                 shard.trust_log();
@@ -237,13 +237,17 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
         Err(error) => error.to_string(),
     };
     if node.closed.failed(id, &why) && !node.is_ending() {
-        tracing::error!(shard = id.0, error = %why, "this node's replica of a shard cannot be opened; the others go on");
+        tracing::error!(
+            shard = id.0,
+            error = %why,
+            "cannot open this node's replica of a shard; other shards are not affected"
+        );
     }
     // The damage may have been found after an operator had accepted it.
     if node.accepts_losses() && node.log.damaged().contains(&id) && node.has_only_copy(id).await == Some(true) {
         match node.accept_damage(id).await {
             Ok(()) => node.closed.hurry(),
-            Err(error) => tracing::error!(shard = id.0, %error, "the damage to a shard's log cannot be settled"),
+            Err(error) => tracing::error!(shard = id.0, %error, "cannot repair a shard's damaged log"),
         }
     }
 }

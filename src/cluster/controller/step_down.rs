@@ -32,7 +32,7 @@ pub(in crate::cluster) async fn step_down_forever(node: Weak<ClusterNode>) {
         let mut due = |group: &Group| {
             let better = better_voters(&node, &state, group).filter(|_| !attempted.contains_key(&group.id()))?;
             attempted.insert(group.id(), clock::instant());
-            tracing::warn!(group = group.id().0, "this node steps down as leader: {}", reason(better.0));
+            tracing::warn!(group = group.id().0, "stepping down as leader: {}", reason(better.0));
             Some(better.1)
         };
         if let Some(metadata) = node.metadata().cloned()

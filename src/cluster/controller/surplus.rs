@@ -50,12 +50,12 @@ async fn delete(node: Arc<ClusterNode>, id: ShardId) {
     }
     match rebuild::remove_replica(&node.log, id, &node.factory.dir_of(id)).await {
         Ok(()) => {
-            tracing::info!(shard = id.0, "this node has deleted a replica that has moved to another or is retired");
+            tracing::info!(shard = id.0, "deleted a replica that was moved to another node or retired");
             node.closed.forget(id);
         }
         Err(error) => {
-            if node.closed.failed(id, &format!("it has moved away and cannot be deleted: {error}")) {
-                tracing::error!(shard = id.0, %error, "a replica that has moved away cannot be deleted");
+            if node.closed.failed(id, &format!("it has moved to another node, but cannot be deleted here: {error}")) {
+                tracing::error!(shard = id.0, %error, "cannot delete a replica that has moved to another node");
             }
         }
     }

@@ -154,14 +154,14 @@ pub async fn execute_at(
                         Some(other)
                     }
                     Err(error) => {
-                        tracing::error!(%error, "a damaged answer on the bus");
+                        tracing::error!(%error, "invalid response to forwarded commands");
                         return refused(UNKNOWN);
                     }
                 },
                 Err(BusError::Panicked) if only_reads => return refused(PANICKED),
                 Err(BusError::TooLarge) => return refused(TOO_LARGE),
                 Err(error) if is_long_read && !error.is_unsent() && sent.elapsed() > SHORT_READ => {
-                    tracing::warn!(shard = target.id().0, %error, "a read that took long is not sent to another leader");
+                    tracing::warn!(shard = target.id().0, %error, "a slow read is not retried on another leader");
                     return refused(LOST_READ);
                 }
                 Err(error) if error.is_unsent() || only_reads || matches!(error, BusError::Refused(_)) => {
@@ -171,7 +171,7 @@ pub async fn execute_at(
                 }
                 Err(error) => {
                     target.heard().note_in_vain(leader);
-                    tracing::debug!(%error, "an answer to a forwarded batch was lost");
+                    tracing::debug!(%error, "the response to a forwarded batch was lost");
                     return refused(UNKNOWN);
                 }
             }
@@ -217,7 +217,7 @@ async fn call(bus: &Bus, target: &Target, leader: NodeId, payload: Bytes, only_r
     let asked = async {
         let room = std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context));
         if tokio::time::timeout(FORWARD_TIMEOUT, room).await.is_err() {
-            return Err(BusError::Unreachable("a node that takes nothing more".to_owned()));
+            return Err(BusError::Unreachable("the leader: its send queue is full".to_owned()));
         }
         // The bus ends the call if the leader falls silent. As long as it is there, a command takes as long as it takes.
         bus.start_call(&peer, Class::Forward, services::FORWARD, target.id().0, payload.into(), Urgency::Now)?.await

@@ -300,7 +300,7 @@ async fn call_off_for_certain(node: Arc<ClusterNode>, shard: ShardId, leader: No
 
 /// Reads what the leader says; the batch becomes what it is now.
 fn read_answer(bytes: &[u8], batch: &mut CommandBatch) -> Result<Answer, DecodeError> {
-    let mut reader = Reader::new(bytes, "answer to a blocking request");
+    let mut reader = Reader::new(bytes, "response to a blocking request");
     Ok(match reader.u8()? {
         0 => {
             let mut replies = ReplyBuffer::default();
@@ -328,7 +328,7 @@ fn read_answer(bytes: &[u8], batch: &mut CommandBatch) -> Result<Answer, DecodeE
         }
         4 => Answer::Over(Blocked::Unserved(Unserved::TimedOut)),
         CALLED_OFF => Answer::Over(Blocked::Unserved(Unserved::Cancelled)),
-        _ => return Err(reader.error("an unknown code")),
+        _ => return Err(reader.error("unknown response code")),
     })
 }
 

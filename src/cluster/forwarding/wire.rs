@@ -88,17 +88,17 @@ pub(super) fn request_with_texts(batch: &CommandBatch, options: ExecuteOptions) 
 pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions), DecodeError> {
     let mut reader = Reader::new(bytes, "forwarded batch");
     if reader.u8()? != VERSION {
-        return Err(reader.error("an unknown version"));
+        return Err(reader.error("unknown version"));
     }
     let protocol = match reader.u8()? {
         2 => Protocol::Resp2,
         3 => Protocol::Resp3,
-        _ => return Err(reader.error("an unknown protocol")),
+        _ => return Err(reader.error("unknown protocol")),
     };
     let flags = reader.u8()?;
     let (touch, count) = (flags & FLAG_TOUCH != 0, flags & FLAG_COUNT != 0);
     let policy = reader.u8()?;
-    let policy = ReadPolicy::from_number(policy).ok_or_else(|| reader.error("an unknown read policy"))?;
+    let policy = ReadPolicy::from_number(policy).ok_or_else(|| reader.error("unknown read policy"))?;
     let texts = if flags & FLAG_TEXTS == 0 { 0 } else { reader.varint()? };
     let _until_the_batch_holds_them =
         (0..texts).map(|_| reader.sized().map(Source::of)).collect::<Result<Vec<_>, _>>()?;
@@ -107,7 +107,7 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
         batch.tracker = TrackerId(reader.u64()?);
     }
     if flags & FLAG_SCOPE != 0 {
-        batch.limit_to(crate::codec::decode(reader.sized()?).map_err(|_| reader.error("a damaged scope"))?);
+        batch.limit_to(crate::codec::decode(reader.sized()?).map_err(|_| reader.error("invalid scope"))?);
     }
     reader.end()?;
     Ok((batch, ExecuteOptions { protocol, touch, policy, count }))
@@ -223,15 +223,15 @@ pub(super) enum Answered {
 }
 
 pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> {
-    let mut reader = Reader::new(bytes, "answer to a forwarded batch");
+    let mut reader = Reader::new(bytes, "response to a forwarded batch");
     if reader.u8()? != VERSION {
-        return Err(reader.error("an unknown version"));
+        return Err(reader.error("unknown version"));
     }
     match reader.u8()? {
         code @ (DONE | TOOK_LONG) => {
             let work = Duration::from_nanos(if code == TOOK_LONG { reader.varint()? } else { 0 });
             if reader.varint()? != commands as u64 {
-                return Err(reader.error("another number of replies than of commands"));
+                return Err(reader.error("the number of replies differs from the number of commands"));
             }
             let mut ends = Vec::with_capacity(commands);
             let mut end = 0usize;
@@ -240,7 +240,7 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
                 ends.push(end);
             }
             if reader.remaining() != end {
-                return Err(reader.error("replies of another length than announced"));
+                return Err(reader.error("the length of the replies differs from the declared length"));
             }
             let replies = reader.take_rest().to_vec();
             let last = ends.iter().rev().nth(1).copied().unwrap_or(0);
@@ -258,7 +258,7 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
             while reader.remaining() > 0 {
                 let (slot, sent_to) = (reader.u16()?, reader.u32()?);
                 if slot >= SLOT_COUNT {
-                    return Err(reader.error("a slot beyond any"));
+                    return Err(reader.error("slot out of range"));
                 }
                 slots.push((Slot(slot), (sent_to != 0).then_some(ShardId(sent_to))));
             }
@@ -266,7 +266,7 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
         }
         LACKS_TEXT => Ok(Answered::LacksText),
         REFUSED => Ok(Answered::Refused(String::from_utf8_lossy(reader.take_rest()).into_owned())),
-        _ => Err(reader.error("an unknown code")),
+        _ => Err(reader.error("unknown response code")),
     }
 }
 

@@ -23,7 +23,7 @@ use crate::shard::slots::{Answer, Claim, Step};
 use crate::types::{ShardId, SlotSet};
 
 pub(super) async fn claim_forever(leader: &Leader) {
-    let mut rounds = Rounds::new(leader, "a claim to slots");
+    let mut rounds = Rounds::new(leader, "slot ownership update");
     loop {
         let state = rounds.begin().await;
         rounds.end(reconcile(leader, &state).await).await;
@@ -40,7 +40,12 @@ async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, Migrat
     }
     for (claim, slots) in news {
         let (shard, owner) = (shard.id().0, claim.owner.0);
-        tracing::error!(shard, %slots, owner, "this shard has lost a hand-over of slots; it goes by the metadata");
+        tracing::error!(
+            shard,
+            %slots,
+            owner,
+            "this shard lost its record of a slot hand-over; restoring slot ownership from the metadata"
+        );
         leader.take_step(Step::Learn { slots, claim }).await?;
     }
     let claims = holdings.owned().iter().filter_map(|slot| Some((slot, holdings.claim(slot)?)));

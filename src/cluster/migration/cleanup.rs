@@ -24,7 +24,7 @@ type Seen = BTreeMap<(MigrationId, u64), Instant>;
 /// Declines the arrivals whose source has gone silent. A source that is only slow learns of it, and begins again.
 pub(super) async fn decline_forever(leader: &Leader) {
     let mut seen = Seen::new();
-    let mut rounds = Rounds::new(leader, "declining an arrival");
+    let mut rounds = Rounds::new(leader, "rejection of an incoming migration");
     loop {
         let state = rounds.begin().await;
         rounds.end(decline(leader, &state, &mut seen).await).await;
@@ -50,7 +50,7 @@ async fn decline(leader: &Leader, state: &ClusterState, seen: &mut Seen) -> Resu
 
 /// Removes the keys of leftover slots. After each step clients have the shard for as long as the step took.
 pub(super) async fn clear_forever(leader: &Leader) {
-    let mut rounds = Rounds::new(leader, "clearing leftover slots");
+    let mut rounds = Rounds::new(leader, "cleanup of leftover slots");
     loop {
         rounds.begin().await;
         rounds.end(clear(leader).await).await;

@@ -78,7 +78,7 @@ impl Leader {
         if node.commit(Transaction::new(Some(state.epoch), changes), Instant::now() + TIMEOUT).await? {
             self.clear_failure(target);
             let (shard, target, slots) = (source.0, target.0, slots.len());
-            tracing::warn!(shard, target, slots, %why, "a migration for the balance keeps failing, and is withdrawn");
+            tracing::warn!(shard, target, slots, %why, "cancelled a load-balancing migration that keeps failing");
         }
         Ok(())
     }
@@ -132,9 +132,9 @@ pub(in crate::cluster) async fn describe_delays(
     let lines = pending.into_iter().filter_map(|((source, target), slots)| {
         let reason = match told.get(&(source, target)) {
             Some(Delay { lasted_ms, why, .. }) => {
-                format!("has been held up for {}: {why}", human::duration(*lasted_ms as f64 / 1e3))
+                format!("has been stalled for {}: {why}", human::duration(*lasted_ms as f64 / 1e3))
             }
-            None if reports.leader(source).is_none() => format!("is held up: shard {} has no leader", source.0),
+            None if reports.leader(source).is_none() => format!("is stalled: shard {} has no leader", source.0),
             None => return None,
         };
         Some(format!("the migration of {slots} slots from shard {} to shard {} {reason}", source.0, target.0))

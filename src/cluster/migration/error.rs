@@ -14,10 +14,10 @@ use crate::storage::StorageError;
 #[derive(Debug, thiserror::Error)]
 pub enum AssignError {
     /// The feature level is too low.
-    #[error("slots migrate from feature level {0} on")]
+    #[error("slot migration needs feature level {0}")]
     NeedsLevel(Level),
     /// The change kept conflicting with others.
-    #[error("the metadata keep changing")]
+    #[error("the metadata keeps changing concurrently")]
     Contended,
     /// A request to the metadata or to another node failed.
     #[error(transparent)]
@@ -33,45 +33,45 @@ pub enum AssignError {
 /// Why a step of a migration has failed, at its source or at its target.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cluster) enum MigrationError {
-    #[error("another node leads the metadata")]
+    #[error("the metadata leader has changed")]
     MetadataLeaderChanged,
-    #[error("the outcome of a step is unknown")]
+    #[error("the outcome of a migration step is unknown")]
     StepOutcomeUnknown,
-    #[error("no majority of shard {0} has synced its log")]
+    #[error("the log of shard {0} is not synced on a majority of its replicas")]
     NotSynced(u32),
-    #[error("this replica may have lost the entry")]
+    #[error("this replica may have lost the log entry")]
     EntryMayBeLost,
-    #[error("the target's time is behind the source's")]
+    #[error("the target's clock is behind the source's")]
     TargetTimeBehind,
-    #[error("that step is not a target's")]
+    #[error("invalid migration step for a target shard")]
     NotTargetStep,
-    #[error("the target's leader has not heard yet that slots migrate")]
+    #[error("the target's leader has not yet reached the feature level for slot migration")]
     TargetLevelTooLow,
-    #[error("the target lacks memory or room on its disk")]
+    #[error("the target lacks memory or disk space")]
     TargetFull,
-    #[error("the target does not know the outcome of a step")]
+    #[error("the outcome of a migration step on the target is unknown")]
     TargetOutcomeUnknown,
     #[error("shard {0} has no leader")]
     NoLeader(u32),
-    #[error("shard {0} has changed its leader")]
+    #[error("the leader of shard {0} has changed")]
     LeaderChanged(u32),
     #[error("the metadata group does not answer")]
     MetadataTimeout,
-    #[error("the metadata do not know yet that shard {0} has taken slots")]
+    #[error("the metadata does not yet record that shard {0} has taken over the slots")]
     NotClaimed(u32),
-    #[error("the source changes its keyspaces")]
+    #[error("the source is changing its keyspaces")]
     SourceChangesKeyspaces,
-    #[error("the target still clears these slots, changes its keyspaces, or is retired")]
+    #[error("the target is still clearing these slots, is changing its keyspaces, or is retired")]
     TargetNotReady,
     #[error("the shard's slots or keyspaces have changed")]
     SourceChanged,
-    #[error("the target has declined the migration")]
+    #[error("the target rejected the migration")]
     Declined,
-    #[error("the slots could not be given")]
+    #[error("the slots could not be handed over")]
     NotGiven,
-    #[error("the target does not have what the source has")]
+    #[error("the target's data differs from the source's")]
     DigestsDiffer,
-    #[error("the target has declined the migration, or cannot execute a part of it")]
+    #[error("the target rejected the migration, or cannot apply a part of it")]
     PartDeclined,
     #[error(transparent)]
     Node(#[from] NodeError),

@@ -80,7 +80,7 @@ impl<'a> Rounds<'a> {
             Ok(false) => drop(tokio::time::timeout(RETRY, changed).await),
             Err(why) => {
                 if last_trouble.as_ref() != Some(why) {
-                    tracing::info!(shard = leader.shard.id().0, %why, "{what} is tried again");
+                    tracing::info!(shard = leader.shard.id().0, %why, "retrying {what}");
                 }
                 tokio::time::sleep(RETRY).await;
             }

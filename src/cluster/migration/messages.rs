@@ -55,7 +55,7 @@ impl Message {
 
     /// Reads a request: the message and its data.
     pub(super) fn read(request: &[u8]) -> Result<(Self, &[u8]), MigrationError> {
-        let mut reader = Reader::new(request, "message of a migration");
+        let mut reader = Reader::new(request, "migration message");
         let message = reader.sized()?;
         Ok((crate::codec::decode(message)?, reader.take_rest()))
     }

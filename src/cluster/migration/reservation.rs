@@ -32,11 +32,11 @@ const AWAY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The reason why a migration cannot begin or go on.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoRoom {
-    #[error("it waits for other migrations to free their room")]
+    #[error("waiting for other migrations to release their reserved space")]
     Busy,
     #[error("node {node} {}", needed.describe_lack(*spare))]
     Lacks { node: String, needed: Space, spare: Space },
-    #[error("node {node} does not say whether it has room: {why}")]
+    #[error("cannot check the free capacity of node {node}: {why}")]
     Unanswered { node: String, why: MigrationError },
 }
 

@@ -73,7 +73,12 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
             migration.slots.iter().filter(|slot| state.owners.claim(*slot).is_some_and(is_newer)).collect();
         if !passed_on.is_empty() {
             let (shard, slots) = (leader.shard.id().0, &passed_on);
-            tracing::warn!(shard, target = target.0, %slots, "the target lost a hand-over of slots that it had passed on");
+            tracing::warn!(
+                shard,
+                target = target.0,
+                %slots,
+                "the target lost its record of a hand-over after passing the slots on to another shard"
+            );
             step = if Level::INTEGRITY.is_in_force() {
                 Step::Reclaim { target, id, passed_on }
             } else {

@@ -30,12 +30,12 @@ use crate::types::{SLOT_COUNT, ShardId, SlotSet, UnixMs};
 
 pub(super) async fn migrate_forever(leader: &Leader) {
     let mut driver = Driver { leader, slots_max: usize::from(SLOT_COUNT), error_factor: 1, last_target: ShardId(0) };
-    let mut rounds = Rounds::new(leader, "a migration of slots");
+    let mut rounds = Rounds::new(leader, "slot migration");
     loop {
         let state = rounds.begin().await;
         let outcome = driver.work(&state).await;
         if let Err(why) = leader.withdraw_overdue().await {
-            tracing::debug!(shard = leader.shard.id().0, %why, "a migration could not be withdrawn");
+            tracing::debug!(shard = leader.shard.id().0, %why, "cannot cancel a migration");
         }
         rounds.end(outcome).await;
     }
@@ -230,7 +230,7 @@ async fn finish(leader: &Leader, target: ShardId, migration: &Migration) -> Resu
 
 fn log_unsettled(leader: &Leader, settled: Result<(), MigrationError>) {
     if let Err(why) = settled {
-        tracing::debug!(shard = leader.shard.id().0, %why, "a migration that has failed is not settled yet");
+        tracing::debug!(shard = leader.shard.id().0, %why, "a failed migration is not cleaned up yet");
     }
 }
 
@@ -355,7 +355,12 @@ impl<'a> Attempt<'a> {
             return Ok(());
         }
         stats.digests_differed.fetch_add(1, Relaxed);
-        tracing::error!(shard = shard.id().0, target = self.target.0, %slots, "digests differ at a hand-over");
+        tracing::error!(
+            shard = shard.id().0,
+            target = self.target.0,
+            %slots,
+            "source and target digests differ at a slot hand-over"
+        );
         Err(MigrationError::DigestsDiffer)
     }
 

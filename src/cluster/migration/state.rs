@@ -29,7 +29,7 @@ impl MigrationState {
         let ((source, target), (_, why)) = overdue.first()?;
         let others = if overdue.len() > 1 { format!(" (as do {} more)", overdue.len() - 1) } else { String::new() };
         Some(format!(
-            "the migration from shard {} to shard {} keeps failing{others}: {why}; remove the cause, or stop its job \
+            "the migration from shard {} to shard {} keeps failing{others}: {why}; fix the cause, or stop its job \
              with 'kvorum cluster cancel'",
             source.0, target.0
         ))

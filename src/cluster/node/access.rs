@@ -40,8 +40,9 @@ impl Access {
         let access = Self { tls, secrets: load_secrets(settings)? };
         anyhow::ensure!(
             access.is_guarded() || (!has_users && access.check_closed(settings).is_ok()),
-            "this server has passwords or can be reached from other machines, and the port for other nodes would be open to \
-             anybody: write the cluster's secret into the file {SECRET_FILE} in its data directory, and repeat the command"
+            "this server has passwords or is reachable from other machines, but its bus port would be \
+             unauthenticated: write the cluster secret to the file {SECRET_FILE} in its data directory, and \
+             repeat the command"
         );
         Ok(access)
     }
@@ -68,9 +69,10 @@ fn is_loopback(address: SocketAddr) -> bool {
 
 fn open_to_the_world(host: &str) -> String {
     format!(
-        "other machines reach this node of a cluster at {host} (setting bind), and nothing keeps them from reading and changing \
-         its data: give all nodes the same cluster-secret (a flag, a key of the configuration file, KVORUM_CLUSTER_SECRET in the \
-         environment, or a file named by cluster-secret-file; 'openssl rand -hex 32' makes one), or certificates with tls-cluster"
+        "this cluster node is reachable from other machines at {host} (setting bind), and its unauthenticated bus \
+         would let them read and change its data: give all nodes the same cluster-secret (as a flag, in the \
+         configuration file, in KVORUM_CLUSTER_SECRET, or in a file named by cluster-secret-file; generate one \
+         with 'openssl rand -hex 32'), or use certificates with tls-cluster"
     )
 }
 
@@ -88,7 +90,7 @@ fn load_secrets(settings: &Settings) -> anyhow::Result<Secrets> {
     if path.is_empty() {
         return Ok(Secrets::new(text.split_whitespace()));
     }
-    anyhow::ensure!(text.is_empty(), "cluster-secret and cluster-secret-file are both set: leave one of them out");
+    anyhow::ensure!(text.is_empty(), "cluster-secret and cluster-secret-file are both set: set only one of them");
     let text = std::fs::read_to_string(&*path).with_context(|| format!("cluster-secret-file {path}"))?;
     let text =
         cluster_secret("", &text).map_err(|reason| anyhow::anyhow!("the secret in {path} cannot be used: {reason}"))?;
@@ -103,7 +105,7 @@ pub(crate) fn load_tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
     }
     let file = |setting, name: &str| {
         let path = settings.string(setting);
-        anyhow::ensure!(!path.is_empty(), "'tls-cluster yes' needs a file in setting {name}");
+        anyhow::ensure!(!path.is_empty(), "'tls-cluster yes' requires the setting {name}");
         Ok(PathBuf::from(&*path))
     };
     let certificate = file(Setting::TlsCertFile, "tls-cert-file")?;
@@ -153,7 +155,7 @@ mod tests {
             assert!(error.contains(reason) && !error.contains("hunter2"), "{error}");
         }
         let both = [("cluster-secret-file", path.as_str()), ("cluster-secret", "0123456789abcdef")];
-        assert!(load(&both).is_err_and(|error| error.contains("leave one of them out")));
+        assert!(load(&both).is_err_and(|error| error.contains("set only one of them")));
         assert!(load(&[("cluster-secret-file", "/absent")]).is_err_and(|error| error.contains("/absent")));
         let error = load(&[("cluster-secret", "hunter2")]).err().expect("too short");
         assert!(error.contains("cluster-secret cannot be '(secret)'") && !error.contains("hunter2"), "{error}");

@@ -305,7 +305,7 @@ impl ClusterNode {
         let weak = Arc::downgrade(self);
         Arc::new(move |incoming| {
             let answering = weak.upgrade().map(|node| answer(node, incoming));
-            Box::pin(async move { answering.ok_or("the node is going down")?.await })
+            Box::pin(async move { answering.ok_or("the node is shutting down")?.await })
         })
     }
 

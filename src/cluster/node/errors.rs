@@ -19,7 +19,7 @@ pub enum NodeError {
     #[error("this node has no metadata yet")]
     NoMetadataYet,
     /// No leader has confirmed that the metadata are current.
-    #[error("this node reaches no leader of the metadata; a majority of their voters has to run")]
+    #[error("this node cannot reach the metadata leader; a majority of the metadata voters must be running")]
     MetadataUnreachable,
     /// This build does not know the cluster's feature level.
     #[error("the cluster {0}")]
@@ -28,22 +28,22 @@ pub enum NodeError {
     #[error("this node has no metadata")]
     NoMetadata,
     /// The node has not joined a cluster.
-    #[error("this node is in no cluster")]
+    #[error("this node is not in a cluster")]
     NoCluster,
     /// The metadata group has no leader.
-    #[error("the metadata have no leader")]
+    #[error("the metadata group has no leader")]
     NoMetadataLeader,
     /// A transaction timed out at the leader.
-    #[error("no majority of the metadata's voters answers")]
+    #[error("cannot reach a majority of the metadata voters")]
     NoMajority,
     /// The leader neither committed nor rejected a transaction.
-    #[error("the metadata's leader answered {0:?}")]
+    #[error("unexpected reply from the metadata leader: {0:?}")]
     UnexpectedReply(Box<Reply>),
     /// This node has no open replica of the shard.
     #[error("no replica of shard {0} here")]
     NoReplica(u32),
     /// A question for a node was put to a shard.
-    #[error("the question is about no shard")]
+    #[error("the request does not apply to a shard")]
     NotAboutShard,
     /// A call failed, or the other node refused it.
     #[error(transparent)]

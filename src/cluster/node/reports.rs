@@ -118,7 +118,7 @@ impl Report {
 fn troubles(node: &ClusterNode) -> Vec<String> {
     let mut troubles = node.troubles();
     if node.lifecycle.is_loading() {
-        troubles.push("it is starting, and answers its clients with LOADING; wait for it".to_owned());
+        troubles.push("it is starting and replies LOADING to clients; wait for it".to_owned());
     }
     if node.factory.counters.budget.has_full_keyspace() {
         let text = "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit";

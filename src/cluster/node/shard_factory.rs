@@ -154,8 +154,8 @@ pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Re
     });
     match highest.max() {
         Some(db) => anyhow::bail!(
-            "database {db} has keys, and setting databases is {databases}: set it to {} at least, or empty the databases \
-             above {} first",
+            "database {db} has keys, but the setting databases is {databases}: set it to at least {}, or first \
+             empty the databases above {}",
             db + 1,
             databases - 1
         ),

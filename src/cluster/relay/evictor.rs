@@ -229,7 +229,11 @@ impl Evictor {
             Ok(answer) => codec::decode(&answer).ok(),
             Err(error) => {
                 if matches!(error, BusError::Refused(_)) && self.refusals.say(clock::now().0).is_some() {
-                    tracing::warn!(shard = target.id().0, %error, "memory is full, and the leader does not evict");
+                    tracing::warn!(
+                        shard = target.id().0,
+                        %error,
+                        "maxmemory is reached, but the shard's leader refuses to evict keys"
+                    );
                 }
                 None
             }

@@ -110,7 +110,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
         }
         if begun >= quiet_until && queue.take_dropped() {
             quiet_until = begun + WARNING_PAUSE;
-            tracing::warn!(node = id.0, "a node is away or too slow: its subscribers have missed messages");
+            tracing::warn!(node = id.0, "a node is unreachable or too slow: its subscribers have missed messages");
         }
     }
 }

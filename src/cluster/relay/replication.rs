@@ -41,7 +41,7 @@ pub type Marks = BTreeMap<ShardId, u64>;
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The node at this address runs an import.
-    #[error("node {0} runs an import")]
+    #[error("node {0} is running an import")]
     Running(String),
     /// The change may or may not have been committed.
     #[error("outcome unknown: {0}")]

@@ -8,7 +8,7 @@ use crate::level::Level;
 /// Why a peer's history is not compared.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClaimError {
-    #[error("feature level {0} is not in force")]
+    #[error("feature level {0} is not active")]
     LevelNotInForce(Level),
     #[error("another process of the node may still be running")]
     MayRunTwice,
@@ -21,7 +21,7 @@ pub(in crate::cluster) enum NoSource {
     NodesJoined,
     #[error("no other node has a replica")]
     OnlyReplica,
-    #[error("this node's log has ended: {0}")]
+    #[error("this node's log has failed: {0}")]
     LogFailed(String),
     #[error(transparent)]
     Lack(#[from] Lack),
@@ -35,9 +35,9 @@ pub(in crate::cluster) enum NoSource {
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(in crate::cluster) enum Lack {
     /// Nobody leads without it.
-    #[error("no other replica leads, so that nobody is known to have everything")]
+    #[error("no other replica is the leader, so none is known to be up to date")]
     Leader,
     /// What it has confirmed is on too few other disks.
-    #[error("a majority does not have everything yet without this replica")]
+    #[error("the other replicas do not yet form an up-to-date majority")]
     Entries,
 }

@@ -230,7 +230,10 @@ async fn take_claim(node: &ClusterNode, peer: NodeId, claim: &Claim) {
     tracing::error!("node {:016x} has seen a later state of this data directory", peer.0);
     let dir = node.factory.dir.clone();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || datadir::note_restored(&dir, true)).await {
-        tracing::error!(%error, "cannot mark the data directory as restored; the next start relies on peers to tell");
+        tracing::error!(
+            %error,
+            "cannot mark the data directory as restored; the next start relies on other nodes to detect the restore"
+        );
     }
     stop(node, Stop::RolledBack);
 }

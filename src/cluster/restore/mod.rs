@@ -97,7 +97,8 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
         && let Some(evidence) = node.verifier.tolerate_copy()
     {
         tracing::warn!(
-            "the data directory may be restored ({evidence}); it is used as it is, since no other node has called"
+            "the data directory may be a restored copy ({evidence}); using it as is, because no other node has \
+             connected"
         );
     }
     // Without a log the node relearns its votes and data anyway (`recovery`).

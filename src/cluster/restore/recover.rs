@@ -27,11 +27,11 @@ pub(in crate::cluster) enum RecoverError {
          'CLUSTER FAILOVER TAKEOVER' to this node if there are none"
     )]
     NoPeers,
-    #[error("the data directory was restored from a copy, and the replica is rebuilt as soon as possible: {0}")]
+    #[error("the data directory was restored from a copy, and the replica will be rebuilt as soon as possible: {0}")]
     NoSource(NoSource),
     #[error("the data directory was restored from a copy, and cannot be updated: {0}")]
     Io(#[from] io::Error),
-    #[error("it was restored from a copy, and has moved to another node since")]
+    #[error("it was restored from a copy, and has since moved to another node")]
     Moved,
     #[error("its directory cannot be read: {0}")]
     Unreadable(io::Error),
@@ -150,6 +150,9 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
     }
     let own_end = restored::log_end(&node.log, group);
     let is_outdated = present.iter().any(|voter| answers.replicas[voter].log_end > own_end);
-    tracing::warn!(group = group.0, "too few intact replicas are left to rebuild a restored one: the longest log wins");
+    tracing::warn!(
+        group = group.0,
+        "too few intact replicas are left to rebuild a restored one: the replica with the longest log wins"
+    );
     Ok(restored::keep(&dir, is_outdated).await?)
 }

@@ -111,7 +111,7 @@ impl Comparison<'_> {
                 for voter in voters {
                     let reason = format!("its data in {slots} differs from that of a majority of the replicas");
                     let address = node.state().unwrap_or_default().address(voter);
-                    tracing::error!(shard = shard.0, node = %address, "a replica is rebuilt: {reason}");
+                    tracing::error!(shard = shard.0, node = %address, "rebuilding a replica: {reason}");
                     self.is_complete &= send(node, voter, Request::Outvoted(shard, id, reason)).await.is_some();
                     self.present.remove(&voter);
                 }

@@ -103,7 +103,7 @@ impl DamagedSnapshots {
             return;
         }
         if !error.is_damage() {
-            tracing::warn!(shard = id.0, %error, "the scrub cannot read a snapshot; the next pass tries again");
+            tracing::warn!(shard = id.0, %error, "the scrub cannot read a snapshot; retrying in the next pass");
             return;
         }
         let group = if id == METADATA_GROUP { "the metadata".to_owned() } else { format!("shard {}", id.0) };

@@ -26,7 +26,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
     let handler: Handler = Arc::new(move |_| {
         let both = weak.upgrade().zip(server.upgrade());
         Box::pin(async move {
-            let (node, server) = both.ok_or("the node is going down")?;
+            let (node, server) = both.ok_or("the node is shutting down")?;
             let asked = Arc::clone(&node);
             let catching_up = async move {
                 let state = asked.current_state().await.map_err(|error| error.to_string())?;

@@ -48,8 +48,8 @@ async fn ask_forever(node: Weak<ClusterNode>) {
         };
         if verdict == Verdict::Differ && !differed {
             tracing::warn!(
-                "the nodes' times of day differ, and no majority says which is right: lifetimes of keys go on by each node's steady \
-                 clock; set the time of the machine that is wrong"
+                "the nodes' wall clocks differ, and no majority agrees: key expiry follows each node's monotonic \
+                 clock; fix the wrong clock"
             );
         }
         silent_since = (verdict == Verdict::Silent && has_others).then(|| silent_since.unwrap_or_else(clock::instant));
@@ -60,9 +60,9 @@ async fn ask_forever(node: Weak<ClusterNode>) {
             let ahead_ms = -clock::ahead_ms();
             let is_wrong = ahead_ms.abs() > clock::SKEW_MAX_MS;
             if is_wrong && !was_wrong {
-                tracing::warn!(ahead_ms, "this machine's time of day is not that of the other nodes; it is not used");
+                tracing::warn!(ahead_ms, "this machine's wall clock differs from that of the other nodes; ignoring it");
             } else if was_wrong && !is_wrong {
-                tracing::warn!("this machine's time of day is that of the other nodes again");
+                tracing::warn!("this machine's wall clock agrees with the other nodes again");
             }
             was_wrong = is_wrong;
         }

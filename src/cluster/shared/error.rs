@@ -17,19 +17,19 @@ pub enum SharedError {
     #[error("feature level {0} waits for node {1:016x}: {2}")]
     LevelWaits(Level, u64, NodeError),
     /// The next feature level was not committed.
-    #[error("feature level {0} is not in force yet: {1}")]
+    #[error("feature level {0} is not active yet: {1}")]
     LevelNotCommitted(Level, MetadataError),
     /// A setting cannot be shared at the current feature level.
     #[error("it needs feature level {0}: upgrade all nodes first")]
     SettingNeedsLevel(Level),
     /// This node refused the cluster's value of the named setting.
-    #[error("the cluster's setting {0}: {1}")]
+    #[error("cannot apply the cluster-wide setting {0}: {1}")]
     SettingRefused(String, SettingError),
     /// The list of users does not parse.
-    #[error("the cluster's users: {0}")]
+    #[error("cannot load the cluster's users: {0}")]
     InvalidUsers(AclError),
     /// The value that holds the list of users does not decode.
-    #[error("the cluster's users: {0}")]
+    #[error("cannot load the cluster's users: {0}")]
     UndecodableUsers(io::Error),
     /// The copy of the users in the data directory cannot be read.
     #[error("{path}: {1}", path = .0.display())]
@@ -38,19 +38,19 @@ pub enum SharedError {
     #[error("outcome unknown: the users may or may not have changed: {0}")]
     OutcomeUnknown(Box<SharedError>),
     /// The list no longer records whether a change was committed.
-    #[error("many other changes came meanwhile")]
+    #[error("too many concurrent changes")]
     ManyChanges,
     /// A change of users kept conflicting with others.
-    #[error("other changes came first; try again")]
+    #[error("conflict with concurrent changes; try again")]
     Contended,
     /// Users cannot be shared at the current feature level.
-    #[error("users of a cluster need feature level {0}: upgrade all nodes first")]
+    #[error("cluster-wide users need feature level {0}: upgrade all nodes first")]
     UsersNeedLevel(Level),
     /// A change would make the list of users too large.
-    #[error("the rules of all users may take {ACL_USERS_MAX_BYTES} bytes at most")]
+    #[error("the ACL rules of all users must not exceed {ACL_USERS_MAX_BYTES} bytes")]
     UsersTooLarge,
     /// A standalone server's list of users is too large for a cluster.
-    #[error("the rules of all users of a cluster may take {ACL_USERS_MAX_BYTES} bytes at most")]
+    #[error("the ACL rules of all users in a cluster must not exceed {ACL_USERS_MAX_BYTES} bytes")]
     FirstUsersTooLarge,
     /// A request to the metadata or to another node failed.
     #[error(transparent)]

@@ -46,9 +46,9 @@ pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<Clust
     }
     let (name, list) = wanted_value(configured);
     match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(list))])).await {
-        Ok(()) => tracing::info!("all nodes are configured with another list of keyspaces, which is carried out now"),
+        Ok(()) => tracing::info!("applying the new list of keyspaces that is configured on all nodes"),
         // It is looked at again in the next round.
-        Err(error) => tracing::debug!(%error, "the list of keyspaces was not changed"),
+        Err(error) => tracing::debug!(%error, "cannot change the list of keyspaces"),
     }
 }
 

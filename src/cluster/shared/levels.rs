@@ -61,7 +61,7 @@ pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) 
     let (name, value) = level_value(level);
     // Not if there is another node meanwhile.
     match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(value))])).await {
-        Ok(()) => tracing::info!(%level, "all nodes know a newer feature level, which is in force now"),
+        Ok(()) => tracing::info!(%level, "feature level raised: all nodes support it"),
         Err(MetadataError::Conflict | MetadataError::NotLeader { .. }) => {}
         Err(error) => return Err(SharedError::LevelNotCommitted(level, error)),
     }

@@ -85,7 +85,7 @@ impl ClusterNode {
                 continue;
             }
             server.obey(name, value).map_err(|error| SharedError::SettingRefused(name.clone(), error))?;
-            tracing::info!(setting = %name, %value, "a setting of the cluster is obeyed");
+            tracing::info!(setting = %name, %value, "applied a cluster-wide setting");
             obeyed.insert(name.clone(), value.clone());
         }
         Ok(())

@@ -100,7 +100,7 @@ impl SharedUsers {
         let catch_up: Handler = Arc::new(move |_| {
             let shared = weak.upgrade();
             Box::pin(async move {
-                let shared = shared.ok_or("the node is going down")?;
+                let shared = shared.ok_or("the node is shutting down")?;
                 let node = Arc::clone(&shared.node);
                 node.on_workers(async move {
                     shared.catch_up().await.map(|_| Vec::new().into()).map_err(|error| error.to_string())
@@ -164,7 +164,7 @@ impl SharedUsers {
             watch.mark_changed();
             while watch.changed().await.is_ok() {
                 if let Err(error) = self.follow(self.is_confirmed()).await {
-                    tracing::error!(%error, "this node keeps the users that it had");
+                    tracing::error!(%error, "cannot update the users; keeping the previous ones");
                 }
             }
         };
@@ -194,7 +194,11 @@ impl SharedUsers {
         let (path, bytes) = (copy_path(&self.node), codec::encode(&list));
         let written = tokio::task::spawn_blocking(move || replace_file(&path, &bytes?)).await;
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
-            tracing::error!(%error, "the copy of the cluster's users is old: a start without the other nodes would obey it");
+            tracing::error!(
+                %error,
+                "cannot save the local copy of the cluster's users; a restart without the other nodes would use \
+                 outdated users"
+            );
         }
         *obeyed = list;
         Ok(())
