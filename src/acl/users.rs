@@ -52,7 +52,7 @@ impl Users {
                 AclError::Rule { why, .. } => why.to_owned(),
                 other => other.to_string(),
             }),
-            _ => Err("a line begins with 'user' and a name".to_owned()),
+            _ => Err("the line must start with 'user' followed by a username".to_owned()),
         }
     }
 

@@ -15,19 +15,24 @@ pub fn write_counters(page: &mut Exposition, counters: &Counters) {
     let mut by_command = |name, help, counter: fn(&CommandStats) -> &AtomicU64| {
         page.labelled(name, help, "command", used.iter().map(|(name, stats)| (name, counter(stats).load(Relaxed))));
     };
-    by_command("commands_total", "Commands that this node has executed for clients.", |stats| &stats.calls);
-    by_command("commands_failed_total", "Executed commands that answered an error.", |stats| &stats.failed);
-    by_command("commands_rejected_total", "Commands that were refused unexecuted.", |stats| &stats.rejected);
+    by_command("commands_total", "Commands executed by this node for clients.", |stats| &stats.calls);
+    by_command("commands_failed_total", "Executed commands that returned an error.", |stats| &stats.failed);
+    by_command("commands_rejected_total", "Commands rejected before execution.", |stats| &stats.rejected);
     let tracked = used.into_iter().filter(|_| counters.tracks_latency());
-    page.histograms("command_duration_seconds", "Execution of commands.", "command", tracked);
+    page.histograms("command_duration_seconds", "Command execution time, in seconds.", "command", tracked);
     let waits = Wait::ALL.map(|wait| (wait.name(), counters.waits_for(wait)));
-    page.histograms("wait_duration_seconds", "Waits of log entries and of batches of reads.", "wait", waits);
+    page.histograms(
+        "wait_duration_seconds",
+        "Time that log entries and read batches spend waiting, in seconds.",
+        "wait",
+        waits,
+    );
     // A script may begin an error with its data.
     let is_code = |code: &str| code.bytes().all(|byte| byte.is_ascii_uppercase());
     let errors = counters.errors.by_code().into_iter().filter(|(code, _)| is_code(code));
-    page.labelled("errors_total", "Error replies.", "code", errors);
-    page.single("keyspace_hits_total", "Look-ups that found their key.", counters.hits.load(Relaxed));
-    page.single("keyspace_misses_total", "Look-ups that found no key.", counters.misses.load(Relaxed));
+    page.labelled("errors_total", "Error replies, by error code.", "code", errors);
+    page.single("keyspace_hits_total", "Successful key lookups.", counters.hits.load(Relaxed));
+    page.single("keyspace_misses_total", "Lookups of keys that do not exist.", counters.misses.load(Relaxed));
     page.single("expired_keys_total", "Keys that expired.", counters.expired.load(Relaxed));
     page.single("evicted_keys_total", "Keys that were evicted.", counters.budget.evicted_keys.load(Relaxed));
 }

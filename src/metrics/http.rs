@@ -104,7 +104,7 @@ fn answer(source: &dyn Source, method: &Method, path: &str) -> Response<String> 
             source.write_metrics(&mut page);
             (StatusCode::OK, page.into_text())
         }
-        _ => (StatusCode::NOT_FOUND, "there are /metrics, /healthz and /readyz\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, "not found; try /metrics, /healthz or /readyz\n".to_owned()),
     };
     let head = Response::builder().status(status).header(ALLOW, "GET, HEAD");
     head.header(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8").body(body).expect("the headers are constants")

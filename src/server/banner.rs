@@ -40,7 +40,7 @@ pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
     line("node", facts.node_id);
     if let Some(node) = facts.cluster {
         let member = match node.bus.cluster() {
-            0 => "none yet; `kvorum cluster create` makes one".to_owned(),
+            0 => "none yet; run `kvorum cluster create`".to_owned(),
             id => format!("{id:032x}"),
         };
         line("cluster", &format!("{member}, bus on port {}", node.bus_port));
@@ -74,7 +74,7 @@ fn durability(settings: &Settings) -> &'static str {
     match settings.word(Setting::Appendfsync) {
         "always" => "a write is acknowledged after it is on disk (appendfsync always)",
         "everysec" => "the log is synced every second (appendfsync everysec)",
-        _ => "the log is synced when the system wants to (appendfsync no)",
+        _ => "the operating system decides when the log is synced (appendfsync no)",
     }
 }
 

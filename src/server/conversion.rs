@@ -20,7 +20,7 @@ use crate::level::Level;
 use crate::runtime::{RAFT_THREADS, start_threads};
 use crate::settings::{Setting, Settings};
 
-const NEEDS_RESTART: &str = "the server is a node now, and has to be restarted to act as one";
+const NEEDS_RESTART: &str = "the server was converted to a cluster node; restart it to complete the conversion";
 
 /// The threads of the bus, which a standalone server has not started. They last as long as the process.
 fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
@@ -39,7 +39,7 @@ impl Server {
         // One conversion at a time. Users stay as the cluster gets them.
         let _users_turn = self.acl.changing.lock().await;
         if let Some(node) = self.cluster.as_ref() {
-            ensure!(node.name == record.name && node.state().is_some(), "this node is no standalone server");
+            ensure!(node.name == record.name && node.state().is_some(), "this node is not a standalone server");
             // The last step that can fail.
             ensure!(self.acl.shared.get().is_some(), NEEDS_RESTART);
             return Ok(());
@@ -47,13 +47,13 @@ impl Server {
         let settings = &self.settings;
         ensure!(
             settings.bool(Setting::Appendonly),
-            "a node of a cluster keeps its votes and its log on disk, and this server has 'appendonly no': move its data with \
-             'kvorum export' and 'kvorum import'"
+            "a cluster node must persist its Raft log and votes, but this server has 'appendonly no'; move its data \
+             with 'kvorum export' and 'kvorum import'"
         );
-        ensure!(Level::SLOTS.is_in_force(), "this needs feature level {}", Level::SLOTS);
+        ensure!(Level::SLOTS.is_in_force(), "conversion to a cluster requires feature level {}", Level::SLOTS);
         let imports_turn = self.import.running.try_lock();
         if imports_turn.is_err() || self.counters.import.is_held() {
-            bail!("an import has not ended; REPLICAOF NO ONE ends it");
+            bail!("a live import is in progress or was interrupted; end it with REPLICAOF NO ONE");
         }
         ensure!(!self.log.is_disk_full(), "the disk is full");
         let (users, unset) = (self.acl.users(), Users::parse(b"", default_channels(settings), "")?);
@@ -65,7 +65,7 @@ impl Server {
             factory: self.factory(),
             raft: raft_threads(settings)?,
         };
-        let metadata = Arc::clone(self.metadata().context("the metadata are not open")?);
+        let metadata = Arc::clone(self.metadata().context("the metadata group is not open")?);
         let shards = self.router().shards().cloned().collect();
         let standalone = Standalone { data_dir: &self.data_dir, metadata, shards, users };
         let node = ClusterNode::convert(options, standalone, record, replicas).await?;

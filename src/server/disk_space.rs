@@ -94,18 +94,18 @@ async fn compact(server: &Server, alone: Option<&Arc<Metadata>>) {
     let chosen = plan(&costs, room_bytes);
     let is_complete = chosen.len() == shards.len();
     if is_complete && let Err(error) = block_in_place(|| log.seal_segment()) {
-        tracing::debug!(%error, "the log cannot begin a new segment");
+        tracing::debug!(%error, "cannot start a new log segment");
     }
     for shard in chosen.into_iter().map(|index| &shards[index]) {
         if let Err(error) = shard.snapshot().await {
-            tracing::debug!(shard = shard.id().0, %error, "no snapshot could be taken on the full disk");
+            tracing::debug!(shard = shard.id().0, %error, "cannot take a snapshot while the disk is full");
         }
     }
     if is_complete
         && let Some(metadata) = alone.or_else(|| server.cluster.as_ref()?.metadata())
         && let Err(error) = metadata.snapshot().await
     {
-        tracing::debug!(%error, "no snapshot of the metadata could be taken on the full disk");
+        tracing::debug!(%error, "cannot take a metadata snapshot while the disk is full");
     }
     block_in_place(|| {
         log.drop_spares();

@@ -177,7 +177,7 @@ impl Server {
     async fn save_last_file(self: &Arc<Self>, need: FileNeed) -> Result<(), SaveError> {
         let mut file = LastFile::begin(self);
         if !self.settle().await {
-            tracing::warn!("writes are applied while the last file is written; the log has them");
+            tracing::warn!("writes are still in flight during the final RDB save; they are kept in the log");
         }
         let saved = loop {
             match self.save().await {
@@ -198,7 +198,7 @@ impl Server {
             return saved.and(Err(SaveError::Aborted));
         }
         if let Err(error) = saved {
-            tracing::error!(%error, "the last file could not be written");
+            tracing::error!(%error, "the final RDB save failed");
         }
         self.shutdown.asked.notify_one();
         Ok(())

@@ -74,7 +74,7 @@ pub enum LoggingError {
         source: io::Error,
     },
     /// Something else has set up logging in this process.
-    #[error("logging is set up already")]
+    #[error("logging is already initialized")]
     Twice,
 }
 
@@ -108,7 +108,7 @@ fn log_panics() {
         let thread = thread.name().unwrap_or_default();
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = without_data(panic.payload_as_str().unwrap_or("no message"));
-        tracing::error!(thread, place, "a defect of the server: {message}");
+        tracing::error!(thread, place, "internal error (panic): {message}");
         let backtrace = Backtrace::capture();
         let stack = if backtrace.status() == BacktraceStatus::Captured { backtrace.to_string() } else { String::new() };
         let _ = write!(io::stderr(), "thread '{thread}' panicked at {place}:\n{}\n{stack}", one_line(message));
@@ -145,9 +145,9 @@ pub fn reopen() {
     match opened {
         Ok(file) => {
             *log.file.write() = Arc::new(file);
-            tracing::info!(path = %log.path.display(), "the log file was opened anew");
+            tracing::info!(path = %log.path.display(), "reopened the log file");
         }
-        Err(error) => tracing::error!(path = %log.path.display(), %error, "the log file cannot be opened anew"),
+        Err(error) => tracing::error!(path = %log.path.display(), %error, "cannot reopen the log file"),
     }
 }
 

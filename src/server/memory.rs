@@ -53,6 +53,6 @@ pub fn purge() {
     // said by null pointers and a length of 0.
     let status = unsafe { tikv_jemalloc_sys::mallctl(PURGE.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
     if status != 0 {
-        tracing::warn!(status, "the allocator did not give its free pages back");
+        tracing::warn!(status, "the allocator failed to release its free pages");
     }
 }

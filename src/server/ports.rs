@@ -17,9 +17,9 @@ pub(super) fn bus_port(settings: &Settings, port: u16) -> anyhow::Result<u16> {
         0 => i64::from(port) + BUS_PORT_OFFSET,
         port => port,
     };
-    u16::try_from(bus_port)
-        .ok()
-        .with_context(|| format!("port {port} leaves no port for the bus {BUS_PORT_OFFSET} above it: set cluster-port"))
+    u16::try_from(bus_port).ok().with_context(|| {
+        format!("the default cluster bus port ({port} + {BUS_PORT_OFFSET}) is out of range; set cluster-port")
+    })
 }
 
 /// Listens for the other nodes of the cluster, on the first address for clients.
@@ -31,9 +31,9 @@ pub(super) fn listen_to_peers(settings: &Settings, port: u16) -> anyhow::Result<
 }
 
 pub(super) fn listen_on(host: &str, port: u16, backlog: u32) -> std::io::Result<TcpListener> {
-    let address = std::net::ToSocketAddrs::to_socket_addrs(&(host, port))?
-        .next()
-        .ok_or_else(|| std::io::Error::new(std::io::ErrorKind::NotFound, "the host name has no address"))?;
+    let address = std::net::ToSocketAddrs::to_socket_addrs(&(host, port))?.next().ok_or_else(|| {
+        std::io::Error::new(std::io::ErrorKind::NotFound, "the host name does not resolve to an address")
+    })?;
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => {

@@ -66,7 +66,7 @@ impl Remote {
 
     /// Reads a reply that is not an array.
     pub(super) async fn reply(&mut self) -> io::Result<Answer> {
-        let strange = || io::Error::other("the reply is not one of Redis's");
+        let strange = || io::Error::other("the reply is not valid RESP");
         match self.line().await?.split_at_checked(1) {
             Some(("+" | ":", text)) => Ok(Ok(text.to_owned())),
             Some(("-", text)) => Ok(Err(text.to_owned())),

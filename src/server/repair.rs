@@ -17,15 +17,15 @@ use crate::raft::{FsyncPolicy, LogError, LogOptions, SharedLog, snapshot};
 use crate::types::ShardId;
 
 const AFTER: &str = "\
-A server that is in no cluster does not start when part of its log cannot be read. If there is no sound copy of the file that it \
-names, this lets it start: each shard goes on with what it had before the damage, and what was written to it later is lost. A \
-shard that lacks nothing keeps everything. The damaged file is kept beside the log until it is old.
+A standalone server refuses to start if part of its log is unreadable. If you have no intact copy of the damaged \
+file, this command lets it start: each affected shard continues from its state before the damage, and its later \
+writes are lost. Unaffected shards keep all their data. The damaged file is kept next to the log for a limited time.
 
-The server must not run. A node of a cluster needs no repair of damage: it gets what it lacks from the others.
+Stop the server first. A cluster node does not need this repair: it recovers missing data from the other nodes.
 
-Run it with --restored after you have rolled a cluster node's directory back to a snapshot or backup, before you start the node. \
-The node then trusts none of its replicas, and rebuilds them from the other nodes. Without it the node can miss a rolled-back \
-volume while the nodes that knew its later state are down.";
+Use --restored after you roll a cluster node's directory back to a snapshot or backup, before you start the node. \
+The node then treats all its replicas as stale, and rebuilds them from the other nodes. Without --restored, the \
+rollback can go undetected while the nodes that knew the later state are down.";
 
 /// `kvorum repair`
 pub fn repair_command() -> Command {
@@ -34,12 +34,12 @@ pub fn repair_command() -> Command {
         .value_name("DIR")
         .required(true)
         .value_parser(ValueParser::path_buf())
-        .help("The server's data directory (its setting dir)");
+        .help("The server's data directory (the 'dir' setting)");
     let restored = Arg::new("restored")
         .long("restored")
         .action(ArgAction::SetTrue)
-        .help("Marks a cluster node's directory as an older copy, and repairs nothing else");
-    let about = "Accepts damage to a server's log, or marks a node's directory as restored";
+        .help("Marks a cluster node's directory as restored from a backup; repairs nothing else");
+    let about = "Repairs a damaged log by accepting data loss, or marks a node's directory as restored";
     Command::new("repair").about(about).after_help(AFTER).arg(dir).arg(restored)
 }
 
@@ -79,8 +79,8 @@ pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog
             return error;
         }
         anyhow::anyhow!(
-            "{error:#}. Acknowledged writes would be missing, and no other node has them. Put a sound copy of the file back, or \
-             accept the loss with 'kvorum repair --dir {}'",
+            "{error:#}. Acknowledged writes would be missing, and no other node has them. Restore an intact copy of \
+             the file, or accept the loss with 'kvorum repair --dir {}'",
             dir.display()
         )
     })
@@ -92,21 +92,21 @@ pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog
 /// When the directory is in use, is not of the kind that the repair is for, or cannot be written.
 pub fn repair(options: &RepairOptions) -> anyhow::Result<String> {
     let dir = &options.dir;
-    ensure!(DataDir::has_data(dir), "there is no data of a server in {}", dir.display());
+    ensure!(DataDir::has_data(dir), "no kvorum data found in {}", dir.display());
     let data_dir = DataDir::open(dir)?;
     if options.is_restored { mark_restored(&data_dir) } else { accept_damage(&data_dir) }
 }
 
 fn mark_restored(data_dir: &DataDir) -> anyhow::Result<String> {
     if data_dir.cluster_id()?.is_none() {
-        return Ok("This is a standalone server, which has no replicas to harm: start it as it is.\n".to_owned());
+        return Ok("This is a standalone server, so --restored is not needed: start it as usual.\n".to_owned());
     }
     datadir::note_restored(data_dir.path(), true)?;
     let next = if data_dir.has_peers()? {
         "Start the node: it rebuilds its replicas from the other nodes. If all nodes were restored, start all of them."
     } else {
-        "This copy knows no other node, so the node will wait for one to call. If the cluster has no other node, start it \
-         and send it 'CLUSTER FAILOVER TAKEOVER'."
+        "This copy has no record of other nodes, so the node will wait for one to connect. If the cluster has no \
+         other node, start it and send it 'CLUSTER FAILOVER TAKEOVER'."
     };
     Ok(format!("{} is marked as restored.\n{next}\n", data_dir.path().display()))
 }
@@ -114,14 +114,17 @@ fn mark_restored(data_dir: &DataDir) -> anyhow::Result<String> {
 /// Accepts what damage to the log has taken.
 fn accept_damage(data_dir: &DataDir) -> anyhow::Result<String> {
     let dir = data_dir.path();
-    ensure!(!data_dir.has_peers()?, "this is a node of a cluster: start it, and it gets what it lacks from the others");
+    ensure!(
+        !data_dir.has_peers()?,
+        "this is a cluster node and needs no repair: start it, and it recovers missing data from the other nodes"
+    );
     let machine_went_down = data_dir.was_in_use_at_a_crash(false)?;
     let options = || LogOptions { machine_went_down, ..log_options(dir, FsyncPolicy::Always) };
     let path = dir.join("log");
     let damage = match SharedLog::open(&path, options()) {
         Ok(log) => {
             log.close()?;
-            return Ok("The log lacks nothing: there is nothing to repair.\n".to_owned());
+            return Ok("The log is intact: there is nothing to repair.\n".to_owned());
         }
         Err(error @ LogError::Io { .. }) if !error.is_damage() => return Err(error.into()),
         Err(error) => error,
@@ -130,7 +133,7 @@ fn accept_damage(data_dir: &DataDir) -> anyhow::Result<String> {
     let groups = groups(dir).with_context(|| format!("cannot list {}", dir.display()))?;
     if let Some(group) = SharedLog::without_log(&path, &options(), &groups)?.first() {
         bail!(
-            "{damage}. Nothing is left of the log of {}: move {} away to start from the snapshots alone",
+            "{damage}. The entire log of {} is lost: move {} away to start from the snapshots alone",
             name(*group),
             path.display()
         );
@@ -147,7 +150,7 @@ fn accept_damage(data_dir: &DataDir) -> anyhow::Result<String> {
     log.close()?;
     let names: Vec<_> = damaged.into_iter().map(name).collect();
     Ok(format!(
-        "{damage}.\nWhat was lost with it is given up. These go on with what they had before: {}.\n",
+        "{damage}.\nAccepted the data loss. These continue from their state before the damage: {}.\n",
         names.join(", ")
     ))
 }

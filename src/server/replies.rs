@@ -39,7 +39,7 @@ pub const CANNOT_SERVE_TEXT: &str = "CLUSTERDOWN this node cannot serve the shar
 
 /// This node has no metadata. `redis-cli --cluster add-node` shows this error.
 pub const NO_CLUSTER: CommandError = CommandError::Static(
-    "CLUSTERDOWN this node knows no cluster yet; a new node needs 'kvorum cluster create' or 'kvorum cluster add-node'",
+    "CLUSTERDOWN this node is not in a cluster yet; use 'kvorum cluster create' or 'kvorum cluster add-node'",
 );
 
 /// Text of an argument for error messages.

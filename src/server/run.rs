@@ -87,20 +87,21 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let (initial_load, data_dir) = signals.unless_asked_to_end(planning).await??;
     if settings.persistence() == Persistence::SavePoints {
         tracing::info!(
-            "save points keep the data across restarts, so the log is written to disk despite 'appendonly no'"
+            "save points are configured, so the log is written to disk despite 'appendonly no' to keep the data \
+             across restarts"
         );
     }
     let clustered = settings.bool(Setting::ClusterEnabled);
     anyhow::ensure!(
         !clustered || settings.bool(Setting::Appendonly),
-        "a node of a cluster keeps its votes and its log on disk: 'cluster-enabled yes' needs 'appendonly yes'"
+        "a cluster node must persist its Raft log and votes: 'cluster-enabled yes' needs 'appendonly yes'"
     );
     let clean = data_dir.take_clean_marker()?.is_some();
     data_dir.prepare(settings.persistence())?;
     if let Some(boot_id) = datadir::boot_id() {
         tokio::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
     }
-    tracing::info!(dir = %settings.dir().display(), clean, "data directory is ours");
+    tracing::info!(dir = %settings.dir().display(), clean, "locked the data directory");
 
     data_dir.check_cluster(clustered)?;
     if !clustered {
@@ -155,7 +156,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let ended = tokio::select! {
         () = signals.until_asked(&server) => Ok(()),
         why = until_broken(&server) => {
-            tracing::error!("{why}: the process ends");
+            tracing::error!("{why}; shutting down");
             Err(why)
         }
     };
@@ -191,12 +192,15 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
         && let Err(error) = data_dir.note_boot()
     {
         // The next start has doubts that it need not have.
-        tracing::warn!(%error, "the boot of the machine cannot be noted");
+        tracing::warn!(%error, "cannot record the machine's boot ID");
     }
     let rules = Arc::new(settings.keyspace_rules());
     let counters = Arc::new(Counters::with_budget(Budget::new(rules.metered())));
     if data_dir.has_import()? {
-        tracing::error!("an import was interrupted; clients cannot write until REPLICAOF begins it anew or ends it");
+        tracing::error!(
+            "a live import was interrupted; writes are refused until you restart it with REPLICAOF or end it with \
+             REPLICAOF NO ONE"
+        );
         counters.import.set(Some(clock::now().0));
     }
     let factory = ShardFactory {
@@ -290,7 +294,7 @@ fn listen_at(settings: &Settings, setting: Setting) -> anyhow::Result<Vec<TcpLis
             }
         }
     }
-    anyhow::ensure!(!listeners.is_empty(), "none of the addresses of setting bind can be listened on");
+    anyhow::ensure!(!listeners.is_empty(), "cannot listen on any address in the 'bind' setting");
     Ok(listeners)
 }
 
@@ -299,7 +303,7 @@ fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Optio
     let host = settings.string(Setting::HttpBind);
     let listener = listen_on(&host, port, 511)
         .with_context(|| format!("cannot listen on {host} port {port} (settings http-bind and http-port)"))?;
-    tracing::info!(%host, port, "metrics and health are served over HTTP");
+    tracing::info!(%host, port, "serving metrics and health checks over HTTP");
     Ok(Some(HttpPort::start(listener, Arc::clone(health) as _)?))
 }
 
@@ -337,7 +341,7 @@ async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
             && let Some(metadata) = metadata
             && let Err(error) = metadata.snapshot().await
         {
-            tracing::warn!(%error, "snapshot of the metadata failed");
+            tracing::warn!(%error, "metadata snapshot failed");
         }
         seen = now;
         for shard in server.replicas() {
@@ -396,7 +400,7 @@ async fn bounded<T>(work: impl Future<Output = T>) -> Option<T> {
 async fn close_log(server: &Server) -> anyhow::Result<()> {
     let log = Arc::clone(&server.log);
     let closed = bounded(tokio::task::spawn_blocking(move || log.close())).await;
-    Ok(closed.context("the disk does not answer")???)
+    Ok(closed.context("timed out waiting for the disk")???)
 }
 
 async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Result<()> {
@@ -415,7 +419,7 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
     };
     for group in [bounded(server.shut_down_shards()).await, bounded(metadata).await] {
         if group.is_none() {
-            tracing::error!("a raft group did not end in time");
+            tracing::error!("timed out waiting for a Raft group to stop");
         }
     }
     tokio::time::sleep(FAREWELL.min(Duration::from_millis(if server.clients.is_empty() { 0 } else { 50 }))).await;

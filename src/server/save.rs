@@ -48,19 +48,19 @@ pub enum SaveError {
         source: io::Error,
     },
     /// This node has not all the data that the file is for. The file of before stays.
-    #[error("this node's replica of shard {0} is not complete now; the file of before is kept")]
+    #[error("this node's replica of shard {0} is currently incomplete; the previous RDB file is unchanged")]
     Incomplete(u32),
     /// Some slots were in none of the replicas, each time these were looked at.
-    #[error("some slots are between two shards now; the file of before is kept")]
+    #[error("some slots are migrating between shards; the previous RDB file is unchanged")]
     Migrating,
     /// A replica cannot be read.
     #[error("{0}")]
     Unreadable(#[source] io::Error),
     /// The node is in no cluster yet, or does not know its shards.
-    #[error("this node does not know its shards yet; the file of before is kept")]
+    #[error("this node does not know its shards yet; the previous RDB file is unchanged")]
     NoShards,
     /// It was the last file, and the process is not to end any more.
-    #[error("the end of the process was taken back")]
+    #[error("the shutdown was aborted")]
     Aborted,
 }
 
@@ -165,7 +165,7 @@ impl Server {
             let server = Arc::clone(self);
             tokio::spawn(async move {
                 if let Err(error) = server.save().await {
-                    tracing::warn!(%error, "the file that a save point asked for could not be written");
+                    tracing::warn!(%error, "the RDB save triggered by a save point failed");
                 }
             });
         }
@@ -190,7 +190,7 @@ impl Server {
         drop(saving);
         written?;
         if let Err(error) = self.snapshot_shards().await {
-            tracing::warn!(%error, "the file was written, but not every shard has a new snapshot");
+            tracing::warn!(%error, "the RDB file was saved, but some shard snapshots failed");
         }
         Ok(())
     }
@@ -258,11 +258,12 @@ impl Server {
         } else {
             let router = self.router();
             let all = self.complete_replicas(&router).await.ok().filter(|shards| shards.len() == router.len());
-            let all = all.ok_or_else(|| io::Error::other("this node lacks a complete replica of some shard"))?;
+            let all =
+                all.ok_or_else(|| io::Error::other("this node does not have a complete replica of every shard"))?;
             let (images, covered) = self.images(all, feed).await?;
             if !covered.is_all() {
                 // The feed has begun, so there is no second attempt. The Redis replica asks again.
-                return Err(io::Error::other("some slots are between two shards now"));
+                return Err(io::Error::other("some slots are migrating between shards"));
             }
             images
         };

@@ -81,7 +81,7 @@ pub(super) fn load_timer() -> impl Fn() -> bool {
 /// An error is the client's reply.
 pub(super) fn check_library_bytes(bytes: usize) -> Result<(), String> {
     if bytes > LIBRARIES_MAX_BYTES {
-        return Err(format!("ERR all libraries together may take {LIBRARIES_MAX_BYTES} bytes at most"));
+        return Err(format!("ERR the total size of all function libraries is limited to {LIBRARIES_MAX_BYTES} bytes"));
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ impl Known {
             if let Err(error) =
                 library.or_else(|text| Library::load(&text, &|| false)).and_then(|it| self.libraries.add(&it))
             {
-                tracing::error!(%error, "a library of functions cannot be loaded");
+                tracing::error!(%error, "cannot load a function library");
             }
         }
     }
@@ -206,7 +206,7 @@ impl Server {
 
     /// Commits what `decide` makes of the current metadata. An error is the client's reply.
     async fn change_scripts(&self, decide: impl Fn(&Metadata) -> Result<Changes, String>) -> Result<(), String> {
-        let metadata = self.metadata().ok_or("CLUSTERDOWN this node is in no cluster")?;
+        let metadata = self.metadata().ok_or("CLUSTERDOWN this node is not in a cluster")?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut proposed = Changes::new();
         let changing = async {
@@ -231,7 +231,7 @@ impl Server {
         };
         timeout_at(deadline, changing).await.unwrap_or_else(|_| {
             let outcome = if proposed.is_empty() { "CLUSTERDOWN nothing was changed" } else { "ERR outcome unknown" };
-            Err(format!("{outcome}: the metadata cannot be written now"))
+            Err(format!("{outcome}: timed out writing the metadata"))
         })
     }
 

@@ -43,7 +43,7 @@ impl Signals {
         tokio::select! {
             loaded = supervisor::during(State::Loading, loading) => loaded,
             (name, _) = self.next() => {
-                tracing::warn!("Received {name} while the data were loaded, exiting now.");
+                tracing::warn!("Received {name} during loading, exiting now.");
                 std::process::exit(0);
             }
         }
@@ -68,7 +68,7 @@ impl Signals {
                 let need = if has("force") { FileNeed::Never } else { FileNeed::IfComplete };
                 tokio::spawn(async move {
                     if let Err(error) = server.save_and_end(need).await {
-                        tracing::error!(%error, "{name}, but the process does not end");
+                        tracing::error!(%error, "{name}: shutdown failed; the server keeps running");
                     }
                 });
             }

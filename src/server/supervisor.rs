@@ -25,7 +25,7 @@ impl State {
         match self {
             State::Loading => "STATUS=Loading the data\nEXTEND_TIMEOUT_USEC=30000000",
             State::Ready => "READY=1\nSTATUS=Ready to accept connections",
-            State::Saving => "STATUS=Writing the last RDB file\nEXTEND_TIMEOUT_USEC=30000000",
+            State::Saving => "STATUS=Saving the final RDB file\nEXTEND_TIMEOUT_USEC=30000000",
             State::Stopping => "STOPPING=1\nSTATUS=Shutting down\nEXTEND_TIMEOUT_USEC=30000000",
         }
     }
@@ -54,6 +54,6 @@ pub(super) fn notify(state: State) {
     };
     let sent = address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(state.text().as_bytes(), &address));
     if let Err(error) = sent {
-        tracing::warn!(%error, "systemd cannot be told that the server is {state:?}");
+        tracing::warn!(%error, "cannot notify systemd of the state {state:?}");
     }
 }

@@ -20,7 +20,7 @@ pub fn serve(settings: Settings) -> anyhow::Result<()> {
     logging::start(&settings)?;
     let workers = start_threads("kvorum-worker", settings.io_threads())?;
     if !settings.bool(Setting::ClusterEnabled) && DataDir::is_converted(&settings.dir()) {
-        tracing::warn!("this server has become a node of a cluster and starts as one; set 'cluster-enabled yes'");
+        tracing::warn!("this server was converted to a cluster node and starts as one; set 'cluster-enabled yes'");
         settings.enable_cluster();
     }
     // A command that takes long must not keep a leader from its followers. A server that has none needs no threads for them.

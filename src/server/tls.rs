@@ -125,7 +125,7 @@ impl Tls {
             if is_asked || (interval_seconds > 0 && last.elapsed().as_secs() >= interval_seconds) {
                 let tls = Arc::clone(&self);
                 if let Ok(Err(error)) = tokio::task::spawn_blocking(move || tls.reload()).await {
-                    tracing::warn!("the old certificates stay in use: {error:#}");
+                    tracing::warn!("TLS reload failed; the old certificates stay in use: {error:#}");
                 }
                 last = clock::instant();
             }
@@ -164,7 +164,8 @@ impl Tls {
         let checks_clients = has_port && settings.word(Setting::TlsAuthClients) != "no";
         ensure!(
             !checks_clients || self.bus.is_none() || self.bus_has_secret,
-            "with tls-cluster, a client's certificate would also open the bus: set cluster-secret, or 'tls-auth-clients no'"
+            "with tls-cluster, a client certificate would also grant access to the cluster bus: set cluster-secret, \
+             or 'tls-auth-clients no'"
         );
         let read = |setting: Setting| anyhow::Ok(bus::certificates(setting.spec().name, &file(settings, setting)?)?);
         let chain = read(Setting::TlsCertFile)?;
@@ -179,10 +180,13 @@ impl Tls {
 
 fn file(settings: &Settings, setting: Setting) -> anyhow::Result<PathBuf> {
     let (name, text) = (setting.spec().name, settings.string(setting));
-    ensure!(!text.is_empty(), "TLS needs a file in setting {name}");
+    ensure!(!text.is_empty(), "TLS requires {name} to be set");
     let path = PathBuf::from(&*text);
     // A pipe or a device would be read for ever.
-    ensure!(path.metadata().with_context(|| format!("{name} {text}"))?.is_file(), "{name} {text} is no regular file");
+    ensure!(
+        path.metadata().with_context(|| format!("{name} {text}"))?.is_file(),
+        "{name} {text} is not a regular file"
+    );
     Ok(path)
 }
 
@@ -220,7 +224,7 @@ fn versions(names: &str) -> anyhow::Result<Vec<&'static SupportedProtocolVersion
     let version = |name: &str| match name.to_ascii_lowercase().as_str() {
         "tlsv1.2" => Ok(&version::TLS12),
         "tlsv1.3" => Ok(&version::TLS13),
-        _ => Err(anyhow::anyhow!("tls-protocols names {name}; there are TLSv1.2 and TLSv1.3")),
+        _ => Err(anyhow::anyhow!("tls-protocols contains {name}; only TLSv1.2 and TLSv1.3 are supported")),
     };
     names.split_whitespace().map(version).collect()
 }

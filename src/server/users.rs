@@ -32,7 +32,7 @@ pub(super) fn read_configured(settings: &Settings) -> Result<Users, String> {
     let (source, text) = match acl_file(settings) {
         None => ("setting users".to_owned(), Ok(lines.as_bytes().to_vec())),
         Some(path) if lines.is_empty() => (format!("ACL file {}", path.display()), std::fs::read(path)),
-        Some(_) => return Err("the settings users and aclfile exclude each other".to_owned()),
+        Some(_) => return Err("the settings 'users' and 'aclfile' are mutually exclusive".to_owned()),
     };
     let text = text.map_err(|error| format!("{source}: {error}"))?;
     Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass))
@@ -47,7 +47,7 @@ impl Server {
         let (password, users) = (self.settings.string(Setting::Requirepass), self.acl.users());
         let default = users.default_user();
         if !password.is_empty() && (default.is_nopass() || !default.has_password(password.as_bytes())) {
-            tracing::warn!("requirepass has no effect: the list of users defines the default user otherwise");
+            tracing::warn!("requirepass has no effect: the ACL rules for the default user override it");
         }
         Ok(())
     }
@@ -60,7 +60,7 @@ impl Server {
                 if let Some(server) = server.upgrade().filter(|server| server.settings.bool(Setting::ObeyClusterUsers))
                 {
                     server.set_users(users, is_catching_up);
-                    tracing::info!("this node obeys the cluster's list of users");
+                    tracing::info!("applied the cluster's ACL users");
                 }
             };
             let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey)).map_err(|error| error.to_string())?);
@@ -121,7 +121,7 @@ impl Server {
             if user.is_some_and(|user| may_run(client, user, &command.map(str::as_bytes))) {
                 edit(users)
             } else {
-                Err("the user of this connection has lost the permission meanwhile".to_owned())
+                Err("this connection's user no longer has permission to run the command".to_owned())
             }
         };
         let mut users = Users::clone(&self.acl.users());

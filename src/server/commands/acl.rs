@@ -25,8 +25,8 @@ const GENPASS_DEFAULT_BITS: i64 = 256;
 const GENPASS_MAX_BITS: i64 = 4096;
 
 const NO_FILE: CommandError = CommandError::Static(
-    "ERR This Redis instance is not configured to use an ACL file. Name one in the setting aclfile, or let CONFIG \
-     REWRITE store the users in the configuration file.",
+    "ERR This Redis instance is not configured to use an ACL file. Set 'aclfile', or use CONFIG REWRITE to store the \
+     users in the configuration file.",
 );
 
 /// `ACL subcommand …`
@@ -128,7 +128,7 @@ fn load(call: &Call<'_>) -> Executed {
     later(call, |server, client| async move {
         let settings = Arc::clone(&server.settings);
         let read = tokio::task::spawn_blocking(move || read_configured(&settings)).await;
-        let read = read.map_err(|error| error.to_string())?.map_err(|why| format!("{why}. No user has changed."))?;
+        let read = read.map_err(|error| error.to_string())?.map_err(|why| format!("{why}. No users were changed."))?;
         let changing = server.change_users(&client, ["ACL", "LOAD"], |users| {
             users.clone_from(&read);
             Ok(())
@@ -144,7 +144,10 @@ fn save(call: &Call<'_>) -> Executed {
         let _turn = server.acl.changing.lock().await;
         let text = server.acl.users().text();
         let written = tokio::task::spawn_blocking(move || replace_file(&path, &text)).await;
-        written.map_err(std::io::Error::other).flatten().map_err(|error| format!("writing the ACL file: {error}"))?;
+        written
+            .map_err(std::io::Error::other)
+            .flatten()
+            .map_err(|error| format!("cannot write the ACL file: {error}"))?;
         Ok(late_ok())
     })
 }
@@ -207,7 +210,9 @@ fn genpass(call: &mut Call<'_>) -> Executed {
         )));
     }
     let mut digits = vec![0; (bits as usize).div_ceil(4)];
-    SystemRandom::new().fill(&mut digits).map_err(|_| CommandError::Static("ERR the system gives no random bytes"))?;
+    SystemRandom::new()
+        .fill(&mut digits)
+        .map_err(|_| CommandError::Static("ERR cannot get random bytes from the operating system"))?;
     digits.iter_mut().for_each(|byte| *byte = b"0123456789abcdef"[usize::from(*byte % 16)]);
     call.reply().bulk(&digits);
     DONE

@@ -9,7 +9,8 @@ use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::resp::Reply;
 
-const STANDALONE: CommandError = CommandError::Static("ERR only a cluster samples its keys all the time; use HOTKEYS");
+const STANDALONE: CommandError =
+    CommandError::Static("ERR continuous key sampling is only available in cluster mode; use HOTKEYS");
 
 /// `CLUSTER BALANCE [DRY-RUN]`
 pub(super) fn balance(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {

@@ -62,7 +62,7 @@ fn check_length(text: &[u8]) -> Result<(), CommandError> {
     if text.len() <= CLIENT_LABEL_MAX_BYTES {
         return Ok(());
     }
-    Err(CommandError::Text(format!("ERR names of clients and libraries have up to {CLIENT_LABEL_MAX_BYTES} bytes")))
+    Err(CommandError::Text(format!("ERR client and library names are limited to {CLIENT_LABEL_MAX_BYTES} bytes")))
 }
 
 /// A connection's name, if it may be one.
@@ -156,7 +156,7 @@ fn pause(call: &mut Call<'_>) -> Executed {
         let (server, timeout) = (Arc::clone(call.server), Duration::from_millis(timeout_ms.unsigned_abs() / 2));
         return Ok(Some(Box::pin(async move {
             if !matches!(tokio::time::timeout(timeout, server.settle()).await, Ok(true)) {
-                tracing::warn!("CLIENT PAUSE is answered while writes are still applied");
+                tracing::warn!("CLIENT PAUSE returned while writes are still in flight");
             }
             late_ok()
         })));

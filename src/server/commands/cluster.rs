@@ -35,11 +35,11 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const DISABLED: CommandError = CommandError::Static("ERR This instance has cluster support disabled");
 const PLACED: CommandError = CommandError::Static(
-    "ERR the cluster places and balances slots and replicas itself; use 'kvorum cluster add-node' to fill a node and \
-     'kvorum cluster remove-node' to empty one",
+    "ERR slots and replicas are placed and balanced automatically; use 'kvorum cluster add-node' to add a node and \
+     'kvorum cluster remove-node' to remove one",
 );
 const AGREED: CommandError = CommandError::Static(
-    "ERR nodes and epochs are agreed on in the metadata group; see 'kvorum cluster --help' for what an operator can do",
+    "ERR nodes and epochs are managed by the metadata group; see 'kvorum cluster --help' for the available operations",
 );
 
 fn node<'c>(call: &Call<'c>) -> Result<&'c Arc<ClusterNode>, CommandError> {
@@ -103,7 +103,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "MEET" => Err(CommandError::Static("ERR use 'kvorum cluster add-node NEW --node MEMBER' to add a node")),
         "FORGET" => Err(CommandError::Static("ERR use 'kvorum cluster remove-node NODE' to remove a node")),
         "RESET" => Err(CommandError::Static(
-            "ERR a node belongs to its cluster for the life of its data directory; start it with an empty one",
+            "ERR CLUSTER RESET is not supported; to reset a node, restart it with an empty data directory",
         )),
         "COUNT-FAILURE-REPORTS" => known(call, &node).and_then(|_| call.integer(0)),
         "COUNTKEYSINSLOT" => {
@@ -518,8 +518,8 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         }
         for shard in shards {
             if !lead(&node, shard, deadline).await {
-                let why =
-                    "ERR not every shard could be taken over in time; each node's 'cluster status' tells what it lacks";
+                let why = "ERR timed out before this node became the leader of all its shards; run 'kvorum cluster status' \
+                     against each node for the cause";
                 return late_error(&server, protocol, why);
             }
         }
@@ -540,7 +540,7 @@ async fn lead(node: &ClusterNode, id: ShardId, deadline: Instant) -> bool {
         if let Some(leader) = shard.and_then(|shard| shard.leader()) {
             let question = crate::cluster::node::ask::Question::Transfer { shard: id.0, to: node.number.0 };
             if let Err(error) = node.ask(leader, &question).await {
-                tracing::debug!(%error, shard = id.0, "a leader did not hand over");
+                tracing::debug!(%error, shard = id.0, "leadership transfer request failed");
             }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

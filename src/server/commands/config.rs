@@ -126,7 +126,7 @@ fn set(call: &mut Call<'_>) -> Executed {
             return late_error(&server, protocol, &text);
         }
         if let Err(problem) = shared {
-            let text = format!("ERR outcome unknown: the cluster may or may not take the settings: {problem}");
+            let text = format!("ERR outcome unknown: the cluster may or may not apply the settings: {problem}");
             return late_error(&server, protocol, &text);
         }
         for setting in replicated {
@@ -138,7 +138,8 @@ fn set(call: &mut Call<'_>) -> Executed {
                     ask::Question::Setting { shard: target.id().0, name: name.to_owned(), value: value.clone() };
                 if server.ask_leader(target, &question).await.is_err() {
                     let text = format!(
-                        "ERR outcome unknown: a shard stopped before it could apply '{name}'; it may or may not be in force"
+                        "ERR outcome unknown: a shard stopped before it could apply '{name}'; the setting may or may \
+                         not be in effect"
                     );
                     return late_error(&server, protocol, &text);
                 }

@@ -109,7 +109,7 @@ struct Figures {
 fn info(call: &mut Call<'_>) -> Executed {
     let name = lossy(call.args[2]);
     let Some(keyspace) = all(call.server).into_iter().find(|keyspace| keyspace.name == name) else {
-        return Err(CommandError::Text(format!("ERR no such keyspace '{name}'; KEYSPACE LIST shows them")));
+        return Err(CommandError::Text(format!("ERR no such keyspace '{name}'; see KEYSPACE LIST")));
     };
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {

@@ -164,13 +164,13 @@ fn stats(call: &mut Call<'_>) -> Executed {
 /// What is unusual, one sentence each.
 fn doctor(report: &MemoryReport, clients: u64) -> String {
     if report.used < JUDGED_BYTES_MIN {
-        return "This server uses too little memory for a judgement.\n".to_owned();
+        return "This server uses too little memory for a meaningful analysis.\n".to_owned();
     }
     let mut findings = Vec::new();
     if report.peak > report.used + report.used / 2 {
         findings.push(format!(
-            "Peak: memory once reached {}, more than half above what is used now. The allocator may keep what was freed; \
-             MEMORY PURGE returns what it can.",
+            "Peak: memory usage peaked at {}, more than 150% of the current usage. The allocator may retain freed \
+             memory; try MEMORY PURGE to release it.",
             human(report.peak)
         ));
     }
@@ -178,35 +178,37 @@ fn doctor(report: &MemoryReport, clients: u64) -> String {
     let excessive = |(ratio, bytes): (f64, i64), ratio_max: f64| ratio > ratio_max && bytes > EXCESS_BYTES_MIN;
     if excessive(total, 1.4) {
         findings.push(format!(
-            "Resident memory: the process holds {:.2} times what is used. Caches of the engines on disk and mapped files \
-             count here too.",
+            "Resident memory: the process RSS is {:.2} times the used memory. RSS includes the caches of disk engines \
+             and memory-mapped files.",
             total.0
         ));
     }
     if excessive(fragmentation, 1.1) {
-        findings
-            .push(format!("Fragmentation: the allocator's pages hold {:.2} times what is allocated.", fragmentation.0));
+        findings.push(format!(
+            "Fragmentation: the allocator's active pages take {:.2} times the allocated memory.",
+            fragmentation.0
+        ));
     }
     if excessive(resident, 1.1) {
         findings.push(format!(
-            "Allocator: {:.2} times its active pages are resident; MEMORY PURGE returns the rest.",
+            "Allocator: its resident memory is {:.2} times its active pages; MEMORY PURGE releases the excess.",
             resident.0
         ));
     }
     if excessive(extra, 1.1) {
         findings.push(format!(
-            "Outside the allocator: the process holds {:.2} times what the allocator does, for mapped files as a rule.",
+            "Outside the allocator: the process RSS is {:.2} times the allocator's resident memory, usually because \
+             of memory-mapped files.",
             extra.0
         ));
     }
     if clients > 0 && report.clients / clients > CLIENT_BYTES_MAX {
         findings.push(
-            "Clients: their buffers take more than 200 kB each on average; CLIENT LIST shows whose are large."
-                .to_owned(),
+            "Clients: client buffers average more than 200 kB; use CLIENT LIST to find the large ones.".to_owned(),
         );
     }
     if findings.is_empty() {
-        return "Nothing unusual was found about the use of memory.\n".to_owned();
+        return "No memory issues were found.\n".to_owned();
     }
     findings.iter().map(|finding| format!(" * {finding}\n")).collect()
 }
@@ -214,7 +216,7 @@ fn doctor(report: &MemoryReport, clients: u64) -> String {
 fn malloc_stats(call: &mut Call<'_>) -> Executed {
     let mut text = Vec::new();
     if tikv_jemalloc_ctl::stats_print::stats_print(&mut text, Default::default()).is_err() || text.is_empty() {
-        text = b"The allocator has no report.\n".to_vec();
+        text = b"Allocator statistics are not available.\n".to_vec();
     }
     call.reply().verbatim("txt", &text);
     DONE

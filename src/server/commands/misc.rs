@@ -33,7 +33,7 @@ pub(super) fn module(call: &mut Call<'_>) -> Executed {
             call.reply().array(0);
             DONE
         }
-        _ => Err(CommandError::Static("ERR kvorum has no modules and loads none")),
+        _ => Err(CommandError::Static("ERR kvorum does not support modules")),
     }
 }
 

@@ -27,8 +27,8 @@ pub(super) fn save(call: &mut Call<'_>) -> Executed {
             Err(SaveError::Snapshot(SnapshotError::InProgress)) => late_error(&server, protocol, SAVE_IN_PROGRESS),
             Err(error @ SaveError::Incomplete(_)) => {
                 let rest = match server.save_incomplete().await {
-                    Ok(name) => format!("what this node has applied is in {name}"),
-                    Err(error) => format!("what this node has cannot be written: {error}"),
+                    Ok(name) => format!("the data that this node has applied was saved to {name}"),
+                    Err(error) => format!("saving this node's partial data also failed: {error}"),
                 };
                 late_error(&server, protocol, &format!("ERR saving failed: {error}; {rest}"))
             }
@@ -84,7 +84,7 @@ fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in
 
 fn log_failure(result: &SaveResult) {
     if let Err(error) = result {
-        tracing::warn!(%error, "the snapshot that a client asked for failed");
+        tracing::warn!(%error, "a snapshot requested by a client failed");
     }
 }
 
@@ -133,7 +133,7 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
         match server.save_and_end(need).await {
-            Err(error) => tracing::error!(%error, "the process does not end"),
+            Err(error) => tracing::error!(%error, "SHUTDOWN failed; the server keeps running"),
             // Usually nothing is answered: the connection ends with the process.
             Ok(()) => server.shutdown_aborted().await,
         }

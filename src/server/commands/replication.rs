@@ -71,7 +71,7 @@ pub(super) fn replconf(call: &mut Call<'_>) -> Executed {
 /// `SYNC`, `PSYNC replicationid offset`: the session ends, and the live export takes its connection.
 pub(super) fn sync(call: &mut Call<'_>) -> Executed {
     if call.args.len() > 3 {
-        return Err(CommandError::Static("ERR PSYNC FAILOVER is not supported: raft chooses the leaders"));
+        return Err(CommandError::Static("ERR PSYNC FAILOVER is not supported: leaders are elected by Raft"));
     }
     call.session.end_pushes(call.server);
     call.server.monitors.remove(&call.session.client);

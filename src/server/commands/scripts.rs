@@ -19,7 +19,7 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
     let (server, protocol, args) = (Arc::clone(call.server), call.session.protocol, call.args);
     match call.subcommand().as_str() {
         "DEBUG" if call.is_word(2, "no") => call.ok(),
-        "DEBUG" => Err(CommandError::Static("ERR there is no debugger: a script runs on all replicas")),
+        "DEBUG" => Err(CommandError::Static("ERR SCRIPT DEBUG is not supported, because scripts run on all replicas")),
         "EXISTS" => {
             let mut reply = call.reply();
             reply.array(args.len() - 2);
@@ -38,7 +38,7 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
                 if server.cluster.is_some()
                     && let Err(error) = server.share_script(&script).await
                 {
-                    tracing::warn!(%error, script = script.name, "a script may be loaded on this node only");
+                    tracing::warn!(%error, script = script.name, "could not replicate a script; it may be loaded on this node only");
                 }
                 late_bulk(&script.name)
             })))
@@ -163,7 +163,8 @@ fn kill(call: &mut Call<'_>, is_function: bool) -> Executed {
     let conclude = move |outcome| match outcome {
         Kill::NotBusy => Err(CommandError::Static("NOTBUSY No scripts in execution right now.")),
         Kill::Unkillable => Err(CommandError::Static(
-            "UNKILLABLE the script may write and is in the log; it ends by itself or at script-max-steps",
+            "UNKILLABLE the script may write and is already in the Raft log; it runs until it finishes or reaches \
+             script-max-steps",
         )),
         Kill::OtherKind => Err(busy_error(!is_function)),
         Kill::Done => Ok(()),

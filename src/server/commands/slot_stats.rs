@@ -58,7 +58,8 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
     let (server, db, protocol) = (Arc::clone(call.server), call.session.db, call.session.protocol);
     // A request outlives its connection, so `maxclients` does not bound them.
     static WAITING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(SLOT_STATS_WAITING_MAX);
-    let place = WAITING.try_acquire().or(Err(CommandError::Static("TRYAGAIN too many SLOT-STATS are under way")))?;
+    let place =
+        WAITING.try_acquire().or(Err(CommandError::Static("TRYAGAIN too many SLOT-STATS commands are in progress")))?;
     Ok(Some(Box::pin(async move {
         let _place = place;
         // Any user may ask. Many walks at once would take the threads that snapshots and files need.

@@ -52,11 +52,11 @@ pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut
     if client.is_killed() {
         return;
     }
-    tracing::info!(client = %client.peer, "a Redis replica asks for a copy");
+    tracing::info!(client = %client.peer, "a Redis replica requested a full sync");
     socket.output.limit(0);
     let mut export = Export { server, client, socket, replica, parser: RequestParser::new(), input: Vec::new() };
     if let Err(why) = export.run(&feed, wishes).await {
-        tracing::info!(client = %client.peer, %why, "the connection of a Redis replica ends");
+        tracing::info!(client = %client.peer, %why, "closing the connection to a Redis replica");
         client.kill();
     }
 }
@@ -75,7 +75,7 @@ impl Export<'_> {
         };
         let mut file = match copy {
             Ok(file) => file,
-            Err(error) => return self.send(format!("-ERR no copy can be made: {error}\r\n").as_bytes()).await,
+            Err(error) => return self.send(format!("-ERR full sync failed: {error}\r\n").as_bytes()).await,
         };
         if wishes.is_psync {
             // Redis takes equal ids and offsets for equal data, and every feed counts from 0.
@@ -149,7 +149,7 @@ impl Export<'_> {
     fn poll_replica(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.client.mailbox.poll_poked(cx).is_ready() {}
         if self.client.is_killed() || !self.server.admits(self.client) {
-            return Poll::Ready(Err(io::Error::other("it was killed, or needs a password now")));
+            return Poll::Ready(Err(io::Error::other("the client was killed, or must now authenticate")));
         }
         loop {
             self.input.reserve(READ_CHUNK_BYTES);

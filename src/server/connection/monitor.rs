@@ -95,7 +95,7 @@ impl Monitors {
             }
             drop(feed);
             if over {
-                tracing::warn!(client = %client.peer, "closing a monitor that does not read its feed");
+                tracing::warn!(client = %client.peer, "closing a MONITOR client that does not read its output");
                 client.kill();
             } else if from.is_none_or(|from| client.id != from.id) {
                 client.mailbox.poke();

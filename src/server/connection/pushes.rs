@@ -32,7 +32,7 @@ impl Session {
                 out.limit(server.limits.replies_max_bytes.load(Relaxed));
             }
             Err(Overflow) => {
-                tracing::warn!(client = %self.client.peer, id = self.client.id, "closing a client whose messages exceed its output limit");
+                tracing::warn!(client = %self.client.peer, id = self.client.id, "closing a client whose push messages exceed its output buffer limit");
                 server.stats.output_limit_disconnections.fetch_add(1, Relaxed);
                 self.client.kill();
             }

@@ -90,7 +90,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
     if let Some(name) = connection.server.tls.user_of(&connection.socket.stream)
         && !connection.server.authenticate_as(&mut connection.session, name.as_bytes())
     {
-        tracing::debug!(client = %connection.session.client.peer, ?name, "a certificate names no enabled user");
+        tracing::debug!(client = %connection.session.client.peer, ?name, "the client certificate does not match an enabled user");
     }
     let end = connection.serve().await;
     if let End::Closed = end {
@@ -110,7 +110,7 @@ impl Drop for Connection {
         self.session.end_pushes(&self.server);
         let client = &self.session.client;
         if std::thread::panicking() {
-            tracing::error!(client = %client.peer, id = client.id, "a defect of the server ends a connection: its last command panicked");
+            tracing::error!(client = %client.peer, id = client.id, "internal error: closing a connection because its last command panicked");
             self.socket.output.truncate(self.session.reply_start);
             if self.session.reply_mode == ReplyMode::On {
                 self.socket.output.reply(self.session.protocol).error(PANICKED);
@@ -126,7 +126,7 @@ impl Drop for Connection {
 }
 
 /// The last reply of a connection whose command panicked.
-const PANICKED: &str = "ERR internal error: a defect of the server, which its log describes, ends this connection";
+const PANICKED: &str = "ERR internal error: closing this connection; see the server log for details";
 
 impl Connection {
     async fn serve(&mut self) -> End {
@@ -324,7 +324,7 @@ impl Connection {
     #[cold]
     fn refuse_input(&mut self, error: ProtocolError) -> Step {
         let text = format!("ERR Protocol error: {error}");
-        tracing::debug!(client = %self.session.client.peer, error = %text, "closing the connection");
+        tracing::debug!(client = %self.session.client.peer, error = %text, "closing the connection after a protocol error");
         self.server.counters.errors.count(&text);
         if self.session.reply_mode == ReplyMode::On {
             self.socket.output.reply(self.session.protocol).error(&text);
@@ -521,7 +521,7 @@ impl Connection {
                 self.session.client.bytes_in.fetch_add(count as u64, Ordering::Relaxed);
             }
             Poll::Ready(Err(error)) => {
-                tracing::debug!(client = %self.session.client.peer, %error, "reading failed");
+                tracing::debug!(client = %self.session.client.peer, %error, "reading from a client failed");
                 return Poll::Ready(Err(End::Gone));
             }
             Poll::Pending => {
@@ -534,7 +534,7 @@ impl Connection {
             || (kept > UNAUTHENTICATED_QUERY_MAX_BYTES && !self.server.admits(&self.session.client))
         {
             if let Some(unsaid) = self.server.may_say(&self.session.client) {
-                tracing::warn!(client = %self.session.client.peer, unsaid, "closing a client whose request is over the limit");
+                tracing::warn!(client = %self.session.client.peer, unsaid, "closing a client that exceeded the query buffer limit");
             }
             self.server.stats.query_limit_disconnections.fetch_add(1, Ordering::Relaxed);
             return Poll::Ready(Err(End::Gone));

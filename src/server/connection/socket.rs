@@ -75,7 +75,7 @@ impl Socket {
                     return self.enforce_limits();
                 }
                 Err(error) => {
-                    tracing::debug!(client = %self.client.peer, %error, "writing failed");
+                    tracing::debug!(client = %self.client.peer, %error, "writing to a client failed");
                     self.is_dead = true;
                     self.output = ReplyBuffer::default();
                     // Nothing is to come any more that nobody gets a reply to.
@@ -116,7 +116,7 @@ impl Socket {
         if over {
             let too_long = self.output.is_cut();
             if let Some(unsaid) = self.server.may_say(client) {
-                tracing::warn!(client = %client.peer, id = client.id, waiting, too_long, unsaid, "closing a client that does not read its replies, or asks for too long ones");
+                tracing::warn!(client = %client.peer, id = client.id, waiting, too_long, unsaid, "closing a client that exceeded its output buffer limit");
             }
             self.server.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
             return Err(End::Gone);
@@ -192,7 +192,7 @@ impl Socket {
                 self.stream.poll_write_ready(cx).map(|_| Ok(()))
             });
             if !matches!(timeout_at(deadline, woken).await, Ok(Ok(()))) {
-                tracing::debug!(client = %self.client.peer, unsent, "a client did not take its last replies");
+                tracing::debug!(client = %self.client.peer, unsent, "a client did not read its final replies");
                 return;
             }
         }

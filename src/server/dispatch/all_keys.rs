@@ -27,7 +27,7 @@ use crate::types::rng::Rng;
 use crate::types::{Db, SlotSet};
 
 /// The answer to SWAPDB. A slot that migrates between its parts would be swapped twice, or not at all.
-const NO_SWAPDB: &str = "ERR SWAPDB is not allowed in a cluster of several shards";
+const NO_SWAPDB: &str = "ERR SWAPDB is not allowed in a cluster with multiple shards";
 
 /// Is true if one shard must execute the command for all slots at once.
 pub(in crate::server) fn is_indivisible(spec: &CommandSpec) -> bool {

@@ -31,7 +31,7 @@ pub struct KeyCount {
 
 /// A shard cannot be read now.
 #[derive(Debug, thiserror::Error)]
-#[error("a shard cannot be read now")]
+#[error("a shard is currently unavailable for reads")]
 pub struct CannotRead;
 
 impl Server {
@@ -105,7 +105,7 @@ impl Server {
                     Ok(reply) => return Ok(reply),
                     Err(error) => {
                         target.heard().note_in_vain(leader);
-                        tracing::debug!(%error, "a shard's leader cannot be asked");
+                        tracing::debug!(%error, "request to a shard leader failed");
                     }
                 }
             }
@@ -206,7 +206,8 @@ impl Server {
         while self.cluster.as_ref().is_some_and(|node| node.is_starting()) {
             if clock::instant() >= deadline {
                 tracing::warn!(
-                    "replicas are not open yet, or wait for a leader: the snapshot lacks the end of their logs"
+                    "some replicas are not open yet or have no leader; the snapshot will not include their latest log \
+                     entries"
                 );
                 break;
             }
@@ -284,7 +285,7 @@ impl Server {
             self.replicas().into_iter().map(|shard| tokio::spawn(async move { shard.shutdown().await })).collect();
         for end in ends {
             if let Err(error) = end.await {
-                tracing::error!(%error, "a shard did not end");
+                tracing::error!(%error, "a shard failed to shut down");
             }
         }
     }

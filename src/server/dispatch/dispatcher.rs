@@ -176,7 +176,7 @@ impl<'s> Dispatcher<'s> {
             Err(_) if is_http(args[0]) => {
                 let client = &session.client;
                 if let Some(unsaid) = self.server.stats.strangers.say(clock::now().0) {
-                    tracing::warn!(address = %client.peer, unsaid, "closing a connection that speaks HTTP: somebody may be using a browser to reach this server");
+                    tracing::warn!(address = %client.peer, unsaid, "closing a connection that sent an HTTP request: possible cross-protocol scripting attack");
                 }
                 session.closing = true;
                 Outcome::Done

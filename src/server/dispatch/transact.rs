@@ -40,7 +40,7 @@ const LATE_WATCH: CommandError = CommandError::Static("ERR WATCH inside MULTI is
 const EXEC_ALONE: CommandError = CommandError::Static("ERR EXEC without MULTI");
 const DISCARD_ALONE: CommandError = CommandError::Static("ERR DISCARD without MULTI");
 const ABORTED: CommandError = CommandError::Static("EXECABORT Transaction discarded because of previous errors.");
-const TOO_MANY_WATCHED: &str = "ERR too many keys are watched by this client; EXEC or UNWATCH ends that";
+const TOO_MANY_WATCHED: &str = "ERR this client watches too many keys; release them with EXEC or UNWATCH";
 const TOO_LARGE: CommandError = CommandError::Static("ERR the transaction is too large");
 const WATCHED_ELSEWHERE: CommandError =
     CommandError::Static("CROSSSLOT the watched keys don't hash to the same slot as the keys of the transaction");
@@ -157,7 +157,7 @@ impl Dispatcher<'_> {
             Route::NoShards => Some(CommandError::Static(NO_SHARDS)),
             Route::Split(_) | Route::CrossSlot if !spec.keys.is_empty() => Some(CommandError::Static(CROSS_SLOT)),
             Route::Split(_) | Route::CrossSlot | Route::Scan | Route::RandomKey => Some(CommandError::Text(format!(
-                "ERR {} concerns all shards and cannot be part of a transaction here: a transaction has one shard",
+                "ERR {} involves all shards and is not allowed in a transaction, which is limited to one shard",
                 spec.name
             ))),
         }

@@ -41,7 +41,7 @@ pub(in crate::server) enum LoadError {
     AofBase,
     #[error("it has keys in database {0}; set 'databases' to at least {needed}", needed = u32::from(*.0) + 1)]
     Database(u16),
-    #[error("kvorum has no modules for the values of {0}")]
+    #[error("kvorum does not support the module values of {0}")]
     ModuleKeys(KeyList),
     #[error("{0}")]
     Store(String),

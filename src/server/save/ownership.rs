@@ -85,7 +85,9 @@ impl RdbFiles {
         } else if self.rename_unless_taken(&file, temporary, &fallback)? {
             &fallback
         } else {
-            let problem = format!("this server wrote neither it nor {fallback}; move one away, or change dbfilename");
+            let problem = format!(
+                "neither this file nor {fallback} was written by this server; move one away, or change dbfilename"
+            );
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));
         };
         File::open(&self.dir)?.sync_all()?;

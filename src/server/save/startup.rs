@@ -29,9 +29,9 @@ const DATA_PATHS: [&str; 4] = ["metadata", "shard-1", "log/LOCK", "cluster-id"];
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum StartError {
     #[error(
-        "{} holds Redis's data in append-only form, which kvorum cannot load. To keep the data, {}. kvorum loads dump.rdb once \
-         the append-only files are moved out of its directory; with another 'dir' it starts empty, ready for REPLICAOF or \
-         'kvorum import'",
+        "{} holds Redis append-only (AOF) data, which kvorum cannot load. To keep the data, {}. kvorum loads dump.rdb \
+         once the append-only files are moved out of its directory; with another 'dir' it starts empty, ready for \
+         REPLICAOF or 'kvorum import'",
         .0.display(), aof::ADVICE
     )]
     AppendOnly(PathBuf),
@@ -42,13 +42,13 @@ pub(in crate::server) enum StartError {
     )]
     Clustered(PathBuf),
     #[error(
-        "{} was saved by another kvorum server, and may be newer than {name}. Name the file to load {name}, and move the other \
-         one away",
+        "{} was saved by another kvorum server, and may be newer than {name}. Keep the file that you want to load \
+         under the name {name}, and move the other one away",
         path.display()
     )]
     Ambiguous { path: PathBuf, name: String },
     #[error(
-        "cannot load {}: {cause}. The file is unchanged. To go on without it, move it away or choose another 'dir'; \
+        "cannot load {}: {cause}. The file is unchanged. To start without it, move it away or choose another 'dir'; \
          'kvorum import' then loads what it can and lists the rest",
         path.display()
     )]

@@ -18,14 +18,14 @@ use crate::stats::migrations::Mistake;
 pub(super) fn clock(call: &mut Call<'_>) -> Executed {
     let ms = call.integer_at(3)?;
     if call.is_word(2, "OFFSET") {
-        tracing::warn!(offset_ms = ms, "DEBUG CLOCK: the time of day is wrong from now on");
+        tracing::warn!(offset_ms = ms, "DEBUG CLOCK: applying an offset to the wall clock");
         clock::set_offset_ms(ms);
     } else if call.is_word(2, "HELD") {
-        tracing::warn!(ms, "DEBUG CLOCK: it is as if the machine had been held");
+        tracing::warn!(ms, "DEBUG CLOCK: simulating a machine pause");
         clock::pretend_hold(ms);
     } else if call.is_word(2, "SLEPT") {
-        let ms = u64::try_from(ms).map_err(|_| CommandError::Static("ERR nobody sleeps for a negative time"))?;
-        tracing::warn!(ms, "DEBUG CLOCK: it is as if the machine had slept");
+        let ms = u64::try_from(ms).map_err(|_| CommandError::Static("ERR sleep time must not be negative"))?;
+        tracing::warn!(ms, "DEBUG CLOCK: simulating a machine suspend");
         raft::clock::pretend_sleep(Duration::from_millis(ms));
     } else {
         return Err(SYNTAX);
@@ -46,7 +46,7 @@ pub(super) fn fail(call: &mut Call<'_>) -> Executed {
 /// `DEBUG PANIC`: a command has a defect and panics in the middle of its reply. (In Redis the process ends.)
 pub(super) fn panic(call: &mut Call<'_>) -> Executed {
     call.reply().array(2);
-    panic!("DEBUG PANIC asked for it");
+    panic!("panic requested by DEBUG PANIC");
 }
 
 /// `DEBUG PLANT defect`: from now on, and until it is started again, this node does what it must never do.
@@ -59,7 +59,7 @@ pub(super) fn plant(call: &mut Call<'_>) -> Executed {
         [("PANIC", PanicWhen::First), ("PANIC-HALF-WAY", PanicWhen::HalfWay), ("PANIC-EXPIRY", PanicWhen::Expiry)];
     if let Some((_, when)) = panics.into_iter().find(|(word, _)| call.is_word(2, word)) {
         let key = call.args.get(3).ok_or(SYNTAX)?.to_vec();
-        tracing::error!(?when, "DEBUG PLANT: what is done to a key panics from now on");
+        tracing::error!(?when, "DEBUG PLANT: injected a panic into operations on a key");
         let planted = PlantedPanic { when, key };
         call.server.router().shards().for_each(|shard| shard.plant_panic(Some(planted.clone())));
         return call.ok();
@@ -70,7 +70,7 @@ pub(super) fn plant(call: &mut Call<'_>) -> Executed {
         ("TAKE-BACK-ON-NO", Mistake::TakesBackOnNo),
     ];
     if let Some((_, mistake)) = mistakes.into_iter().find(|(word, _)| call.is_word(2, word)) {
-        tracing::error!(?mistake, "DEBUG PLANT: this node is defective from now on");
+        tracing::error!(?mistake, "DEBUG PLANT: injected a bug into this node");
         *call.server.counters.migrations.planted.lock() = Some(mistake);
         return call.ok();
     }
@@ -85,7 +85,7 @@ pub(super) fn plant(call: &mut Call<'_>) -> Executed {
     } else {
         return Err(SYNTAX);
     };
-    tracing::error!(?defect, "DEBUG PLANT: this node is defective from now on");
+    tracing::error!(?defect, "DEBUG PLANT: injected a bug into this node");
     call.server.router().shards().for_each(|shard| shard.plant(defect));
     call.ok()
 }

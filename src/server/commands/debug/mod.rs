@@ -85,9 +85,9 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
             call.integer(matched.into())
         }
         ("STRUCTSIZE", 2) => inspect::structsize(call),
-        ("CLIENT-EVICTION", 2) if call.server.client_memory.is_limited() => {
-            Err(CommandError::Static("ERR clients are not kept in buckets here: CLIENT LIST shows their memory"))
-        }
+        ("CLIENT-EVICTION", 2) if call.server.client_memory.is_limited() => Err(CommandError::Static(
+            "ERR kvorum has no client memory buckets; use CLIENT LIST to see memory usage per client",
+        )),
         ("CLIENT-EVICTION", 2) => Err(CommandError::Static("ERR maxmemory-clients is disabled.")),
         ("QUICKLIST-PACKED-THRESHOLD", 3) => quicklist_packed_threshold(call),
         ("REPLYBUFFER", 4) => replybuffer(call),
@@ -98,7 +98,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
         ("CHANGE-REPL-ID", 2) => call.ok(),
         (name @ ("ASSERT" | "CRASH-AND-RECOVER" | "LEAK" | "OOM" | "REPLICATE" | "RESTART" | "SEGFAULT"), _) => {
             Err(CommandError::Text(format!(
-                "ERR DEBUG {name} is not supported: it would end the process or make it differ from its replicas"
+                "ERR DEBUG {name} is not supported: it would terminate the process or make replicas diverge"
             )))
         }
         _ => Err(call.wrong_subcommand()),
