@@ -102,8 +102,8 @@ pub enum DataDirError {
     },
     /// It holds data that a cache would delete.
     #[error(
-        "the data directory {} holds data that was written to be kept, and with 'appendonly no' it would be lost: \
-         choose another directory with the setting dir, set 'appendonly yes' or a save point, or delete the data yourself",
+        "the data directory {} holds persistent data, which would be lost with 'appendonly no': set 'dir' to \
+         another directory, set 'appendonly yes' or a save point, or delete the data yourself",
         path.display()
     )]
     HoldsData {
@@ -112,8 +112,8 @@ pub enum DataDirError {
     },
     /// It belongs to a server that is in no cluster.
     #[error(
-        "the data directory {} holds the data of a server outside any cluster: start it with 'cluster-enabled no', and \
-         name it first in 'kvorum cluster create' to make it a node; or choose another directory with the setting dir",
+        "the data directory {} holds the data of a standalone server: start it with 'cluster-enabled no', and list \
+         it first in 'kvorum cluster create' to make it a node; or set 'dir' to another directory",
         path.display()
     )]
     Standalone {
@@ -122,8 +122,8 @@ pub enum DataDirError {
     },
     /// It belongs to a node of a cluster.
     #[error(
-        "the data directory {} belongs to a node of cluster {cluster}: start it with 'cluster-enabled yes', or choose \
-         another directory with the setting dir",
+        "the data directory {} belongs to a node of cluster {cluster}: start it with 'cluster-enabled yes', or set \
+         'dir' to another directory",
         path.display()
     )]
     Clustered {
@@ -227,7 +227,7 @@ impl DataDir {
             Some((NodeId(u64::from_str_radix(number, 16).ok()?), address.to_owned()))
         };
         let peers = text.lines().skip(1).map(peer).collect::<Option<_>>();
-        peers.ok_or_else(|| DataDirError::Damaged { path, reason: "a line names no node".to_owned() })
+        peers.ok_or_else(|| DataDirError::Damaged { path, reason: "a line has no valid node ID".to_owned() })
     }
 
     /// Whether other nodes of a cluster may have copies of what is here.
@@ -496,7 +496,7 @@ fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
     let path = directory.join(VERSION);
     let Some(line) = read_line(&path)? else { return Ok(None) };
     match line.parse() {
-        Ok(0) | Err(_) => Err(DataDirError::Damaged { path, reason: format!("'{line}' is no feature level") }),
+        Ok(0) | Err(_) => Err(DataDirError::Damaged { path, reason: format!("'{line}' is not a feature level") }),
         Ok(number) => {
             let known = Level(number).known();
             known.map(Some).map_err(|needs| DataDirError::TooNew { path: directory.to_owned(), needs })

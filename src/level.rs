@@ -107,7 +107,7 @@ impl fmt::Display for Level {
 
 /// Something needs a level that this build does not know. The words follow the name of what needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("needs feature level {0}, and this build knows levels up to {newest}", newest = Level::newest())]
+#[error("needs feature level {0}, and this build supports levels up to {newest}", newest = Level::newest())]
 pub struct UnknownLevel(pub Level);
 
 #[cfg(test)]
@@ -127,6 +127,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build knows levels up to 5");
+        assert_eq!(why, "needs feature level 99, and this build supports levels up to 5");
     }
 }

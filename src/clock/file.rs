@@ -49,7 +49,7 @@ impl ClockFile {
         let text = format!("{} {offset_us}\n", self.boot_id);
         match fs::write(&new, text).and_then(|()| fs::rename(&new, &self.path)) {
             Ok(()) => self.written_us = Some(offset_us),
-            Err(error) => tracing::debug!(%error, "the clock's file could not be written"),
+            Err(error) => tracing::debug!(%error, "cannot write the clock state file"),
         }
     }
 
@@ -65,11 +65,11 @@ impl ClockFile {
                 tracing::warn!(
                     ahead_ms,
                     settles_in_s,
-                    "the machine's time of day has jumped; lifetimes of keys go on as they were, and instants follow by a tenth of the \
-                     time that passes"
+                    "the wall clock has jumped; TTLs are unaffected, and absolute expiry times converge on the new \
+                     time by 0.1 s per second"
                 );
             } else if was_off && !is_off {
-                tracing::warn!("expiry goes by the machine's time of day again");
+                tracing::warn!("expiry follows the wall clock again");
             }
             tokio::time::sleep(PERIOD).await;
         }

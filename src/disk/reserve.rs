@@ -229,11 +229,11 @@ impl Reserve {
         match (self.is_low.swap(is_low, Relaxed), is_low) {
             (false, true) => tracing::error!(
                 reserve = %self.path.display(),
-                "the disk is full; only writes that delete data are accepted until there is room"
+                "the disk is full; only writes that delete data are accepted until space is freed"
             ),
             (true, false) => {
                 self.refused_bytes.store(0, Relaxed);
-                tracing::warn!("the disk has room again; all writes are accepted");
+                tracing::warn!("the disk has free space again; all writes are accepted");
             }
             _ => {}
         }

@@ -88,7 +88,7 @@ pub(crate) fn membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
 
 fn read_membership(reader: &mut Reader<'_>) -> Result<Membership, DecodeError> {
     if reader.u8()? != MEMBERSHIP_VERSION {
-        return Err(reader.error("a membership of an unknown version"));
+        return Err(reader.error("unknown membership version"));
     }
     let mut configs = Vec::new();
     for _ in 0..reader.u16()? {
@@ -109,7 +109,7 @@ fn read_membership(reader: &mut Reader<'_>) -> Result<Membership, DecodeError> {
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, nodes).map_err(|_| reader.error("a membership that contradicts itself"))
+    Membership::new(configs, nodes).map_err(|_| reader.error("inconsistent membership"))
 }
 
 pub(crate) fn put_stored_membership(out: &mut Vec<u8>, stored: &StoredMembership) {

@@ -55,7 +55,7 @@ pub enum GroupError {
         purged: u64,
     },
     /// The replica was being emptied, and some of its files are gone (`rebuild`).
-    #[error("{dir} is half emptied")]
+    #[error("{dir} was only partly cleared for a rebuild")]
     HalfEmpty {
         /// The directory of the group.
         dir: PathBuf,
@@ -308,7 +308,7 @@ impl Group {
                 return Err(log.damage().into());
             }
             if membership.nodes().any(|(other, _)| *other != node.0) {
-                return Err(stopped(self.id, &"it has members on other nodes, and this server is in no cluster"));
+                return Err(stopped(self.id, &"it has members on other nodes, but this is a standalone server"));
             }
             self.log.trust().map_err(|source| self.io_error(source))?;
             let initialized = self.raft.is_initialized().await.map_err(|error| stopped(self.id, &error))?;
@@ -491,7 +491,7 @@ impl Group {
 
     fn stop_reason(&self) -> GroupError {
         let reason = match &self.raft.metrics().borrow_watched().running_state {
-            Ok(()) => "its task is gone".to_owned(),
+            Ok(()) => "its task has exited".to_owned(),
             Err(fatal) => fatal.to_string(),
         };
         GroupError::Stopped { group: self.id.0, reason }

@@ -62,10 +62,10 @@ pub enum MembershipError {
     #[error("the group has members already")]
     Initialized,
     /// The change before this one is not finished.
-    #[error("another change of the members is in progress")]
+    #[error("another membership change is in progress")]
     InProgress,
     /// This leader is not among the new voters: hand leadership over first.
-    #[error("node {0} leads the group and cannot be removed; hand leadership over first")]
+    #[error("node {0} leads the group and cannot be removed; transfer leadership first")]
     Leads(u64),
     /// The node that was to lead cannot: nothing was given up.
     #[error("node {node:016x} cannot lead now: {reason}")]
@@ -80,7 +80,7 @@ pub enum MembershipError {
         is_there: bool,
     },
     /// It takes longer than was allowed for. It goes on.
-    #[error("it was not done in time, and goes on")]
+    #[error("the change timed out, but is still in progress")]
     Timeout,
     /// The change was begun, and this node lost leadership or stopped meanwhile.
     #[error("the outcome of the change is unknown")]
@@ -176,7 +176,7 @@ impl Group {
     /// See [`MembershipError`]; after [`MembershipError::Timeout`] it is a learner and goes on catching up.
     pub async fn add_learner(&self, node: NodeId, address: &str, catch_up: Duration) -> Result<(), MembershipError> {
         if self.member().is_none() {
-            return Err(invalid("the group has no bus"));
+            return Err(invalid("the group is not connected to the cluster bus"));
         }
         let is_member = {
             let metrics = self.raft().metrics();
@@ -285,7 +285,7 @@ impl Group {
             return Ok(());
         }
         if !self.status().voters.contains(&to) {
-            return Err(invalid(format!("node {} is no voter of the group", to.0)));
+            return Err(invalid(format!("node {} is not a voter of the group", to.0)));
         }
         if let Some(member) = self.member() {
             self.ask_to_lead(member, to).await?;

@@ -259,12 +259,13 @@ impl Peer {
         }
         let is_there = |node| self.bus.is_connected(NodeId(node));
         if !tally.elects(&election, deadline, is_there).await {
-            return Err(not_granted("the votes do not suffice, since voters may have lost entries"));
+            return Err(not_granted("not enough votes, because some voters may have lost entries"));
         }
         if asking.service == services::BALLOT && tally.may_lose(&election) {
             tracing::warn!(
                 group = self.group,
-                "voters have lost the end of their logs, and whoever has most is elected: the last acknowledged writes may be missing"
+                "voters have lost the end of their logs; electing the replica with the longest log: the last \
+                 acknowledged writes may be missing"
             );
         }
         Ok(answer)
@@ -535,7 +536,7 @@ impl<S: Stream<Item = wire::Append> + Unpin> Stream for Appends<'_, S> {
         let answer = answer.and_then(|answer| this.peer.append_answer(first.sent, &answer));
         let answer = match answer {
             Ok(AppendEntriesResponse::Conflict) if first.before.is_none() => {
-                Err(Unreachable::from_string("a follower says that the beginning of the log is in conflict").into())
+                Err(Unreachable::from_string("a follower reports a conflict at the start of the log").into())
             }
             answer => answer,
         };

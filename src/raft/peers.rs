@@ -61,7 +61,7 @@ impl Member {
             let Some(member) = member.upgrade().filter(|member| member.votes.is_in_doubt()) else { return };
             if gate.is_open() {
                 if let Err(error) = member.trust() {
-                    tracing::error!(group = member.id.0, %error, "the mark of a voter that lost entries stays");
+                    tracing::error!(group = member.id.0, %error, "cannot clear this voter's 'may lack entries' marker");
                 }
                 return;
             }
@@ -118,7 +118,7 @@ impl Member {
         if self.contradicts(&request).await {
             self.gate.contradicted.store(true, Release);
             return Err(
-                "this replica has applied entries that its leader does not have: it has to be made anew".to_owned()
+                "this replica has applied entries that its leader does not have, and must be rebuilt".to_owned()
             );
         }
         self.note_entries(&request.entries);
@@ -127,7 +127,9 @@ impl Member {
         if progress.is_some_and(|progress| progress.is_complete(&answer)) {
             match self.trust() {
                 Ok(()) => tracing::info!(group = self.id.0, "this voter has caught up with its leader"),
-                Err(error) => tracing::error!(group = self.id.0, %error, "the mark of a voter that lost entries stays"),
+                Err(error) => {
+                    tracing::error!(group = self.id.0, %error, "cannot clear this voter's 'may lack entries' marker")
+                }
             }
         }
         Ok(wire::append_answer(&answer).into())

@@ -42,7 +42,7 @@ pub enum ReadError {
     #[error("a majority of the shard's replicas cannot be reached")]
     NoQuorum,
     /// The leader gave no answer.
-    #[error("the shard's leader cannot be asked: {0}")]
+    #[error("cannot query the shard's leader: {0}")]
     Leader(BusError),
     /// The group has ended.
     #[error("the shard has stopped")]

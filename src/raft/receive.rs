@@ -94,14 +94,17 @@ impl Receiver {
 
     fn arriving(&mut self, transfer: u64) -> io::Result<&mut Arriving> {
         let arriving = self.current.as_mut().filter(|arriving| arriving.transfer == transfer);
-        arriving.ok_or_else(|| io::Error::other("another snapshot took its place"))
+        arriving.ok_or_else(|| io::Error::other("superseded by another snapshot"))
     }
 
     async fn chunk(&mut self, transfer: u64, offset: u64, bytes: Bytes) -> io::Result<SnapshotAnswer> {
         let arriving = self.arriving(transfer)?;
         let end = offset.saturating_add(bytes.len() as u64);
         if offset != arriving.held || end > arriving.length {
-            return Err(io::Error::other(format!("bytes from {offset} on came where {} is next", arriving.held)));
+            return Err(io::Error::other(format!(
+                "received a chunk at offset {offset}, expected offset {}",
+                arriving.held
+            )));
         }
         let is_sync_due = arriving.unsynced + bytes.len() as u64 >= SYNC_EVERY_BYTES;
         let file = Arc::clone(&arriving.file);
@@ -122,7 +125,7 @@ impl Receiver {
     async fn finish(&mut self, member: &Member, transfer: u64, vote: Vote) -> io::Result<SnapshotAnswer> {
         let arriving = self.arriving(transfer)?;
         if arriving.held != arriving.length {
-            return Err(io::Error::other(format!("{} of {} bytes are here", arriving.held, arriving.length)));
+            return Err(io::Error::other(format!("received only {} of {} bytes", arriving.held, arriving.length)));
         }
         let (path, file) = (arriving.path.clone(), Arc::clone(&arriving.file));
         let verified = blocking(move || {

@@ -30,7 +30,7 @@ pub(super) enum SendError {
     Bus(#[from] BusError),
     #[error("the snapshot cannot be read: {0}")]
     Read(io::Error),
-    #[error("the receiver's answer makes no sense: {0}")]
+    #[error("invalid reply from the receiver: {0}")]
     Answer(&'static str),
 }
 
@@ -53,7 +53,7 @@ impl Sender<'_> {
             self.step(&SnapshotCall::Begin { vote, length, check, header: header.into() }, STEP_TIMEOUT).await?;
         let (transfer, mut offset) = match begin {
             SnapshotAnswer::GoOn { transfer, offset } if offset <= length => (transfer, offset),
-            SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("it has more than there is")),
+            SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("its offset is past the end of the snapshot")),
             SnapshotAnswer::Vote(vote) => return Ok(vote),
         };
         tracing::info!(group = self.group, target = %self.target, bytes = length, from = offset, "sending a snapshot");
@@ -78,13 +78,13 @@ impl Sender<'_> {
                         FailPoint::SnapshotHalf.reach();
                     }
                 }
-                SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("it has lost its place")),
+                SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("it acknowledged an unexpected offset")),
                 SnapshotAnswer::Vote(vote) => return Ok(vote),
             }
         }
         match self.step(&SnapshotCall::Finish { transfer, vote }, FINISH_TIMEOUT).await? {
             SnapshotAnswer::Vote(vote) => Ok(vote),
-            SnapshotAnswer::GoOn { .. } => Err(SendError::Answer("it does not finish")),
+            SnapshotAnswer::GoOn { .. } => Err(SendError::Answer("it did not complete the transfer")),
         }
     }
 

@@ -74,7 +74,7 @@ pub enum Fault {
     #[error("{0}")]
     Damaged(String),
     /// It was written by a newer server.
-    #[error("the format has version {0}, which this server does not know")]
+    #[error("format version {0} is not supported by this build")]
     TooNew(u32),
     /// It cannot be read, now or ever.
     #[error(transparent)]
@@ -398,7 +398,7 @@ fn check_body(file: &mut SnapshotFile, body_offset: u64, pace: &mut dyn FnMut(us
     let stored_length = fields.u64().map_err(Fault::damaged)?;
     let stored_check = fields.u32().map_err(Fault::damaged)?;
     if stored_length != length {
-        return Err(Fault::damaged(format!("the body has {length} bytes where {stored_length} were written")));
+        return Err(Fault::damaged(format!("the body has {length} bytes, but {stored_length} were written")));
     }
     if stored_check != check.finalize() {
         return Err(Fault::damaged("the body's checksum does not match"));

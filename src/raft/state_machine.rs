@@ -74,7 +74,7 @@ pub struct Adapter {
 pub(super) type Failure = Arc<Mutex<Option<io::Error>>>;
 
 fn missing_machine() -> io::Error {
-    io::Error::other("restoring a snapshot failed, the state machine is gone")
+    io::Error::other("the state machine is unavailable after a failed snapshot restore")
 }
 
 impl Adapter {
@@ -291,7 +291,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         match self.work.get_mut().take() {
             Some(Work::HandOver) => {
                 let newest = self.current.0.lock().clone();
-                newest.ok_or_else(|| io::Error::other("there is no snapshot to hand over"))
+                newest.ok_or_else(|| io::Error::other("there is no snapshot to send"))
             }
             Some(Work::Write(meta, job, dir)) => {
                 let job = job?;

@@ -54,7 +54,7 @@ fn versioned(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
     let mut reader = Reader::new(bytes, "raft message");
     match reader.u8()? {
         VERSION => Ok(reader),
-        _ => Err(reader.error("a raft message of an unknown version")),
+        _ => Err(reader.error("unknown raft message version")),
     }
 }
 
@@ -113,7 +113,7 @@ pub(super) fn read_append(frame: &Bytes) -> Result<Append, DecodeError> {
             1 if length < KEEP_FRAME_MIN_BYTES => EntryPayload::Normal(Payload(Bytes::copy_from_slice(content))),
             1 => EntryPayload::Normal(Payload(frame.slice_ref(content))),
             2 => EntryPayload::Membership(codec::membership(content)?),
-            _ => return Err(reader.error("an entry of an unknown kind")),
+            _ => return Err(reader.error("unknown entry type")),
         };
         entries.push(Entry { log_id, payload });
     }
@@ -145,7 +145,7 @@ pub(super) fn read_append_answer(bytes: &[u8]) -> Result<AppendAnswer, DecodeErr
         1 => AppendAnswer::Conflict,
         2 => AppendAnswer::HigherVote(codec::vote(&mut reader)?),
         3 => AppendAnswer::PartialSuccess(optional_log_id(&mut reader)?),
-        _ => return Err(reader.error("an answer of an unknown kind")),
+        _ => return Err(reader.error("unknown reply type")),
     };
     reader.end()?;
     Ok(answer)
@@ -203,7 +203,7 @@ pub(super) fn read_ballot(bytes: &[u8]) -> Result<Ballot, DecodeError> {
         0 => Standing::Whole,
         1 => Standing::Cut,
         2 => Standing::Unknown,
-        _ => return Err(reader.error("a voter of an unknown standing")),
+        _ => return Err(reader.error("unknown voter state")),
     };
     let accepts_loss = reader.flag()?;
     Ok(Ballot { standing, accepts_loss, answer: read_vote_answer(reader.take_rest())? })
@@ -305,7 +305,7 @@ pub(super) fn read_snapshot(frame: &Bytes) -> Result<SnapshotCall, DecodeError> 
             SnapshotCall::Chunk { transfer, offset, bytes: frame.slice_ref(rest) }
         }
         2 => SnapshotCall::Finish { transfer: reader.u64()?, vote: codec::vote(&mut reader)? },
-        _ => return Err(reader.error("a step of an unknown kind")),
+        _ => return Err(reader.error("unknown snapshot transfer step")),
     };
     reader.end()?;
     Ok(call)
@@ -332,7 +332,7 @@ pub(super) fn read_snapshot_answer(bytes: &[u8]) -> Result<SnapshotAnswer, Decod
     let answer = match reader.u8()? {
         0 => SnapshotAnswer::GoOn { transfer: reader.u64()?, offset: reader.u64()? },
         1 => SnapshotAnswer::Vote(codec::vote(&mut reader)?),
-        _ => return Err(reader.error("an answer of an unknown kind")),
+        _ => return Err(reader.error("unknown reply type")),
     };
     reader.end()?;
     Ok(answer)

@@ -31,7 +31,7 @@ pub enum Fault {
     )]
     NoAddressSpace(io::Error),
     /// A logged script has exceeded its CPU time on a replica among others.
-    #[error("a script took far more CPU time than script-max-steps stands for; the replica restarts without it")]
+    #[error("a script took far more CPU time than script-max-steps should allow; the replica restarts without it")]
     CutOff,
 }
 

@@ -172,7 +172,7 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
             if let Some(trouble) = &trouble
                 && shard.keyspaces.trouble.lock().as_ref() != Some(trouble)
             {
-                tracing::error!(shard = shard.id.0, %trouble, "the changed keyspaces cannot be carried out");
+                tracing::error!(shard = shard.id.0, %trouble, "cannot apply the keyspace change");
             }
             *shard.keyspaces.trouble.lock() = trouble;
             tokio::time::sleep(pause).await;
@@ -269,10 +269,10 @@ impl Execution<'_, '_> {
     /// Begins to carry out a list of keyspaces.
     pub(super) fn begin_change(&mut self, list: &[u8]) -> StorageResult<()> {
         let rules = KeyspaceRules::decode(list)?;
-        self.shard.end_copies(self.store, "the shard's keyspaces change");
+        self.shard.end_copies(self.store, "the shard's keyspaces are changing");
         self.store.begin_change(Arc::new(rules))?;
         self.shard.keyspaces.follow(self.store.placement());
-        tracing::info!(shard = self.shard.id.0, "a changed list of keyspaces is carried out");
+        tracing::info!(shard = self.shard.id.0, "applying a keyspace change");
         Ok(())
     }
 
@@ -291,7 +291,10 @@ impl Execution<'_, '_> {
     pub(super) fn reach(&mut self, position: u64) {
         if self.store.reach(position) {
             self.shard.keyspaces.follow(self.store.placement());
-            tracing::info!(shard = self.shard.id.0, "all keys are where the changed list of keyspaces says");
+            tracing::info!(
+                shard = self.shard.id.0,
+                "keyspace change complete: all keys are in their configured engines"
+            );
         } else {
             self.shard.keyspaces.reached.store(position, Ordering::Relaxed);
         }

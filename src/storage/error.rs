@@ -35,7 +35,7 @@ pub enum StorageError {
         detail: String,
     },
     /// A newer version of this program wrote what this one cannot read.
-    #[error("this version of kvorum cannot read a {what}: {detail}; a newer one wrote it, and can")]
+    #[error("this version of kvorum cannot read a {what}: {detail}; use the newer version that wrote it")]
     TooNew {
         /// What it is.
         what: &'static str,

@@ -46,7 +46,7 @@ pub(crate) fn refuse_duplicates(reader: &Reader<'_>, fields: &[&[u8]]) -> Storag
         sorted.sort_unstable();
         sorted.windows(2).all(|pair| pair[0] != pair[1])
     };
-    if unique { Ok(()) } else { Err(corrupt(reader, "a field that stands twice")) }
+    if unique { Ok(()) } else { Err(corrupt(reader, "duplicate field")) }
 }
 
 impl Object {

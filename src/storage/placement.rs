@@ -144,7 +144,7 @@ impl Placement {
                 Some(Box::new(Change { to, reached: reader.u64()? }))
             }
             other => {
-                let detail = format!("it has {other} where 0 or 1 says whether it changes");
+                let detail = format!("the change flag is {other}, expected 0 or 1");
                 return Err(StorageError::Corrupt { what: "placement of keys", detail });
             }
         };

@@ -65,7 +65,7 @@ impl fmt::Display for EngineKind {
 
 /// A name that is not an engine's.
 #[derive(Debug, thiserror::Error)]
-#[error("'{0}' is not an engine; one of hash, lsm, btree is")]
+#[error("'{0}' is not an engine; use hash, lsm or btree")]
 pub struct UnknownEngine(String);
 
 impl FromStr for EngineKind {

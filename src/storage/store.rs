@@ -231,8 +231,8 @@ impl Store {
             if bits & 1 << kind as u8 != 0 && applied < index {
                 let detail = format!(
                     "its files end with log entry {applied}, and the log before entry {index} is gone: they were \
-                     deleted or replaced. Put the directory '{kind}' of the shard back as it was, or start with an \
-                     empty data directory"
+                     deleted or replaced. Restore the shard's '{kind}' directory, or start with an empty data \
+                     directory"
                 );
                 return Err(StorageError::Corrupt { what: "row engine", detail });
             }

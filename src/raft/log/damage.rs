@@ -156,7 +156,7 @@ pub(super) fn put_aside(shared: &Shared, number: u64) -> io::Result<()> {
     }
     let name = segment::damaged_path(&shared.dir, number);
     if or_gone(shared.files.rename(&segment::path(&shared.dir, number), &name))?.is_some() {
-        tracing::warn!(file = %name.display(), "no group needs this damaged segment of the raft log any more; it is kept under this name");
+        tracing::warn!(file = %name.display(), "no group needs this damaged raft log segment any more; it was set aside at this path");
     }
     Ok(())
 }
@@ -172,7 +172,7 @@ pub(super) fn report(shared: &Shared, holes: &[LogError]) {
     }
     let holes = holes.len();
     if entries.is_empty() && votes.is_empty() {
-        tracing::warn!(damage = %first, holes, "part of the raft log cannot be read; no group lacks anything of it");
+        tracing::warn!(damage = %first, holes, "part of the raft log cannot be read; no group has lost data");
         return;
     }
     entries.sort_unstable();
@@ -182,8 +182,8 @@ pub(super) fn report(shared: &Shared, holes: &[LogError]) {
         holes,
         may_lack_entries = ?entries,
         may_lack_votes = ?votes,
-        "part of the raft log cannot be read: these groups get what they lack from other nodes; until then their votes do not \
-         count like others; all other groups are untouched"
+        "part of the raft log cannot be read: the listed groups will recover the missing data from other nodes, and \
+         their votes are restricted until then; other groups are unaffected"
     );
 }
 
@@ -194,7 +194,8 @@ pub(super) fn report_kept(shared: &Shared) {
     groups.sort_unstable();
     tracing::warn!(
         ?groups,
-        "the raft log keeps a damaged segment, and all behind it, until these groups have back what they may lack, or the loss is accepted"
+        "the raft log keeps a damaged segment, and all later ones, until the listed groups have recovered or the \
+         loss is accepted with CLUSTER FAILOVER TAKEOVER"
     );
 }
 

@@ -222,7 +222,7 @@ impl GroupInner {
         }
         if index != self.next {
             let expected = self.next;
-            return Err(io::Error::other(format!("entry {index} was appended where {expected} is next")));
+            return Err(io::Error::other(format!("entry {index} was appended, but {expected} was expected")));
         }
         self.next = index + 1;
         self.last = Some(entry.log_id);
@@ -445,10 +445,9 @@ impl GroupInner {
         let disk_end = end.min(cache_first);
         while from < disk_end {
             let behind = self.points.partition_point(|point| point.index <= from);
-            let point = behind
-                .checked_sub(1)
-                .map(|at| self.points[at])
-                .ok_or_else(|| io::Error::other(format!("entry {from} is in no segment, although the log has it")))?;
+            let point = behind.checked_sub(1).map(|at| self.points[at]).ok_or_else(|| {
+                io::Error::other(format!("entry {from} is in the log's index but not in any segment"))
+            })?;
             let until = self.points.get(behind).map_or(disk_end, |next| next.index.min(disk_end));
             runs.push(Run { at: point.at, range: from..until });
             from = until;

@@ -185,7 +185,7 @@ pub enum LogError {
         reason: String,
     },
     /// A newer server wrote the end of the log.
-    #[error("log segment {segment} has a format that only a newer server knows")]
+    #[error("log segment {segment} has an unsupported format; it was written by a newer version of kvorum")]
     TooNew {
         /// The segment's file.
         segment: PathBuf,
@@ -208,8 +208,8 @@ pub enum LogError {
     },
     /// Damage to the log may have taken entries or votes of a group that other nodes cannot give it.
     #[error(
-        "damage to the log in {dir} may have taken entries or votes of group {group} ('CLUSTER FAILOVER TAKEOVER' accepts \
-         that for a shard that no other node has)"
+        "damage to the log in {dir} may have destroyed entries or votes of group {group} (if no other node has the \
+         shard, 'CLUSTER FAILOVER TAKEOVER' accepts the loss)"
     )]
     Damaged {
         /// The log's directory.

@@ -335,7 +335,7 @@ pub(super) fn decode_body(body: &[u8]) -> Result<(u32, Body<'_>), DecodeError> {
         KIND_ANEW => Body::Anew,
         KIND_UNTRUSTED => Body::Untrusted(reader.flag()?),
         KIND_EARLY => Body::Early(reader.flag()?),
-        _ => return Err(reader.error("a record of an unknown kind")),
+        _ => return Err(reader.error("unknown record type")),
     };
     reader.end()?;
     Ok((group, decoded))

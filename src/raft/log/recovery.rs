@@ -116,7 +116,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
     if shared.stall.load(Relaxed) == 0
         && let Err(error) = mount.record()
     {
-        tracing::warn!(%error, "the mount of the file system cannot be recorded; the next start may distrust the log");
+        tracing::warn!(%error, "cannot record the file system's mount ID; the next start may assume that the log has lost entries");
     }
     Ok(shared)
 }
@@ -244,7 +244,7 @@ impl Found {
         }
         let rest = bytes.get(end as usize..).unwrap_or_default();
         if Framer::new(&header).record_length(rest).is_ok() {
-            tracing::warn!(segment = %path.display(), offset = end, "cut the torn end off the raft log");
+            tracing::warn!(segment = %path.display(), offset = end, "truncated an incomplete write at the end of the raft log");
         }
         let durable = if scan.synced.segment == number { scan.synced.offset.min(end) } else { HEADER_BYTES as u64 };
         let unsynced = bytes.get(durable as usize..end as usize).unwrap_or_default().to_vec();

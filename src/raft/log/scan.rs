@@ -133,7 +133,7 @@ impl Scan {
         }
         let end = Position { segment: header.segment, offset: at as u64 };
         if end.segment == self.synced.segment && end < self.synced {
-            let reason = "the segment ends before what was on disk".to_owned();
+            let reason = "the segment is shorter than its synced length".to_owned();
             let error = LogError::Corrupt { segment: path.to_owned(), offset: end.offset, reason };
             self.note_hole(error, record::votes_in(self.synced.offset - end.offset));
         }
@@ -150,7 +150,7 @@ impl Scan {
         let Body::Synced(upto) = body else { return false };
         let is_cut = !self.is_before_cut && upto.segment == self.before.segment && *upto > self.before;
         if is_cut {
-            let reason = "the end of the segment before it is missing".to_owned();
+            let reason = "the end of the previous segment is missing".to_owned();
             let error = LogError::Corrupt { segment: path.to_owned(), offset: at.offset, reason };
             self.note_hole(error, record::votes_in(upto.offset - self.before.offset));
             self.is_before_cut = true;
@@ -189,7 +189,7 @@ impl Scan {
                 Body::Opened(boot) => self.boot = *boot,
                 Body::Synced(upto) => self.synced = self.synced.max(*upto),
                 Body::Early(is_early) => self.is_early = Some(*is_early),
-                _ => return Err("a group's record without a group".to_owned()),
+                _ => return Err("a group record has no group ID".to_owned()),
             }
             return Ok(());
         }
@@ -235,7 +235,7 @@ impl Scan {
             Body::Purge(id) if id.index == u64::MAX => return Err("a purge at an impossible index".to_owned()),
             Body::Purge(id) => inner.purge(*id),
             Body::Opened(_) | Body::Synced(_) | Body::Early(_) => {
-                return Err("a record of the node in a group".to_owned());
+                return Err("a node-level record has a group ID".to_owned());
             }
         }
         Ok(())

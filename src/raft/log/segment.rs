@@ -96,7 +96,7 @@ impl Header {
         let (version, check) =
             (reader.u32().map_err(|error| error.reason)?, reader.u32().map_err(|error| error.reason)?);
         if !(1..=VERSION).contains(&version) {
-            return Err("a segment of an unknown version");
+            return Err("unknown segment version");
         }
         if check != crc32fast::hash(&header[16..]) {
             return Err("the header's checksum does not match");

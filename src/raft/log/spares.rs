@@ -117,7 +117,7 @@ pub(super) fn fill(shared: &Shared, bytes: u64) {
             }
             Ok(_) => drop(shared.files.remove(&path)),
             Err(error) => {
-                tracing::debug!(%error, "the log does without a spare file");
+                tracing::debug!(%error, "cannot prepare a spare log segment; continuing without it");
                 writer.spares.given_up = writer.segment;
                 drop(shared.files.remove(&path));
             }

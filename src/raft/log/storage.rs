@@ -272,7 +272,7 @@ fn read_run(shared: &Shared, group: u32, run: &Run, out: &mut Vec<Entry>) -> io:
                 wanted.start += 1;
             }
         } else if owner == group && matches!(body, Body::Entry(..)) {
-            return Err(corrupt("an entry follows that does not belong here").into());
+            return Err(corrupt("unexpected entry").into());
         }
         at += length;
         offset += length as u64;

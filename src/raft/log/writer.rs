@@ -192,7 +192,7 @@ impl Writer {
                     Some(reason) if reason.is_about_room() && self.draw_on_reserve(shared) => {}
                     Some(reason) => {
                         if shared.stall.swap(reason as u8, Release) == 0 {
-                            tracing::error!(dir = %shared.dir.display(), %error, "the log cannot grow; writes wait");
+                            tracing::error!(dir = %shared.dir.display(), %error, "the log cannot grow; writes are blocked until disk space is freed");
                         }
                         return Progress::Stalled;
                     }
@@ -289,7 +289,7 @@ impl Writer {
             self.allocated = start;
             return Err(match self.file.truncate(start) {
                 Ok(()) => error,
-                Err(cut) => io::Error::other(format!("{error}; then cutting the partial write failed: {cut}")),
+                Err(cut) => io::Error::other(format!("{error}; truncating the partial write also failed: {cut}")),
             });
         }
         self.is_early = is_early;

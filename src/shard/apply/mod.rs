@@ -275,7 +275,7 @@ impl StateMachine for Machine {
     fn begin_whole_snapshot(&mut self, newest: Option<(&Path, u64)>) -> io::Result<Option<Box<dyn SnapshotJob>>> {
         self.guarded("beginning a snapshot for another replica", |shard| {
             if shard.withholds_state() {
-                return Err(io::Error::other("the state here is of another history: nobody gets a copy"));
+                return Err(io::Error::other("this replica has diverged from the log and cannot send a snapshot"));
             }
             // The newest may be of a time when there were row engines.
             let rests_on_files = newest.map_or(Ok(false), |(body, offset)| snapshot::rests_on_files(body, offset))?;
@@ -479,7 +479,7 @@ impl<'p> Execution<'_, 'p> {
                     self.shard.events.invalidations().report(TrackerId::NONE);
                 }
                 None => {
-                    let detail = "it holds fewer commands than were put into it".to_owned();
+                    let detail = "it has fewer commands than were proposed".to_owned();
                     return Err(StorageError::Corrupt { what: "log entry", detail });
                 }
             }

@@ -17,8 +17,8 @@ pub(super) const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped
 pub(super) fn stopped_by(error: &StorageError) -> &'static str {
     match Fault::of(error) {
         Some(Fault::CutOff) => {
-            "ERR outcome unknown: the shard stopped because a script took far more CPU time than script-max-steps stands for; \
-             split the script's work into several calls"
+            "ERR outcome unknown: the shard stopped because a script took far more CPU time than script-max-steps \
+             should allow; split the script's work into several calls"
         }
         Some(Fault::NoAddressSpace(_)) => {
             "ERR outcome unknown: the shard stopped because it cannot map memory for a Lua interpreter; \

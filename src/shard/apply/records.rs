@@ -20,7 +20,7 @@ impl Execution<'_, '_> {
         match record {
             Record::Command { .. } => unreachable!("commands are executed where their arguments are"),
             Record::Guard(_) => {
-                Err(StorageError::Corrupt { what: "log entry", detail: "a guard inside of a batch".to_owned() })
+                Err(StorageError::Corrupt { what: "log entry", detail: "a guard record inside a batch".to_owned() })
             }
             Record::Expire { until, limit } => {
                 self.sweeps += 1;

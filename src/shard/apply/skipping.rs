@@ -15,7 +15,7 @@ impl<'p> Execution<'_, 'p> {
             match self.commands.next(self.store, args)? {
                 Some(Record::Guard(guard)) => return self.pass(guard, args),
                 Some(Record::Command { .. }) | None => {
-                    let detail = "it lacks a guard that was put into it".to_owned();
+                    let detail = "a guard record is missing".to_owned();
                     return Err(StorageError::Corrupt { what: "log entry", detail });
                 }
                 Some(other) => {
@@ -51,7 +51,7 @@ impl<'p> Execution<'_, 'p> {
     #[cold]
     pub(super) fn before_change_of_all_keys(&mut self, spec: &CommandSpec) {
         if !spec.is_flush() || self.header.level < Level::INTEGRITY {
-            self.shard.end_copies(self.store, "a command has changed all keys");
+            self.shard.end_copies(self.store, "a command changed the whole dataset");
         } else if self.only_whole {
             self.shard.decline_arrivals(self.store);
         }

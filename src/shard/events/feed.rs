@@ -109,7 +109,7 @@ impl Feeds {
     #[cold]
     pub(in crate::shard) fn send(&self, effects: &mut Effects) {
         let Some(requests) = effects.take() else {
-            return self.end("a change is too large, or no request expresses it");
+            return self.end("a change is too large or cannot be expressed as a command");
         };
         let Some(&(first_db, _)) = requests.first() else { return };
         self.change(|state| {
@@ -138,7 +138,7 @@ impl Feeds {
     pub(in crate::shard) fn end_unless_of(&self, owned: &SlotSet) {
         let list = self.list.lock();
         for feed in list.iter().filter(|(_, slots)| slots != owned).filter_map(|(feed, _)| feed.upgrade()) {
-            feed.change(|state| state.end = Some("slots have changed their shard"));
+            feed.change(|state| state.end = Some("slots have moved to another shard"));
         }
     }
 

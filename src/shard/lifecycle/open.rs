@@ -105,11 +105,11 @@ impl Shard {
         shard.tell_time(&group);
         let _ = shard.group.set(group);
         shard.snapshots.set_last_index(shard.status().snapshot_index.unwrap_or(0));
-        shard.keep_running("the task that writes to the log", proposer::propose_forever(Arc::clone(&shard)));
+        shard.keep_running("the log proposer task", proposer::propose_forever(Arc::clone(&shard)));
         if !shard.is_replicated() {
             shard.pass_engines().await;
         }
-        shard.keep_running("the task that looks after the shard", ticker::tick_forever(Arc::clone(&shard)));
+        shard.keep_running("the shard maintenance task", ticker::tick_forever(Arc::clone(&shard)));
         Ok(shard)
     }
 }

@@ -23,7 +23,7 @@ impl Shard {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         let drained = writable() && self.submit_and_wait_bounded().await;
-        tracing::debug!(drained, "shard stops");
+        tracing::debug!(drained, "stopping the shard");
         self.stop();
         self.end_tasks().await;
         self.queue.close_for_good();
@@ -62,7 +62,7 @@ impl Shard {
     /// Stops the shard after an error that other replicas would not have.
     pub(in crate::shard) fn fail(&self, what: &str, error: &StorageError) {
         self.lifecycle.stopped_in_passing.store(!error.is_damage(), Ordering::Release);
-        tracing::error!(shard = self.id.0, %error, "{what}; the shard stops");
+        tracing::error!(shard = self.id.0, %error, "{what}; stopping the shard");
         self.end();
     }
 

@@ -46,7 +46,7 @@ impl Shard {
     /// Ends the shard after a panic that says nothing of its files.
     #[cold]
     pub(in crate::shard) fn fail_after_panic(&self, what: &str) {
-        tracing::error!(shard = self.id.0, "{what} panicked: this is a defect of the server; the shard stops");
+        tracing::error!(shard = self.id.0, "{what} panicked: this is a bug in kvorum; stopping the shard");
         self.lifecycle.stopped_in_passing.store(true, Ordering::Release);
         self.end();
     }

@@ -21,8 +21,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long clients whose commands are under way wait for a majority of the replicas.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-const DISK_FULL_UNKNOWN: &str = "MISCONF the disk is full and the outcome of this command is unknown: it is not durable, \
-    and may be executed when there is room";
+const DISK_FULL_UNKNOWN: &str = "MISCONF the disk is full and the outcome of this command is unknown: it is not \
+                                 durable, and may be executed once space is freed";
 
 /// Looks after due keys, snapshots and the engines' own background work until the shard stops.
 pub(super) async fn tick_forever(shard: Arc<Shard>) {

@@ -247,29 +247,30 @@ impl CommandBatch {
             match kind {
                 0 => databases.push(None),
                 1 => {
-                    let db = u16::try_from(reader.varint()?).map_err(|_| reader.error("a database beyond any"))?;
+                    let db =
+                        u16::try_from(reader.varint()?).map_err(|_| reader.error("database number out of range"))?;
                     databases.push(Some(Db(db)));
                 }
-                2 | 3 if lacking > 0 => return Err(reader.error("a transaction in a transaction")),
+                2 | 3 if lacking > 0 => return Err(reader.error("nested transaction")),
                 2 | 3 => {
                     let length = reader.varint()?;
                     if length >= commands {
-                        return Err(reader.error("a transaction of more commands than there are"));
+                        return Err(reader.error("transaction is longer than its batch"));
                     }
-                    lacking = i64::try_from(length).map_err(|_| reader.error("a transaction beyond any"))?;
+                    lacking = i64::try_from(length).map_err(|_| reader.error("transaction size out of range"))?;
                     transactions.push((databases.len(), length as usize));
                     if kind == 3 {
                         if commands != length + 1 {
-                            return Err(reader.error("a transaction on a condition that is not alone"));
+                            return Err(reader.error("conditional transaction is not alone in its batch"));
                         }
                         batch.condition = Some(WatchId { origin: reader.u64()?, number: reader.u64()? });
                     }
                 }
-                _ => return Err(reader.error("a command of an unknown kind")),
+                _ => return Err(reader.error("unknown command type")),
             }
         }
         if lacking > 0 {
-            return Err(reader.error("a transaction of fewer commands than announced"));
+            return Err(reader.error("transaction has fewer commands than announced"));
         }
         let (log, local) = (reader.sized()?.to_vec(), reader.sized()?.to_vec());
         let mut transactions = transactions.into_iter().peekable();
@@ -292,7 +293,7 @@ impl CommandBatch {
                 batch.ops.push(match (db, spec.handler) {
                     (None, Handler::Write(_)) => Op::Write { spec },
                     (Some(db), Handler::Read(_)) => Op::Read { spec, db },
-                    _ => return Err(reader.error("a command that is not of its kind")),
+                    _ => return Err(reader.error("command does not match its declared type")),
                 });
                 if !log.is_empty()
                     && let Some(slot) = slot_of_only_key(spec, &args)

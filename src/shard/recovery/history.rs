@@ -126,11 +126,12 @@ impl Shard {
             if are_foreign {
                 tracing::error!(
                     shard = self.id.0,
-                    "this replica's state is not what the shard's log leads to; it serves nothing until they agree again"
+                    "this replica's state has diverged from the shard's log; it is out of service until it is \
+                     repaired"
                 );
             }
             if let Err(error) = self.recovery.history.mark(are_foreign) {
-                tracing::error!(path = %self.recovery.history.marker.display(), %error, "that could not be noted");
+                tracing::error!(path = %self.recovery.history.marker.display(), %error, "cannot update the divergence marker file");
             }
             self.note_service();
         }
@@ -198,7 +199,7 @@ impl Shard {
                 _ => {}
             }
             if self.damage().is_some() {
-                return Err("this replica is damaged, and no intact one takes over".to_owned());
+                return Err("this replica is damaged, and no intact replica has taken over".to_owned());
             }
             self.claim_rows().await?;
         }
@@ -225,7 +226,7 @@ impl Shard {
         const LOST: &str = "leadership was lost";
         tracing::warn!(
             shard = self.id.0,
-            "this replica leads, and no other has the state that the log leads to: its own is kept, and all others get a copy"
+            "no replica's state matches the log; keeping this leader's state and copying it to the other replicas"
         );
         if !self.pass_engines().await {
             return Err(LOST.to_owned());
@@ -262,7 +263,7 @@ impl Shard {
         tracing::warn!(
             shard = self.id.0,
             entries = missing,
-            "the log has lost its end in a crash of the machine, and an engine's files still have a part of it"
+            "the end of the log was lost in a machine crash, but an engine's files still contain some of those writes"
         );
         if !self.write_nothing(missing).await {
             return false;

@@ -70,7 +70,7 @@ impl Shard {
     pub fn damage_problem(&self) -> Option<String> {
         let reason = self.damage()?;
         let next = if self.has_other_voters() {
-            "it serves nothing, and is rebuilt as soon as an intact replica leads"
+            "it is out of service, and will be rebuilt as soon as an intact replica leads"
         } else {
             "there is no other replica: restore the data directory from a backup"
         };
@@ -138,7 +138,7 @@ impl Shard {
         match result {
             Ok(()) => {}
             Err(error) if error.is_storage_full() => {
-                tracing::warn!(shard = self.id.0, "adding checksums to the B+ tree waits for free disk space");
+                tracing::warn!(shard = self.id.0, "adding checksums to the B+ tree is waiting for free disk space");
                 pause = CONVERSION_RETRY;
             }
             Err(error) if error.is_damage() => self.report_damage(&error.to_string()),

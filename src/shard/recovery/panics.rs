@@ -111,7 +111,8 @@ impl Panics {
             known[position].times += 1;
             write(&path, &known)?;
             let detail = format!(
-                "executing {} in log entry {} panics: a defect of the server. Another replica may have got past it",
+                "executing {} in log entry {} panics: this is a bug in kvorum. Another replica may have applied it \
+                 successfully",
                 known[position].name, known[position].index
             );
             return Err(StorageError::Corrupt { what: "state", detail });
@@ -122,8 +123,8 @@ impl Panics {
         if hinders_sweeps {
             tracing::error!(
                 path = %no_sweeps.display(),
-                "removing expired keys has panicked, so they are kept, where no client sees them; a server in which that is \
-                 mended removes them once this file is deleted"
+                "removing expired keys panicked, so they stay in storage, hidden from clients; upgrade to a version \
+                 that fixes the bug, then delete this file"
             );
         }
         Ok(panics)
@@ -164,17 +165,17 @@ impl Panics {
         let no_sweeps = matches!(part, Part::Sweep(_)).then(|| self.path.with_file_name(NO_SWEEPS));
         let marked = no_sweeps.map_or(Ok(()), |path| File::create(path)?.sync_all());
         if let Err(error) = marked.and_then(|()| write(&self.path, &noted)) {
-            tracing::error!(path = %self.path.display(), %error, "a panic could not be noted");
+            tracing::error!(path = %self.path.display(), %error, "cannot record the panic");
         }
-        let until = if self.replicated { " until a replica gets past it, which is copied" } else { "" };
+        let until = if self.replicated { " until another replica applies it and is copied" } else { "" };
         match noted[position] {
             ref known if known.may_be_left_out() => String::new(),
             Known { part: Part::Command(_), .. } => format!(
-                ". Its client may have been told that it was executed, so it is tried again at every start{until}; to give it up, \
-                 remove the 'r' from its line in {}",
+                ". Its client may have been told that it was executed, so it is retried at every start{until}; to \
+                 skip it, remove the 'r' from its line in {}",
                 self.path.display()
             ),
-            _ => format!(". It is tried again at every start{until}"),
+            _ => format!(". It is retried at every start{until}"),
         }
     }
 }
@@ -191,7 +192,7 @@ impl Shard {
             command = spec.name,
             %key,
             arguments = args.len(),
-            "a command panicked; this is a defect of the server, please report it"
+            "a command panicked; this is a bug in kvorum, please report it"
         );
     }
 
@@ -210,7 +211,7 @@ impl Shard {
         let fate = self.recovery.panics.note(index, part, spec);
         let name = spec.map_or("a log entry", |spec| spec.name);
         let detail = format!(
-            "executing {name} panicked, and may have left it half changed; it is read again at the next start{fate}"
+            "executing {name} panicked, and may have left it partly modified; it is reloaded at the next start{fate}"
         );
         StorageError::Corrupt { what: "state", detail }
     }

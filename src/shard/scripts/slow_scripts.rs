@@ -146,7 +146,7 @@ impl Shard {
         if occasion != Occasion::Repetition
             && let Err(error) = self.scripts.slow.note(|notes| notes.finished = place)
         {
-            tracing::error!(shard = self.id.0, %error, "the end of a slow script could not be noted");
+            tracing::error!(shard = self.id.0, %error, "cannot record the completion of a slow script");
             // Later writes must not build on a script that a somewhat slower replay would cut off.
             let is_near_limit = ran.took >= ESCAPE_MIN / 10;
             return Err(if is_near_limit { StorageError::Io(error).into() } else { CommandError::Static(NOT_NOTED) });
@@ -158,7 +158,7 @@ impl Shard {
     #[cold]
     fn note_cut_off(&self, place: Place, name: &[u8], writes: u64) -> StorageResult<()> {
         let (shard, entry, script) = (self.id.0, place.0.0, name.escape_ascii());
-        tracing::error!(shard, entry, %script, "a script takes far more time than its steps stand for; it is cut off");
+        tracing::error!(shard, entry, %script, "aborting a script that takes far more CPU time than its step count suggests");
         let writes = if self.is_replicated() { 0 } else { writes };
         self.scripts.slow.note(|notes| notes.cut_off.extend([(place, writes)]))?;
         if self.is_replicated() {

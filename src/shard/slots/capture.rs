@@ -113,7 +113,7 @@ impl Capture {
     pub(super) fn begin_entry(&mut self, header: &Header, settings: &Settings) -> bool {
         if header.now < self.now {
             // A key that has expired for clients would live again at the target.
-            self.overtake("the shard's time has gone back");
+            self.overtake("the shard's clock moved backwards");
         }
         self.now = header.now;
         self.context.clear();
@@ -140,7 +140,7 @@ impl Capture {
         let inside: SmallVec<[usize; 4]> =
             keys.iter().map(|&(index, _)| index).filter(|&index| self.slots.contains(slot_of(args[index]))).collect();
         match spec.shards {
-            _ if keys.is_empty() => self.overtake("a command has changed all keys"),
+            _ if keys.is_empty() => self.overtake("a command changed the whole dataset"),
             _ if inside.is_empty() => {}
             _ if inside.len() == keys.len() => self.command(write, args),
             Shards::ByKey { width, .. } => {
@@ -148,7 +148,7 @@ impl Capture {
                 let narrowed: Vec<&[u8]> = args[..1].iter().chain(narrowed).copied().collect();
                 self.command(write, &narrowed);
             }
-            _ => self.overtake("a command has used keys in these slots and in others"),
+            _ => self.overtake("a command used keys both inside and outside these slots"),
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ impl Capture {
         let db = if matches!(write.spec.databases, Databases::All) { ALL_DATABASES } else { write.db.0 };
         match write.scope {
             Some(scope) if scope.is_disjoint(&self.slots) => {}
-            Some(scope) if !self.slots.is_subset(scope) => self.overtake("a flush has cleared a part of the slots"),
+            Some(scope) if !self.slots.is_subset(scope) => self.overtake("a flush cleared some of the slots"),
             _ => self.push(ITEM_ARGS, |data| {
                 data.push(FLUSH);
                 data.extend_from_slice(&db.to_le_bytes());
@@ -223,7 +223,7 @@ impl Capture {
         if is_given && *lost == self.slots {
             self.given_at.get_or_insert(self.now);
         } else if !lost.is_disjoint(&self.slots) {
-            self.overtake("the shard has ceased to own the slots");
+            self.overtake("the shard no longer owns the slots");
         }
     }
 

@@ -46,7 +46,7 @@ impl Shard {
         self.slots.is_copying.store(true, Relaxed);
         drop((capture, store));
         let spool = image.pins_pages().then(|| Spool::create_in(&self.slots.dir)).transpose().unwrap_or_else(|error| {
-            tracing::warn!(shard = self.id.0, %error, "slots are not read ahead; the B+ tree's file may grow while they migrate");
+            tracing::warn!(shard = self.id.0, %error, "cannot read the slots ahead; the B+ tree's file may grow while they migrate");
             None
         });
         let clocks = Level::INTEGRITY.is_in_force().then(|| (slots.clone(), ClockCursor::default()));

@@ -53,7 +53,7 @@ pub(super) fn redo(store: &mut Store, slots: &SlotSet, part: &[u8]) -> StorageRe
                     Some(Record::Remove { db, key }) => {
                         store.engine_mut(db, key).remove(within(slots, db, key)?, BEFORE_ALL_TIME)?;
                     }
-                    _ => return Err(corrupt("a record that is no write")),
+                    _ => return Err(corrupt("a record that is not a write")),
                 }
             }
             (EXPIRED_FIELD, Some(_)) => {
@@ -78,7 +78,7 @@ fn within<'k>(slots: &SlotSet, db: Db, key: &'k [u8]) -> StorageResult<Address<'
 fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_failed: bool) -> StorageResult<()> {
     let spec = args.first().and_then(|name| find(name)).filter(|spec| spec.arity.accepts(args.len()));
     let spec = spec.ok_or_else(|| corrupt("an unknown command"))?;
-    let Handler::Write(handler) = spec.handler else { return Err(corrupt("a command that is no write")) };
+    let Handler::Write(handler) = spec.handler else { return Err(corrupt("a command that is not a write")) };
     let keys = keys_of(spec, args).unwrap_or_default();
     if keys.is_empty() || !keys.iter().all(|&(index, _)| slots.contains(slot_of(args[index]))) {
         return Err(corrupt("a command on keys of other slots"));
@@ -90,6 +90,6 @@ fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_f
     match handler(&mut context, args, &mut replies.reply(Protocol::Resp2)) {
         Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(error),
         result if is_replayed || result.is_err() == has_failed => Ok(()),
-        _ => Err(corrupt(&format!("{} has another outcome than at the source", spec.name))),
+        _ => Err(corrupt(&format!("{} had a different result than on the source shard", spec.name))),
     }
 }

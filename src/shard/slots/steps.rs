@@ -76,7 +76,7 @@ impl Shard {
                 return self.apply_part(store, (source, id), place, data);
             }
             Step::Take { id, .. } if answer == Answer::Taken && self.slots.spoilt.lock().contains(&id) => {
-                let detail = "this replica could not execute a part of a migration that its leader could".to_owned();
+                let detail = "this replica failed to apply a migration chunk that its leader applied".to_owned();
                 return Err(StorageError::Corrupt { what: "state", detail });
             }
             Step::Part { .. } => return Ok(answer),
@@ -116,7 +116,7 @@ impl Shard {
             Some((&IMAGE, chunk)) => store.load_slots(&slots, chunk),
             Some((&CLOCKS, chunk)) => store.hash_engine().load_clocks(&slots, chunk),
             Some((&CAPTURED, part)) => redo(store, &slots, part),
-            _ => Err(StorageError::Corrupt { what: "migration", detail: "a part of an unknown kind".to_owned() }),
+            _ => Err(StorageError::Corrupt { what: "migration", detail: "unknown chunk type".to_owned() }),
         }));
         store.set_encoding(&encoding);
         let why = match executed {
@@ -125,9 +125,9 @@ impl Shard {
             Ok(Err(error @ (StorageError::Corrupt { .. } | StorageError::TooNew { .. }))) => error.to_string(),
             Ok(Err(error)) if error.is_deterministic() => error.to_string(),
             Ok(Err(error)) => return Err(error),
-            Err(_) => "it has panicked, which is a defect of the server".to_owned(),
+            Err(_) => "it panicked; this is a bug in kvorum".to_owned(),
         };
-        tracing::error!(shard = self.id.0, source = source.0, %why, "a part of a migration cannot be executed");
+        tracing::error!(shard = self.id.0, source = source.0, %why, "cannot apply a migration chunk");
         let mut spoilt = self.slots.spoilt.lock();
         if !spoilt.contains(&id) {
             // The hash engine has no files that could be ahead.

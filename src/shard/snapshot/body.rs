@@ -256,7 +256,7 @@ pub(in crate::shard) fn restore(
         UNPLACED_BODY_VERSION => (false, false),
         UNPLACED_WHOLE_BODY_VERSION => (true, false),
         other => {
-            let detail = format!("version {other}; this build knows 1 to {MIGRATED_WHOLE_BODY_VERSION}");
+            let detail = format!("version {other}; this build supports 1 to {MIGRATED_WHOLE_BODY_VERSION}");
             return Err(io::Error::other(StorageError::TooNew { what: "snapshot", detail }));
         }
     };

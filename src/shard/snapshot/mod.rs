@@ -121,7 +121,7 @@ pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
     let shard = Arc::clone(shard);
     tokio::spawn(async move {
         if let Err(error) = shard.snapshot().await {
-            tracing::warn!(shard = shard.id.0, %error, "snapshot failed; the log is kept and it will be tried again");
+            tracing::warn!(shard = shard.id.0, %error, "snapshot failed; keeping the log and retrying later");
         }
     });
 }

@@ -114,7 +114,7 @@ impl Shard {
             store.prepare_compaction()
         };
         if let Err(error) = job.and_then(|job| job.map_or(Ok(()), |job| job())) {
-            tracing::warn!(shard = self.id.0, %error, "the space of deleted values cannot be released now");
+            tracing::warn!(shard = self.id.0, %error, "cannot reclaim the space of deleted values now");
         }
     }
 }

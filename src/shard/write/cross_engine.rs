@@ -222,7 +222,7 @@ impl Shard {
     fn dry_run(&self, store: &Store, now: UnixMs, seed: u64, term: u64, waiting: &[CrossEngineWrite]) -> Plan {
         let mut waiting = &waiting[..waiting.len().min(DRY_RUN_MAX_COMMANDS)];
         let mut asked = BTreeSet::new();
-        let mut why = "a command goes from key to key across engines for too long".to_owned();
+        let mut why = "the command follows too many key references across storage engines".to_owned();
         for _ in 0..DRY_RUNS_MAX {
             match self.dry_run_once(store, now, seed, term, waiting, &asked) {
                 Ok(plan) => return plan,
@@ -295,7 +295,7 @@ impl Shard {
                 std::mem::forget(scene.scratch);
                 let name = steps.first().map_or("", |step| step.spec.name);
                 tracing::error!(shard = self.id().0, command = name, "a command panicked; it was not executed");
-                return Err((position, Stop::Fails(format!("{name} failed: this is a defect of the server"))));
+                return Err((position, Stop::Fails(format!("{name} failed: this is a bug in kvorum"))));
             };
             let (changes, outcome) = executed.map_err(|error| stops(fails(error)))?;
             if let Some(text) = changes.interruption {

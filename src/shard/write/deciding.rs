@@ -43,7 +43,7 @@ impl Shard {
         tracing::warn!(
             shard = self.id().0,
             ahead_ms = from.0 - header.1.0,
-            "the last entry was written with a clock that was ahead; the shard's time goes back"
+            "the last entry was written by a clock that was ahead; moving the shard's clock back"
         );
         let encode = |encoder: &mut Encoder<'_>| encoder.expire(UnixMs(from.0 + 1), u32::MAX);
         self.queue.close_decided(header, leadership.term, encode, Default::default())

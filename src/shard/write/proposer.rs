@@ -192,5 +192,4 @@ pub(in crate::shard) fn refuse(mut proposal: Proposal, text: &str) {
 }
 
 /// The answer to writes on a full disk.
-pub const DISK_FULL: &str =
-    "MISCONF the disk is full; the write was not executed; writes are accepted again when there is room";
+pub const DISK_FULL: &str = "MISCONF the disk is full; the write was not executed; writes resume once space is freed";

@@ -204,13 +204,13 @@ fn load_record(
     let bytes = reader.sized()?;
     let (tag, key, payload) = split_record(bytes)?;
     if slot_of(key) != slot {
-        return Err(corrupt(reader, format_args!("a key that is not of slot {}", slot.0)));
+        return Err(corrupt(reader, format_args!("a key that does not belong to slot {}", slot.0)));
     }
     if !admits(key) {
-        return Err(corrupt(reader, "a key that does not belong here"));
+        return Err(corrupt(reader, "unexpected key"));
     }
     if position.is_of_value() && !(tag & FORM_MASK == FORM_LARGE && payload.is_empty()) {
-        return Err(corrupt(reader, "a part of something that is not large"));
+        return Err(corrupt(reader, "a partial value of a type that is never split"));
     }
     let large = match tag & FORM_MASK {
         FORM_BYTES => None,
@@ -235,11 +235,11 @@ fn load_record(
             None => return Ok(()),
             large => large,
         },
-        form => return Err(corrupt(reader, format_args!("a value of form {form} and {} bytes", payload.len()))),
+        form => return Err(corrupt(reader, format_args!("a value of type {form} and {} bytes", payload.len()))),
     };
     let is_new = database.load(slot, key, large, |index| match index {
         Some(index) => Blob::concat(&[bytes, &index.to_le_bytes()], clock),
         None => Blob::concat(&[bytes], clock),
     });
-    if is_new { Ok(()) } else { Err(corrupt(reader, "a key that stands twice")) }
+    if is_new { Ok(()) } else { Err(corrupt(reader, "duplicate key")) }
 }

@@ -167,7 +167,7 @@ pub(super) fn load_fields(reader: &mut Reader<'_>, hash: &mut LargeHash, count: 
             return Err(corrupt(reader, format_args!("a field with tag {tag:#04x}")));
         }
         if !hash.load(Blob::concat(&[bytes], 0)) {
-            return Err(corrupt(reader, "a field that stands twice"));
+            return Err(corrupt(reader, "duplicate field"));
         }
     }
     Ok(())
@@ -186,7 +186,7 @@ pub(super) fn read_scored<'a>(reader: &mut Reader<'a>) -> StorageResult<(f64, &'
 fn load_zset(reader: &mut Reader<'_>) -> StorageResult<LargeZset> {
     let count = read_count(reader)?;
     let members = (0..count).map(|_| read_scored(reader)).collect::<StorageResult<Vec<_>>>()?;
-    LargeZset::from_unordered(members.into_iter()).ok_or_else(|| corrupt(reader, "a member that stands twice"))
+    LargeZset::from_unordered(members.into_iter()).ok_or_else(|| corrupt(reader, "duplicate member"))
 }
 
 /// Adds so many members to a set.
@@ -198,7 +198,7 @@ pub(super) fn load_members(reader: &mut Reader<'_>, set: &mut LargeSet, count: u
             return Err(corrupt(reader, format_args!("a member with tag {tag:#04x}")));
         }
         if !set.load(Blob::concat(&[bytes], 0)) {
-            return Err(corrupt(reader, "a member that stands twice"));
+            return Err(corrupt(reader, "duplicate member"));
         }
     }
     Ok(())

@@ -132,13 +132,13 @@ pub(super) fn verify(packed: &[u8]) -> StorageResult<u64> {
         let element = reader.sized()?;
         let size = before - reader.remaining();
         if size != varint_bytes(element.len() as u64) + element.len() {
-            return Err(corrupt(&reader, "a length that is longer than it need be"));
+            return Err(corrupt(&reader, "non-canonical length encoding"));
         }
         let mut expected = Vec::with_capacity(VARINT_MAX_BYTES);
         push_size(&mut expected, size);
         for byte in expected {
             if reader.u8()? != byte {
-                return Err(corrupt(&reader, "an element with another size at its end"));
+                return Err(corrupt(&reader, "an element whose trailing size does not match"));
             }
         }
         count += 1;

@@ -112,7 +112,7 @@ impl Position {
             }
             _ => false,
         };
-        if follows { Ok(()) } else { Err(corrupt(reader, "a part that does not follow what its key has")) }
+        if follows { Ok(()) } else { Err(corrupt(reader, "a part that does not continue its key's value")) }
     }
 }
 
@@ -150,7 +150,7 @@ fn add_elements(reader: &mut Reader<'_>, value: &mut Large, after: usize) -> Sto
             for _ in 0..count {
                 let (score, member) = read_scored(reader)?;
                 if !zset.load(member, score) {
-                    return Err(corrupt(reader, "a member that stands twice"));
+                    return Err(corrupt(reader, "duplicate member"));
                 }
             }
         }

@@ -35,7 +35,7 @@ pub(super) fn save(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
 pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>, DecodeError> {
     let earliest = i64::from_le_bytes(input.array()?);
     if !(0..=EXPIRY_MAX_MS).contains(&earliest) {
-        return Err(input.error("an expiry that cannot be"));
+        return Err(input.error("expiry time out of range"));
     }
     let mut fields = Vec::new();
     if kind == HASH_LISTPACK_EX {
@@ -47,7 +47,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>
         let mut items = items.into_iter().map(|item| item.into_bytes().into_owned());
         while let (Some(field), Some(value), Some(time)) = (items.next(), items.next(), items.next()) {
             let time = parse_i64(&time).filter(|time| (0..=EXPIRY_MAX_MS).contains(time));
-            let time = time.ok_or_else(|| input.error("an expiry that is none"))?;
+            let time = time.ok_or_else(|| input.error("invalid expiry time"))?;
             fields.push(ExpiringField { field, value, expires_at: (time != 0).then_some(UnixMs(time)) });
         }
         return if fields.is_empty() { Err(input.error("a hash without fields")) } else { Ok(fields) };
@@ -62,7 +62,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>
             time => {
                 let after = i64::try_from(time - 1).ok();
                 let at = after.and_then(|after| earliest.checked_add(after)).filter(|at| *at <= EXPIRY_MAX_MS);
-                Some(UnixMs(at.ok_or_else(|| input.error("an expiry that cannot be"))?))
+                Some(UnixMs(at.ok_or_else(|| input.error("expiry time out of range"))?))
             }
         };
         let field = input.string()?.into_owned();

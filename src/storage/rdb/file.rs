@@ -52,7 +52,7 @@ pub enum FileError {
     #[error("it is not an RDB file: it does not begin with REDIS and a version")]
     NotRdb,
     /// It is from a later program.
-    #[error("it has RDB version {0}, and versions up to {max} can be read", max = REDIS_VERSION_MAX)]
+    #[error("it has RDB version {0}, but only versions up to {max} are supported", max = REDIS_VERSION_MAX)]
     Version(u16),
     /// It has something that cannot be stored here.
     #[error("it has {0}, which kvorum cannot store")]
@@ -76,7 +76,7 @@ pub enum FileError {
         offset: u64,
     },
     /// What was read does not have the checksum that stands at its end.
-    #[error("it is damaged: its checksum is not the one that stands at its end")]
+    #[error("it is damaged: its checksum does not match")]
     Checksum,
 }
 

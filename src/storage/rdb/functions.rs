@@ -32,12 +32,12 @@ pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
     let (mut input, mut texts, mut bytes) = (Input::new(body_of(payload)?, "functions"), Vec::new(), 0);
     while input.end().is_err() {
         if input.u8()? != OP_FUNCTION {
-            return Err(input.error("something else than a library").into());
+            return Err(input.error("not a function library").into());
         }
         let text = input.string()?;
         bytes += TEXT_BYTES + text.len();
         if bytes > LIBRARIES_MAX_BYTES {
-            return Err(input.error("more code than all libraries may have").into());
+            return Err(input.error("the libraries exceed the total code size limit").into());
         }
         texts.push(text.into_owned());
     }

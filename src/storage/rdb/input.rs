@@ -49,7 +49,7 @@ impl Memory {
 
     /// Charges for what a compressed string becomes.
     fn expand(&mut self, bytes: usize) -> Result<(), &'static str> {
-        self.expandable = self.expandable.checked_sub(bytes).ok_or("compressed strings that are too long together")?;
+        self.expandable = self.expandable.checked_sub(bytes).ok_or("compressed strings exceed the total size limit")?;
         self.take(bytes)
     }
 
@@ -119,7 +119,7 @@ impl<'a> Input<'a> {
             0x80 => u64::from(u32::from_be_bytes(self.reader.array()?)),
             0x81 => u64::from_be_bytes(self.reader.array()?),
             0xc0.. => return Ok(Length::Special(first & 0x3f)),
-            _ => return Err(self.error("a length of a form that there is not")),
+            _ => return Err(self.error("unknown length encoding")),
         }))
     }
 
@@ -141,7 +141,7 @@ impl<'a> Input<'a> {
     pub(super) fn count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
         let count = self.size()?;
         if count > self.reader.remaining() / item_bytes {
-            return Err(self.error("more items than there are bytes for"));
+            return Err(self.error("item count exceeds the remaining bytes"));
         }
         Ok(count)
     }
@@ -168,7 +168,7 @@ impl<'a> Input<'a> {
             1 => i32::from(i16::from_le_bytes(self.reader.array()?)),
             2 => i32::from_le_bytes(self.reader.array()?),
             3 => return self.compressed().map(Cow::Owned),
-            _ => return Err(self.error("a string of a form that there is not")),
+            _ => return Err(self.error("unknown string encoding")),
         };
         Ok(Cow::Owned(number.to_string().into_bytes()))
     }

@@ -12,11 +12,11 @@ pub(super) fn decode(bytes: &[u8], memory: &mut Memory) -> Result<Vec<i64>, Deco
     let mut reader = Reader::new(bytes, "intset");
     let width = reader.u32()?;
     if !matches!(width, 2 | 4 | 8) {
-        return Err(reader.error("a width that there is not"));
+        return Err(reader.error("invalid integer width"));
     }
     let count = reader.u32()? as usize;
     if count == 0 || reader.remaining() / width as usize != count {
-        return Err(reader.error("a count that is not that of its members"));
+        return Err(reader.error("member count mismatch"));
     }
     memory.take_items(count).map_err(|reason| reader.error(reason))?;
     let mut members = Vec::with_capacity(count);

@@ -76,7 +76,7 @@ fn back_length(length: usize) -> ([u8; 5], usize) {
 pub(super) fn decode<'a>(bytes: &'a [u8], memory: &mut Memory) -> Result<Vec<Item<'a>>, DecodeError> {
     let mut reader = Reader::new(bytes, "listpack");
     if reader.u32()? as usize != bytes.len() {
-        return Err(reader.error("a length that is not its own"));
+        return Err(reader.error("total length mismatch"));
     }
     let count = reader.u16()?;
     let mut items = Vec::new();
@@ -90,11 +90,11 @@ pub(super) fn decode<'a>(bytes: &'a [u8], memory: &mut Memory) -> Result<Vec<Ite
         items.push(item(&mut reader, encoding)?);
         let (expected, used) = back_length(reader.offset() - start);
         if reader.bytes(used)? != &expected[..used] {
-            return Err(reader.error("a length that is not that of its entry"));
+            return Err(reader.error("entry length mismatch"));
         }
     }
     if count != COUNT_UNKNOWN && usize::from(count) != items.len() {
-        return Err(reader.error("a count that is not that of its entries"));
+        return Err(reader.error("entry count mismatch"));
     }
     reader.end()?;
     Ok(items)
@@ -118,7 +118,7 @@ fn item<'a>(reader: &mut Reader<'a>, encoding: u8) -> Result<Item<'a>, DecodeErr
         }
         0xf3 => return Ok(Item::Int(i64::from(i32::from_le_bytes(reader.array()?)))),
         0xf4 => return reader.i64().map(Item::Int),
-        _ => return Err(reader.error("an encoding that there is not")),
+        _ => return Err(reader.error("unknown entry encoding")),
     };
     reader.bytes(length).map(Item::Bytes)
 }

@@ -27,7 +27,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeErro
             Ok(expiring_hash::object(fields))
         }
         MODULE | MODULE_OLD => Err(input.error("a value of a module")),
-        _ => Err(input.error("a value of a form that there is not")),
+        _ => Err(input.error("unknown value type")),
     }
 }
 
@@ -62,7 +62,7 @@ fn load_list(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
                 match input.length()? {
                     NODE_PLAIN => elements.append(&mut input.strings(1)?),
                     NODE_PACKED => packed(input, listpack::decode, |items| elements.append(&mut owned(items)))?,
-                    _ => return Err(input.error("a node of a list of a form that there is not")),
+                    _ => return Err(input.error("unknown list node encoding")),
                 }
             }
             elements
@@ -79,7 +79,7 @@ fn check_names<'n>(input: &Input<'_>, names: impl Iterator<Item = &'n [u8]>) -> 
     }
     names.sort_unstable();
     let unique = names.windows(2).all(|pair| pair[0] != pair[1]);
-    if unique { Ok(()) } else { Err(input.error("an item that stands twice")) }
+    if unique { Ok(()) } else { Err(input.error("duplicate item")) }
 }
 
 fn load_set(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {

@@ -49,9 +49,10 @@ use input::{Input, Memory};
 use super::Object;
 use crate::codec::DecodeError;
 
-/// The version that is written.
+/// The version that is written, unless a hash has fields that expire.
 pub const VERSION: u16 = 10;
-/// The newest version that is read: that of Redis 7.4 and 8.0.
+/// The newest version that RESTORE accepts and that is written: that of Redis 7.4 and 8.0. Whole files of newer versions
+/// can be read too (`file::REDIS_VERSION_MAX`).
 pub const VERSION_MAX: u16 = 12;
 
 /// Bytes behind the body of a payload.

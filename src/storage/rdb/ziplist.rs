@@ -25,7 +25,7 @@ const END: u8 = 255;
 pub(super) fn decode<'a>(bytes: &'a [u8], memory: &mut Memory) -> Result<Vec<Item<'a>>, DecodeError> {
     let mut reader = Reader::new(bytes, "ziplist");
     if reader.u32()? as usize != bytes.len() {
-        return Err(reader.error("a length that is not its own"));
+        return Err(reader.error("total length mismatch"));
     }
     let last_at = reader.u32()? as usize;
     let count = reader.u16()?;
@@ -39,17 +39,17 @@ pub(super) fn decode<'a>(bytes: &'a [u8], memory: &mut Memory) -> Result<Vec<Ite
         }
         let before = if first == LENGTH_LONG { reader.u32()? as usize } else { usize::from(first) };
         if before != last.1 {
-            return Err(reader.error("a length that is not that of the entry before"));
+            return Err(reader.error("previous-entry length mismatch"));
         }
         memory.take_items(1).map_err(|reason| reader.error(reason))?;
         items.push(item(&mut reader)?);
         last = (start, reader.offset() - start);
     }
     if last.0 != last_at {
-        return Err(reader.error("an offset that is not that of the last entry"));
+        return Err(reader.error("tail offset mismatch"));
     }
     if count != COUNT_UNKNOWN && usize::from(count) != items.len() {
-        return Err(reader.error("a count that is not that of its entries"));
+        return Err(reader.error("entry count mismatch"));
     }
     reader.end()?;
     Ok(items)
@@ -70,7 +70,7 @@ fn item<'a>(reader: &mut Reader<'a>) -> Result<Item<'a>, DecodeError> {
         }
         0xfe => return Ok(Item::Int(i64::from(i8::from_le_bytes(reader.array()?)))),
         0xf1..=0xfd => return Ok(Item::Int(i64::from(encoding & 0x0f) - 1)),
-        _ => return Err(reader.error("an encoding that there is not")),
+        _ => return Err(reader.error("unknown entry encoding")),
     };
     reader.bytes(length).map(Item::Bytes)
 }

@@ -33,7 +33,7 @@ pub(super) fn decode(bytes: &[u8], memory: &mut Memory) -> Result<Vec<Vec<u8>>, 
         reader.bytes(usize::from(free))?;
     }
     if count < COUNT_UNKNOWN && usize::from(count) != items.len() / 2 {
-        return Err(reader.error("a count that is not that of its fields"));
+        return Err(reader.error("field count mismatch"));
     }
     reader.end()?;
     Ok(items)
@@ -41,7 +41,7 @@ pub(super) fn decode(bytes: &[u8], memory: &mut Memory) -> Result<Vec<Vec<u8>>, 
 
 fn length(reader: &mut Reader<'_>, first: u8) -> Result<usize, DecodeError> {
     match first {
-        END => Err(reader.error("an end in the middle of a field")),
+        END => Err(reader.error("truncated field")),
         LENGTH_LONG => Ok(reader.u32()? as usize),
         short => Ok(usize::from(short)),
     }

@@ -250,19 +250,20 @@ impl RowEngine {
                 let (rest, value) = (reader.sized()?, reader.sized()?);
                 let row = current.and_then(|known| Some([&table_prefix(&known, table)?, rest].concat()));
                 let row = row.filter(|row| row.len() < ROW_KEY_MAX_BYTES);
-                self.overlay.put(row.ok_or_else(|| corrupt(&reader, "a row of no collection"))?, value.to_vec());
+                self.overlay
+                    .put(row.ok_or_else(|| corrupt(&reader, "a row that belongs to no collection"))?, value.to_vec());
                 self.wrote()?;
                 continue;
             }
             let at = Address::new(Db(reader.u16()?), reader.sized()?);
             if !admits(at) {
-                return Err(corrupt(&reader, "a key that does not belong here"));
+                return Err(corrupt(&reader, "unexpected key"));
             }
             current = Some(match (tag, self.known(at)?) {
                 (NEW_KEY, None) => self.load_key(at, reader.sized()?)?,
                 (SAME_KEY, Some(known)) => known,
-                (NEW_KEY, Some(_)) => return Err(corrupt(&reader, "a key that stands twice")),
-                _ => return Err(corrupt(&reader, "the rest of a key that is not there")),
+                (NEW_KEY, Some(_)) => return Err(corrupt(&reader, "duplicate key")),
+                _ => return Err(corrupt(&reader, "continuation of a missing key")),
             });
         }
         Ok(())

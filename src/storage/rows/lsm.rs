@@ -202,7 +202,7 @@ fn wait_until_written_out(
 }
 
 fn not_written_out() -> StorageError {
-    io::Error::other("RocksDB could not write a memtable out").into()
+    io::Error::other("RocksDB could not flush a memtable").into()
 }
 
 impl Drop for LsmStore {

@@ -400,7 +400,7 @@ impl RowEngine {
         if bytes.saturating_sub(backlog.bytes) <= self.flush.backlog_bytes {
             return error;
         }
-        std::io::Error::other(format!("{error}; {bytes} bytes of rows wait in memory")).into()
+        std::io::Error::other(format!("{error}; {bytes} bytes of rows are buffered in memory")).into()
     }
 
     /// Writes the overlay, the counters and the applied index as one batch.

@@ -57,7 +57,7 @@ impl<P: Pinned> OrderedStore for PinnedStore<P> {
 }
 
 fn read_only() -> StorageError {
-    StorageError::Io(std::io::Error::new(std::io::ErrorKind::ReadOnlyFilesystem, "the past cannot be changed"))
+    StorageError::Io(std::io::Error::new(std::io::ErrorKind::ReadOnlyFilesystem, "a snapshot is read-only"))
 }
 
 struct PinnedView<'a, P>(&'a P);

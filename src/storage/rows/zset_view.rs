@@ -30,12 +30,12 @@ pub(super) fn item(score: f64, member: &[u8]) -> Vec<u8> {
 }
 
 fn split_item(item: &[u8]) -> StorageResult<(f64, &[u8])> {
-    let (key, member) = item.split_first_chunk().ok_or_else(|| corrupt("an item that is cut off"))?;
+    let (key, member) = item.split_first_chunk().ok_or_else(|| corrupt("truncated item"))?;
     Ok((score_of_key(u64::from_be_bytes(*key)), member))
 }
 
 fn decode_score(bytes: &[u8]) -> StorageResult<f64> {
-    let bytes = bytes.try_into().map_err(|_| corrupt("a score that has not eight bytes"))?;
+    let bytes = bytes.try_into().map_err(|_| corrupt("a score that is not 8 bytes long"))?;
     Ok(f64::from_be_bytes(bytes))
 }
 
@@ -120,7 +120,7 @@ impl<'a> RowZset<'a> {
     pub fn rank(&self, member: &[u8]) -> StorageResult<Option<(u64, f64)>> {
         let Some(score) = self.score(member)? else { return Ok(None) };
         let (rank, found) = self.head.tree.rank(&self.reads, &item(score, member))?;
-        if found { Ok(Some((rank, score))) } else { Err(corrupt("a member that is not in the order")) }
+        if found { Ok(Some((rank, score))) } else { Err(corrupt("a member missing from the score index")) }
     }
 
     /// Number of members before a place.

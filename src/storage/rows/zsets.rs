@@ -66,7 +66,7 @@ impl RowEngine {
         if let Some(old) = old {
             let (rank, found) = head.tree.rank(&nodes, &item(old, member))?;
             if !found {
-                return Err(corrupt("a member that is not in the order"));
+                return Err(corrupt("a member missing from the score index"));
             }
             head.tree.remove(&mut nodes, &[rank..rank + 1])?;
         }

@@ -80,7 +80,7 @@ impl Store {
             tracing::info!(
                 engine = kind.name(),
                 before_bytes,
-                "replaced the engine's files by a copy of their live rows"
+                "compacted the engine's files by copying their live rows"
             );
         }
         Ok(())

@@ -251,7 +251,7 @@ impl Node {
             return Err(corrupt(reader, format_args!("a node of {total} entries and {weight} bytes")));
         };
         if verified.live == 0 || verified.entries > total || verified.last_live > last {
-            return Err(corrupt(reader, "a node of a stream that contradicts itself"));
+            return Err(corrupt(reader, "inconsistent stream node"));
         }
         let bytes = SharedBytes::Own(bytes.to_vec());
         let mut node = Self { bytes, entries_at: verified.entries_at, live: verified.live, total, weight, last };

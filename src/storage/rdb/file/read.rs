@@ -177,7 +177,7 @@ impl<R: Read> FileReader<R> {
             0x80 => u64::from(u32::from_be_bytes(self.array()?)),
             0x81 => u64::from_be_bytes(self.array()?),
             0xc0.. => return Ok(Length::Special(first & 0x3f)),
-            _ => return Err(self.damaged("a length of a form that there is not")),
+            _ => return Err(self.damaged("unknown length encoding")),
         }))
     }
 
@@ -198,7 +198,7 @@ impl<R: Read> FileReader<R> {
                 self.length()?;
                 compressed
             }
-            Length::Special(_) => return Err(self.damaged("a string of a form that there is not")),
+            Length::Special(_) => return Err(self.damaged("unknown string encoding")),
         };
         self.take(bytes)?;
         Ok(())
@@ -240,7 +240,7 @@ impl<R: Read> FileReader<R> {
                 OP_FREQUENCY => frequency = Some(self.u8()?),
                 OP_SELECT => {
                     let number = self.length()?;
-                    self.db = u16::try_from(number).map(Db).map_err(|_| self.damaged("a database beyond 65535"))?;
+                    self.db = u16::try_from(number).map(Db).map_err(|_| self.damaged("database number above 65535"))?;
                 }
                 OP_RESIZE => {
                     let keys = self.length()?;
@@ -254,7 +254,7 @@ impl<R: Read> FileReader<R> {
                 }
                 OP_AUX => return Ok(Some(Record::Aux(self.string()?, self.string()?))),
                 OP_FUNCTION => return Ok(Some(Record::Functions(self.string()?))),
-                OP_FUNCTION_OLD => return Err(self.damaged("functions as an unreleased version of Redis wrote them")),
+                OP_FUNCTION_OLD => return Err(self.damaged("functions in a pre-release Redis format")),
                 OP_MODULE_AUX => {
                     self.length()?;
                     self.skip_module_parts()?;
@@ -297,7 +297,7 @@ impl<R: Read> FileReader<R> {
         match self.take(1) {
             Err(FileError::Damaged { .. }) => Ok(()),
             Err(error) => Err(error),
-            Ok(_) => Err(self.damaged("something stands behind its end, as in an append-only file")),
+            Ok(_) => Err(self.damaged("data after the end marker, as in an append-only file")),
         }
     }
 
@@ -316,7 +316,7 @@ impl<R: Read> FileReader<R> {
                     self.take(8)?;
                 }
                 5 => self.skip_string()?,
-                _ => return Err(self.damaged("data of a module of a form that there is not")),
+                _ => return Err(self.damaged("unknown module data encoding")),
             }
         }
     }
@@ -372,9 +372,9 @@ impl<R: Read> FileReader<R> {
                 self.take(8)?;
                 self.skip_string()
             }
-            kinds::MODULE_OLD => Err(self.damaged("a value of a module of a form that cannot be skipped")),
+            kinds::MODULE_OLD => Err(self.damaged("a module value in an encoding that cannot be skipped")),
             _ if self.version > VERSION_MAX => Err(FileError::Unsupported("a value of a newer type or encoding")),
-            _ => Err(self.damaged("a value of a form that there is not")),
+            _ => Err(self.damaged("unknown value type")),
         }
     }
 
@@ -438,7 +438,7 @@ impl<R: Read> FileReader<R> {
                 }
             }
             if form == kinds::STREAM_5 {
-                self.drop_empty_list("a stream with entries that XNACK gave back")?;
+                self.drop_empty_list("a stream with entries released by XNACK")?;
             }
         }
         Ok(())

@@ -27,7 +27,8 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
     let mut last = None;
     for _ in 0..input.count(NODE_MIN_BYTES)? {
         let name = input.string()?;
-        let master = <[u8; ID_BYTES]>::try_from(&*name).map_err(|_| input.error("a node whose name is no id"))?;
+        let master =
+            <[u8; ID_BYTES]>::try_from(&*name).map_err(|_| input.error("a node key that is not a stream ID"))?;
         let packed = input.string()?;
         let items = listpack::decode(&packed, &mut input.memory)?;
         // What is kept of them is charged for entry by entry.
@@ -50,11 +51,11 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
         }
     }
     if input.length()? != object.len() {
-        return Err(input.error("a number of entries that is not theirs"));
+        return Err(input.error("stream length does not match its entries"));
     }
     object.last_id = id(input)?;
     if last.is_some_and(|last| last > object.last_id) {
-        return Err(input.error("an entry after the last"));
+        return Err(input.error("an entry after the stream's last ID"));
     }
     if form == STREAM {
         object.entries_added = object.len();
@@ -71,7 +72,7 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
     }
     object.groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     if object.groups.windows(2).any(|pair| pair[0].name == pair[1].name) {
-        return Err(input.error("a group that stands twice"));
+        return Err(input.error("duplicate consumer group"));
     }
     Ok(object)
 }
@@ -117,9 +118,9 @@ fn node(master_id: StreamId, items: &[Item<'_>], memory: &mut Memory) -> Result<
     let (live, removed) = (items.count()?, items.count()?);
     let master_fields = (0..items.count()?).map(|_| items.next()).collect::<Result<Vec<_>, _>>()?;
     if items.int()? != 0 {
-        return Err("no end of the fields of a node");
+        return Err("a node's field list is not terminated");
     }
-    let total = u32::try_from(live + removed).map_err(|_| "a node of too many entries")?;
+    let total = u32::try_from(live + removed).map_err(|_| "a node with too many entries")?;
     let mut node = StreamNode { master_id, last_id: master_id, total, ..StreamNode::default() };
     let mut seen = None;
     for _ in 0..total {
@@ -134,7 +135,7 @@ fn node(master_id: StreamId, items: &[Item<'_>], memory: &mut Memory) -> Result<
         }
     }
     if items.at != items.items.len() || node.entries.len() != live || total == 0 {
-        return Err("a node whose numbers of entries are not theirs");
+        return Err("a node's entry counts do not match its entries");
     }
     Ok(node)
 }
@@ -152,7 +153,7 @@ fn entry(
     let start = items.at;
     let flags = items.int()?;
     if flags & !(FLAG_REMOVED | FLAG_SAME_FIELDS) != 0 {
-        return Err("flags of an entry that there are not");
+        return Err("unknown entry flags");
     }
     // The differences are those of unsigned numbers, kept as signed ones.
     let ms = master.ms.wrapping_add(items.int()?.cast_unsigned());
@@ -184,7 +185,7 @@ fn entry(
     }
     let taken = (items.at - start) as i64;
     if items.int()? != taken {
-        return Err("an entry whose length is not its own");
+        return Err("entry length mismatch");
     }
     Ok((StreamId::new(ms, seq), (!is_removed).then_some(fields)))
 }
@@ -219,7 +220,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
     }
     group.pending.sort_unstable_by_key(|pending| pending.id);
     if group.pending.windows(2).any(|pair| pair[0].id == pair[1].id) {
-        return Err(input.error("a pending entry that stands twice"));
+        return Err(input.error("duplicate pending entry"));
     }
     let mut consumers = Vec::new();
     for _ in 0..input.count(CONSUMER_MIN_BYTES)? {
@@ -236,7 +237,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
     }
     consumers.sort_unstable_by(|(one, _), (other, _)| one.name.cmp(&other.name));
     if consumers.windows(2).any(|pair| pair[0].0.name == pair[1].0.name) {
-        return Err(input.error("a consumer that stands twice"));
+        return Err(input.error("duplicate consumer"));
     }
     for (number, (consumer, ids)) in consumers.into_iter().enumerate() {
         group.consumers.push(consumer);
@@ -244,12 +245,14 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
             let found = group.pending.binary_search_by_key(&id, |pending| pending.id);
             match found.ok().map(|at| &mut group.pending[at]) {
                 Some(pending) if pending.consumer == usize::MAX => pending.consumer = number,
-                _ => return Err(input.error("a consumer's pending entry that is not its group's, or another's")),
+                _ => {
+                    return Err(input.error("a consumer's pending entry is missing from its group or has another owner"));
+                }
             }
         }
     }
     if group.pending.iter().any(|pending| pending.consumer == usize::MAX) {
-        return Err(input.error("a pending entry of nobody"));
+        return Err(input.error("a pending entry without a consumer"));
     }
     Ok(group)
 }

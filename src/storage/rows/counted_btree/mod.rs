@@ -87,9 +87,9 @@ impl CountedBTree {
     /// The tree that a collection's row describes; `head` is what stands behind version and length.
     pub(super) fn decode((version, len): (u64, u64), head: &[u8], order: Order) -> StorageResult<Self> {
         let (Some((root, rest)), true) = (head.split_first_chunk(), head.len() >= HEAD_BYTES) else {
-            return Err(corrupt("a head that is cut off"));
+            return Err(corrupt("truncated header"));
         };
-        let (next, rest) = rest.split_first_chunk().ok_or_else(|| corrupt("a head that is cut off"))?;
+        let (next, rest) = rest.split_first_chunk().ok_or_else(|| corrupt("truncated header"))?;
         let tree = Self {
             order,
             version,
@@ -99,7 +99,7 @@ impl CountedBTree {
             height: rest[0],
         };
         if tree.root >= tree.next || tree.height > HEIGHT_MAX {
-            return Err(corrupt("a head that names no tree"));
+            return Err(corrupt("the header refers to no tree"));
         }
         Ok(tree)
     }

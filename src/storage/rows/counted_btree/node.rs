@@ -7,14 +7,14 @@ use crate::codec::{push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
 
 fn take_varint(rest: &mut &[u8]) -> StorageResult<u64> {
-    let (value, used) = read_varint(rest).ok_or_else(|| corrupt("a number that is cut off"))?;
+    let (value, used) = read_varint(rest).ok_or_else(|| corrupt("truncated number"))?;
     *rest = &rest[used..];
     Ok(value)
 }
 
 fn take_run<'n>(rest: &mut &'n [u8]) -> StorageResult<&'n [u8]> {
     let length = usize::try_from(take_varint(rest)?).unwrap_or(usize::MAX);
-    let (run, after) = rest.split_at_checked(length).ok_or_else(|| corrupt("an item that is cut off"))?;
+    let (run, after) = rest.split_at_checked(length).ok_or_else(|| corrupt("truncated item"))?;
     *rest = after;
     Ok(run)
 }

@@ -57,7 +57,7 @@ impl<'r> Parts<'r> {
 
     fn take<const N: usize>(&mut self) -> StorageResult<[u8; N]> {
         let Some((taken, rest)) = self.rest.split_first_chunk() else {
-            let detail = format!("{} bytes are left where {N} should be", self.rest.len());
+            let detail = format!("{} bytes remain, expected {N}", self.rest.len());
             return Err(StorageError::Corrupt { what: self.what, detail });
         };
         self.rest = rest;
