@@ -231,8 +231,8 @@ bench-large: setup-build build ## a data set four times its memory, LSM and B+ t
 microbench: setup-build ## criterion benchmarks of single parts
 	cargo bench --locked $(ARGS)
 
-.PHONY: complexity
-complexity: setup-build ## docs/complexity.md: what every command costs on each engine
+.PHONY: docs
+docs: setup-build ## regenerate docs/commands.md and docs/settings.md from the tables in the code
 	UPDATE_DOCS=1 scripts/cargo-tests nextest run --release --locked --test docs
 
 .PHONY: differential

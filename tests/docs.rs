@@ -1,17 +1,23 @@
-//! Documents that are made from the code are up to date. `UPDATE_DOCS=1` writes them (`make complexity`).
+//! The pages generated from the code are up to date. `UPDATE_DOCS=1` writes them (`make docs`).
 
-use std::path::Path;
+use kvorum::command::docs::commands_page;
+use kvorum::settings::settings_page;
 
-use kvorum::command::docs::complexity_table;
-
-#[test]
-fn complexity_is_that_of_the_table_of_commands() {
-    let path = Path::new("docs/complexity.md");
-    let table = complexity_table();
+fn check(path: &str, generated: &str) {
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path, &table).expect("the document can be written");
+        std::fs::write(path, generated).expect("the page can be written");
         return;
     }
-    let found = std::fs::read_to_string(path).expect("the document is there");
-    assert!(found == table, "docs/complexity.md is out of date: run `make complexity`");
+    let found = std::fs::read_to_string(path).expect("the page exists");
+    assert!(found == generated, "{path} is out of date: run `make docs`");
+}
+
+#[test]
+fn commands_page_matches_the_command_table() {
+    check("docs/commands.md", &commands_page());
+}
+
+#[test]
+fn settings_page_matches_the_settings_table() {
+    check("docs/settings.md", &settings_page());
 }

@@ -7,35 +7,35 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} serves no clients. /readyz and its log say why."
+          summary: "{{ $labels.instance }} is down or not ready. Check /readyz and its log."
 
       - alert: KvorumShardWithoutLeader
         expr: kvorum_shards_without_leader > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} reaches no leader of {{ $value }} shards. See 'kvorum cluster status'."
+          summary: "{{ $labels.instance }} cannot reach a leader for {{ $value }} shards. See 'kvorum cluster status'."
 
       - alert: KvorumDiskFull
         expr: kvorum_disk_full == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses writes until its disk has room."
+          summary: "{{ $labels.instance }} has a full disk and refuses writes. Free disk space."
 
       - alert: KvorumReplicaBehind
         expr: kvorum_shard_lag_entries > 10000 or kvorum_cluster_nodes_suspect > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} knows of a replica that is far behind or silent. Reboot no machine now."
+          summary: "{{ $labels.instance }} reports a lagging or unreachable replica. Do not reboot any machine now."
 
       - alert: KvorumFrequentElections
         expr: changes(kvorum_shard_term[15m]) > 5
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Shard {{ $labels.shard }} keeps changing its leader. Look at the network and the disks."
+          summary: "Shard {{ $labels.shard }} keeps changing its leader. Check the network and the disks."
 
       - alert: KvorumSnapshotFailing
         expr: kvorum_shard_snapshot_failed == 1
@@ -49,7 +49,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses writes at maxmemory, or is near the end of the machine's memory."
+          summary: "{{ $labels.instance }} refuses writes at maxmemory, or the machine is almost out of memory."
 
       - alert: KvorumTooManyClients
         expr: kvorum_clients / kvorum_clients_max > 0.9
@@ -63,7 +63,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Commands on {{ $labels.instance }} wait long for the {{ $labels.wait }}. See SLOWLOG WAITS."
+          summary: "Commands on {{ $labels.instance }} have long waits ({{ $labels.wait }}). See SLOWLOG WAITS."
 
       - alert: KvorumCertificateExpires
         expr: kvorum_tls_expiry_time_seconds - time() < 14 * 86400

@@ -51,7 +51,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: POP.or(Flags::DENYOOM),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Insert)],
         waits: Some(Waits { timeout: TimeoutArg::At(5), kind: Kind::List, keys_max: 1 }),
-        summary: "Moves an element from an end of a list to an end of another, and waits for one.",
+        summary: "Pops an element from one list and pushes it to another. Blocks until one is available.",
         complexity: "O(1)",
         args: &[
             Arg::key("source"),
@@ -67,7 +67,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         name: "BLMPOP",
         group: Group::List,
         waits: Some(Waits { timeout: TimeoutArg::At(1), kind: Kind::List, keys_max: usize::MAX }),
-        summary: "Removes elements from the first of several lists that has any, and waits for one.",
+        summary: "Pops elements from the first non-empty list. Blocks until one is available.",
         complexity: "O(N+M)",
         args: &[
             TIMEOUT,
@@ -84,7 +84,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.0.0",
         group: Group::List,
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::List, keys_max: usize::MAX }),
-        summary: "Removes the first element of a list, and waits for one.",
+        summary: "Pops the first element of a list. Blocks until one is available.",
         handler: Handler::Write(blpop),
         ..POP_OF_KEYS
     },
@@ -93,7 +93,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.0.0",
         group: Group::List,
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::List, keys_max: usize::MAX }),
-        summary: "Removes the last element of a list, and waits for one.",
+        summary: "Pops the last element of a list. Blocks until one is available.",
         handler: Handler::Write(brpop),
         ..POP_OF_KEYS
     },
@@ -105,7 +105,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: POP.or(Flags::DENYOOM),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Insert)],
         waits: Some(Waits { timeout: TimeoutArg::At(3), kind: Kind::List, keys_max: 1 }),
-        summary: "Moves the last element of a list to the beginning of another, and waits for one.",
+        summary: "Moves the last element of a list to the head of another. Blocks until one is available.",
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1), TIMEOUT],
         deprecated: Some(Deprecation { since: "6.2.0", replaced_by: "`BLMOVE` with the `RIGHT` and `LEFT` arguments" }),
@@ -116,8 +116,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         name: "BZMPOP",
         group: Group::SortedSet,
         waits: Some(Waits { timeout: TimeoutArg::At(1), kind: Kind::Zset, keys_max: usize::MAX }),
-        summary: "Removes members with the lowest or highest scores from the first of several sorted sets that has any, \
-                  and waits for one.",
+        summary: "Pops members by score from the first non-empty sorted set. Blocks until one is available.",
         complexity: "O(K) + O(M*log(N))",
         args: &[TIMEOUT, Arg::integer("numkeys"), Arg::key("key").multiple(), Arg::MIN_OR_MAX, Arg::COUNT],
         handler: Handler::Write(bzmpop),
@@ -129,7 +128,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::SortedSet,
         flags: POP.or(Flags::FAST),
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::Zset, keys_max: usize::MAX }),
-        summary: "Removes the member with the highest score from a sorted set, and waits for one.",
+        summary: "Pops the member with the highest score from a sorted set. Blocks until one is available.",
         complexity: "O(log(N))",
         handler: Handler::Write(bzpopmax),
         ..POP_OF_KEYS
@@ -140,7 +139,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::SortedSet,
         flags: POP.or(Flags::FAST),
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::Zset, keys_max: usize::MAX }),
-        summary: "Removes the member with the lowest score from a sorted set, and waits for one.",
+        summary: "Pops the member with the lowest score from a sorted set. Blocks until one is available.",
         complexity: "O(log(N))",
         handler: Handler::Write(bzpopmin),
         ..POP_OF_KEYS

@@ -4,10 +4,10 @@
 //! replies have Redis 7.2's shape: flags and sets in RESP3 are sets, key specifications are maps of
 //! `begin_search` and `find_keys`, and subcommands are nested in their container.
 
-mod complexity;
 mod entry;
 mod help;
 mod info;
+mod page;
 mod tree;
 
 use super::error::{CommandError, CommandResult, SYNTAX};
@@ -17,8 +17,8 @@ use crate::resp::Reply;
 use crate::types::glob;
 use entry::Entry;
 
-pub use complexity::complexity_table;
 pub use help::help;
+pub use page::commands_page;
 
 /// Runs `COMMAND` and its subcommands; `args[0]` is `COMMAND` itself. Arities have been checked.
 ///

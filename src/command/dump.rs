@@ -19,7 +19,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(2),
         flags: Flags::READONLY.or(Flags::KEYSPACE),
         keys: &[KeySpec::one(1, Access::Read)],
-        summary: "Returns the value of a key in the format that RESTORE takes.",
+        summary: "Returns the serialized value of a key, for RESTORE.",
         complexity: "O(N)",
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output"],
@@ -33,7 +33,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(4),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::KEYSPACE).or(Flags::DANGEROUS),
         keys: &[KeySpec::one(1, Access::Overwrite)],
-        summary: "Creates a key from what DUMP returned.",
+        summary: "Creates a key from a value serialized by DUMP.",
         complexity: "O(N)",
         args: &[
             Arg::key("key"),

@@ -23,7 +23,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(3),
         flags: Flags::READONLY.or(Flags::KEYSPACE),
         shards: Shards::All(Combine::Sum),
-        summary: "Counts the keys between two bounds, in a keyspace that is ordered by key.",
+        summary: "Counts the keys between two bounds. Requires the btree engine.",
         complexity: "O(N)",
         args: &[Arg::string("start"), Arg::string("end")],
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
@@ -37,7 +37,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(3),
         flags: Flags::READONLY.or(Flags::KEYSPACE),
         shards: Shards::All(Combine::Ordered),
-        summary: "Returns the keys between two bounds in byte order, in a keyspace that is ordered by key.",
+        summary: "Returns the keys between two bounds, in byte order. Requires the btree engine.",
         complexity: "O(N)",
         args: &[
             Arg::string("start"),

@@ -41,26 +41,26 @@ pub static SCRIPT_CALLS: [CommandSpec; 6] = [
     CommandSpec {
         name: "EVALSHA",
         since: "2.6.0",
-        summary: "Runs the Lua script with a SHA-1 digest.",
+        summary: "Runs a cached Lua script by its SHA-1 digest.",
         args: &call_args("sha1"),
         ..CALL
     },
     CommandSpec { name: "FCALL", summary: "Calls a function.", args: &call_args("function"), ..CALL },
     CommandSpec {
         name: "EVAL_RO",
-        summary: "Runs a Lua script that may not write.",
+        summary: "Runs a read-only Lua script.",
         args: &call_args("script"),
         ..READING_CALL
     },
     CommandSpec {
         name: "EVALSHA_RO",
-        summary: "Runs the Lua script with a SHA-1 digest, which may not write.",
+        summary: "Runs a cached read-only Lua script by its SHA-1 digest.",
         args: &call_args("sha1"),
         ..READING_CALL
     },
     CommandSpec {
         name: "FCALL_RO",
-        summary: "Calls a function that may not write.",
+        summary: "Calls a read-only function.",
         args: &call_args("function"),
         ..READING_CALL
     },
@@ -74,7 +74,7 @@ const PLAIN: Flags = Flags::NOSCRIPT;
 const WHEN_BUSY: Flags = PLAIN.or(Flags::ALLOW_BUSY);
 const REMOVES: Flags = PLAIN.or(Flags::WRITE);
 const ADDS: Flags = REMOVES.or(Flags::DENYOOM);
-const HELP: Subcommand = subcommand("HELP", 2, Flags::LOADING.or(Flags::STALE), "Shows the subcommands.");
+const HELP: Subcommand = subcommand("HELP", 2, Flags::LOADING.or(Flags::STALE), "Describes the subcommands.");
 const MODE: &[Arg] = &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")]).optional()];
 const POLICIES: &[Arg] = &[Arg::word("flush", "FLUSH"), Arg::word("append", "APPEND"), Arg::word("replace", "REPLACE")];
 const ANY_NODE: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
@@ -100,10 +100,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 args: &[Arg::string("library-name")],
                 ..subcommand("DELETE", 3, REMOVES, "Deletes a library.")
             },
-            subcommand("DUMP", 2, PLAIN, "Answers all libraries as one payload."),
+            subcommand("DUMP", 2, PLAIN, "Returns all libraries as a serialized payload."),
             Subcommand { args: MODE, ..subcommand("FLUSH", -2, REMOVES, "Deletes all libraries.") },
             HELP,
-            Subcommand { tips: ANY_NODE, ..subcommand("KILL", 2, WHEN_BUSY, "Ends a function that only reads.") },
+            Subcommand {
+                tips: ANY_NODE,
+                ..subcommand("KILL", 2, WHEN_BUSY, "Terminates a running read-only function.")
+            },
             Subcommand {
                 args: &[
                     Arg::string("library-name-pattern").after("LIBRARYNAME").optional(),
@@ -117,9 +120,14 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             },
             Subcommand {
                 args: &[Arg::string("serialized-value"), Arg::one_of("policy", POLICIES).optional()],
-                ..subcommand("RESTORE", -3, ADDS, "Adds the libraries of a payload.")
+                ..subcommand("RESTORE", -3, ADDS, "Restores libraries from a FUNCTION DUMP payload.")
             },
-            subcommand("STATS", 2, WHEN_BUSY, "Shows a function that runs long, and counts the libraries."),
+            subcommand(
+                "STATS",
+                2,
+                WHEN_BUSY,
+                "Returns the long-running function, if any, and the number of libraries.",
+            ),
         ],
         handler: Handler::Server(ServerCommand::Function),
         ..CONTAINER
@@ -132,12 +140,12 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Subcommand {
                 since: "3.2.0",
                 args: &[Arg::word("no", "NO")],
-                ..subcommand("DEBUG", 3, PLAIN, "Confirms that the debugger is off; there is none.")
+                ..subcommand("DEBUG", 3, PLAIN, "Accepts only NO: kvorum has no Lua debugger.")
             },
             Subcommand {
                 since: "2.6.0",
                 args: &[Arg::string("sha1").multiple()],
-                ..subcommand("EXISTS", -3, PLAIN, "Tells which scripts are in the cache.")
+                ..subcommand("EXISTS", -3, PLAIN, "Checks whether scripts are in the cache.")
             },
             Subcommand {
                 since: "2.6.0",
@@ -148,12 +156,12 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Subcommand {
                 since: "2.6.0",
                 tips: ANY_NODE,
-                ..subcommand("KILL", 2, WHEN_BUSY, "Ends a script that only reads.")
+                ..subcommand("KILL", 2, WHEN_BUSY, "Terminates a running read-only script.")
             },
             Subcommand {
                 since: "2.6.0",
                 args: &[Arg::string("script")],
-                ..subcommand("LOAD", 3, PLAIN.or(Flags::STALE), "Puts a script into the cache of all nodes.")
+                ..subcommand("LOAD", 3, PLAIN.or(Flags::STALE), "Loads a script into the cache on all nodes.")
             },
         ],
         handler: Handler::Server(ServerCommand::Script),

@@ -63,7 +63,7 @@ pub enum LoadError {
         message: String,
     },
     /// There is no such setting.
-    #[error("{place}: there is no setting '{name}'{hint}")]
+    #[error("{place}: unknown setting '{name}'{hint}")]
     Unknown {
         /// Where it was written.
         place: Place,
@@ -86,8 +86,8 @@ pub enum LoadError {
     },
     /// The file names a new directory, and there are data in the usual one.
     #[error(
-        "{}: dir is '{}', which does not exist, but there are data in {}; leave dir out to use them, or name it with the flag \
-         --dir to begin without them",
+        "{}: dir is '{}', which does not exist, but {} contains data; remove dir from the file to use that data, or pass \
+         --dir to start with an empty directory",
         path.display(), dir.display(), usual.display()
     )]
     OtherData {
@@ -131,6 +131,6 @@ pub enum RewriteError {
     #[error("ERR Rewriting config file: {0}")]
     Io(#[from] io::Error),
     /// The file is no longer TOML: somebody has edited it since the start.
-    #[error("ERR Rewriting config file: it is not valid TOML any more: {0}")]
+    #[error("ERR Rewriting config file: the file is no longer valid TOML: {0}")]
     Syntax(String),
 }

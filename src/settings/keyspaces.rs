@@ -31,10 +31,10 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
     for (key, item) in table {
         if !KEYS.contains(&key) {
             let hint = match Setting::named(key) {
-                Some(_) => "; settings stand above the first [[keyspace]]".to_owned(),
+                Some(_) => "; server settings must come before the first [[keyspace]]".to_owned(),
                 None => suggest::hint(key, KEYS.into_iter()),
             };
-            return Err(problem(format!("a keyspace has no '{key}'{hint}"), Some(item)));
+            return Err(problem(format!("unknown keyspace option '{key}'{hint}"), Some(item)));
         }
     }
     let text = |key: &str| match table.get(key) {
@@ -49,7 +49,7 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || name.len() > NAME_MAX_BYTES || !name.bytes().all(plain) {
         let message = format!(
-            "the keyspace's name cannot be '{name}': it takes 1 to {NAME_MAX_BYTES} letters, digits, dots, - and _"
+            "the keyspace's name cannot be '{name}': expected 1 to {NAME_MAX_BYTES} letters, digits, dots, - and _"
         );
         return Err(problem(message, table.get("name")));
     }
@@ -62,7 +62,7 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
             .and_then(|database| u16::try_from(database).ok())
             .ok_or_else(|| {
                 let message = format!(
-                    "keyspace '{name}': database cannot be {}: it takes a whole number from 0 to {} (see databases)",
+                    "keyspace '{name}': database cannot be {}: expected an integer from 0 to {} (see databases)",
                     item.to_string().trim(),
                     databases - 1
                 );
@@ -71,7 +71,7 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
     };
 
     let engine = text("engine")?
-        .ok_or_else(|| problem(format!("keyspace '{name}' has no engine: it takes one of hash, lsm, btree"), None))?;
+        .ok_or_else(|| problem(format!("keyspace '{name}' has no engine: expected one of hash, lsm, btree"), None))?;
     let engine: EngineKind =
         engine.parse().map_err(|error| problem(format!("keyspace '{name}': {error}"), table.get("engine")))?;
 
@@ -79,7 +79,7 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
         None => None,
         Some(text) => Some(ReadPolicy::from_name(text).ok_or_else(|| {
             let names = ReadPolicy::ALL.map(ReadPolicy::name).join(", ");
-            let message = format!("keyspace '{name}': read-policy cannot be '{text}': it takes one of {names}");
+            let message = format!("keyspace '{name}': read-policy cannot be '{text}': expected one of {names}");
             problem(message, table.get("read-policy"))
         })?),
     };
@@ -88,18 +88,18 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
     if let Some(item) = table.get("maxmemory") {
         let number = item.as_integer().or_else(|| bytes::parse(item.as_str()?));
         memory.max_bytes = number.and_then(|number| u64::try_from(number).ok()).ok_or_else(|| {
-            problem(format!("keyspace '{name}': maxmemory takes a number of bytes, such as \"64mb\""), Some(item))
+            problem(format!("keyspace '{name}': maxmemory must be a size, such as \"64mb\""), Some(item))
         })?;
     }
     if let Some(text) = text("maxmemory-policy")? {
         memory.policy = Some(Policy::from_name(text).ok_or_else(|| {
             let names = Policy::NAMED.map(|(name, _)| name).join(", ");
-            let message = format!("keyspace '{name}': maxmemory-policy cannot be '{text}': it takes one of {names}");
+            let message = format!("keyspace '{name}': maxmemory-policy cannot be '{text}': expected one of {names}");
             problem(message, table.get("maxmemory-policy"))
         })?);
     }
     if engine != EngineKind::Hash && memory != KeyspaceLimit::default() {
-        let message = format!("keyspace '{name}': maxmemory and maxmemory-policy need the engine hash");
+        let message = format!("keyspace '{name}': maxmemory and maxmemory-policy require the hash engine");
         return Err(problem(message, table.get("engine")));
     }
 
@@ -116,10 +116,8 @@ pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Re
         return Err(problem(format!("there are two keyspaces named '{name}'"), table.get("name")));
     }
     if let Some(other) = known.iter().find(|other| other.db == rule.db && other.prefix == rule.prefix) {
-        let message = format!(
-            "keyspaces '{}' and '{name}' both take the keys with prefix '{prefix}' in database {database}",
-            other.name
-        );
+        let message =
+            format!("keyspaces '{}' and '{name}' both have the prefix '{prefix}' in database {database}", other.name);
         return Err(problem(message, table.get("prefix")));
     }
     Ok(rule)

@@ -35,7 +35,8 @@ impl Settings {
         if let Some(defaults) = &defaults {
             defaults.load_settings(&settings)?;
             if let Some(item) = defaults.document.get(KEYSPACE) {
-                let message = "a file of defaults has no keyspaces; write them into the configuration file".to_owned();
+                let message =
+                    "keyspaces are not allowed in the --defaults file; move them to the --config file".to_owned();
                 return Err(LoadError::Keyspace { place: defaults.place(item.span()), message });
             }
             let named = defaults.document.iter().filter_map(|(name, _)| Setting::named(name));
@@ -98,7 +99,7 @@ impl Settings {
                 Ok(())
             }
             Err(reason) => {
-                let allowed = format!("it takes {}", spec.allowed());
+                let allowed = format!("expected {}", spec.allowed());
                 Err(LoadError::Value {
                     place,
                     name: name.to_owned(),
@@ -123,8 +124,8 @@ fn check_data_are_found(file: &Path, usual: &Path, dir: &Path) -> Result<(), Loa
 
 fn hint(name: &str) -> String {
     match name {
-        "include" | "loadmodule" | "rename-command" => "; it exists in Redis only".to_owned(),
-        "user" => "; the setting users takes lines of the form 'user NAME RULE …'".to_owned(),
+        "include" | "loadmodule" | "rename-command" => "; kvorum does not support this Redis directive".to_owned(),
+        "user" => "; use the setting 'users', with lines of the form 'user NAME RULE …'".to_owned(),
         _ => {
             let known = SETTINGS.iter().filter(|spec| !spec.hidden);
             suggest::hint(name, known.flat_map(|spec| spec.names()))
@@ -158,7 +159,7 @@ impl<'p> ConfigFile<'p> {
             let place = self.place(self.document.key(name).and_then(toml_edit::Key::span).or_else(|| item.span()));
             if Setting::named(name).is_none() && item.as_value().is_none() {
                 let message = format!(
-                    "there is no section '{name}'; settings are keys of their own, \
+                    "unknown section '{name}'; settings are top-level keys, \
                      and the only sections are [[keyspace]]"
                 );
                 return Err(LoadError::Syntax { place, message });
@@ -197,13 +198,13 @@ impl<'p> ConfigFile<'p> {
 
 /// The text that a TOML value stands for; `several` values may be an array.
 pub(super) fn text_of(item: &Item, several: bool) -> Result<String, String> {
-    let value = item.as_value().ok_or("it takes a value, not a table")?;
+    let value = item.as_value().ok_or("expected a value, not a table")?;
     match value {
         TomlValue::Array(words) if several => {
             let words: Result<Vec<String>, String> = words.iter().map(scalar).collect();
             Ok(words?.join(" "))
         }
-        TomlValue::Array(_) => Err("it takes one value, not an array".to_owned()),
+        TomlValue::Array(_) => Err("expected one value, not an array".to_owned()),
         scalar_value => scalar(scalar_value),
     }
 }
@@ -214,9 +215,9 @@ fn scalar(value: &TomlValue) -> Result<String, String> {
         TomlValue::Integer(number) => Ok(number.value().to_string()),
         TomlValue::Float(number) => Ok(number.value().to_string()),
         TomlValue::Boolean(yes) => Ok(if *yes.value() { "yes" } else { "no" }.to_owned()),
-        TomlValue::Datetime(_) => Err("it takes no date".to_owned()),
-        TomlValue::Array(_) => Err("it takes no array in an array".to_owned()),
-        TomlValue::InlineTable(_) => Err("it takes a value, not a table".to_owned()),
+        TomlValue::Datetime(_) => Err("dates are not allowed".to_owned()),
+        TomlValue::Array(_) => Err("nested arrays are not allowed".to_owned()),
+        TomlValue::InlineTable(_) => Err("expected a value, not a table".to_owned()),
     }
 }
 

@@ -20,6 +20,7 @@ pub mod descriptors;
 mod error;
 mod keyspaces;
 mod load;
+mod page;
 mod rewrite;
 mod spec;
 mod special;
@@ -28,6 +29,7 @@ mod suggest;
 mod table;
 
 pub use error::{LoadError, Place, RewriteError, SettingError};
+pub use page::settings_page;
 pub use rewrite::{inherit_permissions, replace_file};
 pub use spec::{Canonical, Group, Kind, SettingSpec, When};
 pub use special::{BindAddress, OutputBufferLimit, OutputBufferLimits, SavePoint, cluster_secret};

@@ -17,6 +17,10 @@ pub enum When {
 pub enum Group {
     /// Listening and connections.
     Network,
+    /// Encryption and certificates.
+    Tls,
+    /// Membership, routing and balancing.
+    Cluster,
     /// Where and how data is kept.
     Storage,
     /// What survives which crash.
@@ -31,7 +35,9 @@ pub enum Group {
     Observability,
     /// Thresholds of compact encodings.
     Encodings,
-    /// Names known from Redis that only report what was stored.
+    /// Live import from Redis and live export to it.
+    Replication,
+    /// Everything else, including most of the Redis settings that have no effect.
     Other,
 }
 
@@ -40,13 +46,16 @@ impl Group {
     pub fn heading(self) -> &'static str {
         match self {
             Self::Network => "Network",
+            Self::Tls => "TLS",
+            Self::Cluster => "Cluster",
             Self::Storage => "Storage",
             Self::Durability => "Durability",
             Self::Memory => "Memory",
             Self::Clients => "Clients",
             Self::Security => "Security",
-            Self::Observability => "Logs and measurements",
+            Self::Observability => "Logging and monitoring",
             Self::Encodings => "Compact encodings",
+            Self::Replication => "Live import and export",
             Self::Other => "Other",
         }
     }
@@ -90,7 +99,7 @@ pub enum Kind {
         several: bool,
         /// Checks and normalises.
         canonical: Canonical,
-        /// What is allowed, to complete "it takes …".
+        /// What is allowed, to complete "expected …".
         allowed: &'static str,
     },
 }
@@ -239,20 +248,18 @@ impl SettingSpec {
         matches!(self.kind, Kind::String | Kind::Special { .. })
     }
 
-    /// What is allowed, to complete the sentence "it takes …".
+    /// What is allowed, to complete the sentence "expected …".
     pub fn allowed(&self) -> String {
         match self.kind {
             Kind::Bool => "yes or no".to_owned(),
-            Kind::Int { min, max } => format!("a whole number {}", bounds(min, max, |n| n.to_string())),
+            Kind::Int { min, max } => format!("an integer {}", bounds(min, max, |n| n.to_string())),
             Kind::Bytes { min, max } => {
-                format!("a number of bytes {}, with a unit if wanted: 1k is 1000, 1kb 1024, then mb, gb", {
-                    bounds(min, max, bytes::format)
-                })
+                format!("a size {}, in bytes or with a unit such as kb, mb or gb", bounds(min, max, bytes::format))
             }
-            Kind::BytesOrPercent => "a number of bytes, or a share of maxmemory from 0% to 100%".to_owned(),
+            Kind::BytesOrPercent => "a size, or a percentage of maxmemory from 0% to 100%".to_owned(),
             Kind::Enum([only]) => format!("only {only}"),
             Kind::Enum(names) => format!("one of {}", names.join(", ")),
-            Kind::String => "any text".to_owned(),
+            Kind::String => "a string".to_owned(),
             Kind::Special { allowed, .. } => allowed.to_owned(),
         }
     }
@@ -271,9 +278,9 @@ impl SettingSpec {
     }
 }
 
-fn bounds(min: i64, max: i64, show: impl Fn(i64) -> String) -> String {
+pub(super) fn bounds(min: i64, max: i64, show: impl Fn(i64) -> String) -> String {
     match max {
-        i64::MAX => format!("from {} up", show(min)),
+        i64::MAX => format!("of at least {}", show(min)),
         _ => format!("from {} to {}", show(min), show(max)),
     }
 }

@@ -56,10 +56,10 @@ const CLUSTER_SECRET_MIN_CHARS: usize = 16;
 pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     let words: Vec<&str> = asked.split_whitespace().collect();
     if words.len() > 2 {
-        return Err("these are more than two".to_owned());
+        return Err("too many secrets".to_owned());
     }
     if words.iter().any(|word| word.chars().count() < CLUSTER_SECRET_MIN_CHARS) {
-        return Err("it is too short ('openssl rand -hex 32' makes a good one)".to_owned());
+        return Err("the secret is too short (generate one with 'openssl rand -hex 32')".to_owned());
     }
     Ok(words.join(" "))
 }
@@ -177,7 +177,7 @@ pub(super) fn percentiles(_current: &str, asked: &str) -> Result<String, String>
     const PERCENTILES_MAX: usize = 100;
     let mut canonical = Vec::new();
     if asked.split_whitespace().nth(PERCENTILES_MAX).is_some() {
-        return Err(format!("latency-tracking-info-percentiles takes {PERCENTILES_MAX} values at most"));
+        return Err(format!("latency-tracking-info-percentiles accepts at most {PERCENTILES_MAX} values"));
     }
     for word in asked.split_whitespace() {
         let number: f64 = word
@@ -227,14 +227,14 @@ pub(super) fn replica_of(_current: &str, asked: &str) -> Result<String, String> 
     match words.as_slice() {
         [] => Ok(String::new()),
         [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => Ok(String::new()),
-        _ => Err("replication is by raft; the command REPLICAOF imports from a Redis server".to_owned()),
+        _ => Err("kvorum replicates with Raft; use the REPLICAOF command to import from a Redis server".to_owned()),
     }
 }
 
 /// Makes a directory's name absolute, so that it means the same wherever it is read.
 pub(super) fn directory(_current: &str, asked: &str) -> Result<String, String> {
-    let path = std::path::absolute(asked).map_err(|error| format!("it names no directory: {error}"))?;
-    path.into_os_string().into_string().map_err(|_| "the working directory's name is not UTF-8".to_owned())
+    let path = std::path::absolute(asked).map_err(|error| format!("invalid directory path: {error}"))?;
+    path.into_os_string().into_string().map_err(|_| "the path of the working directory is not valid UTF-8".to_owned())
 }
 
 pub(super) fn file_name(_current: &str, asked: &str) -> Result<String, String> {
@@ -249,7 +249,7 @@ pub(super) fn file_name(_current: &str, asked: &str) -> Result<String, String> {
 pub(super) fn rdb_name(current: &str, asked: &str) -> Result<String, String> {
     match file_name(current, asked)? {
         name if name.ends_with(".rdb") => Ok(name),
-        _ => Err("it must end with .rdb, so that the file never takes the place of one of the server's own".to_owned()),
+        _ => Err("it must end with .rdb, so that it cannot overwrite the server's own files".to_owned()),
     }
 }
 

@@ -51,7 +51,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Offset(8),
         keys: &[KeySpec::one(1, Access::Variable)],
-        summary: "Reads and changes integers of any size at any bit of a string.",
+        summary: "Reads and modifies integer bit fields in a string.",
         complexity: "O(N)",
         args: &[
             Arg::key("key"),
@@ -72,7 +72,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(2),
         flags: Flags::READONLY.or(Flags::FAST),
         keys: &[KeySpec::one(1, Access::Read)],
-        summary: "Reads integers of any size at any bit of a string.",
+        summary: "Reads integer bit fields in a string.",
         complexity: "O(N)",
         args: &[Arg::key("key"), GET.optional().multiple().repeated_token()],
         handler: Handler::Read(bitfield_ro),
@@ -86,7 +86,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Copy,
         keys: &[KeySpec::one(2, Access::Overwrite), KeySpec::rest(3, Access::Read)],
-        summary: "Combines strings bit by bit and stores the result.",
+        summary: "Performs a bitwise operation on strings and stores the result.",
         complexity: "O(N)",
         args: &[
             Arg::one_of(
@@ -150,7 +150,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Offset(8),
         keys: &[KeySpec::one(1, Access::ReadWrite)],
-        summary: "Sets or clears one bit of a string, and returns what it was.",
+        summary: "Sets or clears one bit of a string, and returns its previous value.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         handler: Handler::Write(setbit),

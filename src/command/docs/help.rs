@@ -24,7 +24,7 @@ pub fn help(container: &str, reply: &mut Reply<'_>) {
 }
 
 /// The arguments as people write them, each after a space: ` <key> [COUNT <count>]`.
-fn usage(args: &[Arg]) -> String {
+pub(super) fn usage(args: &[Arg]) -> String {
     args.iter().map(|arg| format!(" {}", one(arg))).collect()
 }
 
@@ -34,14 +34,19 @@ fn one(arg: &Arg) -> String {
         ArgKind::Token => String::new(),
         ArgKind::OneOf(parts) => {
             let choices: Vec<String> = parts.iter().map(|part| one(&Arg { optional: false, ..*part })).collect();
-            if arg.optional && arg.token.is_empty() { choices.join("|") } else { format!("({})", choices.join("|")) }
+            if arg.optional && !arg.multiple && arg.token.is_empty() {
+                choices.join("|")
+            } else {
+                format!("({})", choices.join("|"))
+            }
         }
         ArgKind::Block(parts) => usage(parts).trim_start().to_owned(),
         _ => format!("<{name}>"),
     };
     let mut text = [arg.token, &body].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ");
     if arg.multiple {
-        text = format!("{text} [{text} ...]");
+        let repeated = if arg.multiple_token || body.is_empty() { &text } else { &body };
+        text = format!("{text} [{repeated} ...]");
     }
     if arg.optional { format!("[{text}]") } else { text }
 }

@@ -91,7 +91,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "GEOHASH",
         arity: Arity::at_least(2),
-        summary: "Returns the geohashes of members as standard text.",
+        summary: "Returns the geohash strings of members.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("member").optional().multiple()],
         handler: Handler::Read(geohash),
@@ -112,7 +112,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE),
         growth: Growth::Copy,
         keys: STORE_KEYS,
-        summary: "Finds members within a distance of a point, and may store them.",
+        summary: "Finds members within a distance of a point, and optionally stores them.",
         complexity: RADIUS_COMPLEXITY,
         args: &[
             Arg::key("key"),
@@ -140,7 +140,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE),
         growth: Growth::Copy,
         keys: MEMBER_STORE_KEYS,
-        summary: "Finds members within a distance of a member, and may store them.",
+        summary: "Finds members within a distance of a member, and optionally stores them.",
         complexity: RADIUS_COMPLEXITY,
         args: &[
             Arg::key("key"),

@@ -41,21 +41,21 @@ const SETS: CommandSpec = CommandSpec {
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "HEXPIRE",
-        summary: "Gives fields of a hash a time to live in seconds.",
+        summary: "Sets the time to live of hash fields, in seconds.",
         args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION, FIELDS],
         handler: Handler::Write(hexpire),
         ..SETS
     },
     CommandSpec {
         name: "HEXPIREAT",
-        summary: "Gives fields of a hash a time at which they expire, in seconds.",
+        summary: "Sets the expiry of hash fields to a Unix time in seconds.",
         args: &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), CONDITION, FIELDS],
         handler: Handler::Write(hexpireat),
         ..SETS
     },
     CommandSpec {
         name: "HEXPIRETIME",
-        summary: "Returns when fields of a hash expire, in seconds.",
+        summary: "Returns the expiry of hash fields as a Unix time in seconds.",
         handler: Handler::Read(hexpiretime),
         ..TELLS
     },
@@ -66,7 +66,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(5),
         flags: Flags::WRITE.or(Flags::FAST).or(Flags::ANSWERS_VALUE),
         keys: &[KeySpec::one(1, Access::Take)],
-        summary: "Returns the values of fields of a hash and removes them.",
+        summary: "Returns the values of hash fields and deletes the fields.",
         complexity: "O(N)",
         args: &[Arg::key("key"), FIELDS],
         handler: Handler::Write(hgetdel),
@@ -79,7 +79,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(5),
         flags: Flags::WRITE.or(Flags::FAST).or(Flags::ANSWERS_VALUE),
         keys: &[KeySpec::one(1, Access::ReadWrite)],
-        summary: "Returns the values of fields of a hash and may set when they expire.",
+        summary: "Returns the values of hash fields, and optionally sets their expiry.",
         complexity: "O(N)",
         args: &[
             Arg::key("key"),
@@ -106,7 +106,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(5),
         flags: Flags::WRITE.or(Flags::FAST),
         keys: &[KeySpec::one(1, Access::Update)],
-        summary: "Makes fields of a hash stay for good.",
+        summary: "Removes the expiry of hash fields.",
         complexity: "O(N)",
         args: &[Arg::key("key"), FIELDS],
         handler: Handler::Write(hpersist),
@@ -114,27 +114,27 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "HPEXPIRE",
-        summary: "Gives fields of a hash a time to live in milliseconds.",
+        summary: "Sets the time to live of hash fields, in milliseconds.",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, FIELDS],
         handler: Handler::Write(hpexpire),
         ..SETS
     },
     CommandSpec {
         name: "HPEXPIREAT",
-        summary: "Gives fields of a hash a time at which they expire, in milliseconds.",
+        summary: "Sets the expiry of hash fields to a Unix time in milliseconds.",
         args: &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), CONDITION, FIELDS],
         handler: Handler::Write(hpexpireat),
         ..SETS
     },
     CommandSpec {
         name: "HPEXPIRETIME",
-        summary: "Returns when fields of a hash expire, in milliseconds.",
+        summary: "Returns the expiry of hash fields as a Unix time in milliseconds.",
         handler: Handler::Read(hpexpiretime),
         ..TELLS
     },
     CommandSpec {
         name: "HPTTL",
-        summary: "Returns the time that fields of a hash have left, in milliseconds.",
+        summary: "Returns the time to live of hash fields, in milliseconds.",
         tips: &["nondeterministic_output"],
         handler: Handler::Read(hpttl),
         ..TELLS
@@ -146,7 +146,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(6),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
         keys: &[KeySpec::one(1, Access::Update)],
-        summary: "Sets fields of a hash and when they expire.",
+        summary: "Sets hash fields, and optionally their expiry.",
         complexity: "O(N)",
         args: &[
             Arg::key("key"),
@@ -176,7 +176,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "HTTL",
-        summary: "Returns the time that fields of a hash have left, in seconds.",
+        summary: "Returns the time to live of hash fields, in seconds.",
         tips: &["nondeterministic_output"],
         handler: Handler::Read(httl),
         ..TELLS

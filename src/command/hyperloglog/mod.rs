@@ -40,7 +40,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         // It writes nothing here, but clients expect a pause to hold it up as Redis does.
         flags: Flags::READONLY.or(Flags::MAY_REPLICATE),
         keys: &[KeySpec::rest(1, Access::Read)],
-        summary: "Estimates how many different elements were added to one or several HyperLogLogs.",
+        summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
         complexity: "O(N)",
         args: &[Arg::key("key").multiple()],
         handler: Handler::Read(pfcount),
@@ -53,7 +53,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(3),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::ADMIN),
         keys: &[KeySpec::one(2, Access::Note)],
-        summary: "Shows the inside of a HyperLogLog.",
+        summary: "Inspects the internals of a HyperLogLog.",
         complexity: "O(1)",
         args: &[Arg::string("subcommand"), Arg::key("key")],
         handler: Handler::Write(pfdebug),
@@ -78,7 +78,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::Hyperloglog,
         arity: Arity::exactly(1),
         flags: Flags::ADMIN,
-        summary: "Checks that HyperLogLogs compute what they should.",
+        summary: "Runs a self-test of the HyperLogLog implementation.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Pfselftest),
         ..CommandSpec::BASE

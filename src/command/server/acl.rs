@@ -20,7 +20,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             since: "6.0.0",
             arity: Arity::at_least(2),
             flags: HARMLESS,
-            summary: "Lists the categories, or the commands of one.",
+            summary: "Lists the ACL categories, or the commands in a category.",
             complexity: "O(N)",
             args: &[Arg::string("category").optional()],
             ..Subcommand::BASE
@@ -40,7 +40,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             since: "7.0.0",
             arity: Arity::at_least(4),
             flags: ADMIN,
-            summary: "Tells whether a user may run a command, without running it.",
+            summary: "Checks whether a user may run a command, without running it.",
             complexity: "O(N)",
             args: &[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()],
             ..Subcommand::BASE
@@ -50,7 +50,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             since: "6.0.0",
             arity: Arity::at_least(2),
             flags: HARMLESS,
-            summary: "Makes a random password.",
+            summary: "Generates a random password.",
             complexity: "O(1)",
             args: &[Arg::integer("bits").optional()],
             ..Subcommand::BASE
@@ -88,7 +88,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             since: "6.0.0",
             arity: Arity::exactly(2),
             flags: ADMIN,
-            summary: "Replaces all users by those of the ACL file.",
+            summary: "Reloads all users from the ACL file.",
             complexity: "O(N)",
             ..Subcommand::BASE
         },
@@ -97,7 +97,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             since: "6.0.0",
             arity: Arity::at_least(2),
             flags: ADMIN,
-            summary: "Returns or forgets the latest denials.",
+            summary: "Returns or clears the log of denied commands and failed logins.",
             complexity: "O(N)",
             args: &[Arg::one_of("operation", &[Arg::integer("count"), Arg::word("reset", "RESET")]).optional()],
             ..Subcommand::BASE

@@ -29,7 +29,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Connection,
         arity: Arity::at_least(2),
         flags: Flags::BEYOND_MAXCLIENTS.or(Flags::STATEFUL),
-        summary: "Looks at client connections and changes them.",
+        summary: "Inspects and manages client connections.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -37,7 +37,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "6.0.0",
                 arity: Arity::exactly(3),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Tells whether the keys of the next command are tracked.",
+                summary: "Sets whether the keys of the next command are tracked.",
                 complexity: "O(1)",
                 args: &[Arg::one_of("mode", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])],
                 ..Subcommand::BASE
@@ -56,7 +56,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "6.0.0",
                 arity: Arity::exactly(2),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Returns the client that tracking notifications go to.",
+                summary: "Returns the ID of the client that receives the connection's invalidation messages.",
                 complexity: "O(1)",
                 ..Subcommand::BASE
             },
@@ -74,7 +74,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "5.0.0",
                 arity: Arity::exactly(2),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Returns the number of the connection.",
+                summary: "Returns the ID of the connection.",
                 complexity: "O(1)",
                 ..Subcommand::BASE
             },
@@ -157,7 +157,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.0.0",
                 arity: Arity::exactly(3),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Says whether the connection may be closed to free memory.",
+                summary: "Sets whether the connection is exempt from client eviction.",
                 complexity: "O(1)",
                 args: &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])],
                 ..Subcommand::BASE
@@ -167,7 +167,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.2.0",
                 arity: Arity::exactly(3),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Says whether the connection's reads count as uses of the keys.",
+                summary: "Sets whether the connection's commands leave LRU and LFU statistics unchanged.",
                 complexity: "O(1)",
                 args: &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])],
                 ..Subcommand::BASE
@@ -190,7 +190,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.2.0",
                 arity: Arity::at_least(2),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Chooses how the connection's reads in a cluster make sure that they miss nothing, or says it.",
+                summary: "Sets the connection's read policy in a cluster, or returns it if no policy is given.",
                 complexity: "O(1)",
                 args: &[Arg::one_of(
                     "policy",
@@ -223,7 +223,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.2.0",
                 arity: Arity::exactly(4),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Notes what library the connection comes from.",
+                summary: "Sets the name or version of the connection's client library.",
                 complexity: "O(1)",
                 args: &[Arg::one_of(
                     "attr",
@@ -237,7 +237,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.6.9",
                 arity: Arity::exactly(3),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Names the connection.",
+                summary: "Sets the name of the connection.",
                 complexity: "O(1)",
                 args: &[Arg::string("connection-name")],
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -248,7 +248,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "6.0.0",
                 arity: Arity::at_least(3),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Turns the tracking of the keys that the connection reads on or off.",
+                summary: "Turns key tracking for client-side caching on or off.",
                 complexity: "O(1)",
                 args: &[
                     Arg::one_of("status", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
@@ -266,7 +266,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "6.2.0",
                 arity: Arity::exactly(2),
                 flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Describes the tracking of the connection.",
+                summary: "Returns the connection's key tracking state.",
                 complexity: "O(1)",
                 ..Subcommand::BASE
             },
@@ -275,7 +275,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "5.0.0",
                 arity: Arity::at_least(3),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Ends the blocking command that another client waits for.",
+                summary: "Unblocks a client that is waiting in a blocking command.",
                 complexity: "O(log N)",
                 args: &[
                     Arg::integer("client-id"),
@@ -289,7 +289,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "6.2.0",
                 arity: Arity::exactly(2),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Lets suspended clients go on.",
+                summary: "Resumes clients suspended by CLIENT PAUSE.",
                 complexity: "O(N)",
                 ..Subcommand::BASE
             },
@@ -303,7 +303,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Connection,
         arity: Arity::exactly(2),
         flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::CONNECTION),
-        summary: "Returns the message it is given.",
+        summary: "Returns the given message.",
         complexity: "O(1)",
         args: &[Arg::string("message")],
         handler: Handler::Server(ServerCommand::Echo),
@@ -323,7 +323,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::CONNECTION)
             .or(Flags::BEYOND_MAXCLIENTS)
             .or(Flags::STATEFUL),
-        summary: "Begins a session: protocol version, authentication and name.",
+        summary: "Selects the protocol version, and optionally authenticates and names the connection.",
         complexity: "O(1)",
         args: &[Arg::block(
             "arguments",
@@ -343,7 +343,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Connection,
         arity: Arity::at_least(1),
         flags: Flags::FAST.or(Flags::CONNECTION),
-        summary: "Answers, to show that the server is alive.",
+        summary: "Returns PONG, or the given message.",
         complexity: "O(1)",
         args: &[Arg::string("message").optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
@@ -382,7 +382,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::ALLOW_BUSY)
             .or(Flags::CONNECTION)
             .or(Flags::STATEFUL),
-        summary: "Puts the connection back into the state of a new one.",
+        summary: "Resets the connection to its initial state.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Reset),
         ..CommandSpec::BASE

@@ -12,7 +12,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(2),
         flags: Flags::BEYOND_MAXCLIENTS,
-        summary: "Looks at events that took long.",
+        summary: "Inspects the latency monitor.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -20,7 +20,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.8.13",
                 arity: Arity::exactly(2),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
-                summary: "Explains the events that took long in plain words.",
+                summary: "Returns a human-readable latency report.",
                 complexity: "O(1)",
                 tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
                 ..Subcommand::BASE
@@ -30,7 +30,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.8.13",
                 arity: Arity::exactly(3),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
-                summary: "Draws the latency of an event.",
+                summary: "Returns a latency graph for an event.",
                 complexity: "O(1)",
                 args: &[Arg::string("event")],
                 tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
@@ -82,7 +82,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.8.13",
                 arity: Arity::at_least(2),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
-                summary: "Forgets the samples of events.",
+                summary: "Clears the latency samples of events.",
                 complexity: "O(1)",
                 args: &[Arg::string("event").optional().multiple()],
                 tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
@@ -98,14 +98,14 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(2),
         flags: Flags::BEYOND_MAXCLIENTS,
-        summary: "Looks at the use of memory.",
+        summary: "Inspects memory usage.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
                 name: "DOCTOR",
                 since: "4.0.0",
                 arity: Arity::exactly(2),
-                summary: "Explains problems with memory in plain words.",
+                summary: "Returns a human-readable report of memory problems.",
                 complexity: "O(1)",
                 tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
                 ..Subcommand::BASE
@@ -132,7 +132,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 name: "PURGE",
                 since: "4.0.0",
                 arity: Arity::exactly(2),
-                summary: "Asks the allocator to give memory back.",
+                summary: "Asks the allocator to release unused memory.",
                 complexity: "O(1)",
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
                 ..Subcommand::BASE
@@ -141,7 +141,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 name: "STATS",
                 since: "4.0.0",
                 arity: Arity::exactly(2),
-                summary: "Returns details of the use of memory.",
+                summary: "Returns details of memory usage.",
                 complexity: "O(1)",
                 tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
                 ..Subcommand::BASE
@@ -152,7 +152,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 arity: Arity::at_least(3),
                 flags: Flags::READONLY,
                 keys: &[KeySpec::one(2, Access::ReadMeta)],
-                summary: "Estimates the memory that a key takes.",
+                summary: "Estimates the memory usage of a key.",
                 complexity: "O(N)",
                 args: &[Arg::key("key"), Arg::integer("count").after("SAMPLES").optional()],
                 ..Subcommand::BASE
@@ -172,7 +172,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::STALE)
             .or(Flags::BEYOND_MAXCLIENTS)
             .or(Flags::STATEFUL),
-        summary: "Shows every command that the server is sent.",
+        summary: "Streams every command that the server receives.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Monitor),
         ..CommandSpec::BASE
@@ -183,7 +183,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(2),
         flags: Flags::BEYOND_MAXCLIENTS,
-        summary: "Looks at the commands that took long.",
+        summary: "Inspects the slow log.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -231,7 +231,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.2.0",
                 arity: Arity::at_least(2),
                 flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
-                summary: "Returns the latest commands that waited long, with the causes.",
+                summary: "Returns recent commands with long waits, and what they waited for.",
                 complexity: "O(N)",
                 args: &[Arg::integer("count").optional()],
                 tips: &["request_policy:all_nodes", "nondeterministic_output"],

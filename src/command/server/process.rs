@@ -11,7 +11,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::exactly(1),
         flags: Flags::NO_ASYNC_LOADING.or(Flags::ADMIN).or(Flags::NOSCRIPT),
-        summary: "Compacts the log in the background.",
+        summary: "Takes a snapshot and compacts the log in the background.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Bgrewriteaof),
         ..CommandSpec::BASE
@@ -22,7 +22,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(1),
         flags: Flags::NO_ASYNC_LOADING.or(Flags::ADMIN).or(Flags::NOSCRIPT),
-        summary: "Takes a snapshot in the background.",
+        summary: "Writes an RDB file in the background.",
         complexity: "O(1)",
         args: &[Arg::word("schedule", "SCHEDULE").optional()],
         handler: Handler::Server(ServerCommand::Bgsave),
@@ -52,7 +52,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.0.0",
                 arity: Arity::at_least(2),
                 flags: Flags::LOADING.or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Documents commands, or all of them.",
+                summary: "Returns the documentation of the given commands, or of all.",
                 complexity: "O(N)",
                 args: &[Arg::string("command-name").optional().multiple()],
                 tips: &["nondeterministic_output_order"],
@@ -63,7 +63,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.8.13",
                 arity: Arity::at_least(3),
                 flags: Flags::LOADING.or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Returns the keys of a whole command.",
+                summary: "Extracts the keys from a command.",
                 complexity: "O(N)",
                 args: &[Arg::string("command"), Arg::string("arg").optional().multiple()],
                 ..Subcommand::BASE
@@ -73,7 +73,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.0.0",
                 arity: Arity::at_least(3),
                 flags: Flags::LOADING.or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Returns the keys of a whole command and what it does with them.",
+                summary: "Extracts the keys and their access flags from a command.",
                 complexity: "O(N)",
                 args: &[Arg::string("command"), Arg::string("arg").optional().multiple()],
                 ..Subcommand::BASE
@@ -92,7 +92,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.8.13",
                 arity: Arity::at_least(2),
                 flags: Flags::LOADING.or(Flags::STALE).or(Flags::CONNECTION),
-                summary: "Describes commands, or all of them.",
+                summary: "Describes the given commands, or all.",
                 complexity: "O(N)",
                 args: &[Arg::string("command-name").optional().multiple()],
                 tips: &["nondeterministic_output_order"],
@@ -128,7 +128,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(2),
         flags: Flags::BEYOND_MAXCLIENTS,
-        summary: "Looks at settings and changes them.",
+        summary: "Reads and changes settings.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -155,7 +155,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.0.0",
                 arity: Arity::exactly(2),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
-                summary: "Sets the statistics back to zero.",
+                summary: "Resets the server's statistics.",
                 complexity: "O(1)",
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 ..Subcommand::BASE
@@ -165,7 +165,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "2.8.0",
                 arity: Arity::exactly(2),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
-                summary: "Writes the settings in force into the settings file.",
+                summary: "Writes the current settings to the configuration file.",
                 complexity: "O(1)",
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 ..Subcommand::BASE
@@ -191,7 +191,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(2),
         flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE).or(Flags::BEYOND_MAXCLIENTS),
-        summary: "Helps to test and debug the server.",
+        summary: "Runs a testing or debugging subcommand. Requires `enable-debug-command`.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Debug),
         ..CommandSpec::BASE
@@ -214,7 +214,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "0.1.0",
         group: Group::Server,
         arity: Arity::at_least(2),
-        summary: "Looks at the keyspaces and their engines.",
+        summary: "Inspects keyspaces and their engines.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -241,7 +241,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "0.1.0",
                 arity: Arity::exactly(3),
                 flags: Flags::ADMIN.or(Flags::STALE),
-                summary: "Describes a keyspace: its rule, its engine and what that takes.",
+                summary: "Returns a keyspace's definition, its key count, and its engine's memory and disk usage.",
                 complexity: "O(N)",
                 args: &[Arg::string("keyspace")],
                 tips: &["nondeterministic_output"],
@@ -252,7 +252,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "0.1.0",
                 arity: Arity::exactly(2),
                 flags: Flags::ADMIN.or(Flags::STALE),
-                summary: "Lists the keyspaces with their rules.",
+                summary: "Lists the keyspaces and their definitions.",
                 complexity: "O(N)",
                 ..Subcommand::BASE
             },
@@ -266,7 +266,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::exactly(1),
         flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::DANGEROUS),
-        summary: "Returns the Unix time of the last snapshot.",
+        summary: "Returns the Unix time of the last successful RDB save.",
         complexity: "O(1)",
         tips: &["nondeterministic_output"],
         handler: Handler::Server(ServerCommand::Lastsave),
@@ -289,7 +289,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::exactly(1),
         flags: Flags::NO_ASYNC_LOADING.or(Flags::ADMIN).or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
-        summary: "Takes a snapshot and waits for it.",
+        summary: "Writes an RDB file and waits until it is complete.",
         complexity: "O(N)",
         handler: Handler::Server(ServerCommand::Save),
         ..CommandSpec::BASE
@@ -318,7 +318,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::NO_MULTI)
             .or(Flags::ALLOW_BUSY)
             .or(Flags::BEYOND_MAXCLIENTS),
-        summary: "Stops the server, saving what has to be saved.",
+        summary: "Shuts down the server, by default after writing an RDB file if there are save points.",
         complexity: "O(N)",
         args: &[
             Arg::one_of("save-selector", &[Arg::word("nosave", "NOSAVE"), Arg::word("save", "SAVE")]).optional(),
@@ -347,7 +347,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Generic,
         arity: Arity::exactly(3),
         flags: Flags::CONNECTION,
-        summary: "Waits until earlier writes of the connection are on so many replicas.",
+        summary: "Blocks until the connection's earlier writes have reached a number of replicas.",
         complexity: "O(1)",
         args: &[Arg::integer("numreplicas"), Arg::integer("timeout")],
         tips: &["request_policy:all_shards", "response_policy:agg_min"],

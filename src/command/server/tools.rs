@@ -14,7 +14,7 @@ const REPLICAOF: CommandSpec = CommandSpec {
     group: Group::Server,
     arity: Arity::at_least(3),
     flags: ADMINISTRATIVE.or(Flags::STALE).or(Flags::NO_MULTI),
-    summary: "Begins a live import from a Redis server or cluster, or switches over at its end.",
+    summary: "Starts a live import from a Redis server or cluster. NO ONE finishes it.",
     complexity: "O(1)",
     args: &[Arg::one_of(
         "args",
@@ -88,7 +88,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "4.0.0",
         group: Group::Server,
         arity: Arity::at_least(2),
-        summary: "A container for commands about modules, of which kvorum has none.",
+        summary: "Manages modules, which kvorum does not support.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -96,7 +96,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "5.0.0",
                 arity: Arity::exactly(2),
                 flags: Flags::LOADING.or(Flags::STALE),
-                summary: "Returns the subcommands.",
+                summary: "Describes the subcommands.",
                 complexity: "O(1)",
                 ..Subcommand::BASE
             },
@@ -114,7 +114,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "4.0.0",
                 arity: Arity::at_least(3),
                 flags: ADMINISTRATIVE,
-                summary: "Is refused.",
+                summary: "Not supported: kvorum has no modules.",
                 complexity: "O(1)",
                 args: &[Arg::string("path")],
                 ..Subcommand::BASE
@@ -124,7 +124,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.0.0",
                 arity: Arity::at_least(3),
                 flags: ADMINISTRATIVE,
-                summary: "Is refused.",
+                summary: "Not supported: kvorum has no modules.",
                 complexity: "O(1)",
                 args: &[Arg::string("path")],
                 ..Subcommand::BASE
@@ -134,7 +134,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "4.0.0",
                 arity: Arity::exactly(3),
                 flags: ADMINISTRATIVE,
-                summary: "Is refused.",
+                summary: "Not supported: kvorum has no modules.",
                 complexity: "O(1)",
                 args: &[Arg::string("name")],
                 ..Subcommand::BASE
@@ -149,7 +149,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(3),
         flags: ADMINISTRATIVE.or(Flags::NO_MULTI),
-        summary: "Begins a live export to a Redis replica, always with a full copy.",
+        summary: "Starts a live export to a Redis replica, always with a full sync.",
         complexity: "O(N)",
         args: &[Arg::string("replicationid"), Arg::integer("offset")],
         handler: Handler::Server(ServerCommand::Psync),
@@ -191,7 +191,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Generic,
         arity: Arity::exactly(4),
         flags: Flags::NOSCRIPT.or(Flags::CONNECTION),
-        summary: "Waits until earlier writes are on the disks of the leader and of so many replicas.",
+        summary: "Blocks until earlier writes are synced to disk on the leader and a number of replicas.",
         complexity: "O(1)",
         args: &[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")],
         tips: &["request_policy:all_shards", "response_policy:agg_min"],

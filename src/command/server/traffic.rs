@@ -42,7 +42,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(2),
         flags: Flags::BEYOND_MAXCLIENTS,
-        summary: "Looks at the commands that were slow, or had large requests or replies.",
+        summary: "Inspects the logs of slow commands, large requests and large replies.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -77,21 +77,21 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Server,
         arity: Arity::at_least(2),
         flags: Flags::BEYOND_MAXCLIENTS,
-        summary: "Finds the keys that cost most.",
+        summary: "Finds the keys that use the most CPU time or network traffic.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
                 name: "GET",
-                summary: "Returns the results of the last tracking.",
+                summary: "Returns the results of the latest tracking session.",
                 tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
                 ..HOTKEYS
             },
             Subcommand { since: "8.6.0", ..HELP },
-            Subcommand { name: "RESET", summary: "Forgets the results of a stopped tracking.", ..HOTKEYS },
+            Subcommand { name: "RESET", summary: "Discards the results of a stopped tracking session.", ..HOTKEYS },
             Subcommand {
                 name: "START",
                 arity: Arity::at_least(2),
-                summary: "Begins to track keys by execution time or by bytes.",
+                summary: "Starts tracking keys by execution time or network bytes.",
                 args: &[
                     Arg::block(
                         "metrics",
@@ -111,7 +111,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 ],
                 ..HOTKEYS
             },
-            Subcommand { name: "STOP", summary: "Ends the tracking and keeps its results.", ..HOTKEYS },
+            Subcommand { name: "STOP", summary: "Stops tracking and keeps the results.", ..HOTKEYS },
         ],
         handler: Handler::Server(ServerCommand::Hotkeys),
         ..CommandSpec::BASE

@@ -13,7 +13,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Transactions,
         arity: Arity::exactly(1),
         flags: QUICK,
-        summary: "Forgets the commands of a transaction.",
+        summary: "Discards a transaction.",
         complexity: "O(N)",
         handler: Handler::Server(ServerCommand::Discard),
         ..CommandSpec::BASE
@@ -46,7 +46,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Transactions,
         arity: Arity::exactly(1),
         flags: QUICK,
-        summary: "Forgets all keys that the client watches.",
+        summary: "Stops watching all keys.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Unwatch),
         ..CommandSpec::BASE
@@ -58,7 +58,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(2),
         flags: QUICK.or(Flags::STATEFUL),
         keys: &[KeySpec::rest(1, Access::ReadMeta)],
-        summary: "Lets the next transaction be executed only if none of these keys changes before.",
+        summary: "Watches keys, so that the next transaction aborts if any of them changes.",
         complexity: "O(N)",
         args: &[Arg::key("key").multiple()],
         handler: Handler::Server(ServerCommand::Watch),

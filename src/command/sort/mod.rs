@@ -53,7 +53,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             KeySpec::one(1, Access::Read),
             KeySpec::Keyword { word: "STORE", from: 2, limit: 0, access: Access::Overwrite },
         ],
-        summary: "Sorts the elements of a list, a set or a sorted set, and may store the result.",
+        summary: "Sorts the elements of a list, a set or a sorted set, and optionally stores the result.",
         complexity: "O(N+M*log(M))",
         args: &[
             Arg::key("key"),

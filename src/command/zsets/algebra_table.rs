@@ -35,7 +35,7 @@ const STORES: CommandSpec = CommandSpec {
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZDIFF",
-        summary: "Returns the members of the first sorted set that no other has.",
+        summary: "Returns the difference of sorted sets.",
         complexity: "O(L + (N-K)log(N))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WITH_SCORES],
         handler: Handler::Read(zdiff),
@@ -44,7 +44,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZDIFFSTORE",
         since: "6.2.0",
-        summary: "Stores the members of the first sorted set that no other has.",
+        summary: "Stores the difference of sorted sets in a key.",
         complexity: "O(L + (N-K)log(N))",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key_at("key", 1).multiple()],
         handler: Handler::Write(zdiffstore),
@@ -52,7 +52,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZINTER",
-        summary: "Returns the members that all of several sorted sets have.",
+        summary: "Returns the intersection of sorted sets.",
         complexity: "O(N*K)+O(M*log(M))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
         handler: Handler::Read(zinter),
@@ -61,7 +61,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZINTERCARD",
         since: "7.0.0",
-        summary: "Counts the members that all of several sorted sets have.",
+        summary: "Returns the size of the intersection of sorted sets.",
         complexity: "O(N*K)",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), Arg::integer("limit").after("LIMIT").optional()],
         handler: Handler::Read(zintercard),
@@ -69,7 +69,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZINTERSTORE",
-        summary: "Stores the members that all of several sorted sets have.",
+        summary: "Stores the intersection of sorted sets in a key.",
         complexity: "O(N*K)+O(M*log(M))",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key_at("key", 1).multiple(), WEIGHTS, AGGREGATE],
         handler: Handler::Write(zinterstore),
@@ -77,7 +77,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZUNION",
-        summary: "Returns the members that any of several sorted sets has.",
+        summary: "Returns the union of sorted sets.",
         complexity: "O(N)+O(M*log(M))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
         handler: Handler::Read(zunion),
@@ -85,7 +85,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZUNIONSTORE",
-        summary: "Stores the members that any of several sorted sets has.",
+        summary: "Stores the union of sorted sets in a key.",
         complexity: "O(N)+O(M*log(M))",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key_at("key", 1).multiple(), WEIGHTS, AGGREGATE],
         handler: Handler::Write(zunionstore),

@@ -26,7 +26,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZRANGE",
         since: "1.2.0",
-        summary: "Returns the members in a range by rank, by score or by member.",
+        summary: "Returns the members in a range by rank, score or lexicographical order.",
         args: &[Arg::key("key"), Arg::string("start"), Arg::string("stop"), SORT_BY, REVERSED, LIMIT, WITH_SCORES],
         handler: Handler::Read(zrange),
         ..OLD
@@ -34,7 +34,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZRANGEBYLEX",
         since: "2.8.9",
-        summary: "Returns the members in a range of members, all scores being equal.",
+        summary: "Returns the members in a lexicographical range.",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max"), LIMIT],
         deprecated: Some(Deprecation { since: "6.2.0", replaced_by: "`ZRANGE` with the `BYLEX` argument" }),
         handler: Handler::Read(zrangebylex),
@@ -78,7 +78,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(4),
         flags: Flags::WRITE,
         keys: &[KeySpec::one(1, Access::Remove)],
-        summary: "Removes the members in a range of members, all scores being equal.",
+        summary: "Removes the members in a lexicographical range.",
         complexity: "O(log(N)+M)",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
         handler: Handler::Write(zremrangebylex),
@@ -122,7 +122,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZREVRANGEBYLEX",
         since: "2.8.9",
-        summary: "Returns the members in a range of members, the last first, all scores being equal.",
+        summary: "Returns the members in a lexicographical range, in reverse order.",
         args: &[Arg::key("key"), Arg::string("max"), Arg::string("min"), LIMIT],
         deprecated: Some(Deprecation { since: "6.2.0", replaced_by: "`ZRANGE` with the `REV` and `BYLEX` arguments" }),
         handler: Handler::Read(zrevrangebylex),
