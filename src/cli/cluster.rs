@@ -3,11 +3,12 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use super::connection::{self, AdminError, Connection, Value};
+use super::connection::{self, AdminError, Connection};
 use super::credentials::Credentials;
 use super::terminal::print_error;
 use super::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
 use crate::clock;
+use crate::resp::client::Value;
 use crate::types::NodeId;
 use crate::types::text::lines;
 
@@ -157,8 +158,8 @@ impl ClusterOptions {
         }
         args.extend(members.iter().chain(newcomers.iter().flat_map(|node| &node.record)).map(String::as_str));
         let jobs: Vec<u64> = match self.call(&args, CHANGE_TIMEOUT)? {
-            Value::Text(plan) => return Ok((plan, EXIT_OK)),
             Value::Array(jobs) => jobs.iter().filter_map(|job| job.text().parse().ok()).collect(),
+            plan => return Ok((plan.text(), EXIT_OK)),
         };
         if jobs.is_empty() {
             return Ok((format!("a member already: {} looks for it at this address now\n", self.node), EXIT_OK));

@@ -1,11 +1,12 @@
 //! A connection to a node that waits for each answer.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufReader, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::credentials::{Credentials, Transport};
+use crate::resp::client::{ReplyDecoder, ReplyLimits, Value, push_request};
 use crate::types::text;
 
 /// How long it may take to connect.
@@ -13,8 +14,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node is waited for that loads its data, and how often it is asked meanwhile.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(600);
 const LOADING_RETRY: Duration = Duration::from_millis(50);
-/// Longest answer that makes sense.
-const ANSWER_MAX_BYTES: usize = 256 << 20;
+/// The largest reply to an administrative command.
+pub(super) const REPLY_LIMITS: ReplyLimits =
+    ReplyLimits { line_max_bytes: 64 << 10, bulk_max_bytes: 256 << 20, depth_max: 8 };
 
 /// Why a node did not do what it was asked to.
 #[derive(Debug, thiserror::Error)]
@@ -54,25 +56,6 @@ pub enum AdminError {
         /// What is wrong.
         message: String,
     },
-}
-
-/// A reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
-    /// A string, a number, or nothing, as text.
-    Text(String),
-    /// An array, or a map as keys and values in turn.
-    Array(Vec<Value>),
-}
-
-impl Value {
-    /// The text; of an array, that of its elements.
-    pub fn text(&self) -> String {
-        match self {
-            Self::Text(text) => text.clone(),
-            Self::Array(values) => values.iter().map(Self::text).collect::<Vec<_>>().join(" "),
-        }
-    }
 }
 
 /// A connection to a node.
@@ -125,31 +108,22 @@ impl Connection {
         Err(io_error(problem))
     }
 
-    /// The connection itself.
-    pub(super) fn into_stream(self) -> BufReader<Box<dyn Transport>> {
-        self.stream
-    }
-
     /// Sends a command and waits for its reply, and before that for the node to have loaded its data.
     ///
     /// # Errors
     /// When the connection fails, or the reply is an error.
     pub fn call(&mut self, args: &[&str]) -> Result<Value, AdminError> {
-        let mut request = format!("*{}\r\n", args.len());
-        for arg in args {
-            request += &format!("${}\r\n{arg}\r\n", arg.len());
-        }
+        let mut request = Vec::new();
+        push_request(&mut request, args);
         let begun = Instant::now();
         loop {
-            let sent = self.stream.get_mut().write_all(request.as_bytes());
-            sent.map_err(|source| AdminError::Io { address: self.address.clone(), source })?;
-            match self.read() {
-                Err(AdminError::Refused { message, .. })
-                    if message.starts_with("LOADING") && begun.elapsed() < LOADING_TIMEOUT =>
-                {
+            self.send(&request)?;
+            match self.read(REPLY_LIMITS)? {
+                Value::Error(message) if message.starts_with("LOADING") && begun.elapsed() < LOADING_TIMEOUT => {
                     std::thread::sleep(LOADING_RETRY);
                 }
-                answer => return answer,
+                Value::Error(message) => return Err(self.refused(message)),
+                reply => return Ok(reply),
             }
         }
     }
@@ -159,44 +133,31 @@ impl Connection {
         AdminError::Strange { address: self.address.clone(), message: message.to_owned() }
     }
 
-    fn read(&mut self) -> Result<Value, AdminError> {
-        let line = self.line()?;
-        let rest = line.get(1..).unwrap_or_default();
-        match line.as_bytes().first() {
-            Some(b'+' | b':') => Ok(Value::Text(rest.to_owned())),
-            Some(b'-') => Err(AdminError::Refused { address: self.address.clone(), message: rest.to_owned() }),
-            Some(b'$') => {
-                let Ok(length) = rest.parse::<usize>() else { return Ok(Value::Text(String::new())) };
-                if length > ANSWER_MAX_BYTES {
-                    return Err(self.strange("a string is too long"));
-                }
-                let mut bytes = vec![0; length + 2];
-                let read = self.stream.read_exact(&mut bytes);
-                read.map_err(|source| AdminError::Io { address: self.address.clone(), source })?;
-                bytes.truncate(length);
-                Ok(Value::Text(String::from_utf8_lossy(&bytes).into_owned()))
-            }
-            Some(b'*') => {
-                let count = rest.parse::<usize>().unwrap_or(0);
-                (0..count).map(|_| self.read()).collect::<Result<_, _>>().map(Value::Array)
-            }
-            _ => Err(self.strange("it does not speak RESP")),
-        }
+    /// An error for a request that the node has refused.
+    pub(super) fn refused(&self, message: String) -> AdminError {
+        AdminError::Refused { address: self.address.clone(), message }
     }
 
-    fn line(&mut self) -> Result<String, AdminError> {
-        let mut line = Vec::new();
-        let read = (&mut self.stream).take(64 * 1024).read_until(b'\n', &mut line);
-        let count = read.map_err(|source| AdminError::Io { address: self.address.clone(), source })?;
-        if count == 0 {
-            return Err(self.strange("it closed the connection"));
-        }
-        Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
+    fn io_error(&self, source: std::io::Error) -> AdminError {
+        AdminError::Io { address: self.address.clone(), source }
+    }
+
+    /// Sends encoded requests.
+    pub(super) fn send(&mut self, requests: &[u8]) -> Result<(), AdminError> {
+        self.stream.get_mut().write_all(requests).map_err(|error| self.io_error(error))
+    }
+
+    /// Reads the next reply, which may be an error reply.
+    pub(super) fn read(&mut self, limits: ReplyLimits) -> Result<Value, AdminError> {
+        let reply = ReplyDecoder::new(limits).read_from(&mut self.stream).map_err(|error| self.io_error(error))?;
+        reply.map_err(|error| self.strange(&error.to_string()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
     use super::*;
 
     #[test]
@@ -218,12 +179,13 @@ mod tests {
             stream.read_exact(&mut request).expect("reads");
             assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
             stream.write_all(b"*3\r\n$2\r\nhi\r\n:7\r\n$-1\r\n-ERR no\r\n").expect("writes");
+            stream.read_exact(&mut request).expect("reads");
         });
         let mut connection =
             Connection::open(&address, &Credentials::default(), Duration::from_secs(5)).expect("connects");
         let reply = connection.call(&["PING"]).expect("a reply");
         assert_eq!(reply.text(), "hi 7 ");
-        let error = connection.read().expect_err("an error").to_string();
+        let error = connection.call(&["PING"]).expect_err("an error").to_string();
         assert_eq!(error, format!("{address} refuses: ERR no"));
         node.join().expect("the node ends");
     }

@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 
 use twox_hash::XxHash3_64;
 
-use super::pipeline::{Pipeline, Reply};
+use super::pipeline::Pipeline;
 use super::progress::{Progress, Unit};
 use super::{AdminError, Node};
 use crate::clock;
+use crate::resp::client::Value;
 use crate::settings::inherit_permissions;
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::value_of;
@@ -95,14 +96,14 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
 
 /// Whether the node has a setting with this value.
 fn is_set(node: &mut Pipeline, name: &[u8], value: &[u8]) -> Result<bool, AdminError> {
-    let Reply::Array(pair) = node.call(&[b"CONFIG", b"GET", name])? else { return Ok(false) };
-    Ok(matches!(pair.get(1), Some(Reply::Bytes(found)) if found == value))
+    let Value::Array(pair) = node.call(&[b"CONFIG", b"GET", name])? else { return Ok(false) };
+    Ok(matches!(pair.get(1), Some(Value::Bytes(found)) if found == value))
 }
 
 /// The databases with keys, and how many these are.
 fn databases(node: &mut Pipeline, only: Option<u16>) -> Result<Vec<(Db, u64)>, AdminError> {
     let count = match node.call(&[b"CONFIG", b"GET", b"databases"])? {
-        Reply::Array(pair) => pair.get(1).and_then(number).unwrap_or(1),
+        Value::Array(pair) => pair.get(1).and_then(number).unwrap_or(1),
         _ => 1,
     };
     let mut databases = Vec::new();
@@ -119,9 +120,9 @@ fn databases(node: &mut Pipeline, only: Option<u16>) -> Result<Vec<(Db, u64)>, A
     Ok(databases)
 }
 
-fn number(reply: &Reply) -> Option<u64> {
+fn number(reply: &Value) -> Option<u64> {
     match reply {
-        Reply::Bytes(text) => std::str::from_utf8(text).ok()?.parse().ok(),
+        Value::Bytes(text) => std::str::from_utf8(text).ok()?.parse().ok(),
         _ => None,
     }
 }
@@ -164,12 +165,12 @@ impl<W: Write + Seek> Export<W> {
         let mut cursor = b"0".to_vec();
         loop {
             let reply = self.node.call(&[b"SCAN", &cursor, b"COUNT", STEP_KEYS])?;
-            let Reply::Array(parts) = reply else { return Err(self.node.strange("SCAN has no array")) };
-            let [Reply::Bytes(next), Reply::Array(keys)] = &parts[..] else {
+            let Value::Array(parts) = reply else { return Err(self.node.strange("SCAN has no array")) };
+            let [Value::Bytes(next), Value::Array(keys)] = &parts[..] else {
                 return Err(self.node.strange("SCAN has no cursor and keys"));
             };
             let keys = keys.iter().filter_map(|key| match key {
-                Reply::Bytes(key) => Some(key.clone()),
+                Value::Bytes(key) => Some(key.clone()),
                 _ => None,
             });
             let fresh: Vec<Vec<u8>> = keys
@@ -224,14 +225,14 @@ impl<W: Write + Seek> Export<W> {
         let value = self.node.reply()?;
         let after = self.node.reply()?;
         for reply in [&before, &value, &after] {
-            if let Reply::Error(message) = reply {
+            if let Value::Error(message) = reply {
                 return Err(self.node.strange(&format!("{}: {message}", key.escape_ascii())));
             }
         }
         if before != after {
             return Ok(false);
         }
-        let Reply::Bytes(value) = value else { return Ok(true) };
+        let Value::Bytes(value) = value else { return Ok(true) };
         let Some(value) = value_of(&value) else {
             return Err(self.node.strange("DUMP answers something else than a payload"));
         };

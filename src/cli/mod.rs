@@ -16,7 +16,7 @@ pub mod terminal;
 mod transfer_arguments;
 
 pub use cluster::ClusterOptions;
-pub use connection::{AdminError, Connection, Value};
+pub use connection::{AdminError, Connection};
 pub use credentials::Credentials;
 pub use export::{ExportOptions, export};
 pub use import::{ImportOptions, import};

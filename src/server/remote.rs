@@ -10,7 +10,11 @@ use tokio::net::TcpStream;
 
 use super::replies::lossy;
 use crate::limits::REMOTE_REPLY_MAX_BYTES;
-use crate::resp::{Protocol, Reply};
+use crate::resp::client::{Needed, ReplyDecoder, ReplyLimits, Value, push_request};
+
+const MAX_BYTES: u64 = REMOTE_REPLY_MAX_BYTES as u64;
+/// No command that is sent here replies with an array.
+const LIMITS: ReplyLimits = ReplyLimits { line_max_bytes: MAX_BYTES, bulk_max_bytes: MAX_BYTES, depth_max: 0 };
 
 /// The text of a reply, or that of an error reply.
 pub(super) type Answer = Result<String, String>;
@@ -25,11 +29,6 @@ pub(super) struct Remote {
 /// Fails when the work takes too long.
 pub(super) async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(timeout, work).await?
-}
-
-/// Appends a request.
-pub(super) fn push_request(out: &mut Vec<u8>, args: &[&[u8]]) {
-    Reply::new(out, Protocol::Resp2).strings(args);
 }
 
 impl Remote {
@@ -54,9 +53,10 @@ impl Remote {
         Ok(())
     }
 
+    /// Reads the header of an RDB payload, which is not a RESP reply.
     pub(super) async fn line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
-        let mut bounded = (&mut self.stream).take(REMOTE_REPLY_MAX_BYTES as u64);
+        let mut bounded = (&mut self.stream).take(MAX_BYTES);
         within(self.timeout, bounded.read_until(b'\n', &mut line)).await?;
         if !line.ends_with(b"\n") {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -66,24 +66,25 @@ impl Remote {
 
     /// Reads a reply that is not an array.
     pub(super) async fn reply(&mut self) -> io::Result<Answer> {
-        let strange = || io::Error::other("the reply is not valid RESP");
-        match self.line().await?.split_at_checked(1) {
-            Some(("+" | ":", text)) => Ok(Ok(text.to_owned())),
-            Some(("-", text)) => Ok(Err(text.to_owned())),
-            Some(("$", length)) => {
-                let length =
-                    length.parse().ok().filter(|&bytes| bytes <= REMOTE_REPLY_MAX_BYTES).ok_or_else(strange)?;
-                let mut bytes = vec![0; length + 2];
-                within(self.timeout, self.stream.read_exact(&mut bytes)).await?;
-                Ok(Ok(lossy(&bytes[..length]).into_owned()))
+        let mut decoder = ReplyDecoder::new(LIMITS);
+        loop {
+            let stream = &mut self.stream;
+            match decoder.needed() {
+                Needed::Line(max) => within(self.timeout, stream.take(max).read_until(b'\n', decoder.input())).await?,
+                Needed::Bytes(count) => within(self.timeout, stream.take(count).read_to_end(decoder.input())).await?,
+            };
+            match decoder.advance().map_err(io::Error::other)? {
+                None => {}
+                Some(Value::Error(message)) => return Ok(Err(message)),
+                Some(Value::Nil) => return Err(io::Error::other("unexpected nil reply")),
+                Some(reply) => return Ok(Ok(reply.text())),
             }
-            _ => Err(strange()),
         }
     }
 
     pub(super) async fn request(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<()> {
         let mut request = Vec::new();
-        push_request(&mut request, &args.iter().map(AsRef::as_ref).collect::<Vec<_>>());
+        push_request(&mut request, args);
         self.send(&request).await
     }
 

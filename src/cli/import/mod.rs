@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use self::tally::Tally;
-use super::pipeline::{Pipeline, Reply, push_request};
+use super::pipeline::Pipeline;
 use super::{AdminError, Node};
 use crate::clock;
 use crate::limits::BULK_MAX_BYTES_DEFAULT;
+use crate::resp::client::{Value, push_request};
 use crate::storage::rdb;
 use crate::storage::rdb::file::{Entry, FileError, FileReader, Record, aof};
 use crate::types::{Db, human};
@@ -176,8 +177,8 @@ fn value_bytes_max(node: &mut Pipeline) -> Result<usize, AdminError> {
         Err(error) => return Err(error),
     };
     Ok(match reply {
-        Reply::Array(pair) => match pair.get(1) {
-            Some(Reply::Bytes(text)) => std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()),
+        Value::Array(pair) => match pair.get(1) {
+            Some(Value::Bytes(text)) => std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()),
             _ => None,
         },
         _ => None,
@@ -242,7 +243,7 @@ impl Import {
             return Ok(());
         }
         let mut request = Vec::new();
-        push_request(&mut request, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        push_request(&mut request, &args);
         self.select(db);
         self.node.push_raw(&request);
         self.batch.push(Sent { key: Some(key), db, request });
@@ -299,8 +300,8 @@ impl Import {
         Ok(())
     }
 
-    fn judge(&mut self, sent: Sent, reply: Reply) -> Result<(), AdminError> {
-        let Reply::Error(message) = reply else {
+    fn judge(&mut self, sent: Sent, reply: Value) -> Result<(), AdminError> {
+        let Value::Error(message) = reply else {
             self.tally.stored += u64::from(sent.key.is_some());
             return Ok(());
         };

@@ -12,10 +12,11 @@ use crate::cluster::node::ask;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Target};
 use crate::command::error::SYNTAX;
 use crate::command::{CommandError, CommandSpec, find};
+use crate::resp::client::push_request;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::dispatch::gather::execute_batch;
-use crate::server::remote::{Remote, push_request};
+use crate::server::remote::Remote;
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
 use crate::types::slot::slot_of;
@@ -179,7 +180,7 @@ impl Migration {
                 let restore: [&[u8]; 5] = [b"RESTORE", key, ttl_ms.as_bytes(), dump.bulk(), b"REPLACE"];
                 push_request(&mut requests, &restore[..4 + usize::from(self.replaces || was_sent)]);
             } else if was_sent {
-                push_request(&mut requests, &[b"DEL", key]);
+                push_request(&mut requests, &[&b"DEL"[..], key]);
             } else {
                 continue;
             }

@@ -12,8 +12,9 @@ use super::source::{Chunk, Fault, Master, Position, Source, ask, refusal};
 use super::stream::Decoder;
 use crate::clock;
 use crate::limits::IMPORT_CHUNK_BYTES;
+use crate::resp::client::push_request;
 use crate::server::Server;
-use crate::server::remote::{Remote, push_request, within};
+use crate::server::remote::{Remote, within};
 use crate::settings::Setting;
 
 /// The pause before a new connection. The master's backlog must hold what is written meanwhile.
@@ -108,7 +109,7 @@ impl Link<'_> {
             let mut applied = self.applied.subscribe();
             loop {
                 let (offset, mut request) = (applied.borrow_and_update().offset.to_string(), Vec::new());
-                push_request(&mut request, &[b"REPLCONF", b"ACK", offset.as_bytes()]);
+                push_request(&mut request, &["REPLCONF", "ACK", &offset]);
                 output.write_all(&request).await?;
                 let _ = tokio::time::timeout(ACKNOWLEDGE, applied.changed()).await;
             }

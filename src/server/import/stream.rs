@@ -161,7 +161,7 @@ fn with_absolute_expiry(mut args: Vec<Vec<u8>>, now: UnixMs) -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::remote::push_request;
+    use crate::resp::client::push_request;
 
     fn stream(commands: &str) -> Vec<u8> {
         let mut bytes = Vec::new();
