@@ -22,29 +22,29 @@ use crate::settings::{Group, Kind, LoadError, SETTINGS, Setting, SettingSpec, Se
 const ABOUT: &str = "A Redis-protocol distributed store that loses no acknowledged write";
 
 const AFTER: &str = "\
-First minutes:
+Getting started:
   kvorum server                          serve on 127.0.0.1:6379, data in ./kvorum-data
-  redis-cli set greeting hello           any Redis client will do
-  kvorum server --help                   all settings
-  kvorum cluster --help                  three nodes or more as one store
-  kvorum import dump.rdb                 the data of a Redis server
+  redis-cli set greeting hello           connect with any Redis client
+  kvorum server --help                   list all settings
+  kvorum cluster --help                  create and manage a cluster
+  kvorum import dump.rdb                 load an RDB file from Redis
 
-Exit codes: 0 after a clean shutdown, 1 on an error, 2 on a wrong command line.";
+Exit codes: 0 after a clean shutdown, 1 on an error, 2 on a usage error.";
 
 const SERVER_LONG: &str = "\
 Runs the server until SIGINT or SIGTERM.
 
-Every setting is a flag, and a key of the configuration file (TOML). A flag is stronger than the \
-file, and the file is stronger than the default. CONFIG GET reads the settings of a running server; \
-CONFIG SET changes them, but for those marked 'at start'; CONFIG REWRITE writes them to the file.";
+Every setting is both a flag and a key in the configuration file (TOML). Flags override the \
+file, and the file overrides the defaults. CONFIG GET reads the settings of a running server; \
+CONFIG SET changes them, except those marked 'requires restart'; CONFIG REWRITE writes them to the file.";
 
 const SERVER_AFTER: &str = "\
 Examples:
   kvorum server --port 7000 --dir /var/lib/kvorum --appendfsync always
   kvorum server --config kvorum.toml --maxmemory=4gb
-  kvorum server --appendonly no --save \"\"     a pure cache
+  kvorum server --appendonly no --save \"\"     a cache without persistence
 
-Keyspaces are in the configuration file only:
+Keyspaces can only be defined in the configuration file:
   [[keyspace]]
   name = \"archive\"        # unique
   database = 0             # default 0
@@ -129,7 +129,7 @@ fn server_command() -> Command {
         .value_name("FILE")
         .value_parser(ValueParser::path_buf())
         .hide_short_help(true)
-        .help("Configuration file that is weaker than the other, for images and packages");
+        .help("Configuration file with defaults that --config overrides, for container images and packages");
     Command::new("server")
         .about("Runs the server; -h lists its main settings, --help all of them")
         .long_about(SERVER_LONG)
@@ -144,7 +144,7 @@ fn flag(spec: &'static SettingSpec) -> Arg {
         .aliases(spec.aliases.iter().copied())
         .value_name(spec.value_name())
         .action(ArgAction::Append)
-        .help_heading(if spec.compat { "Known from Redis, stored and reported only" } else { spec.group.heading() })
+        .help_heading(if spec.compat { "Accepted for Redis compatibility (no effect)" } else { spec.group.heading() })
         .hide(spec.hidden)
         .hide_short_help(spec.compat || spec.group == Group::Encodings)
         .help(first_sentence(spec.doc))
@@ -169,7 +169,7 @@ fn first_sentence(doc: &'static str) -> &'static str {
 fn long_help(spec: &SettingSpec) -> String {
     let default = if spec.default.is_empty() { "empty" } else { spec.default };
     let when = match spec.when {
-        When::StartOnly => "; at start",
+        When::StartOnly => "; requires restart",
         When::Runtime => "",
     };
     format!("{}\n[{}; default: {default}{when}]", spec.doc, spec.allowed())

@@ -94,8 +94,10 @@ impl ClusterOptions {
                 let args: &[&str] = if *is_dry_run { &["BALANCE", "DRY-RUN"] } else { &["BALANCE"] };
                 Ok((self.call(args, ANSWER_TIMEOUT)?.text(), EXIT_OK))
             }
-            ClusterCommand::Cancel(job) => order(&["CANCEL", &job.to_string()], &format!("job {job} is cancelled")),
-            ClusterCommand::Pause => order(&["PAUSE"], "paused: moves under way are finished, and no others begin"),
+            ClusterCommand::Cancel(job) => order(&["CANCEL", &job.to_string()], &format!("job {job} cancelled")),
+            ClusterCommand::Pause => {
+                order(&["PAUSE"], "paused: moves in progress will finish, and no new ones will start")
+            }
             ClusterCommand::Resume => order(&["RESUME"], "resumed"),
         }
     }
@@ -162,11 +164,11 @@ impl ClusterOptions {
             plan => return Ok((plan.text(), EXIT_OK)),
         };
         if jobs.is_empty() {
-            return Ok((format!("a member already: {} looks for it at this address now\n", self.node), EXIT_OK));
+            return Ok((format!("already a member: {} now connects to it at this address\n", self.node), EXIT_OK));
         }
         let followed = self.follow(&jobs, mode);
         let (mut text, code) =
-            followed.inspect_err(|_| print_error("the cluster goes on with it; see 'kvorum cluster jobs'\n"))?;
+            followed.inspect_err(|_| print_error("the job continues in the cluster; see 'kvorum cluster jobs'\n"))?;
         if mode == Mode::Wait {
             text.extend(self.show("STATUS", false)?.split_inclusive('\n').take(1));
         }
@@ -239,7 +241,7 @@ fn refuse_standalone(newcomers: &[Described<'_>]) -> Result<(), AdminError> {
     let Some(node) = newcomers.iter().find(|node| node.began_standalone() && node.cluster.is_none()) else {
         return Ok(());
     };
-    let message = "it is a standalone server, which can only be the first node of a new cluster: name it first in 'kvorum \
+    let message = "it is a standalone server, which can only be the first node of a new cluster: list it first in 'kvorum \
                    cluster create', or start it with 'cluster-enabled yes' and an empty data directory";
     Err(AdminError::Refused { address: node.address.to_owned(), message: message.to_owned() })
 }
@@ -274,7 +276,7 @@ fn describe_all<'a>(addresses: &'a [String], credentials: &Credentials) -> Resul
     let describe = |address: &'a String| {
         let mut connection = Connection::open(address, credentials, ANSWER_TIMEOUT)?;
         let Value::Array(fields) = connection.call(&["CLUSTER", "DESCRIBE"])? else {
-            return Err(connection.strange("its description is no map"));
+            return Err(connection.strange("the reply to CLUSTER DESCRIBE is not a map"));
         };
         let field = |name: &str| {
             let pairs = fields.chunks_exact(2);
@@ -306,13 +308,13 @@ fn create(
     {
         return Err(AdminError::Refused {
             address: address.to_owned(),
-            message: format!("it belongs to cluster {cluster}, and {first_address} to {first_cluster}"),
+            message: format!("it belongs to cluster {cluster}, but {first_address} belongs to cluster {first_cluster}"),
         });
     }
     refuse_standalone(&described[1..])?;
     if described[0].began_standalone() {
         if shards.is_some() {
-            let message = "a standalone server keeps its shards: leave --shards out; 'kvorum cluster shards' changes their \
+            let message = "a standalone server keeps its shards: omit --shards; 'kvorum cluster shards' changes their \
                            number afterwards";
             return Err(AdminError::Refused { address: nodes[0].clone(), message: message.to_owned() });
         }

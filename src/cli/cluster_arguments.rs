@@ -13,12 +13,12 @@ Examples:
   kvorum cluster add-node 10.0.0.4:6379 10.0.0.5:6379 --node 10.0.0.1:6379 --dry-run
   kvorum cluster remove-node 10.0.0.2:6379 --node 10.0.0.1:6379
 
-Each node is started with --cluster-enabled yes first; an empty data directory is all it needs.
-The cluster does the work: a job goes on when this program is interrupted. To repeat a command does no harm.";
+First start each new node with --cluster-enabled yes and an empty data directory.
+Jobs run in the cluster and continue if this program is interrupted. It is safe to repeat a command.";
 
-const MEMBER: &str = "Its address for clients, or the beginning of its name";
-const NEWCOMER: &str = "Where clients reach it; it runs with an empty data directory";
-const SHARDS: &str = "The number of shards; with auto it follows the nodes and their cores";
+const MEMBER: &str = "The node's client address, or a prefix of its node ID";
+const NEWCOMER: &str = "Client address of the new node, which must be running with an empty data directory";
+const SHARDS: &str = "Number of shards; auto adjusts it to the number of nodes and cores";
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
@@ -33,7 +33,7 @@ fn parse_shards(word: &str) -> Result<Option<u16>, String> {
     match word.parse() {
         Ok(count) if (1..=SHARDS_MAX).contains(&usize::from(count)) => Ok(Some(count)),
         _ if word.eq_ignore_ascii_case("auto") => Ok(None),
-        _ => Err(format!("say a number from 1 to {SHARDS_MAX}, or auto")),
+        _ => Err(format!("expected a number from 1 to {SHARDS_MAX}, or auto")),
     }
 }
 
@@ -46,8 +46,8 @@ fn asking(name: &'static str, about: &'static str) -> Command {
 /// A subcommand that begins jobs.
 fn changing(name: &'static str, about: &'static str) -> Command {
     asking(name, about)
-        .arg(flag("dry-run", "Say what would move and why, and change nothing"))
-        .arg(flag("no-wait", "Return as soon as the cluster has the job"))
+        .arg(flag("dry-run", "Show the planned moves and their reasons without changing anything"))
+        .arg(flag("no-wait", "Return once the job is submitted, without waiting for it to finish"))
 }
 
 pub(super) fn cluster_command() -> Command {
@@ -56,7 +56,7 @@ pub(super) fn cluster_command() -> Command {
         .value_name("HOST:PORT,…")
         .value_delimiter(',')
         .required(true)
-        .help("Where clients reach each node");
+        .help("Client address of each node");
     let number = |name: &'static str, default: &'static str, help: &'static str| {
         Arg::new(name)
             .long(name)
@@ -66,42 +66,50 @@ pub(super) fn cluster_command() -> Command {
             .help(help)
     };
     let shards = Arg::new("shards").value_name("N|auto").value_parser(parse_shards).help(SHARDS);
-    let json = flag("json", "For programs");
-    let watch = flag("watch", "Show it anew every second");
+    let json = flag("json", "Print JSON");
+    let watch = flag("watch", "Refresh every second");
     Command::new("cluster")
-        .about("Makes a cluster of nodes, changes it, and shows how it is")
+        .about("Creates, changes and inspects a cluster")
         .after_help(AFTER)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .args(Credentials::arguments())
         .subcommands([
             Command::new("create")
-                .about("Makes a cluster of one node or more; returns when every shard has a leader")
+                .about("Creates a cluster of one or more nodes; returns when every shard has a leader")
                 .arg(nodes)
                 .arg(shards.clone().long("shards").default_value("auto"))
-                .arg(number("replicas", "3", "Replicas of each shard, as soon as there are as many nodes")),
-            asking("status", "Says whether a machine may be rebooted and what is not well; exit code 3 unless healthy")
-                .args([&json, &watch]),
-            changing("add-node", "Adds nodes, and moves their share of the replicas to them")
+                .arg(number(
+                    "replicas",
+                    "3",
+                    "Replicas per shard, including the leader; fewer until there are enough nodes",
+                )),
+            asking(
+                "status",
+                "Shows cluster health and whether it is safe to reboot a node; exits with 3 unless healthy",
+            )
+            .args([&json, &watch]),
+            changing("add-node", "Adds nodes and rebalances replicas onto them")
                 .arg(operand("ADDRESS", NEWCOMER).num_args(1..).value_delimiter(',')),
-            changing("remove-node", "Moves all replicas away from nodes, and takes them out of the cluster")
+            changing("remove-node", "Moves all replicas off the nodes and removes the nodes from the cluster")
                 .arg(operand("NODE", MEMBER).num_args(1..).value_delimiter(','))
-                .arg(flag("dead", "The node does not answer and will not come back"))
-                .arg(flag("force", "Accept fewer nodes than a shard should have replicas")),
+                .arg(flag("dead", "Remove a node that is permanently down"))
+                .arg(flag("force", "Allow fewer nodes than the replication factor")),
             changing("replace", "Moves all replicas of a node, dead or alive, to a new one")
                 .args([operand("OLD", MEMBER), operand("NEW", NEWCOMER)]),
-            changing("drain", "Moves the leaders away from a node until it has restarted").arg(operand("NODE", MEMBER)),
-            changing("shards", "Changes the number of shards while clients work").arg(shards.required(true)),
+            changing("drain", "Moves shard leadership off a node until it has restarted").arg(operand("NODE", MEMBER)),
+            changing("shards", "Changes the number of shards online").arg(shards.required(true)),
             asking(
                 "balance",
-                "Shows the load, and evens it out now; the cluster does that by itself after some minutes",
+                "Shows the load and rebalances it now; the cluster also does this automatically after a few minutes",
             )
-            .arg(flag("dry-run", "Say what would move and why, and change nothing")),
-            asking("jobs", "Shows the jobs with their progress and the time left").args([json, watch]),
-            asking("cancel", "Gives a job up; replicas and slots that have moved stay where they are")
-                .arg(operand("JOB", "Its number").value_parser(clap::value_parser!(u64))),
-            asking("pause", "Lets no further moves begin, not even repairs"),
-            asking("resume", "Lets moves begin again"),
+            .arg(flag("dry-run", "Show the planned moves and their reasons without changing anything")),
+            asking("jobs", "Lists jobs with their progress and estimated time remaining").args([json, watch]),
+            asking("cancel", "Cancels a job; completed replica and slot moves are not undone").arg(
+                operand("JOB", "Job number, as listed by 'kvorum cluster jobs'").value_parser(clap::value_parser!(u64)),
+            ),
+            asking("pause", "Stops starting new moves, including repairs"),
+            asking("resume", "Resumes moves after a pause"),
         ])
 }
 

@@ -22,10 +22,10 @@ pub(super) const REPLY_LIMITS: ReplyLimits =
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
     /// The address cannot be used.
-    #[error("'{0}' is not an address of the form HOST:PORT")]
+    #[error("'{0}' is not a valid address; expected HOST:PORT")]
     BadAddress(String),
     /// The node cannot be talked to.
-    #[error("cannot talk to {address}: {source}")]
+    #[error("connection to {address} failed: {source}")]
     Io {
         /// The node.
         address: String,
@@ -33,7 +33,7 @@ pub enum AdminError {
         source: std::io::Error,
     },
     /// The node said no.
-    #[error("{address} refuses: {message}")]
+    #[error("{address} rejected the request: {message}")]
     Refused {
         /// The node.
         address: String,
@@ -49,7 +49,7 @@ pub enum AdminError {
         message: String,
     },
     /// What answers is not a node of a cluster.
-    #[error("{address} answers strangely: {message}")]
+    #[error("unexpected response from {address}: {message}")]
     Strange {
         /// The node.
         address: String,
@@ -83,7 +83,8 @@ impl Connection {
     pub fn open(address: &str, credentials: &Credentials, timeout: Duration) -> Result<Self, AdminError> {
         let io_error = |source| AdminError::Io { address: address.to_owned(), source };
         let (host, port) = split(address)?;
-        let mut problem = std::io::Error::new(std::io::ErrorKind::NotFound, "the host has no address");
+        let mut problem =
+            std::io::Error::new(std::io::ErrorKind::NotFound, "the host name does not resolve to an address");
         for socket in (host, port).to_socket_addrs().map_err(io_error)? {
             match TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT) {
                 Ok(stream) => {
@@ -186,7 +187,7 @@ mod tests {
         let reply = connection.call(&["PING"]).expect("a reply");
         assert_eq!(reply.text(), "hi 7 ");
         let error = connection.call(&["PING"]).expect_err("an error").to_string();
-        assert_eq!(error, format!("{address} refuses: ERR no"));
+        assert_eq!(error, format!("{address} rejected the request: ERR no"));
         node.join().expect("the node ends");
     }
 }

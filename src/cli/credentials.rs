@@ -41,15 +41,16 @@ impl Credentials {
         };
         let file = |name, help| option(name, help).value_name("FILE").value_parser(ValueParser::path_buf());
         [
-            option("user", "The user, if not the default one").value_name("NAME").requires("password"),
-            option("password", "The user's password").value_name("PASSWORD"),
+            option("user", "ACL user name, if not the default user").value_name("NAME").requires("password"),
+            option("password", "Password for AUTH").value_name("PASSWORD"),
             option("tls", "Connect with TLS; the options below imply it")
                 .action(ArgAction::SetTrue)
                 .value_parser(FalseyValueParser::new()),
-            file("cacert", "The authority of the nodes' certificates, if not one of the system's"),
-            file("cert", "A certificate to show to the nodes").requires("key"),
-            file("key", "The private key of that certificate").requires("cert"),
-            option("sni", "The name in the nodes' certificates, if not their host").value_name("NAME"),
+            file("cacert", "CA certificate to verify the nodes with, instead of the system's CAs"),
+            file("cert", "Client certificate to authenticate with").requires("key"),
+            file("key", "Private key of the client certificate").requires("cert"),
+            option("sni", "Server name for SNI and certificate verification, if not the node's host")
+                .value_name("NAME"),
         ]
     }
 

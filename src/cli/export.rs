@@ -62,12 +62,12 @@ struct Export<W: Write> {
 pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
     let in_file = |error: std::io::Error| AdminError::File { path: options.file.clone(), message: error.to_string() };
     if options.file.exists() && !options.force {
-        let message = "it is there already; --force replaces it".to_owned();
+        let message = "the file already exists; use --force to overwrite it".to_owned();
         return Err(AdminError::File { path: options.file.clone(), message });
     }
     let mut node = Pipeline::open(&options.node.address, &options.node.credentials)?;
     if is_set(&mut node, b"cluster-enabled", b"yes")? && is_set(&mut node, b"cluster-routing", b"redirect")? {
-        let message = "each node of this cluster shows its own keys only: export after 'CONFIG SET cluster-routing proxy', and \
+        let message = "with cluster-routing redirect, each node lists only its own keys: export after 'CONFIG SET cluster-routing proxy', and \
             set it back to redirect afterwards";
         return Err(AdminError::Refused { address: options.node.address.clone(), message: message.to_owned() });
     }
@@ -165,9 +165,9 @@ impl<W: Write + Seek> Export<W> {
         let mut cursor = b"0".to_vec();
         loop {
             let reply = self.node.call(&[b"SCAN", &cursor, b"COUNT", STEP_KEYS])?;
-            let Value::Array(parts) = reply else { return Err(self.node.strange("SCAN has no array")) };
+            let Value::Array(parts) = reply else { return Err(self.node.strange("the reply to SCAN is not an array")) };
             let [Value::Bytes(next), Value::Array(keys)] = &parts[..] else {
-                return Err(self.node.strange("SCAN has no cursor and keys"));
+                return Err(self.node.strange("the reply to SCAN is not a cursor and a list of keys"));
             };
             let keys = keys.iter().filter_map(|key| match key {
                 Value::Bytes(key) => Some(key.clone()),
@@ -234,7 +234,7 @@ impl<W: Write + Seek> Export<W> {
         }
         let Value::Bytes(value) = value else { return Ok(true) };
         let Some(value) = value_of(&value) else {
-            return Err(self.node.strange("DUMP answers something else than a payload"));
+            return Err(self.node.strange("the reply to DUMP is not a valid payload"));
         };
         let expires_at = number(&before).and_then(|at| i64::try_from(at).ok()).map(UnixMs);
         self.writer.encoded(key, expires_at, value).map_err(|error| self.in_file(error))?;
@@ -251,6 +251,8 @@ impl<W: Write + Seek> Export<W> {
                 return Ok(());
             }
         }
-        Err(self.node.strange(&format!("the expiry of {} never rests", key.escape_ascii())))
+        Err(self
+            .node
+            .strange(&format!("the expiry of key {} changed during every attempt to read it", key.escape_ascii())))
     }
 }

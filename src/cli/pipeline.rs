@@ -25,7 +25,7 @@ impl Pipeline {
             Ok(Value::Bytes(payload)) => {
                 crate::storage::rdb::functions::restore(&payload).map_err(|error| self.strange(&error.to_string()))
             }
-            Ok(_) => Err(self.strange("FUNCTION DUMP gave no string")),
+            Ok(_) => Err(self.strange("the reply to FUNCTION DUMP is not a string")),
             // A server that does not know the command, or not at its feature level, has none.
             Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => Ok(Vec::new()),
             Err(error) => Err(error),

@@ -55,7 +55,7 @@ pub fn usage_error(error: &clap::Error, args: &[OsString]) -> String {
     if !quotes_secret {
         return error.render().to_string();
     }
-    "error: unexpected argument at a flag that takes a secret\n\n  \
+    "error: unexpected argument after a flag that takes a secret\n\n  \
      tip: write --FLAG=VALUE, and quote a value that contains spaces\n"
         .to_owned()
 }

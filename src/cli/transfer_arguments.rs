@@ -11,32 +11,35 @@ use crate::cli::{Credentials, ExportOptions, ImportOptions, Node};
 const IMPORT_AFTER: &str = "\
 Examples:
   kvorum import dump.rdb                              into 127.0.0.1:6379
-  kvorum import dump.rdb --port 7001 --replace        any node of a cluster takes all keys
-  ssh other cat dump.rdb | kvorum import -            from the standard input
+  kvorum import dump.rdb --port 7001 --replace        into a cluster, through any node
+  ssh other cat dump.rdb | kvorum import -            from standard input
 
-Files of Redis up to 8.8 and of Valkey 9 are read. Expired keys are skipped, and so is module data that belongs
-to no key. Every other key that is not stored is listed with the reason.
-Exit codes: 0 when every key was stored, 1 when not or when the file is only part of an append-only file, 2 on a wrong command line.";
+Reads RDB files from Redis up to 8.8 and from Valkey 9. Expired keys and auxiliary module data are skipped.
+Any other key that is not imported is listed with the reason.
+Exit codes: 0 if every key was imported, 1 if not or if the file is only part of an append-only file, 2 on a usage error.";
 
 const EXPORT_AFTER: &str = "\
 Examples:
   kvorum export dump.rdb                              all databases of 127.0.0.1:6379
   kvorum export zero.rdb --port 7001 --db 0           one database of a cluster
 
-Redis 7.0 and later load the file; if a hash has expiring fields, only Redis 7.4 and later, and not Valkey.
-Each key is as it was at one moment, the file as a whole is not: SAVE and
-BGSAVE let a server write a file of one moment.";
+Redis 7.0 and later can load the file. If a hash has expiring fields, it needs Redis 7.4 or later, and Valkey cannot load it.
+Each key is read atomically, but the file is not a point-in-time snapshot. For that, use SAVE or BGSAVE.";
 
 fn common(command: Command) -> Command {
     let file =
         Arg::new("file").value_name("FILE").required(true).value_parser(ValueParser::path_buf()).help("The RDB file");
-    let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1").help("Any node");
+    let host = Arg::new("host")
+        .long("host")
+        .value_name("HOST")
+        .default_value("127.0.0.1")
+        .help("Host of the server, or of any node of the cluster");
     let port = Arg::new("port")
         .long("port")
         .value_name("PORT")
         .default_value("6379")
         .value_parser(clap::value_parser!(u16).range(1..))
-        .help("Its port for clients");
+        .help("Client port");
     let db =
         Arg::new("db").long("db").value_name("N").value_parser(clap::value_parser!(u16)).help("Only this database");
     command.arg(file).args([host, port, db]).args(Credentials::arguments())
@@ -45,18 +48,17 @@ fn common(command: Command) -> Command {
 /// `kvorum import`
 pub(super) fn import_command() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
-    common(Command::new("import").about("Reads an RDB file into a server or a cluster").after_help(IMPORT_AFTER)).args(
-        [
-            flag("replace", "Replace keys that are there already"),
-            flag("check", "Only read the file and all its values; ask no server"),
-        ],
-    )
+    common(Command::new("import").about("Imports an RDB file into a server or a cluster").after_help(IMPORT_AFTER))
+        .args([
+            flag("replace", "Overwrite existing keys"),
+            flag("check", "Validate the file and all its values without connecting to a server"),
+        ])
 }
 
 /// `kvorum export`
 pub(super) fn export_command() -> Command {
-    let force = Arg::new("force").long("force").action(ArgAction::SetTrue).help("Replace a file that is there already");
-    common(Command::new("export").about("Writes all keys of a server or a cluster to an RDB file"))
+    let force = Arg::new("force").long("force").action(ArgAction::SetTrue).help("Overwrite the file if it exists");
+    common(Command::new("export").about("Exports all keys of a server or a cluster to an RDB file"))
         .after_help(EXPORT_AFTER)
         .arg(force)
 }

@@ -236,7 +236,7 @@ impl Import {
         let args = entry.into_restore(self.replace);
         if let Some(long) = args.iter().find(|arg| arg.len() > self.value_bytes_max) {
             let message = format!(
-                "its {} are more than the server takes at once; raise its setting proto-max-bulk-len",
+                "its size of {} exceeds the server's limit; raise proto-max-bulk-len",
                 human::bytes(long.len() as u64)
             );
             self.tally.fail(db, &key, &message);
@@ -266,7 +266,7 @@ impl Import {
                 None
             }
             Err(AdminError::Refused { message, .. }) if message.contains("out of range") => {
-                Some(format!("{message}; the server's setting databases must be at least {}", u32::from(db.0) + 1))
+                Some(format!("{message}; the server's 'databases' setting must be at least {}", u32::from(db.0) + 1))
             }
             Err(AdminError::Refused { message, .. }) => Some(format!("the database cannot be selected: {message}")),
             Err(error) => return Err(error),
@@ -347,7 +347,11 @@ impl Import {
             self.read_batch()?;
         }
         for sent in std::mem::take(&mut self.again) {
-            self.tally.fail(sent.db, &sent.key.unwrap_or_default(), "the server could not take it for too long");
+            self.tally.fail(
+                sent.db,
+                &sent.key.unwrap_or_default(),
+                "the server was still unavailable after repeated retries",
+            );
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ impl Tally {
 
     pub(super) fn exists(&mut self, db: Db, key: &[u8]) {
         self.existing += 1;
-        self.list(db, key, "it exists already");
+        self.list(db, key, "it already exists");
     }
 
     pub(super) fn fail(&mut self, db: Db, key: &[u8], reason: &str) {
@@ -63,12 +63,12 @@ impl Tally {
         self.failed += 1;
         self.progress.end();
         let header = code.split(|&byte| byte == b'\n').next().unwrap_or_default();
-        terminal::print(format_args!("left out library {}: {reason}\n", text::key(header)));
+        terminal::print(format_args!("skipped library {}: {reason}\n", text::key(header)));
     }
 
     fn list(&mut self, db: Db, key: &[u8], reason: &str) {
         self.progress.end();
-        terminal::print(format_args!("left out key {} in database {}: {reason}\n", text::key(key), db.0));
+        terminal::print(format_args!("skipped key {} in database {}: {reason}\n", text::key(key), db.0));
     }
 
     /// Whether no key was left out, other than expired ones.
@@ -84,12 +84,12 @@ impl Tally {
     /// The counts that are not zero, each after a line break.
     pub(super) fn notes(&self) -> String {
         let counts = [
-            (self.expired, "had expired and were left out"),
-            (self.existing, "were there already and were left alone (--replace replaces them)"),
+            (self.expired, "had expired and were skipped"),
+            (self.existing, "already existed and were skipped (use --replace to overwrite them)"),
             (self.failed, "failed"),
-            (self.module_keys, "have values of modules and were left out"),
-            (self.module_records, "records of module data that belongs to no key were left out"),
-            (self.functions, "libraries of functions"),
+            (self.module_keys, "have module values and were skipped"),
+            (self.module_records, "auxiliary module records were skipped"),
+            (self.functions, "function libraries"),
         ];
         let lines = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("\n{count} {what}"));
         let mut notes: String = lines.collect();

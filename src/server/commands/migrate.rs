@@ -29,7 +29,7 @@ const TIMEOUT_DEFAULT_MS: u64 = 1000;
 
 const KEY_AND_KEYS: &str = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string";
 const KEEP_CHANGING: &str =
-    "TRYAGAIN the keys keep changing; none was deleted here, and the target has older values of them";
+    "TRYAGAIN the keys kept changing during MIGRATE; none were deleted here, and the target has stale copies";
 const CANNOT_CONNECT: &str = "IOERR error or timeout connecting to the client";
 const CANNOT_WRITE: &str = "IOERR error or timeout writing to target instance";
 const CANNOT_READ: &str = "IOERR error or timeout reading to target instance";
@@ -148,7 +148,7 @@ impl Migration {
             batch.require(watch);
             let replies = self.execute(target, batch).await;
             let unknown =
-                |error| format!("ERR outcome unknown: the target has the keys; deleting them here gave: {error}");
+                |error| format!("ERR outcome unknown: the target has the keys; deleting them here returned: {error}");
             if ReplyReader::new(&replies.map_err(unknown)?).is_nil() {
                 return Ok(false);
             }

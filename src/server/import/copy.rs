@@ -70,7 +70,7 @@ impl Read for Pieces<'_> {
         }
         let count = (&mut self.piece).reader().read(out)?;
         let room = self.room.get().checked_sub(count as u64);
-        self.room.set(room.ok_or_else(|| io::Error::other("a key with its value is longer than proto-max-bulk-len"))?);
+        self.room.set(room.ok_or_else(|| io::Error::other("a key and its value exceed proto-max-bulk-len"))?);
         Ok(count)
     }
 }
@@ -81,10 +81,10 @@ fn parse(
     chunks: &mpsc::Sender<Chunk>,
     value_max_bytes: u64,
 ) -> Result<u64, Fault> {
-    let unreadable = |error: FileError| Fault::Stop(format!("the source's copy cannot be read: {error}"));
+    let unreadable = |error: FileError| Fault::Stop(format!("cannot read the source's RDB file: {error}"));
     let send = |writes| {
         let sent = chunks.blocking_send(Chunk { master, writes, reaches: None });
-        sent.map_err(|_| Fault::Stop("the sink has ended".to_owned()))
+        sent.map_err(|_| Fault::Stop("the import has stopped applying writes".to_owned()))
     };
     let room = Cell::new(value_max_bytes);
     let mut reader = FileReader::new(Pieces { received, piece: Bytes::new(), room: &room }).map_err(unreadable)?;
@@ -96,7 +96,10 @@ fn parse(
             Record::Functions(code) => (Db(0), vec!["FUNCTION".into(), "LOAD".into(), code]),
             Record::ModuleValue(db, key) => {
                 let key = text::key(&key);
-                return Err(Fault::Stop(format!("key {key} has a value of a module (database {})", db.0)));
+                return Err(Fault::Stop(format!(
+                    "key {key} has a module value, which cannot be imported (database {})",
+                    db.0
+                )));
             }
             Record::ModuleData => {
                 skipped += 1;

@@ -42,7 +42,7 @@ impl Link<'_> {
             let Err(fault) = self.connection(&mut decoder).await;
             let (Fault::Link(problem), Some(_)) = (&fault, &decoder) else { return fault };
             if std::mem::replace(&mut self.server.import.status.lock().problem, problem.clone()) != *problem {
-                tracing::warn!(master = %self.master.address, problem, "the import connects again");
+                tracing::warn!(master = %self.master.address, problem, "import: reconnecting to the source");
             }
             tokio::time::sleep(RECONNECT).await;
         }
@@ -61,7 +61,7 @@ impl Link<'_> {
         remote.request(&["PSYNC", &history, &next]).await?;
         remote.skip_keepalives().await?;
         let answer = remote.reply().await?.map_err(|error| refusal("PSYNC", &error))?;
-        let strange = || Fault::Stop(format!("the source answers PSYNC with {answer}"));
+        let strange = || Fault::Stop(format!("unexpected reply to PSYNC from the source: {answer}"));
         let words: Vec<&str> = answer.split(' ').collect();
         let decoder = match (&words[..], decoder) {
             (["CONTINUE", renamed @ ..], Some(decoder)) => {
@@ -69,7 +69,7 @@ impl Link<'_> {
                 decoder
             }
             (["FULLRESYNC", ..], Some(_)) => {
-                let problem = "the source cannot continue its stream; see its repl-backlog-size and its \
+                let problem = "the source refused a partial resync; check its repl-backlog-size and its \
                     client-output-buffer-limit for replicas";
                 return Err(Fault::CopyAgain(problem.to_owned()));
             }
@@ -79,7 +79,7 @@ impl Link<'_> {
                 let value_max_bytes = self.server.settings.unsigned(Setting::ProtoMaxBulkLen);
                 let skipped = copy::receive(&mut remote, self.number, self.chunks.clone(), value_max_bytes).await?;
                 if skipped > 0 {
-                    tracing::warn!(skipped, "the import leaves out data of modules that belong to no key");
+                    tracing::warn!(skipped, "import: skipped auxiliary module data");
                     self.server.import.status.lock().skipped_module_data += skipped;
                 }
                 decoder.insert(Decoder::new(position, self.master.slots.is_some()))
@@ -94,7 +94,11 @@ impl Link<'_> {
         let reading = async {
             loop {
                 // Nothing is awaited between decoding and sending: a failed acknowledgement would drop the chunk.
-                let room = self.chunks.reserve().await.map_err(|_| Fault::Stop("the sink has ended".to_owned()))?;
+                let room = self
+                    .chunks
+                    .reserve()
+                    .await
+                    .map_err(|_| Fault::Stop("the import has stopped applying writes".to_owned()))?;
                 let writes = decoder.decode(clock::now())?;
                 room.send(Chunk { master: self.number, writes, reaches: Some(decoder.position.clone()) });
                 decoder.input.reserve(IMPORT_CHUNK_BYTES);

@@ -45,7 +45,7 @@ const COPIES_MAX: u64 = 10;
 /// The pause before the next copy, and between two steps of the shards' time.
 const PAUSE: Duration = Duration::from_secs(1);
 
-const OR_FORCE: &str = "REPLICAOF NO ONE FORCE accepts the keys as they are";
+const OR_FORCE: &str = "REPLICAOF NO ONE FORCE ends the import and keeps the data as it is";
 
 impl Server {
     /// The state of the import, if one holds this server.
@@ -59,7 +59,7 @@ impl Server {
         if importer == node.number {
             return Some(Status { host, port, ..own });
         }
-        let problem = format!("node {} runs the import", state.address(importer));
+        let problem = format!("the import is running on node {}", state.address(importer));
         Some(Status { host, port, phase: Phase::Elsewhere, problem, ..Status::default() })
     }
 
@@ -84,7 +84,7 @@ impl Server {
             running.abandon().await;
         }
         // A hold whose outcome is unknown must not find the status of an earlier, complete import.
-        let problem = "it has not begun".to_owned();
+        let problem = "the import has not started".to_owned();
         *self.import.status.lock() = Status { host: host.clone(), port, problem, ..Status::default() };
         self.hold_for_import(Some((&host, port))).await?;
         // Clients could write until now.
@@ -93,7 +93,7 @@ impl Server {
         {
             return self.hold_for_import(None).await.and(Err(problem));
         }
-        tracing::warn!(host, port, "an import begins; clients cannot write until REPLICAOF NO ONE");
+        tracing::warn!(host, port, "import started; client writes are rejected until REPLICAOF NO ONE");
         self.import.status.lock().enter(Phase::Copying, String::new());
         let (keep_on, abandoned) = watch::channel(());
         *running = Some(Running { keep_on, task: tokio::spawn(run(Arc::clone(self), source, abandoned)) });
@@ -110,15 +110,15 @@ impl Server {
             }
             let Some(Status { phase, problem, .. }) = self.import_status() else { return Ok(()) };
             if phase != Phase::Complete {
-                let why = if problem.is_empty() { format!("it is {}", phase.name()) } else { problem };
-                return Err(format!("the import is not known to be complete: {why}; {OR_FORCE}"));
+                let why = if problem.is_empty() { format!("its state is {}", phase.name()) } else { problem };
+                return Err(format!("the import may be incomplete: {why}; {OR_FORCE}"));
             }
         }
         if let Some(running) = running.take() {
             running.abandon().await;
         }
         self.hold_for_import(None).await?;
-        tracing::warn!(is_forced, "the import has ended; clients may write");
+        tracing::warn!(is_forced, "import ended; accepting client writes");
         Ok(())
     }
 
@@ -165,9 +165,11 @@ async fn run(server: Arc<Server>, mut source: Source, mut abandoned: watch::Rece
         match round(&server, &mut source, &mut abandoned).await {
             Ok(()) => return status.lock().enter(Phase::Complete, String::new()),
             Err(Fault::Stop(problem)) => break problem,
-            Err(fault) if status.lock().copies >= COPIES_MAX => break format!("{COPIES_MAX} copies failed: {fault}"),
+            Err(fault) if status.lock().copies >= COPIES_MAX => {
+                break format!("{COPIES_MAX} full syncs failed: {fault}");
+            }
             Err(fault) => {
-                tracing::warn!(%fault, "the import begins its copy anew");
+                tracing::warn!(%fault, "import: starting over with a full sync");
                 status.lock().enter(Phase::Copying, fault.to_string());
                 tokio::time::sleep(PAUSE).await;
             }
@@ -179,7 +181,7 @@ async fn run(server: Arc<Server>, mut source: Source, mut abandoned: watch::Rece
 
 /// One copy of all masters, and their streams behind it. `Ok` is the switch.
 async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch::Receiver<()>) -> Result<(), Fault> {
-    let ended = || Fault::Stop("an operator has ended it".to_owned());
+    let ended = || Fault::Stop("the import was cancelled by an operator".to_owned());
     let masters = tokio::select! {
         biased;
         _ = abandoned.changed() => return Err(ended()),

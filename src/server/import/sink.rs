@@ -27,9 +27,9 @@ use crate::types::{Db, ReadPolicy, SlotSet};
 const ATTEMPTS_MAX: usize = 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
-const HAS_KEYS: &str = "this server has keys, which an import would replace; FLUSHALL deletes them";
+const HAS_KEYS: &str = "this server has keys, which an import would replace; delete them with FLUSHALL first";
 const UNKNOWN: &str = "ERR outcome unknown";
-const NOT_REVOKED: &str = "a write is still on its way to a shard whose leader does not answer";
+const NOT_REVOKED: &str = "a write is still in flight to a shard whose leader is not responding";
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
 
@@ -61,7 +61,9 @@ fn place<'c>(router: &Router, parts: &mut [Part<'c>], (spec, db, args): Write<'c
     match router.route(spec, &args) {
         Route::One(position) => parts[position].push((spec, db, args)),
         Route::Split(split) => split.parts.into_iter().for_each(|(at, args)| parts[at].push((spec, db, args))),
-        _ => return Err(refused(&args, "its keys are in different slots, which needs a single shard")),
+        _ => {
+            return Err(refused(&args, "its keys are in different slots, which is only supported with a single shard"));
+        }
     }
     Ok(())
 }
@@ -111,10 +113,13 @@ impl<'s> Sink<'s> {
             }
             let known = find(args[0]).filter(|spec| spec.arity.accepts(args.len()));
             let Some(spec) = known.filter(|spec| matches!(spec.handler, Handler::Write(_))) else {
-                return Err(refused(&args, "kvorum has no such write"));
+                return Err(refused(&args, "kvorum does not support this write command"));
             };
             if db.0 >= databases {
-                return Err(refused(&args, &format!("database {} is beyond the setting databases", db.0)));
+                return Err(refused(
+                    &args,
+                    &format!("database {} is out of range; raise the 'databases' setting", db.0),
+                ));
             }
             if (budget.is_full() && spec.flags.has(Flags::DENYOOM)) || budget.refuses(spec, *db, &args) {
                 return Err(refused(&args, OUT_OF_MEMORY));
@@ -191,7 +196,7 @@ impl<'s> Sink<'s> {
         let part = &vec![write];
         let execute = |target: Target, scope: SlotSet| async move {
             if is_indivisible(part[0].0) && !scope.is_all() {
-                return Ok(Err(Fault::CopyAgain("the source has swapped databases".to_owned())));
+                return Ok(Err(Fault::CopyAgain("the source ran SWAPDB".to_owned())));
             }
             match self.execute_part((&target, Some(scope)), part, is_copy).await {
                 Ok(false) => Err(Moved { shard: target.id(), slots: Vec::new() }),
@@ -205,7 +210,7 @@ impl<'s> Sink<'s> {
     /// Answers `false` if the part is to be sent again.
     async fn execute_part(&self, to: Destination<'_>, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
         if self.server.import_status().is_none_or(|status| status.phase == Phase::Elsewhere) {
-            return Err(Fault::Stop("an operator has ended it on another node".to_owned()));
+            return Err(Fault::Stop("the import was cancelled by an operator on another node".to_owned()));
         }
         let Some(replies) = self.attempt(to, part).await? else { return Ok(false) };
         let failed = ReplyReader::new(&replies)

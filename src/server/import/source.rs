@@ -86,7 +86,7 @@ pub(super) async fn ask(remote: &mut Remote, args: &[&str]) -> Result<String, Fa
 /// The fault that follows from an error of the source.
 pub(super) fn refusal(command: &str, error: &str) -> Fault {
     let passes = ["LOADING", "BUSY", "NOMASTERLINK", "ERR max number"].iter().any(|code| error.starts_with(code));
-    let problem = format!("the source refuses {command}: {}", text::auth_error(error));
+    let problem = format!("the source rejected {command}: {}", text::auth_error(error));
     if passes { Fault::Link(problem) } else { Fault::Stop(problem) }
 }
 
@@ -102,18 +102,22 @@ pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fa
         let words: Vec<&str> = line.splitn(9, ' ').collect();
         let [_, address, _, _, _, _, _, _, slots] = words[..] else { continue };
         if slots.contains('[') {
-            return Err(Fault::CopyAgain("the source is moving slots".to_owned()));
+            return Err(Fault::CopyAgain("the source is migrating slots".to_owned()));
         }
         let address = address.split('@').next().and_then(|address| address.rsplit_once(':'));
         let Some((host, Ok(port))) = address.map(|(host, port)| (host, port.parse())) else {
-            return Err(Fault::Stop(format!("a master of the source has no address: {line}")));
+            return Err(Fault::Stop(format!("a source master has no valid address in CLUSTER NODES: {line}")));
         };
         // A node that has met no other does not know its address.
         let host = if host.is_empty() { &asked.host } else { host }.to_owned();
         masters.push(Master { address: Address { host, port }, slots: Some(slots.to_owned()) });
     }
     masters.sort();
-    if masters.is_empty() { Err(Fault::Link("no node of the source has slots".to_owned())) } else { Ok(masters) }
+    if masters.is_empty() {
+        Err(Fault::Link("the source cluster has no assigned slots".to_owned()))
+    } else {
+        Ok(masters)
+    }
 }
 
 impl Source {
@@ -141,7 +145,7 @@ impl Source {
         // Only the two ends of a move know of it.
         for Master { address, .. } in masters.iter().filter(|master| master.slots.is_some()) {
             if self.masters_known_to(address).await? != masters {
-                return Err(Fault::Link("the masters of the source do not agree on their slots".to_owned()));
+                return Err(Fault::Link("the source masters disagree on slot ownership".to_owned()));
             }
         }
         Ok(masters)
@@ -152,7 +156,9 @@ impl Source {
         let asked_ms = clock::now().0;
         let info = ask(&mut remote, &["INFO"]).await?;
         if field(&info, "kvorum_version").is_some() {
-            return Err(Fault::Stop(format!("{address} is a kvorum server, which replicates by raft only")));
+            return Err(Fault::Stop(format!(
+                "{address} is a kvorum server, which cannot be the source of a live import; use kvorum export and kvorum import"
+            )));
         }
         let time_us = field(&info, "server_time_usec").and_then(|time| time.parse::<i64>().ok());
         if let Some(behind_ms) = time_us.map(|time_us| asked_ms - time_us / 1000).filter(|&ms| ms > CLOCK_MARGIN_MS) {
@@ -164,7 +170,9 @@ impl Source {
             return masters_in(&ask(&mut remote, &["CLUSTER", "NODES"]).await?, address);
         }
         if field(&info, "role") != Some("master") {
-            return Err(Fault::Stop(format!("{address} is not a master, so it cannot tell when the import is level")));
+            return Err(Fault::Stop(format!(
+                "{address} is not a master, so the import could not tell when it has caught up; use the address of its master"
+            )));
         }
         Ok(vec![Master { address: address.clone(), slots: None }])
     }

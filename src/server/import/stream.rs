@@ -46,7 +46,8 @@ impl Decoder {
 
     /// Takes all complete commands and transactions out of the input.
     pub(super) fn decode(&mut self, now: UnixMs) -> Result<Vec<Write>, Fault> {
-        let damaged = |why: &dyn std::fmt::Display| Fault::Stop(format!("the source's stream cannot be read: {why}"));
+        let damaged =
+            |why: &dyn std::fmt::Display| Fault::Stop(format!("the source's replication stream cannot be read: {why}"));
         let (mut done, mut end) = (Vec::new(), 0);
         while self.parser.parse(&self.input, &LIMITS).map_err(|error| damaged(&error))? == Parsed::Request {
             self.arguments += self.parser.args(&self.input).count();
@@ -59,7 +60,7 @@ impl Decoder {
             match &args[0][..] {
                 b"SELECT" => {
                     let number = args.get(1).and_then(|arg| u16::try_from(parse_i64(arg)?).ok());
-                    *db = Db(number.ok_or_else(|| damaged(&"SELECT names no database"))?);
+                    *db = Db(number.ok_or_else(|| damaged(&"SELECT has an invalid database number"))?);
                 }
                 b"MULTI" => drop(self.open.get_or_insert((self.db, Vec::new()))),
                 b"EXEC" => {
@@ -82,14 +83,14 @@ impl Decoder {
                 b"HPEXPIREAT" => writes.push((*db, options_first(args, 1))),
                 b"EVAL" | b"EVALSHA" => {
                     let problem =
-                        "the source sends scripts instead of their writes; set its lua-replicate-commands to yes";
+                        "the source replicates scripts instead of their effects; set its lua-replicate-commands to yes";
                     return Err(Fault::Stop(problem.to_owned()));
                 }
                 // One master's deletion must not hit a key that another master has now.
                 b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" | b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS"
                     if self.is_of_cluster =>
                 {
-                    return Err(Fault::CopyAgain("a master of the source has flushed or moved slots".to_owned()));
+                    return Err(Fault::CopyAgain("a source master flushed its data or migrated slots".to_owned()));
                 }
                 b"RESTORE" | b"RESTORE-ASKING" if args.len() > 3 => {
                     args[0] = "RESTORE".into();

@@ -96,7 +96,7 @@ async fn end_of(
     };
     let info = ask(&mut remote, &["INFO", "replication"]).await?;
     if master.slots.is_some() && masters_in(&ask(&mut remote, &["CLUSTER", "NODES"]).await?, &master.address)? != all {
-        return Err(Fault::CopyAgain("slots of the source have another master".to_owned()));
+        return Err(Fault::CopyAgain("slot ownership changed in the source cluster".to_owned()));
     }
     *kept = Some(remote);
     match (field(&info, "role"), field(&info, "master_replid"), field(&info, "master_repl_offset").map(str::parse)) {
