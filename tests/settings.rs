@@ -253,28 +253,28 @@ fn file_errors_name_line_setting_value_and_what_is_allowed() {
     for (text, expected) in [
         (
             "# comment\nport = 6379\nappendfsync = \"sometimes\"\n",
-            "kvorum.toml:3: appendfsync cannot be 'sometimes': it takes one of everysec, always, no",
+            "kvorum.toml:3: appendfsync cannot be 'sometimes': expected one of everysec, always, no",
         ),
-        ("port = 70000", "kvorum.toml:1: port cannot be '70000': it takes a whole number from 0 to 65535"),
+        ("port = 70000", "kvorum.toml:1: port cannot be '70000': expected an integer from 0 to 65535"),
         (
             "\nmaxmemory = \"lots\"",
-            "kvorum.toml:2: maxmemory cannot be 'lots': it takes a number of bytes from 0 up, with a unit if wanted: \
-             1k is 1000, 1kb 1024, then mb, gb",
+            "kvorum.toml:2: maxmemory cannot be 'lots': expected a size of at least 0, in bytes or with a unit \
+             such as kb, mb or gb",
         ),
         (
             "save = [3600]",
-            "kvorum.toml:1: save cannot be '3600': Invalid save parameters; it takes pairs of seconds and changes",
+            "kvorum.toml:1: save cannot be '3600': Invalid save parameters; expected pairs of seconds and changes",
         ),
-        ("timeout = [1]", "kvorum.toml:1: timeout cannot be '[1]': it takes one value, not an array"),
+        ("timeout = [1]", "kvorum.toml:1: timeout cannot be '[1]': expected one value, not an array"),
         (
             "cluster-routing = \"gossip\"",
-            "kvorum.toml:1: cluster-routing cannot be 'gossip': it takes one of proxy, redirect",
+            "kvorum.toml:1: cluster-routing cannot be 'gossip': expected one of proxy, redirect",
         ),
-        ("\n\nmaxclient = 5", "kvorum.toml:3: there is no setting 'maxclient'; did you mean 'maxclients'?"),
-        ("rename-command = \"x\"", "kvorum.toml:1: there is no setting 'rename-command'; it exists in Redis only"),
+        ("\n\nmaxclient = 5", "kvorum.toml:3: unknown setting 'maxclient'; did you mean 'maxclients'?"),
+        ("rename-command = \"x\"", "kvorum.toml:1: unknown setting 'rename-command'; kvorum does not support this Redis directive"),
         (
             "[network]\nport = 1",
-            "kvorum.toml:1: there is no section 'network'; settings are keys of their own, \
+            "kvorum.toml:1: unknown section 'network'; settings are top-level keys, \
              and the only sections are [[keyspace]]",
         ),
         ("keyspace = 1", "kvorum.toml:1: keyspaces are written as [[keyspace]], with two brackets"),
@@ -292,25 +292,25 @@ fn keyspace_errors() {
     let keyspace = |lines: &str| ConfigFile::error(&format!("port = 1\n\n[[keyspace]]\n{lines}"));
     for (lines, expected) in [
         ("engine = 'hash'", "3: the keyspace has no name"),
-        ("name = 'a'", "3: keyspace 'a' has no engine: it takes one of hash, lsm, btree"),
-        ("name = 'a'\nengine = 'tree'", "5: keyspace 'a': 'tree' is not an engine; one of hash, lsm, btree is"),
+        ("name = 'a'", "3: keyspace 'a' has no engine: expected one of hash, lsm, btree"),
+        ("name = 'a'\nengine = 'tree'", "5: keyspace 'a': 'tree' is not an engine; use hash, lsm or btree"),
         (
             "name = 'a'\nengine = 'lsm'\ndatabase = 16",
-            "6: keyspace 'a': database cannot be 16: it takes a whole number from 0 to 15 (see databases)",
+            "6: keyspace 'a': database cannot be 16: expected an integer from 0 to 15 (see databases)",
         ),
         (
             "name = 'a b'\nengine = 'lsm'",
-            "4: the keyspace's name cannot be 'a b': it takes 1 to 64 letters, digits, dots, - and _",
+            "4: the keyspace's name cannot be 'a b': expected 1 to 64 letters, digits, dots, - and _",
         ),
         ("name = 1\nengine = 'lsm'", "4: the keyspace's name must be a string"),
-        ("name = 'a'\nprefx = 'b'", "5: a keyspace has no 'prefx'; did you mean 'prefix'?"),
+        ("name = 'a'\nprefx = 'b'", "5: unknown keyspace option 'prefx'; did you mean 'prefix'?"),
         (
             "name = 'a'\nengine = 'lsm'\nread-policy = 'any'",
-            "6: keyspace 'a': read-policy cannot be 'any': it takes one of lease, read-index, follower, stale",
+            "6: keyspace 'a': read-policy cannot be 'any': expected one of lease, read-index, follower, stale",
         ),
         (
             "name = 'a'\nengine = 'lsm'\nmaxclients = 5",
-            "6: a keyspace has no 'maxclients'; settings stand above the first [[keyspace]]",
+            "6: unknown keyspace option 'maxclients'; server settings must come before the first [[keyspace]]",
         ),
         (
             "name = 'a'\nengine = 'lsm'\n[[keyspace]]\nname = 'a'\nengine = 'hash'",
@@ -318,7 +318,7 @@ fn keyspace_errors() {
         ),
         (
             "name = 'a'\nengine = 'lsm'\nprefix = 'x'\n[[keyspace]]\nname = 'b'\nengine = 'hash'\nprefix = 'x'",
-            "10: keyspaces 'a' and 'b' both take the keys with prefix 'x' in database 0",
+            "10: keyspaces 'a' and 'b' both have the prefix 'x' in database 0",
         ),
     ] {
         assert_eq!(keyspace(lines), format!("kvorum.toml:{expected}"));
@@ -502,7 +502,7 @@ fn data_in_the_usual_directory_are_not_left_behind() {
     std::fs::write(usual.path().join("node-id"), "0").expect("it writes");
     std::fs::create_dir(usual.path().join("log")).expect("it is made");
     let error = load(&[]).expect_err("there are data").to_string();
-    assert!(error.contains("there are data in") && error.contains("--dir"), "{error}");
+    assert!(error.contains("contains data") && error.contains("--dir"), "{error}");
     load(&[("dir".to_owned(), other.display().to_string())]).expect("it is wanted");
     std::fs::create_dir(&other).expect("it is made");
     assert_eq!(load(&[]).expect("it is there").dir(), other);

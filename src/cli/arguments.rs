@@ -259,7 +259,7 @@ mod tests {
         assert!(error.to_string().contains("'--port'"), "{error}");
         let error = parse("--port 70000").settings().expect_err("too large");
         assert!(error.is_usage());
-        assert_eq!(error.to_string(), "command line: port cannot be '70000': it takes a whole number from 0 to 65535");
+        assert_eq!(error.to_string(), "command line: port cannot be '70000': expected an integer from 0 to 65535");
     }
 
     #[test]

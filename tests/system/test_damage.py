@@ -118,7 +118,7 @@ def wait_healed(made, node):
     def is_healed():
         for other in made.nodes:
             read_all(other)
-        return "begins anew" in node.log_path.read_text() and made.status()["healthy"]
+        return "rebuilding a replica from" in node.log_path.read_text() and made.status()["healthy"]
 
     wait_until("the replica is rebuilt", is_healed)
     made.wait_healthy()
@@ -184,7 +184,7 @@ def test_cluster_heals_a_damaged_node(cluster, engine, damage):
 
     def meets_damage():
         node.call("CLUSTER", "FAILOVER")
-        return read_all(node) or "begins anew" in node.log_path.read_text()
+        return read_all(node) or "rebuilding a replica from" in node.log_path.read_text()
 
     wait_until("the node opens or reads the damaged file", meets_damage)
     wait_healed(made, node)
@@ -287,7 +287,7 @@ def test_scrub_rebuilds_the_replica_that_differs(cluster, leads):
     lead(node if leads else made.nodes[0])
     scrub(*made.nodes)
     assert "differs from that of a majority" in scrub_info(node)["scrub_last_finding"]
-    wait_until("the replica is rebuilt", lambda: "begins anew" in node.log_path.read_text())
+    wait_until("the replica is rebuilt", lambda: "rebuilding a replica from" in node.log_path.read_text())
     wait_healed(made, node)
 
 
@@ -300,7 +300,7 @@ def test_scrub_only_reports_when_no_majority_agrees(cluster):
     scrub(*made.nodes)
     status = made.status()
     assert not status["healthy"] and "no majority agrees" in str(status)
-    assert not any("begins anew" in node.log_path.read_text() for node in made.nodes)
+    assert not any("rebuilding a replica from" in node.log_path.read_text() for node in made.nodes)
 
 
 @pytest.mark.slow
@@ -453,5 +453,5 @@ def test_node_can_go_back_until_the_level_is_in_force(cluster):
     made.wait_leaders_at_home()
     scrub(*made.nodes)
     assert "differs" in scrub_info(third)["scrub_last_finding"]
-    wait_until("the replica is rebuilt", lambda: "begins anew" in third.log_path.read_text())
+    wait_until("the replica is rebuilt", lambda: "rebuilding a replica from" in third.log_path.read_text())
     wait_healed(made, third)

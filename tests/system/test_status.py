@@ -47,7 +47,7 @@ def test_slots_that_were_given_and_not_taken(cluster, request):
     network.cut([tuple(ends), tuple(reversed(ends))])
     source.process.send_signal(signal.SIGCONT)
 
-    wait_for_problem(third, "1 slots have no owner", "shard 1 has given")
+    wait_for_problem(third, "1 slots are not served by any shard", "shard 1 has released")
     network.heal()
     wait_healthy(third)
 
