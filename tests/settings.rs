@@ -271,7 +271,10 @@ fn file_errors_name_line_setting_value_and_what_is_allowed() {
             "kvorum.toml:1: cluster-routing cannot be 'gossip': expected one of proxy, redirect",
         ),
         ("\n\nmaxclient = 5", "kvorum.toml:3: unknown setting 'maxclient'; did you mean 'maxclients'?"),
-        ("rename-command = \"x\"", "kvorum.toml:1: unknown setting 'rename-command'; kvorum does not support this Redis directive"),
+        (
+            "rename-command = \"x\"",
+            "kvorum.toml:1: unknown setting 'rename-command'; kvorum does not support this Redis directive",
+        ),
         (
             "[network]\nport = 1",
             "kvorum.toml:1: unknown section 'network'; settings are top-level keys, \

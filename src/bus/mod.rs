@@ -212,7 +212,7 @@ impl BusError {
     }
 }
 
-/// The refusal that stands for [`BusError::Panicked`].
+/// The refusal that stands for [`BusError::Panicked`]. Released nodes match this text, so it must not change.
 const PANICKED: &str = "the request's handler panicked";
 
 /// A request as a service sees it.

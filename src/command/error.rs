@@ -113,7 +113,7 @@ pub fn unknown_command(args: &[&[u8]]) -> CommandError {
 #[cold]
 pub fn unavailable_command(spec: &CommandSpec) -> CommandError {
     CommandError::Text(format!(
-        "ERR {} needs feature level {}, which is in force as soon as all nodes of the cluster run a build that knows it",
+        "ERR {} needs feature level {}, which is not active yet; upgrade all nodes first",
         spec.name, spec.level
     ))
 }

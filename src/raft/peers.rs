@@ -24,9 +24,9 @@ use super::wire;
 use crate::bus::{Answer, Bus, Class, Handler, Incoming, Urgency, services};
 use crate::types::{NodeId, ShardId};
 
-/// The answer for a group whose replica here is damaged. Candidates know it by these words.
+/// The answer for a group whose replica here is damaged. Released nodes match this text, so it must not change.
 pub(super) const DAMAGED: &str = "this node's replica of the group is damaged";
-/// The answer of a replica that is not to lead ([`set_unfit`](super::Group::set_unfit)).
+/// The answer of a replica that is not to lead ([`set_unfit`](super::Group::set_unfit)). Released nodes match it too.
 pub(super) const UNFIT: &str = "this replica's state is not what the log leads to";
 
 /// One replica, as the bus's services and the group's own tasks see it.

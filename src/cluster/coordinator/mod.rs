@@ -105,8 +105,8 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
         }
     }
     for (_, record) in next.moves.iter().filter(|(shard, record)| before.moves.get(shard) != Some(record)) {
-        let does = if record.is_aborted { "aborts the move of" } else { "starts the move of" };
-        tracing::info!("job {} {does} {}", record.job, describe_move(next, &record.planned));
+        let event = if record.is_aborted { "aborted" } else { "started" };
+        tracing::info!("job {}: replica move {event} for {}", record.job, describe_move(next, &record.planned));
         FailPoint::ReplicasChanged.reach();
     }
     Ok(())

@@ -217,7 +217,9 @@ async fn call(bus: &Bus, target: &Target, leader: NodeId, payload: Bytes, only_r
     let asked = async {
         let room = std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context));
         if tokio::time::timeout(FORWARD_TIMEOUT, room).await.is_err() {
-            return Err(BusError::Unreachable("the leader: its send queue is full".to_owned()));
+            return Err(BusError::Unreachable(
+                "the leader in time: too many requests are waiting for the connection".to_owned(),
+            ));
         }
         // The bus ends the call if the leader falls silent. As long as it is there, a command takes as long as it takes.
         bus.start_call(&peer, Class::Forward, services::FORWARD, target.id().0, payload.into(), Urgency::Now)?.await

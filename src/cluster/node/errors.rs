@@ -71,7 +71,7 @@ pub enum NodeError {
 /// The answer when a shard has no leader for too long.
 pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
 /// The answer when no shard has owned a slot for too long.
-pub const STILL_MIGRATING: &str = "TRYAGAIN The slot is between two shards now; the command was not executed";
+pub const STILL_MIGRATING: &str = "TRYAGAIN The slot is being migrated; the command was not executed";
 /// The answer to commands that no frame can hold.
 pub const TOO_LARGE: &str = "ERR the commands are too large to be sent to the shard's leader; they were not executed";
 /// The answer to reads that took long at a leader that was lost.
@@ -79,7 +79,7 @@ pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader w
     another";
 /// The answer to reads that panicked at the leader. Another would panic as well.
 pub(in crate::cluster) const PANICKED: &str =
-    "ERR the command fails because of a defect of the server; see the log of the shard's leader";
+    "ERR the command failed with an internal error; see the log of the shard's leader";
 /// The answer in the place of a reply that no frame can hold.
 pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
     to the node that you are connected to; ask for less, or ask the leader";
@@ -88,7 +88,8 @@ pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is
 pub const REPLIES_OVER_LIMIT: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
 
-/// Whether an error stands in the place of a reply to what was executed.
+/// Whether an error replaces the reply to a command that was executed. Released nodes match these texts too, so they must not
+/// change.
 pub fn says_executed(error: &str) -> bool {
     [REPLY_TOO_LONG, REPLIES_OVER_LIMIT].iter().any(|text| error.starts_with(text))
 }

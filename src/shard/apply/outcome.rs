@@ -8,7 +8,7 @@ use crate::storage::{StorageError, StorageResult};
 
 /// The answer to a command that panicked before it changed anything.
 pub(in crate::shard) const LEFT_OUT: &str =
-    "ERR the command was not executed: it fails because of a defect of the server, see its log";
+    "ERR the command was not executed: it failed with an internal error; see the server log";
 
 /// The answer to commands that were in the log when the shard stopped.
 pub(super) const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped after a storage error";

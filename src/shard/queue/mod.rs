@@ -20,26 +20,19 @@ use tokio::sync::{Notify, oneshot};
 
 use super::events::watch::WatchId;
 use super::log_entry::{
-    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, HEADER_BYTES, Header, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT,
-    insert_settings, remove_guards, set_fence, settings_of,
+    Encoder, FULL_KEYSPACES, HEADER_BYTES, Header, SCRIPT_TEXT, insert_settings, remove_guards, set_fence,
 };
 use super::scripts::script_texts::{ScriptTexts, Sources};
 use super::slots::Answer;
-use super::{Needs, PlantedPanic, Refusal, Replies};
+use super::{Needs, Refusal, Replies};
 use crate::clock;
-use crate::command::FullKeyspaces;
 use crate::command::events::Notification;
 use crate::level::Level;
-use crate::limits::{
-    BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT, ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS,
-    PROPOSAL_QUEUE_MAX_BYTES,
-};
+use crate::limits::{ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::resp::Protocol;
 use crate::script::Source;
 use crate::storage::store::Store;
-use crate::storage::{EncodingSettings, StorageResult};
-use crate::types::number::{parse_i64, parse_u64};
-use crate::types::{NodeId, UnixMs};
+use crate::types::UnixMs;
 use command_batch::{CommandBatch, Mailbox, Op, Step, Submitted};
 pub(crate) use settings::Settings;
 use waits::Moments;

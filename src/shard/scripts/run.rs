@@ -40,7 +40,7 @@ const FOLLOWER_PATIENCE: u32 = 2;
 const SHOWN_MAX: usize = 128;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
-const TOO_SLOW: &str = "ERR the script was ended: it takes far more time than script-max-steps stands for";
+const TOO_SLOW: &str = "ERR the script was stopped: it took far more time than script-max-steps should allow";
 const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
 

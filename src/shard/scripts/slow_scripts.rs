@@ -38,7 +38,7 @@ const _: () = assert!(SLOW.as_millis() * 100 <= ESCAPE_MIN.as_millis());
 const REPLAYED_BYTES_PER_MS: u64 = 32 * 1024;
 
 const CUT_OFF: &str =
-    "ERR the script was ended: it takes far more time than script-max-steps stands for; its writes so far stay";
+    "ERR the script was stopped: it took far more time than script-max-steps should allow; its writes so far are kept";
 const NOT_NOTED: &str = "ERR outcome unknown: the end of a slow script could not be written to the disk";
 
 /// An entry, and the number of a command in it.

@@ -56,8 +56,8 @@ pub(super) fn jobs(facts: &Facts) -> String {
     let mut lines: Vec<String> = facts.jobs.iter().map(|job| job.text()).collect();
     lines.extend(facts.jobs.is_empty().then(|| "there are no jobs".to_owned()));
     lines.extend(state.moves.values().map(|record| {
-        let does = if record.is_aborted { "is aborting the move of" } else { "is moving" };
-        format!("  job {} {does} {}", record.job, describe_move(state, &record.planned))
+        let aborting = if record.is_aborted { " (aborting)" } else { "" };
+        format!("  job {}, {}{aborting}", record.job, describe_move(state, &record.planned))
     }));
     lines.extend(state.is_paused.then(|| PAUSED.to_owned()));
     lines.join("\n") + "\n"

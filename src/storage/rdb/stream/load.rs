@@ -246,7 +246,9 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
             match found.ok().map(|at| &mut group.pending[at]) {
                 Some(pending) if pending.consumer == usize::MAX => pending.consumer = number,
                 _ => {
-                    return Err(input.error("a consumer's pending entry is missing from its group or has another owner"));
+                    return Err(
+                        input.error("a consumer's pending entry is missing from its group or has another owner")
+                    );
                 }
             }
         }
