@@ -141,3 +141,25 @@ def test_failure_stops_both_lanes(tmp_path):
     summary = subprocess.run([step, "--failed"], **options).stdout
     assert "lost 42 writes" in summary
     assert "lane_2" not in summary
+
+
+@pytest.mark.parametrize(("crate", "is_found"), [("itoa", True), ("not-a-dependency", False)])
+def test_an_advisory_fails_the_dependency_check(tmp_path, crate, is_found):
+    # cargo-deny names the folder after the database's address.
+    database = tmp_path / "advisory-dbs/advisory-db-3157b0e258782691"
+    advisory = database / "crates" / crate / "RUSTSEC-2020-9999.md"
+    advisory.parent.mkdir(parents=True)
+    fields = f'[advisory]\nid = "RUSTSEC-2020-9999"\npackage = "{crate}"\ndate = "2020-01-01"\n[versions]\npatched = []'
+    advisory.write_text(f"```toml\n{fields}\n```\n\n# Planted\n\nA test.\n")
+    git = ["git", "-C", database, "-c", "user.name=test", "-c", "user.email=test@example.invalid"]
+    for arguments in (["init"], ["add", "."], ["commit", "-m", "plant"]):
+        subprocess.run([*git, *arguments], check=True, capture_output=True)
+    cargo_home = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"))
+    for name in ("registry", "bin", "config.toml"):
+        if (cargo_home / name).exists():
+            (tmp_path / name).symlink_to(cargo_home / name)
+
+    environment = {**os.environ, "CARGO_HOME": str(tmp_path), "CARGO_NET_OFFLINE": "true", "GIT_ALLOW_PROTOCOL": "file"}
+    done = subprocess.run([ROOT / "scripts/check-dependencies"], env=environment, capture_output=True, text=True)
+    assert (done.returncode != 0, "RUSTSEC-2020-9999" in done.stderr) == (is_found, is_found), done.stderr
+    assert "SKIPPED" not in done.stdout
