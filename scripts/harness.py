@@ -295,8 +295,8 @@ def info(client: Client, section: str = "everything") -> dict:
 class Server:
     """A server process on a free loopback port.
 
-    `kind` is "kvorum" or "redis"; `settings` are Redis's settings by name. `prefix` is a command that ends by
-    executing the one that follows it.
+    `kind` is "kvorum", "redis" (the machine's own), "redis8" or "valkey"; `settings` are Redis's settings by name.
+    `prefix` is a command that ends by executing the one that follows it.
     """
 
     def __init__(self, kind: str, directory, settings=None, engine=None, port=None, prefix=()):
@@ -310,12 +310,16 @@ class Server:
         self.prefix = list(prefix)
         # Another build than the one under test.
         self.program = None
+        if kind not in ("kvorum", "redis"):
+            from peers import program
+
+            self.program = str(program(kind))
         self.process = None
 
     @property
     def name(self) -> str:
         """What reports call this server."""
-        return f"kvorum {self.engine or 'default'}" if self.kind == "kvorum" else "redis"
+        return f"kvorum {self.engine or 'default'}" if self.kind == "kvorum" else self.kind
 
     @property
     def address(self) -> str:
@@ -324,7 +328,7 @@ class Server:
 
     def command(self) -> list:
         """The command line."""
-        if self.kind == "redis":
+        if self.kind != "kvorum":
             line = [*self.prefix, self.program or "redis-server", "--bind", HOST, "--daemonize", "no"]
             defaults = {"save": ""}
         else:

@@ -60,6 +60,8 @@ impl Level {
     pub const SLOTS: Self = Self(4);
     /// Stored data is verified, and plans respect capacity.
     pub const INTEGRITY: Self = Self(5);
+    /// Commands and scripts behave as in Redis 8, not as in Redis 7.0.
+    pub const REDIS_8: Self = Self(5);
 
     /// The newest that this build knows.
     pub fn newest() -> Self {
