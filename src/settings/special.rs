@@ -46,6 +46,14 @@ pub(super) fn parse_bind(canonical: &str) -> Vec<BindAddress> {
     canonical.split_whitespace().map(address).collect()
 }
 
+pub(super) fn permissions(_current: &str, asked: &str) -> Result<String, String> {
+    match u32::from_str_radix(asked, 8) {
+        Ok(mode @ ..=0o777) => Ok(format!("{mode:o}")),
+        Ok(_) => Err("argument must be between 0 and 777 inclusive".to_owned()),
+        Err(_) => Err("argument couldn't be parsed as an octal number".to_owned()),
+    }
+}
+
 /// Fewer could be found by trying: whoever overhears two nodes that greet each other can try at leisure.
 const CLUSTER_SECRET_MIN_CHARS: usize = 16;
 

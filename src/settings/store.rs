@@ -47,6 +47,8 @@ pub struct Settings {
     pub(super) had_save_points: bool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
     pub(super) config_file: Option<PathBuf>,
+    /// The configuration file or standard input had Redis's syntax.
+    pub(super) is_redis_format: bool,
     /// What a file says that takes the place of the table's defaults.
     pub(super) defaults: Vec<(Setting, Value)>,
 }
@@ -64,6 +66,7 @@ impl Default for Settings {
             had_save_points: false,
             keyspaces: Vec::new(),
             config_file: None,
+            is_redis_format: false,
             defaults: Vec::new(),
         };
         for spec in SETTINGS {
@@ -179,6 +182,11 @@ impl Settings {
         self.config_file.as_deref()
     }
 
+    /// Whether the configuration came in Redis's format, from a file or standard input. Redis's defaults apply then.
+    pub fn is_redis_format(&self) -> bool {
+        self.is_redis_format
+    }
+
     fn number(&self, setting: Setting) -> i64 {
         self.numbers[setting as usize].load(Ordering::Relaxed)
     }
@@ -194,6 +202,11 @@ impl Settings {
     /// The value of a port's setting, unless it is 0.
     pub fn port(&self, setting: Setting) -> Option<u16> {
         u16::try_from(self.int(setting)).ok().filter(|port| *port != 0)
+    }
+
+    /// The mode of `unixsocketperm`, unless it is 0.
+    pub fn unix_socket_mode(&self) -> Option<u32> {
+        u32::from_str_radix(&self.string(Setting::Unixsocketperm), 8).ok().filter(|mode| *mode != 0)
     }
 
     /// The value of `maxmemory-policy`.

@@ -79,8 +79,15 @@ settings! {
         /// address with a leading `-` is skipped if it is unavailable.
         Bind: "bind", words(special::bind, "up to 16 addresses"),
             "127.0.0.1 -::1", START;
-        /// TCP port for clients. 0 picks a free port, or disables plain TCP if `tls-port` is set.
+        /// TCP port for clients. 0 disables plain TCP if `tls-port` or `unixsocket` is set or the configuration file
+        /// has Redis's format. Otherwise it picks a free port.
         Port: "port", Kind::Int { min: 0, max: 65535 }, "6379", START;
+        /// Path of a Unix socket for clients. A relative path is resolved against `dir`.
+        Unixsocket: "unixsocket", Kind::String, "", START;
+        /// Permissions of the Unix socket, in octal. With 0, the umask decides.
+        Unixsocketperm: "unixsocketperm", one(special::permissions, "an octal number from 0 to 777"), "0", START;
+        /// Group that owns the Unix socket.
+        Unixsocketgroup: "unixsocketgroup", Kind::String, "", START;
         /// Refuse clients from other machines while no password is set.
         ProtectedMode: "protected-mode", Kind::Bool, "yes", RUNTIME;
         /// Length of the kernel's queue of connections waiting to be accepted.
@@ -222,6 +229,13 @@ settings! {
         /// When the log is synced to disk. `always` syncs before a write is acknowledged, `everysec` syncs once a
         /// second, and `no` leaves it to the operating system. In a cluster, the default is `always`.
         Appendfsync: "appendfsync", Kind::Enum(&["everysec", "always", "no"]), "everysec", RUNTIME;
+        /// Name of Redis's append-only file, which the first start loads. kvorum's log uses its own files.
+        Appendfilename: "appendfilename", one(special::file_name, "a file name"), "appendonly.aof", START;
+        /// Directory in `dir` with Redis's append-only files, which the first start loads.
+        Appenddirname: "appenddirname", one(special::file_name, "a file name"), "appendonlydir", START;
+        /// Load an append-only file of Redis whose last command is incomplete. kvorum always truncates a torn write at
+        /// the end of its own log.
+        AofLoadTruncated: "aof-load-truncated", Kind::Bool, "yes", RUNTIME;
         /// Size at which the write-ahead log starts a new segment file.
         LogSegmentBytes: "log-segment-bytes", Kind::Bytes { min: MIB / 16, max: 1 << 30 }, "64mb", START;
         /// Disk space reserved so that keys can still be deleted when the disk is full. It is capped at a sixteenth of
@@ -374,21 +388,12 @@ settings! {
         /// Empty disables notifications.
         NotifyKeyspaceEvents: "notify-keyspace-events",
             one(special::keyspace_events, "any of the letters Ag$lshzxeKEtmdn"), "", CLUSTER_WIDE;
-        /// Name of Redis's append-only file. kvorum's log uses its own files.
-        Appendfilename: "appendfilename", one(special::file_name, "a file name"),
-            "appendonly.aof", COMPAT_START;
-        /// Directory of Redis's append-only files.
-        Appenddirname: "appenddirname", one(special::file_name, "a file name"),
-            "appendonlydir", COMPAT_START;
         /// Growth in percent after which Redis rewrites its append-only file.
         AutoAofRewritePercentage: "auto-aof-rewrite-percentage", SMALL_COUNT, "100", COMPAT;
         /// Minimum size at which Redis rewrites its append-only file.
         AutoAofRewriteMinSize: "auto-aof-rewrite-min-size", SIZE, "64mb", COMPAT;
         /// Whether Redis skips fsync during a rewrite.
         NoAppendfsyncOnRewrite: "no-appendfsync-on-rewrite", Kind::Bool, "no", COMPAT;
-        /// Whether Redis loads a truncated append-only file. kvorum always truncates a torn write at the end of its
-        /// log.
-        AofLoadTruncated: "aof-load-truncated", Kind::Bool, "yes", COMPAT;
         /// Whether Redis's append-only file starts with an RDB preamble.
         AofUseRdbPreamble: "aof-use-rdb-preamble", Kind::Bool, "yes", COMPAT;
         /// Whether Redis's append-only file has timestamps.
@@ -511,15 +516,13 @@ settings! {
             words(special::oom_scores, "three numbers from -2000 to 2000"), "0 200 800", COMPAT;
         /// Seconds that Redis waits for replicas at shutdown.
         ShutdownTimeout: "shutdown-timeout", SMALL_COUNT, "10", COMPAT;
-        /// Whether Redis runs as a daemon. kvorum stays in the foreground, so only `no` is accepted.
-        Daemonize: "daemonize", Kind::Enum(&["no"]), "no", COMPAT_START;
+        /// Run in the background, detached from the terminal.
+        Daemonize: "daemonize", Kind::Bool, "no", START;
+        /// File that holds the process ID while the server runs. A relative path is resolved against `dir`.
+        Pidfile: "pidfile", Kind::String, "", START;
         /// Supervisor to notify when the server is ready. kvorum notifies systemd in every unit of `Type=notify`,
         /// whatever this value.
         Supervised: "supervised", Kind::Enum(&["systemd", "auto", "no"]), "no", START;
-        /// File that Redis writes its process ID to. kvorum writes it to `LOCK` in the data directory.
-        Pidfile: "pidfile", Kind::String, "", COMPAT_START;
-        /// Unix socket that Redis also listens on.
-        Unixsocket: "unixsocket", Kind::String, "", COMPAT_START;
         /// Whether Redis logs to syslog.
         SyslogEnabled: "syslog-enabled", Kind::Enum(&["no"]), "no", COMPAT_START;
         /// Whether Redis's I/O threads also read. kvorum's always do.
