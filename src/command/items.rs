@@ -1,5 +1,6 @@
 //! Items of a collection as several commands treat them alike: the fields of hashes, the members of sets and sorted sets.
 
+use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::storage::{HashRead, ScanCursor, SetRead, StorageResult, ZsetRead};
 use crate::types::rng::Rng;
@@ -13,8 +14,8 @@ pub(super) enum Companion<'c> {
     Value(&'c [u8]),
     /// The score of a member.
     Score(f64),
-    /// The score of a member in a step of ZSCAN, where it is written by all its digits.
-    Whole(i64),
+    /// The score of a member of a small sorted set in a step of ZSCAN, which answers the text that Redis has in its listpack.
+    Packed(f64),
 }
 
 /// Called with an item; answers whether to go on.
@@ -100,23 +101,16 @@ impl Items for ZsetRead<'_> {
     fn step(&self, cursor: ScanCursor, count: usize, visit: &mut VisitItem<'_>) -> StorageResult<ScanCursor> {
         let compact = self.is_compact();
         self.scan(cursor, count, &mut |member, score| {
-            let whole = listpack_integer(score).filter(|_| compact);
-            visit(member, whole.map_or(Companion::Score(score), Companion::Whole))
+            visit(member, if compact { Companion::Packed(score) } else { Companion::Score(score) })
         })
     }
-}
-
-/// The integer that Redis's listpacks have for a score (`double2ll` of its `util.c`). ZSCAN answers what is in the
-/// listpack of a small sorted set; all other commands make a double of it first, and write large ones with an exponent.
-fn listpack_integer(score: f64) -> Option<i64> {
-    const MAX: f64 = (1u64 << 62) as f64;
-    (score.abs() <= MAX && score.trunc() == score).then_some(score as i64)
 }
 
 /// Replies with names, or with names and what belongs to them: in RESP3 pair by pair, in RESP2 flat.
 pub(super) struct Pairs<'r, 'b> {
     pub(super) reply: &'r mut Reply<'b>,
     pub(super) with_companions: bool,
+    pub(super) level: Level,
 }
 
 impl Pairs<'_, '_> {
@@ -134,7 +128,7 @@ impl Pairs<'_, '_> {
         self.reply.bulk(name);
         match companion {
             Companion::Value(value) if self.with_companions => self.reply.bulk(value),
-            Companion::Score(score) if self.with_companions => self.reply.double(score),
+            Companion::Score(score) if self.with_companions => self.reply.double_at(score, self.level),
             _ => {}
         }
     }

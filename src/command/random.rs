@@ -83,7 +83,7 @@ pub(super) fn reply_random(
         })?;
         return Ok(());
     };
-    let mut out = Pairs { reply, with_companions };
+    let mut out = Pairs { reply, with_companions, level: ctx.level };
     if wanted < 0 {
         return repeated(ctx, items, wanted.unsigned_abs(), &mut out);
     }

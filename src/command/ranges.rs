@@ -127,7 +127,7 @@ fn reply_value(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, reply: &mut Reply<
             None => reply.null(),
         },
         Kind::Zset => match engine.zset(at, ctx.now)? {
-            Some(zset) => super::zsets::reply_whole(&zset, reply)?,
+            Some(zset) => super::zsets::reply_whole(&zset, ctx.level, reply)?,
             None => reply.null(),
         },
         Kind::List => match engine.list(at, ctx.now)? {

@@ -3,18 +3,21 @@
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::items::{Companion, Items};
+use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::storage::{Kind, ScanCursor};
 use crate::types::glob;
-use crate::types::number::{format_f64, parse_u64};
+use crate::types::number::{format_f64_17_digits, format_f64_at, parse_u64};
 
 /// Elements of a step when the client does not say.
 const COUNT_DEFAULT: usize = 10;
 
-/// Reads the cursor a client sends back, as forgiving as C's `strtoul`, which Redis reads it with: nothing at all is
-/// zero, a sign is taken, and a negative number counts down from 2^64.
-pub(super) fn parse_cursor(arg: &[u8]) -> Result<ScanCursor, CommandError> {
+/// Reads the cursor a client sends back. Before level 5, nothing at all is zero, and a negative number counts down from 2^64.
+pub(super) fn parse_cursor(arg: &[u8], level: Level) -> Result<ScanCursor, CommandError> {
     const INVALID: CommandError = CommandError::Static("ERR invalid cursor");
+    if level >= Level::REDIS_8 {
+        return parse_u64(arg).map(ScanCursor).ok_or(INVALID);
+    }
     let (negative, digits) = match arg {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
@@ -30,7 +33,16 @@ pub(super) fn parse_cursor(arg: &[u8]) -> Result<ScanCursor, CommandError> {
     Ok(ScanCursor(if negative { number.wrapping_neg() } else { number }))
 }
 
-/// `[MATCH pattern] [COUNT count] [TYPE type]`, and for hashes `[NOVALUES]`.
+/// What a command iterates over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scanned {
+    Keys,
+    Hash,
+    Set,
+    SortedSet,
+}
+
+/// `[MATCH pattern] [COUNT count]`, and one of `[TYPE type]`, `[NOVALUES]` and `[NOSCORES]`.
 pub(super) struct Options<'a> {
     /// The pattern, unless it matches everything.
     pub(super) pattern: Option<glob::Pattern>,
@@ -40,32 +52,28 @@ pub(super) struct Options<'a> {
     pub(super) count: usize,
     /// Name of a type; only SCAN takes it.
     pub(super) kind: Option<&'a [u8]>,
-    /// Leave values out; only HSCAN takes it.
+    /// Leave values or scores out.
     pub(super) no_values: bool,
 }
 
 impl<'a> Options<'a> {
     /// Options of SCAN.
-    pub(super) fn of_scan(args: &'a [&'a [u8]]) -> Result<Self, CommandError> {
-        Self::parse(Cursor::new(args, 2), true)
+    pub(super) fn of_scan(args: &'a [&'a [u8]], level: Level) -> Result<Self, CommandError> {
+        Self::parse(Cursor::new(args, 2), Scanned::Keys, level)
     }
 
-    /// Options of HSCAN.
-    pub(super) fn of_hscan(args: &'a [&'a [u8]]) -> Result<Self, CommandError> {
-        Self::parse(Cursor::new(args, 3), false)
-    }
-
-    /// Options of SSCAN and ZSCAN.
-    pub(super) fn of_sscan(args: &'a [&'a [u8]]) -> Result<Self, CommandError> {
-        let options = Self::of_hscan(args)?;
-        if options.no_values { Err(SYNTAX) } else { Ok(options) }
-    }
-
-    fn parse(mut cursor: Cursor<'a>, keys: bool) -> Result<Self, CommandError> {
+    fn parse(mut cursor: Cursor<'a>, scanned: Scanned, level: Level) -> Result<Self, CommandError> {
+        const ONLY_HSCAN: CommandError = CommandError::Static("ERR NOVALUES option can only be used in HSCAN");
+        let is_redis_8 = level >= Level::REDIS_8;
         let mut options =
             Self { pattern: None, prefix: Vec::new(), count: COUNT_DEFAULT, kind: None, no_values: false };
         while cursor.remaining() > 0 {
-            if !keys && cursor.accept("NOVALUES") {
+            if (is_redis_8 || scanned != Scanned::Keys) && cursor.accept("NOVALUES") {
+                if is_redis_8 && scanned != Scanned::Hash {
+                    return Err(ONLY_HSCAN);
+                }
+                options.no_values = true;
+            } else if is_redis_8 && scanned == Scanned::SortedSet && cursor.accept("NOSCORES") {
                 options.no_values = true;
             } else if cursor.remaining() < 2 {
                 return Err(SYNTAX);
@@ -79,11 +87,14 @@ impl<'a> Options<'a> {
                 let pattern = cursor.required()?;
                 options.pattern = (pattern != b"*").then(|| glob::Pattern::new(pattern, false));
                 options.prefix = glob::literal_prefix(pattern);
-            } else if keys && cursor.accept("TYPE") {
+            } else if scanned == Scanned::Keys && cursor.accept("TYPE") {
                 options.kind = Some(cursor.required()?);
             } else {
                 return Err(SYNTAX);
             }
+        }
+        if options.no_values && matches!(scanned, Scanned::Set | Scanned::SortedSet) && !is_redis_8 {
+            return Err(SYNTAX);
         }
         Ok(options)
     }
@@ -99,11 +110,19 @@ impl<'a> Options<'a> {
     }
 }
 
+/// The integer that Redis's listpacks have for a score.
+fn listpack_integer(score: f64) -> Option<i64> {
+    const MAX: f64 = (1u64 << 62) as f64;
+    (score.abs() <= MAX && score.trunc() == score).then_some(score as i64)
+}
+
 /// Replies with the items of one step of HSCAN and its like. The options are read when there is a collection.
-pub(super) fn reply_step<'a>(
+pub(super) fn reply_step(
     items: Option<&dyn Items>,
     cursor: ScanCursor,
-    options: impl FnOnce() -> Result<Options<'a>, CommandError>,
+    scanned: Scanned,
+    args: &[&[u8]],
+    level: Level,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     reply.array(2);
@@ -112,7 +131,7 @@ pub(super) fn reply_step<'a>(
         reply.array(0);
         return Ok(());
     };
-    let options = options()?;
+    let options = Options::parse(Cursor::new(args, 3), scanned, level)?;
     let mut elements = ReplyBuffer::beside(reply);
     let mut out = elements.reply(reply.protocol());
     let mut count = 0;
@@ -121,11 +140,15 @@ pub(super) fn reply_step<'a>(
             out.bulk(name);
             count += 1;
             match companion {
-                Companion::Value(value) if !options.no_values => out.bulk(value),
-                // A string in both versions of the protocol.
-                Companion::Score(score) => out.bulk(format_f64(score).as_bytes()),
-                Companion::Whole(score) => out.bulk(itoa::Buffer::new().format(score).as_bytes()),
-                _ => return true,
+                _ if options.no_values => return true,
+                Companion::None => return true,
+                Companion::Value(value) => out.bulk(value),
+                // Scores are strings in both versions of the protocol. Those of a large set have 17 digits in Redis 8 too.
+                Companion::Score(score) => out.bulk(format_f64_17_digits(score).as_bytes()),
+                Companion::Packed(score) => match listpack_integer(score) {
+                    Some(whole) => out.bulk(itoa::Buffer::new().format(whole).as_bytes()),
+                    None => out.bulk(format_f64_at(score, level).as_bytes()),
+                },
             }
             count += 1;
         }

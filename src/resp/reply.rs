@@ -4,8 +4,9 @@ use std::fmt::{self, Display, Write as _};
 
 use super::ReplyBuffer;
 use super::buffer::Closed;
+use crate::level::Level;
 use crate::limits::OUTPUT_CHUNK_BYTES;
-use crate::types::number::format_f64;
+use crate::types::number::{format_f64, format_f64_at};
 
 /// The version of the protocol that a client speaks; `HELLO` changes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -227,12 +228,17 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A double with 17 significant digits, as Redis 7.0 writes it. In RESP2 a string.
+    /// A double as the commands of a feature level write it, for replies that a logged script can see.
+    pub fn double_at(&mut self, value: f64, level: Level) {
+        self.double_text(format_f64_at(value, level).as_bytes());
+    }
+
+    /// A double. In RESP2 a string.
     pub fn double(&mut self, value: f64) {
         self.double_text(format_f64(value).as_bytes());
     }
 
-    /// A double whose text was made elsewhere, such as the coordinates of GEOPOS. In RESP2 a string.
+    /// A double whose text was made elsewhere, such as the results of INCREX. In RESP2 a string.
     ///
     /// The results of INCRBYFLOAT and HINCRBYFLOAT are strings in both versions: they take
     /// [`bulk`](Self::bulk).

@@ -4,10 +4,12 @@
 //! trim nor guess: what they accept is what the C library accepts, less what Redis refuses on top.
 
 mod float_text;
+mod grisu;
 
 use std::fmt;
 use std::io::Write as _;
 
+use crate::level::Level;
 pub(super) use float_text::{Digits, FloatText, Rounded, round_binary, scan_float};
 
 /// Reads a signed 64-bit integer as Redis's `string2ll`: an optional `-`, then digits without a
@@ -104,7 +106,7 @@ pub struct FloatString {
 }
 
 impl FloatString {
-    /// The longest texts have 24 bytes: a sign, 17 digits, a point, `e-308`; or `-0.000` and 17 digits.
+    /// The longest texts have 26 bytes: a sign, 18 digits and 7 zeros.
     const CAPACITY: usize = 32;
 
     fn new() -> Self {
@@ -118,6 +120,32 @@ impl FloatString {
 
     fn push_zeros(&mut self, count: usize) {
         self.push(&b"00000000000000000"[..count]);
+    }
+
+    /// Digits without an exponent; `exponent` is that of the first one.
+    fn push_positional(&mut self, digits: &[u8], exponent: i32) {
+        let Ok(zeros) = usize::try_from(exponent) else {
+            self.push(b"0.");
+            self.push_zeros(exponent.unsigned_abs() as usize - 1);
+            return self.push(digits);
+        };
+        let (before, after) = digits.split_at(digits.len().min(zeros + 1));
+        self.push(before);
+        self.push_zeros(zeros + 1 - before.len());
+        if !after.is_empty() {
+            self.push(b".");
+            self.push(after);
+        }
+    }
+
+    /// Digits with the exponent of the first one, which is padded to `exponent_width` digits.
+    fn push_scientific(&mut self, digits: &[u8], exponent: i32, exponent_width: usize) {
+        self.push_positional(digits, 0);
+        self.push(if exponent < 0 { b"e-" } else { b"e+" });
+        let mut buffer = itoa::Buffer::new();
+        let magnitude = buffer.format(exponent.unsigned_abs()).as_bytes();
+        self.push_zeros(exponent_width.saturating_sub(magnitude.len()));
+        self.push(magnitude);
     }
 
     /// The text's bytes.
@@ -149,12 +177,24 @@ impl fmt::Debug for FloatString {
     }
 }
 
-/// Writes a double as Redis 7.0 does in replies and in sorted sets' listpacks: `%.17g`, that is 17
-/// significant digits less trailing zeros, and an exponent if it is below -4 or above 16; `inf`,
-/// `-inf`, `nan`.
+/// Writes a double as Redis 8 does in replies, in listpacks and in the arguments of scripts: whole numbers up to 2^62 in full, others
+/// with as few digits as read back to the same double; `inf`, `-inf`, `nan`.
 pub fn format_f64(value: f64) -> FloatString {
-    /// Below 2^52 a double that is a whole number is written by its digits.
-    const WHOLE_LIMIT: f64 = 4_503_599_627_370_496.0;
+    format_with(value, (1u64 << 62) as f64, push_shortest)
+}
+
+/// Writes a double as C's `%.17g`: 17 significant digits less trailing zeros, and an exponent if it is below -4 or above 16.
+pub fn format_f64_17_digits(value: f64) -> FloatString {
+    format_with(value, (1u64 << 52) as f64, push_17_digits)
+}
+
+/// Writes a double as the commands of a feature level do.
+pub fn format_f64_at(value: f64, level: Level) -> FloatString {
+    if level >= Level::REDIS_8 { format_f64(value) } else { format_f64_17_digits(value) }
+}
+
+/// `push_digits` writes what is finite, unless it is a whole number up to `whole_max`.
+fn format_with(value: f64, whole_max: f64, push_digits: fn(&mut FloatString, f64)) -> FloatString {
     let mut text = FloatString::new();
     if value.is_nan() {
         text.push(b"nan");
@@ -162,19 +202,35 @@ pub fn format_f64(value: f64) -> FloatString {
         text.push(if value > 0.0 { b"inf" } else { b"-inf" });
     } else if value == 0.0 {
         text.push(if value.is_sign_negative() { b"-0" } else { b"0" });
-    } else if value.abs() < WHOLE_LIMIT && value.trunc() == value {
+    } else if value.abs() <= whole_max && value.trunc() == value {
         text.push(itoa::Buffer::new().format(value as i64).as_bytes());
     } else {
-        push_17_digits(&mut text, value);
+        if value < 0.0 {
+            text.push(b"-");
+        }
+        push_digits(&mut text, value.abs());
     }
     text
+}
+
+fn push_shortest(text: &mut FloatString, value: f64) {
+    let grisu::Decimal { significand, exponent: last } = grisu::decimal_of(value);
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(significand).as_bytes();
+    // The decimal exponents of the first and the last digit.
+    let first = last + digits.len() as i32 - 1;
+    if (-6..=7).contains(&last) || (last < 0 && first.abs() < 4) {
+        text.push_positional(digits, first);
+    } else {
+        text.push_scientific(digits, first, 1);
+    }
 }
 
 fn push_17_digits(text: &mut FloatString, value: f64) {
     const WHY: &str = "17 digits and an exponent fit 32 bytes";
     let mut buffer = [0; 32];
     let mut rest = &mut buffer[..];
-    write!(rest, "{:.16e}", value.abs()).expect(WHY);
+    write!(rest, "{value:.16e}").expect(WHY);
     let unused = rest.len();
     let written = std::str::from_utf8(&buffer[..32 - unused]).expect("a number is written in ASCII");
     let (mantissa, exponent) = written.split_once('e').expect("the format has an exponent");
@@ -183,38 +239,10 @@ fn push_17_digits(text: &mut FloatString, value: f64) {
     digits[0] = mantissa.as_bytes()[0];
     digits[1..].copy_from_slice(&mantissa.as_bytes()[2..]);
     let significant = digits.iter().rposition(|digit| *digit != b'0').expect("the number is not zero") + 1;
-    let digits = &digits[..significant];
-
-    if value < 0.0 {
-        text.push(b"-");
-    }
-    match exponent {
-        -4..=-1 => {
-            text.push(b"0.");
-            text.push_zeros(exponent.unsigned_abs() as usize - 1);
-            text.push(digits);
-        }
-        0..=16 => {
-            let whole = exponent as usize + 1;
-            let (before, after) = digits.split_at(whole.min(significant));
-            text.push(before);
-            text.push_zeros(whole - before.len());
-            if !after.is_empty() {
-                text.push(b".");
-                text.push(after);
-            }
-        }
-        _ => {
-            text.push(&digits[..1]);
-            if significant > 1 {
-                text.push(b".");
-                text.push(&digits[1..]);
-            }
-            text.push(if exponent < 0 { b"e-" } else { b"e+" });
-            let magnitude = exponent.unsigned_abs();
-            text.push_zeros(usize::from(magnitude < 10));
-            text.push(itoa::Buffer::new().format(magnitude).as_bytes());
-        }
+    if (-4..=16).contains(&exponent) {
+        text.push_positional(&digits[..significant], exponent);
+    } else {
+        text.push_scientific(&digits[..significant], exponent, 2);
     }
 }
 

@@ -4,6 +4,7 @@ use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, SYNTAX};
 use crate::command::zsets::{AddOptions, add_all, reply_added};
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::types::decimal::LongDouble;
 use crate::types::geo::{self, Functions, LATITUDE_MAX, LONGITUDE_MAX, Point};
@@ -34,9 +35,16 @@ pub(super) fn reply_distance(distance: f64, reply: &mut Reply<'_>) {
     reply.bulk_display(format_args!("{}.{:04}", scaled / 10_000, scaled % 10_000));
 }
 
-/// A coordinate, to the last digit.
-pub(super) fn reply_degrees(degrees: f64, reply: &mut Reply<'_>) {
-    reply.human_long_double(&LongDouble::from(degrees).to_human_string());
+/// Longitude and latitude, to the last digit.
+pub(super) fn reply_point(point: Point, level: Level, reply: &mut Reply<'_>) {
+    reply.array(2);
+    for degrees in [point.longitude, point.latitude] {
+        if level >= Level::REDIS_8 {
+            reply.double(degrees);
+        } else {
+            reply.human_long_double(&LongDouble::from(degrees).to_human_string());
+        }
+    }
 }
 
 /// `GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]`
@@ -64,7 +72,7 @@ pub(super) fn geoadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         pairs.push((triple[2], geo::score_of(parse_point(triple[0], triple[1])?)));
     }
     let outcome = add_all(ctx, args[1], &pairs, options.rule)?;
-    reply_added(outcome, options, reply);
+    reply_added(outcome, options, ctx.level, reply);
     Ok(())
 }
 
@@ -99,11 +107,7 @@ pub(super) fn geohash(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'
 /// `GEOPOS key [member [member ...]]`
 pub(super) fn geopos(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     each_point(ctx, args, reply, |point, reply| match point {
-        Some(point) => {
-            reply.array(2);
-            reply_degrees(point.longitude, reply);
-            reply_degrees(point.latitude, reply);
-        }
+        Some(point) => reply_point(point, ctx.level, reply),
         None => reply.null_array(),
     })
 }
@@ -112,7 +116,7 @@ fn each_point(
     ctx: &ReadContext<'_>,
     args: &[&[u8]],
     reply: &mut Reply<'_>,
-    tell: fn(Option<Point>, &mut Reply<'_>),
+    tell: impl Fn(Option<Point>, &mut Reply<'_>),
 ) -> CommandResult {
     let zset = ctx.zset(args[1])?;
     reply.array(args.len() - 2);

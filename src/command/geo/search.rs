@@ -1,6 +1,6 @@
 //! Finding the points within a circle, a rectangle or a polygon.
 
-use super::points::{parse_point, parse_unit, reply_degrees, reply_distance};
+use super::points::{parse_point, parse_unit, reply_distance, reply_point};
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
@@ -270,7 +270,7 @@ impl<'a> Query<'a> {
         Ok(found)
     }
 
-    fn reply(&self, found: &[Found], reply: &mut Reply<'_>) {
+    fn reply(&self, found: &[Found], level: Level, reply: &mut Reply<'_>) {
         let options = usize::from(self.with_dist) + usize::from(self.with_hash) + usize::from(self.with_coord);
         reply.array(found.len());
         for Found { member, score, point, meters } in found {
@@ -285,9 +285,7 @@ impl<'a> Query<'a> {
                 reply.integer(*score as i64);
             }
             if self.with_coord {
-                reply.array(2);
-                reply_degrees(point.longitude, reply);
-                reply_degrees(point.latitude, reply);
+                reply_point(*point, level, reply);
             }
         }
     }
@@ -315,7 +313,7 @@ fn search(ctx: &ReadContext<'_>, args: &[&[u8]], form: Form, reply: &mut Reply<'
         Some(zset) => query.find(zset, Functions::Portable)?,
         None => Vec::new(),
     };
-    query.reply(&found, reply);
+    query.reply(&found, ctx.level, reply);
     Ok(())
 }
 
@@ -353,7 +351,7 @@ fn search_and_store(
     };
     drop(zset);
     let Some((key, stored)) = query.store else {
-        query.reply(&found, reply);
+        query.reply(&found, ctx.level, reply);
         return Ok(());
     };
     let scored = |found: Found| match stored {

@@ -176,7 +176,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Iterates over the fields and values of a hash.",
         complexity: "O(N) where N is COUNT",
-        args: &[Arg::key("key"), Arg::integer("cursor"), Arg::MATCH, Arg::COUNT],
+        args: &[
+            Arg::key("key"),
+            Arg::integer("cursor"),
+            Arg::MATCH,
+            Arg::COUNT,
+            Arg::word("novalues", "NOVALUES").optional(),
+        ],
         tips: &["nondeterministic_output"],
         handler: Handler::Read(hscan),
         ..CommandSpec::BASE

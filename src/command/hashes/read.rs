@@ -4,7 +4,7 @@ use crate::command::context::ReadContext;
 use crate::command::error::CommandResult;
 use crate::command::items::Items;
 use crate::command::random::{Count, reply_random};
-use crate::command::scan::{Options, parse_cursor, reply_step};
+use crate::command::scan::{Scanned, parse_cursor, reply_step};
 use crate::command::text::reply_len;
 use crate::resp::Reply;
 use crate::storage::{HashRead, StorageResult};
@@ -121,9 +121,9 @@ fn halves(
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub(super) fn hscan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let cursor = parse_cursor(args[2])?;
+    let cursor = parse_cursor(args[2], ctx.level)?;
     let hash = ctx.hash(args[1])?;
-    reply_step(hash.as_ref().map(|hash| hash as &dyn Items), cursor, || Options::of_hscan(args), reply)
+    reply_step(hash.as_ref().map(|hash| hash as &dyn Items), cursor, Scanned::Hash, args, ctx.level, reply)
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`

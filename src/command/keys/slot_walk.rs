@@ -11,6 +11,7 @@ use super::walk::{ENGINE_CURSOR_BITS, POSITIONS};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandError;
 use crate::command::scan::{Options, parse_cursor};
+use crate::level::Level;
 use crate::storage::placement::{Position, slot_at};
 use crate::storage::{EngineKind, Kind, ScanCursor, StorageResult};
 use crate::types::slot::slot_of;
@@ -119,8 +120,8 @@ impl Step {
     /// # Errors
     /// Those that a shard would answer.
     pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
-        let cursor = parse_cursor(args[1])?.0;
-        let options = Options::of_scan(args)?;
+        let cursor = parse_cursor(args[1], Level::REDIS_8)?.0;
+        let options = Options::of_scan(args, Level::REDIS_8)?;
         let from = if cursor >> ENGINE_CURSOR_BITS < POSITIONS { Some(Place::Position(0)) } else { Place::of(cursor) };
         Ok(Self { from, count: options.count, may_use_prefix: cursor == 0 && !options.prefix.is_empty() })
     }

@@ -63,8 +63,8 @@ impl Found {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let ScanCursor(cursor) = parse_cursor(args[1])?;
-    let options = Options::of_scan(args)?;
+    let ScanCursor(cursor) = parse_cursor(args[1], ctx.level)?;
+    let options = Options::of_scan(args, ctx.level)?;
     let walk = cursor >> ENGINE_CURSOR_BITS;
     let inner = cursor & ((1 << ENGINE_CURSOR_BITS) - 1);
     let mut found = Found::new(reply);

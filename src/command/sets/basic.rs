@@ -4,7 +4,7 @@ use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::CommandResult;
 use crate::command::events::EventClass;
 use crate::command::items::Items;
-use crate::command::scan::{Options, parse_cursor, reply_step};
+use crate::command::scan::{Scanned, parse_cursor, reply_step};
 use crate::command::text::reply_len;
 use crate::resp::Reply;
 use crate::storage::SetRead;
@@ -105,7 +105,7 @@ pub(super) fn smembers(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 pub(super) fn sscan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let cursor = parse_cursor(args[2])?;
+    let cursor = parse_cursor(args[2], ctx.level)?;
     let set = ctx.members(args[1])?;
-    reply_step(set.as_ref().map(|set| set as &dyn Items), cursor, || Options::of_sscan(args), reply)
+    reply_step(set.as_ref().map(|set| set as &dyn Items), cursor, Scanned::Set, args, ctx.level, reply)
 }

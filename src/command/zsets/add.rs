@@ -7,6 +7,7 @@ use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, SYNTAX};
 use crate::command::events::EventClass;
 use crate::command::text::reply_len;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{ScoreRule, ZaddOutcome};
 use crate::types::number::parse_f64;
@@ -85,7 +86,7 @@ fn add(ctx: &mut WriteContext<'_>, args: &[&[u8]], mut options: AddOptions, repl
         pairs.push((pair[1], parse_f64(pair[0]).ok_or(NOT_FLOAT)?));
     }
     let outcome = add_all(ctx, args[1], &pairs, options.rule)?;
-    reply_added(outcome, options, reply);
+    reply_added(outcome, options, ctx.level, reply);
     Ok(())
 }
 
@@ -106,10 +107,10 @@ pub(in crate::command) fn add_all(
 }
 
 /// Replies as ZADD does.
-pub(in crate::command) fn reply_added(outcome: ZaddOutcome, options: AddOptions, reply: &mut Reply<'_>) {
+pub(in crate::command) fn reply_added(outcome: ZaddOutcome, options: AddOptions, level: Level, reply: &mut Reply<'_>) {
     if options.rule.increment {
         match outcome.score {
-            Some(score) => reply.double(score),
+            Some(score) => reply.double_at(score, level),
             None => reply.null(),
         }
     } else {

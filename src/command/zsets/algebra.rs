@@ -11,6 +11,7 @@ use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
 use crate::command::items::{Companion, Pairs};
 use crate::command::portions::in_portions;
 use crate::command::text::reply_len;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::store::Store;
 use crate::storage::{Address, SetRead, StorageError, StorageResult, ZsetRead};
@@ -33,17 +34,24 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The weights of the sets are added up, and the scores ignored.
+    Count,
 }
 
 impl Aggregate {
     /// As Redis does it: opposite infinities add up to 0.
     fn of(self, score: f64, other: f64) -> f64 {
         match self {
-            Self::Sum => not_nan(score + other),
+            Self::Sum | Self::Count => not_nan(score + other),
             Self::Min if other < score => other,
             Self::Max if other > score => other,
             Self::Min | Self::Max => score,
         }
+    }
+
+    /// What a set of this weight contributes for a member with this score.
+    fn weighted(self, weight: f64, score: f64) -> f64 {
+        if self == Self::Count { weight } else { weight * score }
     }
 }
 
@@ -94,13 +102,14 @@ struct Place<'a> {
     store: &'a Store,
     db: Db,
     now: UnixMs,
+    level: Level,
     /// Keys that were found and not found are counted here, if they are counted.
     counters: Option<[&'a Cell<u64>; 2]>,
 }
 
 impl<'a> Place<'a> {
     fn of_read(ctx: &'a ReadContext<'a>) -> Self {
-        Self { store: ctx.store, db: ctx.db, now: ctx.now, counters: Some([&ctx.hits, &ctx.misses]) }
+        Self { store: ctx.store, db: ctx.db, now: ctx.now, level: ctx.level, counters: Some([&ctx.hits, &ctx.misses]) }
     }
 
     fn open(self, key: &[u8]) -> StorageResult<Option<Opened<'a>>> {
@@ -190,6 +199,8 @@ impl<'a, 'k> Query<'a, 'k> {
                     Aggregate::Min
                 } else if cursor.accept("MAX") {
                     Aggregate::Max
+                } else if self.place.level >= Level::REDIS_8 && cursor.accept("COUNT") {
+                    Aggregate::Count
                 } else {
                     return Err(SYNTAX);
                 };
@@ -230,7 +241,7 @@ impl<'a, 'k> Query<'a, 'k> {
         for source in &self.sources {
             let Some(set) = self.place.open(source.key)? else { continue };
             set.for_each(&mut |member, score| {
-                let score = not_nan(source.weight * score);
+                let score = not_nan(self.aggregate.weighted(source.weight, score));
                 match scores.get_mut(member) {
                     Some(old) => *old = self.aggregate.of(*old, score),
                     None => {
@@ -247,15 +258,20 @@ impl<'a, 'k> Query<'a, 'k> {
     fn intersect(&self, visit: &mut dyn FnMut(Vec<u8>, f64) -> bool) -> StorageResult<()> {
         let Some((smallest, others)) = self.sources.split_first() else { return Ok(()) };
         let Some(set) = self.place.open(smallest.key)? else { return Ok(()) };
+        let aggregate = self.aggregate;
         in_portions(
-            |gather| set.for_each(&mut |member, score| gather((member.to_vec(), not_nan(smallest.weight * score)))),
+            |gather| {
+                set.for_each(&mut |member, score| {
+                    gather((member.to_vec(), not_nan(aggregate.weighted(smallest.weight, score))))
+                })
+            },
             |mut portion| {
                 for source in others {
                     let Some(other) = self.place.open(source.key)? else { return Ok(false) };
                     let mut kept = Vec::with_capacity(portion.len());
                     for (member, total) in portion {
                         if let Some(score) = other.score(&member)? {
-                            kept.push((member, self.aggregate.of(total, score * source.weight)));
+                            kept.push((member, aggregate.of(total, aggregate.weighted(source.weight, score))));
                         }
                     }
                     portion = kept;
@@ -296,12 +312,12 @@ impl<'a, 'k> Query<'a, 'k> {
     }
 }
 
-/// `ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]`
+/// `ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]`
 pub(super) fn zunion(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_with(ctx, args, Operation::Union, reply)
 }
 
-/// `ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]`
+/// `ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]`
 pub(super) fn zinter(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_with(ctx, args, Operation::Intersection, reply)
 }
@@ -316,7 +332,7 @@ fn reply_with(ctx: &ReadContext<'_>, args: &[&[u8]], operation: Operation, reply
     let with_scores = query.with_scores;
     let mut members = query.evaluate()?;
     members.sort_unstable_by(|a, b| crate::storage::zsets::compare((a.1, &a.0), (b.1, &b.0)));
-    let mut out = Pairs { reply, with_companions: with_scores };
+    let mut out = Pairs { reply, with_companions: with_scores, level: ctx.level };
     out.begin(members.len());
     members.iter().for_each(|(member, score)| out.push(member, Companion::Score(*score)));
     Ok(())
@@ -335,12 +351,12 @@ pub(super) fn zintercard(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]`
+/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]`
 pub(super) fn zunionstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     store_result(ctx, args, Operation::Union, reply)
 }
 
-/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]`
+/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]`
 pub(super) fn zinterstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     store_result(ctx, args, Operation::Intersection, reply)
 }
@@ -356,7 +372,7 @@ fn store_result(
     operation: Operation,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let place = Place { store: ctx.store, db: ctx.db, now: ctx.now, counters: None };
+    let place = Place { store: ctx.store, db: ctx.db, now: ctx.now, level: ctx.level, counters: None };
     let members = Query::parse(place, args, 2, operation, Form::Store)?.evaluate()?;
     let event = match operation {
         Operation::Union => "zunionstore",

@@ -4,10 +4,12 @@ use super::algebra::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion,
 use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 
 const WEIGHTS: Arg = Arg::integer("weight").after("WEIGHTS").optional().multiple();
-const AGGREGATE: Arg =
-    Arg::one_of("aggregate", &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")])
-        .after("AGGREGATE")
-        .optional();
+const AGGREGATE: Arg = Arg::one_of(
+    "aggregate",
+    &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX"), Arg::word("count", "COUNT")],
+)
+.after("AGGREGATE")
+.optional();
 const WITH_SCORES: Arg = Arg::word("withscores", "WITHSCORES").optional();
 
 /// What the commands that reply with the result have in common.

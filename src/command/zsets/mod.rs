@@ -221,7 +221,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Iterates over the members and scores of a sorted set.",
         complexity: "O(N) where N is COUNT",
-        args: &[Arg::key("key"), Arg::integer("cursor"), Arg::MATCH, Arg::COUNT],
+        args: &[
+            Arg::key("key"),
+            Arg::integer("cursor"),
+            Arg::MATCH,
+            Arg::COUNT,
+            Arg::word("noscores", "NOSCORES").optional(),
+        ],
         tips: &["nondeterministic_output"],
         handler: Handler::Read(zscan),
         ..CommandSpec::BASE

@@ -6,6 +6,7 @@ use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult};
 use crate::command::events::EventClass;
 use crate::command::items::{Companion, Pairs};
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{StorageResult, ZsetRead};
 
@@ -15,9 +16,10 @@ pub(super) fn reply_ranks(
     ranks: Range<u64>,
     reverse: bool,
     with_scores: bool,
+    level: Level,
     reply: &mut Reply<'_>,
 ) -> StorageResult<()> {
-    let mut out = Pairs { reply, with_companions: with_scores };
+    let mut out = Pairs { reply, with_companions: with_scores, level };
     out.begin(length(ranks.end - ranks.start));
     zset.walk(ranks, reverse, &mut |member, score| {
         out.push(member, Companion::Score(score));
@@ -31,8 +33,8 @@ pub(super) fn length(count: u64) -> usize {
 }
 
 /// Replies with all members and scores.
-pub(in crate::command) fn reply_whole(zset: &ZsetRead<'_>, reply: &mut Reply<'_>) -> StorageResult<()> {
-    reply_ranks(zset, 0..zset.len(), false, true, reply)
+pub(in crate::command) fn reply_whole(zset: &ZsetRead<'_>, level: Level, reply: &mut Reply<'_>) -> StorageResult<()> {
+    reply_ranks(zset, 0..zset.len(), false, true, level, reply)
 }
 
 /// Puts members in any order, none twice, in the place of whatever a key held; with none the key is gone. Replies

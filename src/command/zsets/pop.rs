@@ -109,7 +109,7 @@ fn pop_first(
                 false
             }
             Shape::Many => {
-                Pairs { reply, with_companions: true }.begin(length(count));
+                Pairs { reply, with_companions: true, level: ctx.level }.begin(length(count));
                 reply.protocol() == Protocol::Resp3
             }
             Shape::Nested => {
@@ -119,13 +119,13 @@ fn pop_first(
                 true
             }
         };
-        let (at, now) = (ctx.at(key), ctx.now);
+        let (at, now, level) = (ctx.at(key), ctx.now, ctx.level);
         let removed = ctx.engine_mut(at).zset_remove_range(at, ranks, end == End::Max, now, &mut |member, score| {
             if nested {
                 reply.array(2);
             }
             reply.bulk(member);
-            reply.double(score);
+            reply.double_at(score, level);
         })?;
         let name = if end == End::Min { "zpopmin" } else { "zpopmax" };
         ctx.removed(removed, EventClass::SortedSet, name, key);

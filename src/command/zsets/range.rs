@@ -199,7 +199,7 @@ fn range(ctx: &ReadContext<'_>, args: &[&[u8]], form: Form, reply: &mut Reply<'_
         return Ok(());
     };
     let ranks = query.ranks(&zset)?;
-    reply_ranks(&zset, ranks, query.reverse, query.with_scores, reply)?;
+    reply_ranks(&zset, ranks, query.reverse, query.with_scores, ctx.level, reply)?;
     Ok(())
 }
 

@@ -7,8 +7,9 @@ use crate::command::error::arity_error;
 use crate::command::error::{CommandResult, SYNTAX};
 use crate::command::items::Items;
 use crate::command::random::{Count, reply_random};
-use crate::command::scan::{Options, parse_cursor, reply_step};
+use crate::command::scan::{Scanned, parse_cursor, reply_step};
 use crate::command::text::reply_len;
+use crate::level::Level;
 use crate::resp::Reply;
 
 /// `ZCARD key`
@@ -23,7 +24,7 @@ pub(super) fn zscore(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
         Some(zset) => zset.score(args[2])?,
         None => None,
     };
-    reply_score(score, reply);
+    reply_score(score, ctx.level, reply);
     Ok(())
 }
 
@@ -36,14 +37,14 @@ pub(super) fn zmscore(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'
             Some(zset) => zset.score(member)?,
             None => None,
         };
-        reply_score(score, reply);
+        reply_score(score, ctx.level, reply);
     }
     Ok(())
 }
 
-fn reply_score(score: Option<f64>, reply: &mut Reply<'_>) {
+fn reply_score(score: Option<f64>, level: Level, reply: &mut Reply<'_>) {
     match score {
-        Some(score) => reply.double(score),
+        Some(score) => reply.double_at(score, level),
         None => reply.null(),
     }
 }
@@ -76,7 +77,7 @@ fn rank(ctx: &ReadContext<'_>, args: &[&[u8]], reverse: bool, reply: &mut Reply<
         (Some((rank, score)), true) => {
             reply.array(2);
             reply_len(rank, reply);
-            reply.double(score);
+            reply.double_at(score, ctx.level);
         }
         (Some((rank, _)), false) => reply_len(rank, reply),
         (None, true) => reply.null_array(),
@@ -107,11 +108,11 @@ fn count(ctx: &ReadContext<'_>, key: &[u8], limits: Limits<'_>, reply: &mut Repl
     Ok(())
 }
 
-/// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 pub(super) fn zscan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let cursor = parse_cursor(args[2])?;
+    let cursor = parse_cursor(args[2], ctx.level)?;
     let zset = ctx.zset(args[1])?;
-    reply_step(zset.as_ref().map(|zset| zset as &dyn Items), cursor, || Options::of_sscan(args), reply)
+    reply_step(zset.as_ref().map(|zset| zset as &dyn Items), cursor, Scanned::SortedSet, args, ctx.level, reply)
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`

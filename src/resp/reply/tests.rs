@@ -47,7 +47,7 @@ fn what_only_resp3_has() {
         (both(|reply| reply.boolean(true)), ":1\r\n", "#t\r\n"),
         (both(|reply| reply.boolean(false)), ":0\r\n", "#f\r\n"),
         (both(|reply| reply.double(3.25)), "$4\r\n3.25\r\n", ",3.25\r\n"),
-        (both(|reply| reply.double(0.1)), "$19\r\n0.10000000000000001\r\n", ",0.10000000000000001\r\n"),
+        (both(|reply| reply.double(0.1)), "$3\r\n0.1\r\n", ",0.1\r\n"),
         (both(|reply| reply.double(f64::NEG_INFINITY)), "$4\r\n-inf\r\n", ",-inf\r\n"),
         (both(|reply| reply.double(f64::NAN)), "$3\r\nnan\r\n", ",nan\r\n"),
         (both(|reply| reply.human_long_double("13.361")), "$6\r\n13.361\r\n", ",13.361\r\n"),

@@ -172,7 +172,30 @@ fn doubles_are_written_with_17_digits() {
         (f64::NEG_INFINITY, "-inf"),
         (f64::NAN, "nan"),
     ] {
-        assert_eq!(format_f64(value).as_str(), text);
+        assert_eq!(format_f64_at(value, Level::SLOTS).as_str(), text);
+    }
+}
+
+#[test]
+fn doubles_are_written_as_by_redis_8() {
+    for (value, text) in [
+        (-0.0, "-0"),
+        (0.1, "0.1"),
+        (-19.99, "-19.99"),
+        (1e17, "100000000000000000"),
+        (4611686018427387904.0, "4611686018427387904"),
+        (1e19, "1e+19"),
+        (123456789012345680000.0, "123456789012345680000"),
+        (1e-6, "0.000001"),
+        (1e-7, "1e-7"),
+        (0.00012345678, "1.2345678e-4"),
+        (12345.1234567, "1.23451234567e+4"),
+        (f64::MAX, "1.7976931348623157e+308"),
+        (-5e-324, "-5e-324"),
+        // Grisu2 misses the shortest digits.
+        (1e23, "99999999999999990000000"),
+    ] {
+        assert_eq!(format_f64_at(value, Level::REDIS_8).as_str(), text);
     }
 }
 
