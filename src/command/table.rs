@@ -54,7 +54,7 @@ struct Named {
     name: Name,
     spec: &'static CommandSpec,
     /// The name has other bytes than letters, so the form alone does not identify it.
-    has_underscore: bool,
+    has_punctuation: bool,
 }
 
 static TABLE: LazyLock<Box<[Option<Named>; TABLE_SLOTS]>> = LazyLock::new(|| {
@@ -65,7 +65,7 @@ static TABLE: LazyLock<Box<[Option<Named>; TABLE_SLOTS]>> = LazyLock::new(|| {
         while table[slot].is_some() {
             slot = (slot + 1) % TABLE_SLOTS;
         }
-        table[slot] = Some(Named { name, spec, has_underscore: spec.name.contains('_') });
+        table[slot] = Some(Named { name, spec, has_punctuation: spec.name.contains(['_', '-']) });
     }
     table
 });
@@ -129,9 +129,9 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     let asked = Name::new(name)?;
     let table = &**TABLE;
     let mut slot = asked.slot();
-    while let Some(Named { name: other, spec, has_underscore }) = table[slot] {
+    while let Some(Named { name: other, spec, has_punctuation }) = table[slot] {
         if other == asked {
-            let same = !has_underscore || spec.name.as_bytes().eq_ignore_ascii_case(name);
+            let same = !has_punctuation || spec.name.as_bytes().eq_ignore_ascii_case(name);
             return same.then_some(spec);
         }
         slot = (slot + 1) % TABLE_SLOTS;

@@ -49,6 +49,7 @@ pub struct Settings {
     pub(super) config_file: Option<PathBuf>,
     /// The configuration file or standard input had Redis's syntax.
     pub(super) is_redis_format: bool,
+    pub(super) standard_input: Option<Vec<u8>>,
     /// What a file says that takes the place of the table's defaults.
     pub(super) defaults: Vec<(Setting, Value)>,
 }
@@ -67,6 +68,7 @@ impl Default for Settings {
             keyspaces: Vec::new(),
             config_file: None,
             is_redis_format: false,
+            standard_input: None,
             defaults: Vec::new(),
         };
         for spec in SETTINGS {
@@ -187,6 +189,11 @@ impl Settings {
         self.is_redis_format
     }
 
+    /// The configuration that was read from standard input, for a restart in place.
+    pub fn standard_input(&self) -> Option<&[u8]> {
+        self.standard_input.as_deref()
+    }
+
     fn number(&self, setting: Setting) -> i64 {
         self.numbers[setting as usize].load(Ordering::Relaxed)
     }
@@ -217,6 +224,13 @@ impl Settings {
     /// The data directory, absolute.
     pub fn dir(&self) -> PathBuf {
         PathBuf::from(&*self.string(Setting::Dir))
+    }
+
+    /// The file that a setting names. Redis changes into `dir`, so a relative path begins there if the configuration has
+    /// Redis's format, and otherwise in the working directory.
+    pub fn path(&self, setting: Setting) -> PathBuf {
+        let name = self.string(setting);
+        if self.is_redis_format && !name.is_empty() { self.dir().join(&*name) } else { PathBuf::from(&*name) }
     }
 
     /// The number of worker threads, with 0 resolved to the number of cores less one.

@@ -450,9 +450,11 @@ settings! {
     }
     Replication {
         /// Password for the source server of a live import (REPLICAOF).
-        Masterauth: "masterauth", Kind::String, "", RUNTIME.sensitive();
+        Masterauth: "masterauth" | "primaryauth", Kind::String, "", RUNTIME.sensitive();
         /// User name for the source server of a live import (REPLICAOF).
-        Masteruser: "masteruser", Kind::String, "", RUNTIME.sensitive();
+        Masteruser: "masteruser" | "primaryuser", Kind::String, "", RUNTIME.sensitive();
+        /// Require TLS for a live import. kvorum imports over plain TCP only, so with `yes` it refuses REPLICAOF.
+        TlsReplication: "tls-replication", Kind::Bool, "no", RUNTIME;
     }
     Other {
         /// Minimum number of replicas that Redis needs to accept writes. kvorum always needs a majority.
