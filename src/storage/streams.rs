@@ -14,10 +14,12 @@
 
 pub mod counters;
 pub mod object;
+pub mod producers;
 pub mod trim;
 pub mod weight;
 
-pub use object::{StreamConsumer, StreamEntry, StreamGroup, StreamNode, StreamObject, StreamPending};
+pub use object::{StreamConsumer, StreamEntry, StreamGroup, StreamNode, StreamObject, StreamPending, StreamReleased};
+pub use producers::{Message, Producer, ProducerLimits, Producers};
 pub use trim::{Threshold, Trim};
 
 use super::{Address, StorageResult};

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{GroupHead, GroupId, IdRange, NodeMark, Owner, StreamView};
+use super::{GroupHead, GroupId, IdRange, NodeMark, Owner, Producers, StreamView};
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
@@ -34,6 +34,8 @@ pub struct StreamObject {
     pub entries_added: u64,
     /// The groups.
     pub groups: Vec<StreamGroup>,
+    /// What it remembers of idempotent producers.
+    pub producers: Producers,
 }
 
 /// Entries that approximate trimming removes together. An engine that takes one over reckons later entries by the fields
@@ -72,8 +74,10 @@ pub struct StreamGroup {
     pub entries_read: Option<u64>,
     /// The consumers.
     pub consumers: Vec<StreamConsumer>,
-    /// What was delivered and not acknowledged.
+    /// What is pending with a consumer.
     pub pending: Vec<StreamPending>,
+    /// What is pending with nobody, in the order in which XNACK released it.
+    pub released: Vec<StreamReleased>,
 }
 
 /// A consumer.
@@ -97,6 +101,15 @@ pub struct StreamPending {
     /// When last.
     pub delivered_at: UnixMs,
     /// How many times.
+    pub deliveries: u64,
+}
+
+/// A pending entry that its consumer has given back.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamReleased {
+    /// The entry, which may have been removed since.
+    pub id: StreamId,
+    /// How many times it counts as delivered.
     pub deliveries: u64,
 }
 
@@ -179,7 +192,14 @@ impl StreamObject {
         for (name, id, head) in named {
             groups.push(StreamGroup::of(view, name, id, &head)?);
         }
-        Ok(Self { nodes, last_id: head.last, max_deleted_id: head.max_deleted, entries_added: head.added, groups })
+        Ok(Self {
+            nodes,
+            last_id: head.last,
+            max_deleted_id: head.max_deleted,
+            entries_added: head.added,
+            groups,
+            producers: Producers::default(),
+        })
     }
 
     /// Calls `visit` with bytes for each thing that a digest is of. Nodes are not among them: they are no data.
@@ -244,7 +264,7 @@ impl StreamObject {
             }
             groups.push(group);
         }
-        Ok(Self { nodes, last_id, max_deleted_id, entries_added, groups })
+        Ok(Self { nodes, last_id, max_deleted_id, entries_added, groups, producers: Producers::default() })
     }
 }
 
@@ -273,7 +293,7 @@ impl StreamGroup {
             true
         })?;
         let consumers = consumers.into_iter().map(|(_, consumer)| consumer).collect();
-        Ok(Self { name, last_id: head.last, entries_read: head.entries_read, consumers, pending })
+        Ok(Self { name, last_id: head.last, entries_read: head.entries_read, consumers, pending, released: Vec::new() })
     }
 
     /// Appends the group in the format of this module.
@@ -322,7 +342,7 @@ impl StreamGroup {
             let delivered_at = UnixMs(reader.i64()?);
             pending.push(StreamPending { id, consumer, delivered_at, deliveries: reader.varint()? });
         }
-        Ok(Self { name, last_id, entries_read, consumers, pending })
+        Ok(Self { name, last_id, entries_read, consumers, pending, released: Vec::new() })
     }
 }
 
@@ -435,8 +455,10 @@ pub(in crate::storage) mod tests {
                         StreamPending { id: StreamId::new(1, 0), consumer: 0, delivered_at: UnixMs(3), deliveries: 1 },
                         StreamPending { id: StreamId::new(3, 9), consumer: 0, delivered_at: UnixMs(9), deliveries: 70 },
                     ],
+                    released: Vec::new(),
                 },
             ],
+            producers: Producers::default(),
         }
     }
 

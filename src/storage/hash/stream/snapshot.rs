@@ -126,7 +126,7 @@ impl MemoryStream {
             }
             groups.push(group);
         }
-        let object = StreamObject { nodes: Vec::new(), last_id, max_deleted_id, entries_added, groups };
+        let object = StreamObject { last_id, max_deleted_id, entries_added, groups, ..StreamObject::default() };
         let mut stream = Self::from_object(&object);
         for (master, node) in nodes {
             stream.head.len += u64::from(node.live());
