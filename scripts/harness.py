@@ -80,8 +80,8 @@ def kvorum_binary() -> str:
 
 
 # Below the ports that the kernel gives to outgoing connections: one of those could take the port of a server
-# that is not up yet, or that was killed and comes back.
-PORTS = range(11_000, 32_000)
+# that is not up yet, or that was killed and comes back. A node's member port is 20,000 higher, and so outside this range.
+PORTS = range(11_000, 31_000)
 ports_given = set()
 # A byte for each port, locked by the process that was given it: a server's port is its own while it is down.
 port_locks = open(Path(tempfile.gettempdir()) / f"kvorum-ports-{os.getuid()}", "ab")
@@ -290,6 +290,28 @@ def info(client: Client, section: str = "everything") -> dict:
     """INFO as a dictionary of strings."""
     text = client.call("INFO", section).decode()
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+
+
+def raft_shards(node) -> list:
+    """Each Raft group that owns slots, as a dictionary. `node` is a server or a client."""
+    try:
+        shards = node.call("CLUSTER", "SHARDS", "RAFT")
+    except ReplyError:
+        # The last release has no other form.
+        shards = node.call("CLUSTER", "SHARDS")
+
+    def fields(flat) -> dict:
+        return flat if isinstance(flat, dict) else dict(zip(flat[::2], flat[1::2]))
+
+    return [
+        {"ranges": list(zip(it[b"slots"][::2], it[b"slots"][1::2])), "nodes": list(map(fields, it[b"nodes"]))}
+        for it in map(fields, shards)
+    ]
+
+
+def leader_ports(node) -> list:
+    """(first slot, last slot, client port of the leader), in order. CLUSTER SLOTS has the member ports instead."""
+    return sorted((*slots, it["nodes"][0].get(b"port")) for it in raft_shards(node) for slots in it["ranges"])
 
 
 class Server:
