@@ -1,20 +1,73 @@
-"""Redis 8 and Valkey 9, which tests compare kvorum with. They are installed into the cache directory on first use."""
+"""Redis 8 and Valkey 9, which tests compare kvorum with. They are installed into the cache directory on first use.
 
-import subprocess
+They come from conda-forge if the machine has micromamba, and are otherwise built from Debian's source packages. Debian's Redis
+is older, so a test of something newer than Redis 8.0 has to ask `version`. Run as a program, this file installs both peers.
+"""
+
+import functools
+import os
+import re
+import shutil
+import sys
+import tempfile
+from dataclasses import dataclass
 from pathlib import Path
 
+from debian_archive import Archive, output_of
 from harness import alone, cache_dir
 
-PACKAGES = {"redis8": "redis-server=8.8", "valkey": "valkey-server=9.1"}
-SERVERS = {"redis8": "redis-server", "valkey": "valkey-server"}
+
+@dataclass(frozen=True)
+class Peer:
+    """Where a peer comes from."""
+
+    project: str
+    conda_version: str
+    debian_release: str
+    debian_series: str
+
+    @property
+    def server(self) -> str:
+        """The name of the server program, and of conda-forge's package."""
+        return f"{self.project}-server"
+
+
+PEERS = {"redis8": Peer("redis", "8.8", "trixie", "8"), "valkey": Peer("valkey", "9.1", "forky", "9")}
+
+
+def build(peer: Peer, prefix: Path) -> None:
+    """Builds a peer from Debian's source package."""
+    print(f"building {peer.server} from Debian's source package, which takes a few minutes", file=sys.stderr)
+    with tempfile.TemporaryDirectory(dir=cache_dir()) as work:
+        tree = Path(work) / "source"
+        Archive(peer.debian_release, Path(work)).unpack_source(peer.project, peer.debian_series, tree)
+        options = [f"-j{os.cpu_count() or 1}", "BUILD_TLS=yes", "OPTIMIZATION=-O2", f"PREFIX={prefix}"]
+        # A make that runs this script must not pass its own variables on.
+        output_of("env", "-u", "MAKEFLAGS", "make", "-C", tree / "src", *options, "install")
 
 
 def program(peer: str, name: str | None = None) -> Path:
     """The path of one of a peer's programs; by default, of its server."""
-    prefix = cache_dir() / "peers" / peer
+    source, prefix = PEERS[peer], cache_dir() / "peers" / peer
     with alone(f"peer-{peer}"):
         if not (prefix / ".complete").exists():
-            command = ["micromamba", "create", "-q", "-y", "-p", str(prefix), "-c", "conda-forge", PACKAGES[peer]]
-            subprocess.run(command, check=True, timeout=600, stdout=subprocess.DEVNULL)
+            shutil.rmtree(prefix, ignore_errors=True)
+            if shutil.which("micromamba"):
+                package = f"{source.server}={source.conda_version}"
+                output_of("micromamba", "create", "-y", "-p", prefix, "-c", "conda-forge", package)
+            else:
+                build(source, prefix)
             (prefix / ".complete").touch()
-    return prefix / "bin" / (name or SERVERS[peer])
+    return prefix / "bin" / (name or source.server)
+
+
+@functools.cache
+def version(peer: str) -> tuple[int, ...]:
+    """A peer's version, such as (8, 8, 0)."""
+    number = re.findall(r"\bv=([\d.]+)", output_of(program(peer), "--version"))[0]
+    return tuple(map(int, number.split(".")))
+
+
+if __name__ == "__main__":
+    for each in PEERS:
+        program(each)
