@@ -406,12 +406,19 @@ impl Flags {
     pub const STATEFUL: Self = Self(1 << 25);
     /// It is no write, but other nodes may see its effect: `CLIENT PAUSE WRITE` holds it up. Not shown to clients.
     pub const MAY_REPLICATE: Self = Self(1 << 26);
+    /// Up to feature level 4 it had [`Self::DENYOOM`], and the scripts of those levels still see that. Not shown to clients.
+    pub const DENYOOM_BELOW_REDIS_8: Self = Self(1 << 30);
     /// It runs a script. Not shown to clients.
     pub const SCRIPT: Self = Self(1 << 29);
 
     /// Both sets.
     pub const fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    /// Whether a script of this feature level may not call the command above `maxmemory`.
+    pub fn denies_oom_at(self, level: Level) -> bool {
+        self.has(Self::DENYOOM) || (level < Level::REDIS_8 && self.has(Self::DENYOOM_BELOW_REDIS_8))
     }
 
     /// Whether all flags of `other` are in this set.
