@@ -39,7 +39,8 @@ fn integer(value: i64) -> u64 {
     bytes + 1
 }
 
-fn text(bytes: &[u8]) -> u64 {
+/// Bytes of one element of a listpack.
+pub fn element_bytes(bytes: &[u8]) -> u64 {
     if bytes.len() <= NUMBER_MAX_BYTES
         && let Some(number) = parse_i64(bytes)
     {
@@ -56,7 +57,7 @@ fn text(bytes: &[u8]) -> u64 {
 
 /// Bytes of a node without entries whose first entry has these fields.
 pub fn empty_node<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]>) -> u64 {
-    NODE_BYTES + integer(fields.len() as i64) + fields.map(text).sum::<u64>() + integer(0)
+    NODE_BYTES + integer(fields.len() as i64) + fields.map(element_bytes).sum::<u64>() + integer(0)
 }
 
 /// Bytes of an entry, given fields and values in turn and whether the fields are those of the node.
@@ -65,9 +66,9 @@ pub fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool
     let delta = |to: u64, from: u64| integer(to.wrapping_sub(from).cast_signed());
     let fixed = integer(0) + delta(id.ms, master.ms) + delta(id.seq, master.seq);
     if same_fields {
-        fixed + fields.iter().skip(1).step_by(2).map(|value| text(value)).sum::<u64>() + integer(pairs + 3)
+        fixed + fields.iter().skip(1).step_by(2).map(|value| element_bytes(value)).sum::<u64>() + integer(pairs + 3)
     } else {
-        fixed + integer(pairs) + fields.iter().map(|part| text(part)).sum::<u64>() + integer(2 * pairs + 4)
+        fixed + integer(pairs) + fields.iter().map(|part| element_bytes(part)).sum::<u64>() + integer(2 * pairs + 4)
     }
 }
 
@@ -93,17 +94,17 @@ mod tests {
 
     #[test]
     fn elements_are_as_long_as_in_a_listpack() {
-        assert_eq!(text(b""), 2);
-        assert_eq!(text(b"abc"), 5);
-        assert_eq!(text(b"127"), 2);
-        assert_eq!(text(b"128"), 3);
-        assert_eq!(text(b"-1"), 3);
-        assert_eq!(text(b"4096"), 4);
-        assert_eq!(text(b"9223372036854775807"), 10);
-        assert_eq!(text(b"0127"), 6, "not a canonical number");
-        assert_eq!(text(&[b'x'; 63]), 65);
-        assert_eq!(text(&[b'x'; 64]), 67);
-        assert_eq!(text(&[b'x'; 126]), 130);
-        assert_eq!(text(&[b'x'; 4096]), 4103);
+        assert_eq!(element_bytes(b""), 2);
+        assert_eq!(element_bytes(b"abc"), 5);
+        assert_eq!(element_bytes(b"127"), 2);
+        assert_eq!(element_bytes(b"128"), 3);
+        assert_eq!(element_bytes(b"-1"), 3);
+        assert_eq!(element_bytes(b"4096"), 4);
+        assert_eq!(element_bytes(b"9223372036854775807"), 10);
+        assert_eq!(element_bytes(b"0127"), 6, "not a canonical number");
+        assert_eq!(element_bytes(&[b'x'; 63]), 65);
+        assert_eq!(element_bytes(&[b'x'; 64]), 67);
+        assert_eq!(element_bytes(&[b'x'; 126]), 130);
+        assert_eq!(element_bytes(&[b'x'; 4096]), 4103);
     }
 }
