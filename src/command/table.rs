@@ -159,7 +159,7 @@ pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
 /// The position of a command in [`all`], for tables of statistics.
 ///
 /// # Panics
-/// When the specification is not the table's own.
+/// When the table has no command of this name.
 #[inline]
 pub fn index_of(spec: &CommandSpec) -> usize {
     let address = std::ptr::from_ref(spec).addr();
@@ -171,7 +171,8 @@ pub fn index_of(spec: &CommandSpec) -> usize {
         }
         first += family.len();
     }
-    panic!("{} is not in the table of commands", spec.name)
+    // The variant of a command for one subcommand, such as MEMORY USAGE, counts as the command.
+    all().position(|other| other.name == spec.name).expect("the command is in the table")
 }
 
 #[cfg(test)]

@@ -33,6 +33,16 @@ pub(super) fn bind(_current: &str, asked: &str) -> Result<String, String> {
     Ok(words.join(" "))
 }
 
+pub(super) fn hostname(_current: &str, asked: &str) -> Result<String, String> {
+    if asked.len() > 255 {
+        return Err("Hostnames must be less than 256 characters".to_owned());
+    }
+    if !asked.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte)) {
+        return Err("Hostnames may only contain alphanumeric characters, hyphens or dots".to_owned());
+    }
+    Ok(asked.to_owned())
+}
+
 pub(super) fn parse_bind(canonical: &str) -> Vec<BindAddress> {
     let address = |word: &str| {
         let host = word.strip_prefix('-').unwrap_or(word);

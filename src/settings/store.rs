@@ -297,6 +297,8 @@ impl Settings {
             hll_sparse_max_bytes: size(Setting::HllSparseMaxBytes),
             stream_node_max_bytes: size(Setting::StreamNodeMaxBytes),
             stream_node_max_entries: size(Setting::StreamNodeMaxEntries),
+            stream_idmp_duration_s: size(Setting::StreamIdmpDuration),
+            stream_idmp_max_size: size(Setting::StreamIdmpMaxsize),
         }
     }
 }

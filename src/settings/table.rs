@@ -183,6 +183,27 @@ settings! {
         ClusterAnnounceTlsPort: "cluster-announce-tls-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
         /// Cluster bus port that this node announces, for NAT or port mapping. 0 means `cluster-port`.
         ClusterAnnounceBusPort: "cluster-announce-bus-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
+        /// Host name that this node announces to cluster and Sentinel clients, beside its address. See
+        /// `cluster-preferred-endpoint-type`.
+        ClusterAnnounceHostname: "cluster-announce-hostname", one(special::hostname, "a host name"), "", RUNTIME;
+        /// What cluster and Sentinel clients are told to connect to: each node's address, or its
+        /// `cluster-announce-hostname`. With `unknown-endpoint`, cluster clients keep the host that they know.
+        ClusterPreferredEndpointType: "cluster-preferred-endpoint-type",
+            Kind::Enum(&["ip", "hostname", "unknown-endpoint"]), "ip", CLUSTER_WIDE;
+        /// Send cluster clients to each node's member port, on which it answers only for its own slots. `auto` means
+        /// yes, unless the cluster was created below feature level 5.
+        ClusterUseMemberPorts: "cluster-use-member-ports", Kind::Enum(&["auto", "yes", "no"]), "auto", CLUSTER_WIDE;
+        /// TCP port for cluster clients. 0 means `port` plus 20000, or any free port if that one is taken.
+        ClusterMemberPort: "cluster-member-port", Kind::Int { min: 0, max: 65535 }, "0", START;
+        /// TLS port for cluster clients. 0 means `tls-port` plus 20000, or any free port if that one is taken.
+        ClusterMemberTlsPort: "cluster-member-tls-port", Kind::Int { min: 0, max: 65535 }, "0", START;
+        /// Member port that this node announces. Required behind NAT or a port mapping.
+        ClusterAnnounceMemberPort: "cluster-announce-member-port", Kind::Int { min: 0, max: 65535 }, "0", RUNTIME;
+        /// TLS member port that this node announces. Required behind NAT or a port mapping.
+        ClusterAnnounceMemberTlsPort: "cluster-announce-member-tls-port", Kind::Int { min: 0, max: 65535 }, "0",
+            RUNTIME;
+        /// Master names under which Sentinel clients find this server or cluster, separated by spaces.
+        SentinelMasterName: "sentinel-master-name", Kind::String, "mymaster", CLUSTER_WIDE;
     }
     Storage {
         /// Data directory. It is created if missing. Only one process can use it at a time.
@@ -382,6 +403,10 @@ settings! {
         StreamNodeMaxBytes: "stream-node-max-bytes", SIZE, "4096", RUNTIME;
         /// Maximum number of entries in a stream node. 0 means no limit.
         StreamNodeMaxEntries: "stream-node-max-entries", COUNT, "100", RUNTIME;
+        /// Seconds for which a new stream remembers the idempotent ID of an entry. XCFGSET changes it for one stream.
+        StreamIdmpDuration: "stream-idmp-duration", Kind::Int { min: 1, max: 86_400 }, "100", RUNTIME;
+        /// Number of idempotent IDs that a new stream remembers for each producer. XCFGSET changes it for one stream.
+        StreamIdmpMaxsize: "stream-idmp-maxsize", Kind::Int { min: 1, max: 10_000 }, "100", RUNTIME;
     }
     Other {
         /// Keyspace notifications to publish. `K` and `E` select the channels, and the other letters the event classes.

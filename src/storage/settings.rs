@@ -26,6 +26,10 @@ pub struct EncodingSettings {
     pub stream_node_max_bytes: usize,
     /// `stream-node-max-entries`: entries of a node of a stream; 0 is no limit.
     pub stream_node_max_entries: usize,
+    /// `stream-idmp-duration`: seconds for which a new stream remembers an idempotent ID.
+    pub stream_idmp_duration_s: usize,
+    /// `stream-idmp-maxsize`: idempotent IDs that a new stream remembers for each producer.
+    pub stream_idmp_max_size: usize,
 }
 
 impl Default for EncodingSettings {
@@ -48,6 +52,8 @@ impl EncodingSettings {
         hll_sparse_max_bytes: 3000,
         stream_node_max_bytes: 4096,
         stream_node_max_entries: 100,
+        stream_idmp_duration_s: 100,
+        stream_idmp_max_size: 100,
     };
 
     /// Sets one by its name; answers whether it is one of these.
@@ -71,6 +77,8 @@ impl EncodingSettings {
             b"hll-sparse-max-bytes" => self.hll_sparse_max_bytes = value,
             b"stream-node-max-bytes" => self.stream_node_max_bytes = value,
             b"stream-node-max-entries" => self.stream_node_max_entries = value,
+            b"stream-idmp-duration" => self.stream_idmp_duration_s = value,
+            b"stream-idmp-maxsize" => self.stream_idmp_max_size = value,
             _ => return false,
         }
         true
@@ -79,7 +87,7 @@ impl EncodingSettings {
 
 impl EncodingSettings {
     /// All, by their names.
-    fn all(&self) -> [(&'static str, i64); 11] {
+    fn all(&self) -> [(&'static str, i64); 13] {
         let number = |value: usize| i64::try_from(value).unwrap_or(i64::MAX);
         [
             ("hash-max-listpack-entries", number(self.hash_max_listpack_entries)),
@@ -93,6 +101,8 @@ impl EncodingSettings {
             ("hll-sparse-max-bytes", number(self.hll_sparse_max_bytes)),
             ("stream-node-max-bytes", number(self.stream_node_max_bytes)),
             ("stream-node-max-entries", number(self.stream_node_max_entries)),
+            ("stream-idmp-duration", number(self.stream_idmp_duration_s)),
+            ("stream-idmp-maxsize", number(self.stream_idmp_max_size)),
         ]
     }
 

@@ -17,7 +17,7 @@ use crate::shard::fsync_policy;
 use crate::types::ReadPolicy;
 
 /// Settings that all replicas must change at the same log entry, because values are encoded by them.
-const REPLICATED: [Setting; 11] = [
+const REPLICATED: [Setting; 13] = [
     Setting::HashMaxListpackEntries,
     Setting::HashMaxListpackValue,
     Setting::ListMaxListpackSize,
@@ -29,6 +29,8 @@ const REPLICATED: [Setting; 11] = [
     Setting::HllSparseMaxBytes,
     Setting::StreamNodeMaxBytes,
     Setting::StreamNodeMaxEntries,
+    Setting::StreamIdmpDuration,
+    Setting::StreamIdmpMaxsize,
 ];
 
 /// `CONFIG subcommand …`
