@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{PEER_CHUNK_BYTES, PEER_QUEUE_MAX_BYTES};
 
@@ -13,6 +14,8 @@ use crate::limits::{PEER_CHUNK_BYTES, PEER_QUEUE_MAX_BYTES};
 pub struct PeerQueue {
     state: Mutex<State>,
     filled: Notify,
+    /// Signalled when the reader has finished a chunk.
+    advanced: Notify,
 }
 
 #[derive(Default)]
@@ -22,6 +25,11 @@ struct State {
     open: Vec<u8>,
     bytes: usize,
     has_dropped: bool,
+    /// Bytes that were ever appended, and those of them that the reader has finished.
+    pushed_bytes: u64,
+    finished_bytes: u64,
+    /// A flush has timed out since the reader last advanced.
+    is_stalled: bool,
 }
 
 impl State {
@@ -48,6 +56,7 @@ impl PeerQueue {
         }
         let was_empty = state.bytes == 0;
         state.bytes += record.len();
+        state.pushed_bytes += record.len() as u64;
         if state.open.len() + record.len() > PEER_CHUNK_BYTES {
             state.close_chunk();
         }
@@ -62,8 +71,36 @@ impl PeerQueue {
         }
     }
 
-    /// Waits for the oldest chunk. Nothing is lost if the future is dropped.
+    /// Waits until the reader has finished the records so far. A stalled reader is not waited for a second time.
+    pub async fn flush(&self, deadline: Instant) {
+        let wanted_bytes = self.state.lock().pushed_bytes;
+        loop {
+            let advanced = self.advanced.notified();
+            if self.is_flushed(wanted_bytes) {
+                return;
+            }
+            if timeout_at(deadline, advanced).await.is_err() {
+                self.state.lock().is_stalled = true;
+                return;
+            }
+        }
+    }
+
+    fn is_flushed(&self, wanted_bytes: u64) -> bool {
+        let state = self.state.lock();
+        state.is_stalled || state.finished_bytes >= wanted_bytes
+    }
+
+    fn note_finished(&self) {
+        let mut state = self.state.lock();
+        state.finished_bytes = state.pushed_bytes - state.bytes as u64;
+        state.is_stalled = false;
+        self.advanced.notify_waiters();
+    }
+
+    /// Finishes the previous chunk, and waits for the oldest one. Nothing is lost if the future is dropped.
     pub async fn next(&self) -> Bytes {
+        self.note_finished();
         loop {
             if let Some(chunk) = self.pop() {
                 return chunk;
@@ -84,7 +121,8 @@ impl PeerQueue {
 
     /// Drops all records.
     pub fn clear(&self) {
-        *self.state.lock() = State { has_dropped: true, ..State::default() };
+        let mut state = self.state.lock();
+        (state.closed, state.open, state.bytes, state.has_dropped) = (VecDeque::new(), Vec::new(), 0, true);
     }
 
     /// Is true if records were dropped since the last call.
