@@ -101,6 +101,11 @@ impl PubSub {
         self.state.lock().peers = peers;
     }
 
+    /// The other nodes.
+    pub fn peers(&self) -> BTreeMap<NodeId, Arc<Peer>> {
+        self.state.lock().peers.clone()
+    }
+
     /// Sends a node the messages of all slots again.
     pub fn give_up_lease_of(&self, peer: NodeId) {
         if let Some(peer) = self.state.lock().peers.get(&peer) {

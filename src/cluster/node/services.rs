@@ -64,3 +64,5 @@ pub(in crate::cluster) const SCRUB: u8 = SERVICE_FIRST_FREE + 45;
 pub(in crate::cluster) const PROBE: u8 = SERVICE_FIRST_FREE + 50;
 /// A copy of the metadata for a removed node; see `removed`.
 pub(in crate::cluster) const METADATA_COPY: u8 = SERVICE_FIRST_FREE + 51;
+/// Answer when your messages have reached the other nodes; see `publishing`.
+pub(in crate::cluster) const FLUSH_MESSAGES: u8 = SERVICE_FIRST_FREE + 57;

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -28,6 +29,8 @@ use crate::types::NodeId;
 const RETRY: Duration = Duration::from_millis(50);
 /// Losses of one peer are logged at most once in this time.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
+/// How long a client waits for a slow peer to keep the order of its messages.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// By sender, the process and the number of the last chunk that was delivered.
 type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
@@ -43,7 +46,32 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         async move { node.on_workers(delivering).await }
     });
     node.bus.serve(services::PUBLISH, handler);
+    let flush = node.handler(|node, _, ()| async move {
+        node.flush_messages().await;
+        Ok(())
+    });
+    node.bus.serve(services::FLUSH_MESSAGES, flush);
     tokio::spawn(follow_peers(Arc::clone(node)));
+}
+
+impl ClusterNode {
+    /// Waits until the messages that this node has published have reached the connected nodes.
+    pub async fn flush_messages(&self) {
+        let deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
+        for (id, peer) in self.factory.pubsub.peers() {
+            if self.is_connected(id) {
+                peer.queue.flush(deadline).await;
+            }
+        }
+    }
+
+    /// The same for the messages of all other nodes.
+    pub async fn flush_messages_of_peers(&self) {
+        let mut peers = self.factory.pubsub.peers();
+        peers.retain(|&id, _| Level::REDIS_8.is_in_force() && self.is_connected(id));
+        let asking: Vec<_> = peers.keys().map(|&id| self.call::<(), ()>(id, services::FLUSH_MESSAGES, &())).collect();
+        let _ = tokio::time::timeout(2 * FLUSH_TIMEOUT, join_all(asking)).await;
+    }
 }
 
 fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Result<(), DecodeError> {
