@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use super::Shard;
 use crate::clock;
+use crate::command::{CommandSpec, ReadContext};
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
@@ -42,6 +43,12 @@ impl Shard {
         }
         let until = self.expiry.paused_until.load(Ordering::Relaxed);
         until != 0 && clock::now().0 < until
+    }
+
+    /// Whether a read may have passed over an expired key. Redis would have removed that key, so a sweep follows.
+    #[inline]
+    pub fn may_have_met_expired(spec: &CommandSpec, read: &ReadContext<'_>) -> bool {
+        read.misses.get() > 0 || (read.hits.get() == 0 && matches!(spec.name, "SCAN" | "RANDOMKEY"))
     }
 
     /// Whether a sweep would remove a key whose time has come.

@@ -392,7 +392,7 @@ impl Shard {
                 if inner == 0 {
                     outcome = executed;
                 }
-                missed |= context.misses.get() > 0;
+                missed |= Self::may_have_met_expired(spec, &context);
                 inner = inner.saturating_sub(1);
                 if inner == 0 {
                     ends.push(replies.len());
