@@ -111,9 +111,10 @@ impl Feeds {
         let Some(requests) = effects.take() else {
             return self.end("a change is too large or cannot be expressed as a command");
         };
-        let Some(&(first_db, _)) = requests.first() else { return };
+        if requests.is_empty() {
+            return;
+        }
         self.change(|state| {
-            state.select(first_db);
             if requests.len() > 1 {
                 state.bytes.extend(request(&[b"MULTI"]));
             }
