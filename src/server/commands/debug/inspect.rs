@@ -213,7 +213,7 @@ pub(super) fn sdslen(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandEr
 /// `DEBUG LISTPACK key`
 pub(super) fn listpack(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     let encoding = keys.first(|engine, at, now| engine.encoding(at, now)?.ok_or(NO_SUCH_KEY))?;
-    if encoding != "listpack" {
+    if !encoding.starts_with("listpack") {
         return Err(CommandError::Static("ERR Not a listpack encoded object."));
     }
     reply.simple("Listpack structure printed on stdout");
