@@ -41,7 +41,7 @@ def build(peer: Peer, prefix: Path) -> None:
     with tempfile.TemporaryDirectory(dir=cache_dir()) as work:
         tree = Path(work) / "source"
         Archive(peer.debian_release, Path(work)).unpack_source(peer.project, peer.debian_series, tree)
-        options = [f"-j{os.cpu_count() or 1}", "BUILD_TLS=yes", "OPTIMIZATION=-O2", f"PREFIX={prefix}"]
+        options = [f"-j{os.cpu_count() or 1}", "BUILD_TLS=yes", "MALLOC=libc", "OPTIMIZATION=-O2", f"PREFIX={prefix}"]
         # A make that runs this script must not pass its own variables on.
         output_of("env", "-u", "MAKEFLAGS", "make", "-C", tree / "src", *options, "install")
 
