@@ -7,21 +7,21 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::hash::BuildHasherDefault;
-use std::io::{Seek, Write};
+use std::io::{IsTerminal, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use twox_hash::XxHash3_64;
 
 use super::pipeline::Pipeline;
 use super::progress::{Progress, Unit};
-use super::{AdminError, Node};
+use super::{AdminError, Node, terminal};
 use crate::clock;
 use crate::resp::client::Value;
 use crate::settings::inherit_permissions;
 use crate::storage::rdb::file::FileWriter;
-use crate::storage::rdb::value_of;
-use crate::types::human;
-use crate::types::{Db, UnixMs};
+use crate::storage::rdb::{self, Dialect, value_of};
+use crate::types::slot::slot_of;
+use crate::types::{Db, SlotSet, UnixMs, human, text};
 
 /// Keys of a step of SCAN.
 const STEP_KEYS: &[u8] = b"500";
@@ -34,7 +34,7 @@ const ATTEMPTS_MAX: usize = 100;
 /// What to export, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportOptions {
-    /// The file to write.
+    /// The file to write; `-` is the standard output.
     pub file: PathBuf,
     /// Where from.
     pub node: Node,
@@ -42,6 +42,8 @@ pub struct ExportOptions {
     pub db: Option<u16>,
     /// Whether a file that is there is replaced.
     pub force: bool,
+    /// Which server is to load the file.
+    pub dialect: Dialect,
 }
 
 /// Names that were seen, as two hashes each: SCAN may name a key twice, and a file may not.
@@ -51,6 +53,7 @@ struct Export<W: Write> {
     node: Pipeline,
     writer: FileWriter<W>,
     path: PathBuf,
+    dialect: Dialect,
     seen: Seen,
     keys: u64,
 }
@@ -61,12 +64,18 @@ struct Export<W: Write> {
 /// When the server or the file fails. Then there is no file, or the one that was there before.
 pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
     let in_file = |error: std::io::Error| AdminError::File { path: options.file.clone(), message: error.to_string() };
-    if options.file.exists() && !options.force {
+    let is_piped = options.file.as_os_str() == "-";
+    if is_piped && std::io::stdout().is_terminal() {
+        return Err(in_file(std::io::Error::other(
+            "the standard output is a terminal; redirect it to a file or a pipe",
+        )));
+    }
+    if !is_piped && options.file.exists() && !options.force {
         let message = "the file already exists; use --force to overwrite it".to_owned();
         return Err(AdminError::File { path: options.file.clone(), message });
     }
     let mut node = Pipeline::open(&options.node.address, &options.node.credentials)?;
-    if is_set(&mut node, b"cluster-enabled", b"yes")? && is_set(&mut node, b"cluster-routing", b"redirect")? {
+    if redirects(&mut node)? {
         let message = "with cluster-routing redirect, each node lists only its own keys: export after 'CONFIG SET cluster-routing proxy', and \
             set it back to redirect afterwards";
         return Err(AdminError::Refused { address: options.node.address.clone(), message: message.to_owned() });
@@ -74,14 +83,20 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
     let databases = databases(&mut node, options.db)?;
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
     let mut progress = Progress::begin(Some(total), Unit::Keys);
+    if is_piped {
+        // The header's version is known only at the end.
+        let (mut file, summary) =
+            write(node, tempfile::tempfile().map_err(in_file)?, options, &databases, &mut progress)?;
+        let mut out = std::io::stdout().lock();
+        file.rewind().and_then(|()| std::io::copy(&mut file, &mut out)).and_then(|_| out.flush()).map_err(in_file)?;
+        terminal::print_error(summary);
+        return Ok(String::new());
+    }
     let directory = options.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Created exclusively with mode 0600, and removed on an error.
     let part = tempfile::Builder::new().prefix("kvorum-export-").suffix(".part").tempfile_in(directory);
     let (file, part) = part.map_err(in_file)?.into_parts();
-    let written = write(node, file, options, &databases, &mut progress);
-    progress.end();
-    let (file, keys) = written?;
-    let bytes = file.metadata().map_err(in_file)?.len();
+    let (file, summary) = write(node, file, options, &databases, &mut progress)?;
     inherit_permissions(&file, &options.file).and_then(|()| file.sync_all()).map_err(in_file)?;
     let renamed = if options.force { part.persist(&options.file) } else { part.persist_noclobber(&options.file) };
     renamed.map_err(|error| in_file(error.error))?;
@@ -90,28 +105,52 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
         synced => synced.map_err(in_file)?,
     }
-    let elapsed = human::duration(progress.elapsed().as_secs_f64());
-    Ok(format!("exported {keys} keys, {}, in {elapsed}\n", human::bytes(bytes)))
+    Ok(summary)
 }
 
-/// Whether the node has a setting with this value.
-fn is_set(node: &mut Pipeline, name: &[u8], value: &[u8]) -> Result<bool, AdminError> {
-    let Value::Array(pair) = node.call(&[b"CONFIG", b"GET", name])? else { return Ok(false) };
-    Ok(matches!(pair.get(1), Some(Value::Bytes(found)) if found == value))
+/// Whether the node sends clients to other nodes, and so lists only its own keys.
+fn redirects(node: &mut Pipeline) -> Result<bool, AdminError> {
+    if let Some(is_enabled) = node.setting("cluster-enabled")? {
+        return Ok(is_enabled == "yes" && node.setting("cluster-routing")?.is_some_and(|routing| routing == "redirect"));
+    }
+    // Without the right to read settings, it is asked for a key of every slot.
+    let (mut asked, mut count) = (SlotSet::new(), 0);
+    for key in (0u32..).map(|number| number.to_string()) {
+        let slot = slot_of(key.as_bytes());
+        if asked.contains(slot) {
+            continue;
+        }
+        asked.insert(slot);
+        node.push(&[b"EXISTS", key.as_bytes()]);
+        count += 1;
+        if node.unsent_bytes() >= REQUEST_BYTES || asked.is_all() {
+            node.send()?;
+            for _ in 0..std::mem::take(&mut count) {
+                if matches!(node.reply()?, Value::Error(message) if message.starts_with("MOVED")) {
+                    return Ok(true);
+                }
+            }
+        }
+        if asked.is_all() {
+            break;
+        }
+    }
+    Ok(false)
 }
 
 /// The databases with keys, and how many these are.
 fn databases(node: &mut Pipeline, only: Option<u16>) -> Result<Vec<(Db, u64)>, AdminError> {
-    let count = match node.call(&[b"CONFIG", b"GET", b"databases"])? {
-        Value::Array(pair) => pair.get(1).and_then(number).unwrap_or(1),
-        _ => 1,
-    };
+    let count = node.setting("databases")?.and_then(|count| count.parse::<u16>().ok());
     let mut databases = Vec::new();
-    for db in 0..u16::try_from(count).unwrap_or(u16::MAX) {
-        if only.is_some_and(|only| only != db) {
-            continue;
-        }
-        node.call(&[b"SELECT", db.to_string().as_bytes()])?;
+    for db in (0..count.unwrap_or(u16::MAX)).filter(|&db| only.is_none_or(|only| only == db)) {
+        match node.call(&[b"SELECT", db.to_string().as_bytes()]) {
+            Err(AdminError::Refused { message, .. })
+                if message.contains("out of range") || message.contains("in cluster mode") =>
+            {
+                break;
+            }
+            selected => selected?,
+        };
         let keys = number(&node.call(&[b"DBSIZE"])?).unwrap_or(0);
         if keys > 0 {
             databases.push((Db(db), keys));
@@ -127,23 +166,42 @@ fn number(reply: &Value) -> Option<u64> {
     }
 }
 
+/// Returns the file, and what to print.
 fn write(
     node: Pipeline,
     file: File,
     options: &ExportOptions,
     databases: &[(Db, u64)],
     progress: &mut Progress,
-) -> Result<(File, u64), AdminError> {
+) -> Result<(File, String), AdminError> {
     let path = options.file.clone();
     let in_file = |error: std::io::Error| AdminError::File { path: path.clone(), message: error.to_string() };
-    let writer = FileWriter::new(file, true).map_err(in_file)?;
-    let mut export = Export { node, writer, path: path.clone(), seen: HashSet::default(), keys: 0 };
+    let (writer, dialect) = (FileWriter::new(file, true).map_err(in_file)?, options.dialect);
+    let mut export = Export { node, writer, path: path.clone(), dialect, seen: HashSet::default(), keys: 0 };
     export.about().map_err(in_file)?;
     export.node.libraries()?.iter().try_for_each(|text| export.writer.library(text)).map_err(in_file)?;
-    for &(db, _) in databases {
-        export.database(db, progress)?;
-    }
-    Ok((export.writer.finish().map_err(in_file)?, export.keys))
+    let written = databases.iter().try_for_each(|&(db, _)| export.database(db, progress));
+    progress.end();
+    written?;
+    let note = version_note(export.writer.version());
+    let file = export.writer.finish().map_err(in_file)?;
+    let bytes = human::bytes(file.metadata().map_err(in_file)?.len());
+    let elapsed = human::duration(progress.elapsed().as_secs_f64());
+    Ok((file, format!("exported {} keys, {bytes}, in {elapsed}\n{note}", export.keys)))
+}
+
+/// A line that says which servers load a file, unless all do.
+fn version_note(version: u16) -> String {
+    const NOT_VALKEY: &str = "Valkey cannot load it; for Valkey, use --format valkey";
+    let (needed, advice) = match version {
+        ..=rdb::VERSION => return String::new(),
+        11 => ("Redis 7.2 or Valkey", "For Redis 7.0, use --format redis-7.0"),
+        12 => ("Redis 7.4", NOT_VALKEY),
+        13 => ("Redis 8.6", NOT_VALKEY),
+        rdb::VALKEY_VERSION => ("Valkey 9", "Redis cannot load it"),
+        _ => ("Redis 8.8", NOT_VALKEY),
+    };
+    format!("the file has RDB version {version} and needs at least {needed}. {advice}\n")
 }
 
 impl<W: Write + Seek> Export<W> {
@@ -233,7 +291,13 @@ impl<W: Write + Seek> Export<W> {
             return Ok(false);
         }
         let Value::Bytes(value) = value else { return Ok(true) };
-        let Some(value) = value_of(&value) else {
+        let invalid = |error| self.node.strange(&format!("the value of key {}: {error}", text::key(key)));
+        let converted = rdb::convert(&value, self.dialect).map_err(invalid)?;
+        if self.dialect == Dialect::Valkey && rdb::exceeds_valkey(&value) {
+            let key = text::key(key);
+            terminal::print_error(format_args!("warning: stream {key} is written without its XNACK and IDMP state\n"));
+        }
+        let Some(value) = value_of(converted.as_ref().unwrap_or(&value)) else {
             return Err(self.node.strange("the reply to DUMP is not a valid payload"));
         };
         let expires_at = number(&before).and_then(|at| i64::try_from(at).ok()).map(UnixMs);

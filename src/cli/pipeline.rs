@@ -32,6 +32,18 @@ impl Pipeline {
         }
     }
 
+    /// The value of a setting; `None` if the node lacks it, or does not let this user read it.
+    pub(super) fn setting(&mut self, name: &str) -> Result<Option<String>, AdminError> {
+        match self.call(&[b"CONFIG", b"GET", name.as_bytes()]) {
+            Ok(Value::Array(pair)) => Ok(pair.get(1).map(Value::text)),
+            Ok(_) => Ok(None),
+            Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") || message.starts_with("NOPERM") => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Connects, and authenticates if there is a password.
     pub(super) fn open(address: &str, credentials: &Credentials) -> Result<Self, AdminError> {
         Ok(Self { connection: Connection::open(address, credentials, REPLY_TIMEOUT)?, unsent: Vec::new() })

@@ -7,28 +7,36 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::arguments::Invocation;
 use crate::cli::{Credentials, ExportOptions, ImportOptions, Node};
+use crate::storage::rdb::Dialect;
 
 const IMPORT_AFTER: &str = "\
 Examples:
   kvorum import dump.rdb                              into 127.0.0.1:6379
   kvorum import dump.rdb --port 7001 --replace        into a cluster, through any node
-  ssh other cat dump.rdb | kvorum import -            from standard input
+  kvorum import /var/lib/redis/appendonlydir          append-only files
+  redis-cli -h other --rdb - | kvorum import -        from standard input
 
-Reads RDB files from Redis up to 8.8 and from Valkey 9. Expired keys and auxiliary module data are skipped.
-Any other key that is not imported is listed with the reason.
-Exit codes: 0 if every key was imported, 1 if not or if the file is only part of an append-only file, 2 on a usage error.";
+Reads RDB and append-only files from Redis up to 8.8 and from Valkey 9. Of a directory, it reads the append-only files if there
+are any, and otherwise the RDB file. Append-only files are replayed in memory first.
+Expired keys and auxiliary module data are skipped.
+Any other key or command that is not imported is listed with the reason.
+Exit codes: 0 if every key was imported, 1 if not or if the file is only one of several append-only files, 2 on a usage error.";
 
 const EXPORT_AFTER: &str = "\
 Examples:
   kvorum export dump.rdb                              all databases of 127.0.0.1:6379
   kvorum export zero.rdb --port 7001 --db 0           one database of a cluster
+  kvorum export - --format valkey | gzip > dump.gz    to standard output, for Valkey
 
-Redis 7.0 and later can load the file. If a hash has expiring fields, it needs Redis 7.4 or later, and Valkey cannot load it.
+The file gets the oldest RDB version that holds its values; the command says so if Redis 7.0 or Valkey cannot load it.
+Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
 Each key is read atomically, but the file is not a point-in-time snapshot. For that, use SAVE or BGSAVE.";
 
-fn common(command: Command) -> Command {
-    let file =
-        Arg::new("file").value_name("FILE").required(true).value_parser(ValueParser::path_buf()).help("The RDB file");
+const FORMATS: [(&str, Dialect); 3] =
+    [("redis", Dialect::Redis), ("valkey", Dialect::Valkey), ("redis-7.0", Dialect::Redis70)];
+
+fn common(command: Command, file_help: &'static str) -> Command {
+    let file = Arg::new("file").value_name("FILE").required(true).value_parser(ValueParser::path_buf()).help(file_help);
     let host = Arg::new("host")
         .long("host")
         .value_name("HOST")
@@ -48,19 +56,28 @@ fn common(command: Command) -> Command {
 /// `kvorum import`
 pub(super) fn import_command() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
-    common(Command::new("import").about("Imports an RDB file into a server or a cluster").after_help(IMPORT_AFTER))
-        .args([
-            flag("replace", "Overwrite existing keys"),
-            flag("check", "Validate the file and all its values without connecting to a server"),
-        ])
+    let command = Command::new("import").about("Imports an RDB file or append-only files into a server or a cluster");
+    common(
+        command.after_help(IMPORT_AFTER),
+        "An RDB file, an append-only file, a manifest, a directory, or - for standard input",
+    )
+    .args([
+        flag("replace", "Overwrite existing keys"),
+        flag("check", "Validate the file and all its values without connecting to a server"),
+    ])
 }
 
 /// `kvorum export`
 pub(super) fn export_command() -> Command {
     let force = Arg::new("force").long("force").action(ArgAction::SetTrue).help("Overwrite the file if it exists");
-    common(Command::new("export").about("Exports all keys of a server or a cluster to an RDB file"))
-        .after_help(EXPORT_AFTER)
-        .arg(force)
+    let format = Arg::new("format")
+        .long("format")
+        .value_name("SERVER")
+        .value_parser(FORMATS.map(|(name, _)| name))
+        .default_value("redis")
+        .help("The server that is to load the file");
+    let command = Command::new("export").about("Exports all keys of a server or a cluster to an RDB file");
+    common(command.after_help(EXPORT_AFTER), "The RDB file, or - for standard output").args([force, format])
 }
 
 fn file(matches: &ArgMatches) -> PathBuf {
@@ -87,7 +104,10 @@ pub(super) fn import_invocation(matches: &ArgMatches) -> Invocation {
 
 /// What an `export` asks for.
 pub(super) fn export_invocation(matches: &ArgMatches) -> Invocation {
+    let format = matches.get_one::<String>("format").expect("it has a default");
+    let (_, dialect) = FORMATS.into_iter().find(|(name, _)| name == format).expect("the parser takes only these");
     Invocation::Export(ExportOptions {
+        dialect,
         file: file(matches),
         node: node(matches),
         db: matches.get_one::<u16>("db").copied(),

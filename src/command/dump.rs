@@ -7,7 +7,7 @@ use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpe
 use crate::command::events::EventClass;
 use crate::level::Level;
 use crate::resp::Reply;
-use crate::storage::rdb::{self, RestoreError, SaveOptions};
+use crate::storage::rdb::{self, Dialect, RestoreError, SaveOptions};
 use crate::types::UnixMs;
 
 /// The commands of this family.
@@ -26,28 +26,38 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         handler: Handler::Read(dump),
         ..CommandSpec::BASE
     },
+    RESTORE,
     CommandSpec {
-        name: "RESTORE",
-        since: "2.6.0",
-        group: Group::Generic,
-        arity: Arity::at_least(4),
-        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::KEYSPACE).or(Flags::DANGEROUS),
-        keys: &[KeySpec::one(1, Access::Overwrite)],
-        summary: "Creates a key from a value serialized by DUMP.",
-        complexity: "O(N)",
-        args: &[
-            Arg::key("key"),
-            Arg::integer("ttl"),
-            Arg::string("serialized-value"),
-            Arg::word("replace", "REPLACE").optional(),
-            Arg::word("absttl", "ABSTTL").optional(),
-            Arg::integer("seconds").after("IDLETIME").optional(),
-            Arg::integer("frequency").after("FREQ").optional(),
-        ],
-        handler: Handler::Write(restore),
-        ..CommandSpec::BASE
+        name: "RESTORE-ASKING",
+        since: "3.0.0",
+        group: Group::Server,
+        level: Level::REDIS_8,
+        summary: "Does what RESTORE does. The MIGRATE of a Redis Cluster node sends it.",
+        ..RESTORE
     },
 ];
+
+const RESTORE: CommandSpec = CommandSpec {
+    name: "RESTORE",
+    since: "2.6.0",
+    group: Group::Generic,
+    arity: Arity::at_least(4),
+    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::KEYSPACE).or(Flags::DANGEROUS),
+    keys: &[KeySpec::one(1, Access::Overwrite)],
+    summary: "Creates a key from a value serialized by DUMP.",
+    complexity: "O(N)",
+    args: &[
+        Arg::key("key"),
+        Arg::integer("ttl"),
+        Arg::string("serialized-value"),
+        Arg::word("replace", "REPLACE").optional(),
+        Arg::word("absttl", "ABSTTL").optional(),
+        Arg::integer("seconds").after("IDLETIME").optional(),
+        Arg::integer("frequency").after("FREQ").optional(),
+    ],
+    handler: Handler::Write(restore),
+    ..CommandSpec::BASE
+};
 
 /// `DUMP key`
 fn dump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
@@ -59,7 +69,8 @@ fn dump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Command
     match found {
         Some((object, _)) => {
             let options = SaveOptions { encoding: ctx.store.encoding(), compress: true };
-            reply.bulk(&rdb::dump(&object, options));
+            let dialect = if ctx.level >= Level::REDIS_8 { Dialect::Redis } else { Dialect::Redis70 };
+            reply.bulk(&rdb::dump_for(dialect, &object, options));
         }
         None => reply.null(),
     }
@@ -119,13 +130,11 @@ fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
         _ if options.absolute => Some(UnixMs(ttl)),
         _ => Some(UnixMs(ttl.checked_add(now.0).ok_or(INVALID_TTL)?)),
     };
-    let is_bounded = ctx.level >= Level::VALUE_CONDITIONS;
-    let object = if is_bounded { rdb::restore(args[3]) } else { rdb::restore_at_first_level(args[3]) };
-    let object = object.map_err(|error| match error {
+    let object = rdb::restore_at(ctx.level, args[3]).map_err(|error| match error {
         RestoreError::Footer => CommandError::Static("ERR DUMP payload version or checksum are wrong"),
         RestoreError::Damaged(_) => CommandError::Static("ERR Bad data format"),
     })?;
-    if is_bounded {
+    if ctx.level >= Level::VALUE_CONDITIONS {
         ctx.check_string_length(object.longest_string_bytes() as u64)?;
     }
     if expires_at.is_some_and(|at| at < now) {

@@ -16,13 +16,14 @@ use super::Server;
 use super::connection::accept::{TOO_MANY_CLIENTS, welcome};
 use super::connection::serve;
 use super::connection::stream::Stream;
+use super::save::progress;
 use crate::command::{Flags, Handler, ServerCommand, find};
 use crate::limits::{LINGER_MAX, LOADING_REQUEST_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, Protocol, Reply, RequestParser};
 
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";
-/// What INFO says meanwhile.
-const INFO: &[u8] = b"# Persistence\r\nloading:1\r\n";
+/// What INFO begins with meanwhile.
+const INFO: &str = "# Persistence\r\nloading:1\r\n";
 /// How long a client may take to take an answer, and to send the rest of a request when the server is there.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -124,7 +125,11 @@ fn replies(input: &mut Vec<u8>, lacks_state: &mut bool) -> (Vec<u8>, bool) {
                 let spec = find(parser.arg(input, 0));
                 *lacks_state |= spec.is_some_and(|spec| spec.flags.has(Flags::STATEFUL));
                 let is_info = spec.is_some_and(|spec| matches!(spec.handler, Handler::Server(ServerCommand::Info)));
-                if is_info { reply.bulk(INFO) } else { reply.error(LOADING) }
+                if is_info {
+                    reply.bulk(format!("{INFO}{}", progress::info_lines()).as_bytes())
+                } else {
+                    reply.error(LOADING)
+                }
             }
             Ok(Parsed::Incomplete) if input.len() - parser.consumed() < bytes_max => break,
             // What it sends is not kept.
@@ -151,7 +156,7 @@ mod tests {
         let mut input = b"PING\r\n*1\r\n$4\r\ninfo\r\n*2\r\n$3\r\nGET\r\n".to_vec();
         let mut lacks_state = false;
         let (out, goes_on) = replies(&mut input, &mut lacks_state);
-        let expected = format!("-{LOADING}\r\n${}\r\n{}\r\n", INFO.len(), String::from_utf8_lossy(INFO));
+        let expected = format!("-{LOADING}\r\n${}\r\n{INFO}\r\n", INFO.len());
         assert_eq!((String::from_utf8_lossy(&out).into_owned(), goes_on), (expected, true));
         assert_eq!(input, b"*2\r\n$3\r\nGET\r\n");
         input.extend_from_slice(b"$1\r\na\r\n");

@@ -9,6 +9,8 @@
 
 mod load;
 mod ownership;
+pub(super) mod progress;
+pub mod replay;
 pub(super) mod startup;
 
 use std::fs::{self, File};
@@ -20,17 +22,19 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use self::ownership::{ID_FIELD, RdbFiles};
 use super::Server;
+use super::connection::redis_replica::Wishes;
 use super::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::clock;
 use crate::cluster::node::router::{Router, Target};
 use crate::datadir::UNFINISHED_RDB_PREFIX;
+use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::script::Libraries;
 use crate::settings::{SavePoint, Setting, Settings};
 use crate::shard::{Feed, Shard, ShardImage};
-use crate::storage::rdb::SaveOptions;
 use crate::storage::rdb::file::FileWriter;
+use crate::storage::rdb::{Dialect, SaveOptions};
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
 /// Why nothing was saved.
@@ -249,11 +253,11 @@ impl Server {
     pub(super) async fn copy_for_replica(
         self: &Arc<Self>,
         libraries: Libraries,
-        only_functions: bool,
+        wishes: Wishes,
         feed: Option<Arc<Feed>>,
     ) -> io::Result<File> {
         let turn = Arc::clone(&self.saves.copying).lock_owned().await;
-        let images = if only_functions {
+        let images = if wishes.only_functions {
             Vec::new()
         } else {
             let router = self.router();
@@ -267,6 +271,12 @@ impl Server {
             }
             images
         };
+        let dialect = match wishes {
+            Wishes { is_valkey: true, .. } => Dialect::Valkey,
+            Wishes { only_copy: true, .. } => Dialect::Redis,
+            // A Redis replica does not tell its version.
+            _ => Dialect::Redis70,
+        };
         let server = Arc::clone(self);
         let writing = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -274,7 +284,7 @@ impl Server {
             let path = server.settings.dir().join(format!("{UNFINISHED_RDB_PREFIX}0.rdb"));
             let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
             fs::remove_file(path)?;
-            let mut file = write_file(file, "", &libraries, images, &server.settings)?;
+            let mut file = write_file(file, ("", dialect), &libraries, images, &server.settings)?;
             file.rewind()?;
             Ok(file)
         });
@@ -319,7 +329,13 @@ impl Server {
             let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(&self.data_dir));
             move || {
                 let libraries = server.known_scripts().libraries.clone();
-                let file = write_file(File::create(&part)?, &files.id, &libraries, images, &server.settings)?;
+                let file = write_file(
+                    File::create(&part)?,
+                    (&files.id, Dialect::Redis),
+                    &libraries,
+                    images,
+                    &server.settings,
+                )?;
                 file.sync_all()?;
                 files.install(file, &part, &name)
             }
@@ -335,13 +351,14 @@ impl Server {
 
 fn write_file(
     file: File,
-    directory_id: &str,
+    (directory_id, dialect): (&str, Dialect),
     libraries: &Libraries,
     images: Vec<ShardImage>,
     settings: &Settings,
 ) -> io::Result<File> {
     let compress = settings.bool(Setting::Rdbcompression);
-    let mut writer = FileWriter::new(file, settings.bool(Setting::Rdbchecksum))?;
+    let dialect = if dialect == Dialect::Redis && !Level::REDIS_8.is_in_force() { Dialect::Redis70 } else { dialect };
+    let mut writer = FileWriter::new(file, settings.bool(Setting::Rdbchecksum))?.with_dialect(dialect);
     writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
     writer.aux(b"redis-bits", b"64")?;
     writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;

@@ -16,6 +16,7 @@
 //! This module does not know commands, replies, raft or the network.
 
 pub mod address;
+pub mod aof;
 mod collections;
 pub mod digest;
 #[cfg(test)]

@@ -1,5 +1,7 @@
 """kvorum in a directory with Redis's files, and imports of such files."""
 
+import gzip
+import hashlib
 import shutil
 import subprocess
 import time
@@ -125,15 +127,31 @@ def test_files_that_arrive_later_are_not_replaced(server):
     assert not list(node.directory.glob("temp-*"))
 
 
-SET = Client.encode(("SET", "later", 1))
+def aof(*lines):
+    return b"".join(Client.encode(line.split() if isinstance(line, str) else line) for line in lines)
+
+
+def listing(*kinds):
+    """A manifest of incremental files."""
+    return "".join(f"file appendonly.aof.{n}.incr.aof seq {n} type {kind}\r\n" for n, kind in enumerate(kinds, 1)).encode()
+
+
+SET = aof("SET later 1")
+MANIFEST, INCR = "appendonlydir/appendonly.aof.manifest", "appendonlydir/appendonly.aof.1.incr.aof"
 
 
 @pytest.mark.parametrize(
     ("files", "settings", "words"),
     [
-        ({"appendonly.aof": SET}, {}, ["appendonly.aof", "REPLICAOF"]),
-        ({"dump.rdb": rdb(), "appendonlydir/appendonly.aof.1.incr.aof": SET}, {}, ["appendonlydir", "kvorum import"]),
-        ({"mine.aof": SET}, {"appendfilename": "mine.aof", "appendonly": "no"}, ["mine.aof"]),
+        ({"dump.rdb": rdb(), INCR: SET}, {}, ["appendonlydir", "no manifest", "kvorum import"]),
+        ({MANIFEST: listing("i", "i"), INCR: SET}, {}, ["appendonly.aof.2.incr.aof", "No such file"]),
+        ({MANIFEST: listing("i", "i"), INCR: SET[:-1], INCR.replace("1", "2"): SET}, {}, ["1.incr.aof", "ends in the middle"]),
+        ({MANIFEST: b"file ../dump.rdb seq 1 type b\n"}, {}, ["line 1", "not a path"]),
+        ({"mine.aof": SET + SET[:-1]}, {"appendfilename": "mine.aof", "aof-load-truncated": "no"}, ["mine.aof", f"byte {len(SET)}"]),
+        ({"appendonly.aof": SET + bytes(9)}, {}, [f"damaged at byte {len(SET)}"]),
+        ({"appendonly.aof": SET + aof("JSON.SET doc $ 1")}, {}, ["JSON.SET doc in database 0"]),
+        ({"appendonly.aof": aof("SELECT 20") + SET}, {}, ["'databases' to at least 21"]),
+        ({"appendonly.aof": SET}, {"cluster-enabled": "yes"}, ["appendonly.aof", "kvorum import"]),
         ({"dump.rdb": rdb(aux(b"aof-base", b"1"))}, {}, ["base of an append-only file"]),
         ({"dump.rdb": rdb(string(b"a"), string(b"b"))[:-12]}, {}, ["dump.rdb", "damaged"]),
         ({"dump.rdb": rdb(select(20), string(b"a"))}, {}, ["'databases' to at least 21"]),
@@ -225,17 +243,91 @@ def test_import_lists_every_key_that_it_leaves_out(server, tmp_path):
 
 
 def test_no_part_of_an_append_only_file_imports_as_complete(server, tmp_path):
-    redis, node = server({"appendonly": "yes"}, kind="redis"), server()
-    redis.call("SET", "later", 1)
-    redis.stop()
-    parts = redis.directory / "appendonlydir"
-    shutil.copy(next(parts.glob("*.base.rdb")), tmp_path / "renamed.rdb")
-    (tmp_path / "adopted.aof.1.base.rdb").write_bytes(rdb())
-    (tmp_path / "preamble.aof").write_bytes(rdb(aux(b"aof-preamble", b"1")) + SET)
-    for path in [parts, *parts.iterdir(), *tmp_path.glob("*.rdb"), tmp_path / "preamble.aof"]:
+    node = server()
+    parts = {"renamed.rdb": rdb(aux(b"aof-base", b"1")), "adopted.aof.1.base.rdb": rdb(), "a.aof.1.incr.aof": SET}
+    for name, content in parts.items():
+        (tmp_path / name).write_bytes(content)
         for options in (["--check"], ["--port", node.port]):
-            code, output = kvorum("import", path, *options)
-            assert code == 1 and "append-only" in output and "REPLICAOF" in output, (path, output)
+            code, output = kvorum("import", tmp_path / name, *options)
+            assert code == 1 and "only one of several append-only files" in output, (name, output)
+
+
+@pytest.mark.parametrize(
+    ("files", "appendonly", "keys", "logged"),
+    [
+        ({"appendonly.aof": SET}, "yes", [b"later"], "not loaded"),
+        ({"appendonly.aof": SET}, "no", [b"dump"], "because 'appendonly' is no"),
+        ({"appendonly.aof": b""}, "yes", [], "not loaded"),
+        ({"appendonly.aof": rdb(string(b"first")) + SET + aof("MULTI", "DEL first")}, "yes", [b"first", b"later"], "truncated"),
+        ({"appendonly.aof": aof("SET old 1"), MANIFEST: listing("i"), INCR: b"#TS:1\r\n" + SET}, "yes", [b"later"], "not loaded"),
+        ({MANIFEST: listing("h", "i"), INCR: SET, INCR.replace("1", "2"): aof("SET new 1")}, "yes", [b"new"], "loaded the"),
+        ({"appendonly.aof": SET, MANIFEST: b"file appendonly.aof seq 1 type b\n"}, "yes", [b"later"], "loaded the"),
+    ],
+)
+def test_first_start_chooses_as_redis_does(beside, files, appendonly, keys, logged):
+    files = {"dump.rdb": rdb(string(b"dump")), **files}
+    node = beside(files, {"appendonly": appendonly, "save": "60 1"}).start()
+    assert sorted(node.call("KEYS", "*")) == keys
+    assert logged in node.log_tail()
+    assert {name: (node.directory / name).read_bytes() for name in files} == files
+
+
+def test_nothing_expires_in_the_middle_of_a_replay(beside):
+    script = "redis.call('INCR', KEYS[1]) redis.call('SET', 'undeclared', 1, 'EX', 500)"
+    log = b"\xfc" + (1000).to_bytes(8, "little") + string(b"base", b"5")
+    log = rdb(aux(b"lua", b"return redis.call('INCR', 'base')"), log) + aof(
+        "SET kept 1 PXAT 1000", "INCR kept", "PERSIST kept", "SET gone 1 PXAT 1000", "INCR gone",
+        "SET extended 1 PXAT 1000", ("EVAL", script, 1, "extended"), "EXPIRE extended 500",
+        ("EVALSHA", hashlib.sha1(b"return redis.call('INCR', 'base')").hexdigest(), 0), "PERSIST base",
+        "HSETEX hash PXAT 1000 FIELDS 2 kept 1 gone 1", "HINCRBY hash kept 1", "HPERSIST hash FIELDS 1 kept",
+        "XADD log 1-1 a 1", "PEXPIREAT log 1000", "XADD log 2-1 a 1", "PERSIST log",
+        "XADD gone-log 1-1 a 1", "PEXPIREAT gone-log 1000", "XADD gone-log 2-1 a 1", "LPUSH kept wrong",
+    )  # fmt: skip
+    node = beside({"appendonly.aof": log}, {"shards": 3}).start()
+    with node.client() as client:
+        assert client.call("MGET", "kept", "gone", "extended", "base") == [b"2", None, b"2", b"6"]
+        assert client.pipeline([("HGETALL", "hash"), ("XLEN", "log"), ("DBSIZE",)]) == [[b"kept", b"2"], 2, 6]
+        assert all(400 < client.call("TTL", key) <= 500 for key in ("extended", "undeclared"))
+    assert "LPUSH kept in database 0" in node.log_tail()
+
+
+def test_a_killed_replay_shows_progress_and_starts_over(beside):
+    node = beside({"appendonly.aof": aof("INCR count") * 600 + aof(("EVAL", "while true do end", 0))})
+    node.launch()
+    wait_until("progress", lambda: b"loading_loaded_perc:4" in node.call("INFO"))
+    node.kill()
+    (node.directory / "appendonly.aof").write_bytes(aof("INCR count") * 600)
+    for _ in range(2):
+        assert node.start().call("GET", "count") == b"600"
+        node.kill()
+
+
+def test_an_imported_log_touches_only_its_own_keys(server, tmp_path):
+    node, file = server({"shards": 2}), tmp_path / "commands"
+    node.call("MSET", "ours", 1, "count", 7)
+    file.write_bytes(aof("FLUSHALL", "INCR count", "SET a 1", "RENAME a b", "VADD vectors x", "SELECT 1", "SET other 1"))
+    code, output = kvorum("import", file, "--port", node.port, "--db", 0)
+    assert code == 1 and "VADD vectors" in output and "key count in database 0: it already exists" in output, output
+    assert node.call("MGET", "ours", "count", "a", "b") == [b"1", b"7", None, b"1"]
+    assert "db1" not in node.call("INFO", "keyspace").decode()
+
+
+def test_rare_encodings_are_read_or_named(server, tmp_path):
+    node, file, at = server(), tmp_path / "in.rdb", 4_000_000_000_000
+    listpack = b"\x17\0\0\0\x03\0\x81f\x02\x81v\x02\xf4" + at.to_bytes(8, "little") + b"\x09\xff"
+    candidates = b"\x16\x01a\x01\x81" + at.to_bytes(8, "big") + b"\x01f\x01v" + b"\x17\x01b" + short(listpack)
+    with_module_data = b"\xf3\x01abcd\x02\x07\x00" + string(b"c")
+    file.write_bytes(b"REDIS0013" + candidates + b"\x02\x05empty\x00" + with_module_data + END)
+    assert kvorum("import", file, "--port", node.port)[0] == 0
+    assert [node.call("HPEXPIRETIME", key, "FIELDS", 1, "f") for key in "ab"] + [node.call("DBSIZE")] == [[at], [at], 3]
+    for content, words in [
+        (b"VALKEY080\x16\x01h\x01\x01f\x01v" + (1 << 50).to_bytes(8, "little") + END, "after the year 10889"),
+        (b"REDIS0010\x0f\x01s\x00\x02\x00\x00\x00" + END, "stream length does not match"),
+        (gzip.compress(rdb()), "compressed with gzip"),
+    ]:
+        file.write_bytes(content)
+        code, output = kvorum("import", file, "--port", node.port)
+        assert code == 1 and words in output, output
 
 
 def test_the_header_names_the_version_that_the_values_need(server, tmp_path):

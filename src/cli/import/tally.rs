@@ -1,8 +1,12 @@
 //! What became of a file's keys. Each key that is left out is listed at once, so that there may be any number of them.
 
+use std::time::Instant;
+
 use super::super::progress::{Progress, Unit};
 use super::super::terminal;
-use crate::storage::rdb::file::{Record, aof};
+use crate::clock;
+use crate::server::save::replay::{Observer, ReplayError};
+use crate::storage::rdb::file::Record;
 use crate::types::{Db, human, text};
 
 /// The counts of an import or a check, and its progress bar.
@@ -14,38 +18,49 @@ pub(super) struct Tally {
     pub(super) functions: u64,
     existing: u64,
     failed: u64,
-    module_keys: u64,
+    unsupported: u64,
+    /// Keys and commands of append-only files.
+    not_replayed: u64,
     /// Module data that belongs to no key.
     module_records: u64,
-    is_aof_base: bool,
+    /// The file is one of several append-only files.
+    pub(super) is_aof_part: bool,
+    started: Instant,
 }
 
 impl Tally {
-    pub(super) fn new(file_bytes: Option<u64>, is_aof_base: bool) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            progress: Progress::begin(file_bytes, Unit::Bytes),
+            progress: Progress::begin(None, Unit::Bytes),
             read: 0,
             stored: 0,
             expired: 0,
             functions: 0,
             existing: 0,
             failed: 0,
-            module_keys: 0,
+            unsupported: 0,
+            not_replayed: 0,
             module_records: 0,
-            is_aof_base,
+            is_aof_part: false,
+            started: clock::instant(),
         }
+    }
+
+    /// Starts a new progress bar.
+    pub(super) fn begin(&mut self, bytes: Option<u64>) {
+        self.progress.end();
+        self.progress = Progress::begin(bytes, Unit::Bytes);
     }
 
     /// Accounts for a record that holds nothing to store.
     pub(super) fn skip(&mut self, record: &Record<'_>) {
         match record {
-            Record::ModuleValue(db, key) => {
-                self.module_keys += 1;
-                self.list(*db, key, "its value belongs to a module");
+            Record::Unsupported(db, key, what) => {
+                self.unsupported += 1;
+                self.list(*db, key, &format!("it has {what}, which kvorum cannot store"));
             }
             Record::ModuleData => self.module_records += 1,
-            Record::Aux(name, value) => self.is_aof_base |= aof::marks_base(name, value),
-            Record::Key(_) | Record::Functions(_) | Record::Sizes(_) => {}
+            Record::Aux(..) | Record::Key(_) | Record::Functions(_) | Record::Sizes(_) => {}
         }
     }
 
@@ -73,11 +88,11 @@ impl Tally {
 
     /// Whether no key was left out, other than expired ones.
     pub(super) fn is_complete(&self) -> bool {
-        self.existing + self.failed + self.module_keys == 0 && !self.is_aof_base
+        self.existing + self.failed + self.unsupported + self.not_replayed == 0 && !self.is_aof_part
     }
 
     pub(super) fn summary(&self) -> String {
-        let elapsed = human::duration(self.progress.elapsed().as_secs_f64());
+        let elapsed = human::duration(self.started.elapsed().as_secs_f64());
         format!("imported {} keys in {elapsed}{}", self.stored, self.notes())
     }
 
@@ -87,17 +102,34 @@ impl Tally {
             (self.expired, "had expired and were skipped"),
             (self.existing, "already existed and were skipped (use --replace to overwrite them)"),
             (self.failed, "failed"),
-            (self.module_keys, "have module values and were skipped"),
+            (self.unsupported, "have unsupported values and were skipped"),
+            (self.not_replayed, "keys or commands of the append-only file were skipped"),
             (self.module_records, "auxiliary module records were skipped"),
             (self.functions, "function libraries"),
         ];
         let lines = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("\n{count} {what}"));
         let mut notes: String = lines.collect();
-        if self.is_aof_base {
-            notes +=
-                "\nINCOMPLETE: this is only the base of an append-only file, without the later writes. To get them, ";
-            notes += aof::ADVICE;
+        if self.is_aof_part {
+            notes += "\nINCOMPLETE: this is only one of several append-only files. Import their directory or manifest instead";
         }
         notes
+    }
+}
+
+impl Observer for Tally {
+    fn progress(&mut self, bytes: u64, keys: u64) {
+        self.progress.update(bytes, keys);
+    }
+
+    fn warn(&mut self, warning: String) {
+        self.progress.end();
+        terminal::print(format_args!("warning: {}\n", text::one_line(warning)));
+    }
+
+    fn lose(&mut self, what: String) -> Result<(), ReplayError> {
+        self.not_replayed += 1;
+        self.progress.end();
+        terminal::print(format_args!("skipped {}\n", text::one_line(what)));
+        Ok(())
     }
 }

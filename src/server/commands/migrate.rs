@@ -3,6 +3,7 @@
 //! Redis stands still while it migrates; here other clients go on writing. So the keys are watched before they are dumped,
 //! and deleted by a transaction that depends on the watch. If one has changed, they are sent again.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use crate::server::dispatch::gather::execute_batch;
 use crate::server::remote::Remote;
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
+use crate::storage::rdb::{self, Dialect};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ShardId};
 
@@ -30,6 +32,8 @@ const TIMEOUT_DEFAULT_MS: u64 = 1000;
 const KEY_AND_KEYS: &str = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string";
 const KEEP_CHANGING: &str =
     "TRYAGAIN the keys kept changing during MIGRATE; none were deleted here, and the target has stale copies";
+/// How Redis and Valkey refuse a payload that is too new for them.
+const UNKNOWN_VERSION: &str = "ERR DUMP payload version";
 const CANNOT_CONNECT: &str = "IOERR error or timeout connecting to the client";
 const CANNOT_WRITE: &str = "IOERR error or timeout writing to target instance";
 const CANNOT_READ: &str = "IOERR error or timeout reading to target instance";
@@ -167,7 +171,7 @@ impl Migration {
         let dumps = self.execute(target, batch).await?;
         let mut dumps = ReplyReader::new(&dumps);
         dumps.array();
-        let (mut requests, mut asked) = (Vec::new(), Vec::new());
+        let mut requests: Vec<Vec<Cow<'_, [u8]>>> = Vec::new();
         for key in &self.keys {
             let (mut ttl, mut dump) = (ReplyReader::new(dumps.raw()), ReplyReader::new(dumps.raw()));
             if let Some(error) = ttl.error().or(dump.error()) {
@@ -177,25 +181,38 @@ impl Migration {
             if is_here {
                 // To RESTORE, 0 means that the key stays.
                 let ttl_ms = u64::try_from(ttl.integer()).map_or(0, |ms| ms.max(1)).to_string();
-                let restore: [&[u8]; 5] = [b"RESTORE", key, ttl_ms.as_bytes(), dump.bulk(), b"REPLACE"];
-                push_request(&mut requests, &restore[..4 + usize::from(self.replaces || was_sent)]);
+                let mut restore =
+                    vec![b"RESTORE".into(), key.clone().into(), ttl_ms.into_bytes().into(), dump.bulk().into()];
+                restore.extend((self.replaces || was_sent).then(|| b"REPLACE".into()));
+                requests.push(restore);
             } else if was_sent {
-                push_request(&mut requests, &[&b"DEL"[..], key]);
-            } else {
-                continue;
+                requests.push(vec![b"DEL".into(), key.clone().into()]);
             }
-            asked.push(is_here.then(|| key.clone()));
         }
-        if asked.is_empty() {
+        if requests.is_empty() {
             return Ok(None);
         }
-        let mut remote = self.connect().await?;
-        remote.send(&requests).await.map_err(|_| CANNOT_WRITE)?;
-        let mut refusal = None;
-        for restored in asked {
-            match remote.reply().await.map_err(|_| CANNOT_READ)? {
-                Ok(_) => self.sent.extend(restored),
-                Err(error) => refusal = refusal.or(Some(target_error(error))),
+        let (mut remote, mut refusal) = (self.connect().await?, None);
+        // The target's version is unknown, so a value that it cannot read is offered in the other dialects.
+        let mut dialects: &[Dialect] = &[Dialect::Valkey, Dialect::Redis70];
+        while !requests.is_empty() {
+            let (mut bytes, next_dialect) = (Vec::new(), dialects.split_off_first());
+            requests.iter().for_each(|request| push_request(&mut bytes, request));
+            remote.send(&bytes).await.map_err(|_| CANNOT_WRITE)?;
+            for mut request in std::mem::take(&mut requests) {
+                match (remote.reply().await.map_err(|_| CANNOT_READ)?, next_dialect, &mut request[..]) {
+                    (Ok(_), _, [_, key, _, ..]) => drop(self.sent.insert(key.to_vec())),
+                    (Ok(_), ..) => {}
+                    (Err(error), Some(&dialect), [_, _, _, payload, ..])
+                        if error.starts_with(UNKNOWN_VERSION) && !rdb::exceeds_valkey(payload) =>
+                    {
+                        if let Ok(Some(converted)) = rdb::convert(payload, dialect) {
+                            *payload = converted.into();
+                        }
+                        requests.push(request);
+                    }
+                    (Err(error), ..) => refusal = refusal.or(Some(target_error(error))),
+                }
             }
         }
         Ok(refusal)

@@ -66,7 +66,7 @@ impl Export<'_> {
         let server = self.server;
         let libraries = server.known_scripts().libraries.clone();
         let feed_of_copy = (!wishes.only_copy).then(|| Arc::clone(feed));
-        let mut copying = pin!(server.copy_for_replica(libraries.clone(), wishes.only_functions, feed_of_copy));
+        let mut copying = pin!(server.copy_for_replica(libraries.clone(), wishes, feed_of_copy));
         let copy = loop {
             match self.attend(timeout(TICK, &mut copying)).await? {
                 Ok(copy) => break copy,

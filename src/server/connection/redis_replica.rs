@@ -15,6 +15,8 @@ pub struct Wishes {
     pub only_copy: bool,
     /// The copy has no keys.
     pub only_functions: bool,
+    /// The client is Valkey, which announces its version and cannot load Redis's newer encodings.
+    pub is_valkey: bool,
     /// The client has sent SYNC or PSYNC, its last request.
     pub has_asked: bool,
     /// It expects `+FULLRESYNC` before the copy.

@@ -94,12 +94,9 @@ fn parse(
         let (db, args) = match record {
             Record::Key(entry) => (entry.db, entry.into_restore(true)),
             Record::Functions(code) => (Db(0), vec!["FUNCTION".into(), "LOAD".into(), code]),
-            Record::ModuleValue(db, key) => {
+            Record::Unsupported(db, key, what) => {
                 let key = text::key(&key);
-                return Err(Fault::Stop(format!(
-                    "key {key} has a module value, which cannot be imported (database {})",
-                    db.0
-                )));
+                return Err(Fault::Stop(format!("key {key} has {what}, which cannot be imported (database {})", db.0)));
             }
             Record::ModuleData => {
                 skipped += 1;

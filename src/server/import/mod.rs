@@ -14,9 +14,9 @@
 //!   ([`ImportHold`](crate::stats::import_hold::ImportHold)).
 //! - **The hold outlives the process.** After a restart nobody takes half an import for a whole one.
 
+pub(super) mod arguments;
 mod copy;
 mod fence;
-mod field_options;
 mod link;
 mod sink;
 mod source;

@@ -1,11 +1,10 @@
 //! From the bytes of a replication stream to the writes that are executed here.
 
-use super::field_options::options_first;
+use super::arguments::normalize;
 use super::source::{Fault, Position, Write};
 use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS, TRANSACTION_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::storage::rdb::file::translate_payload;
-use crate::storage::rdb::{payload, value_of};
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs};
 
@@ -78,9 +77,6 @@ impl Decoder {
                     args[0] = "MSET".into();
                     writes.push((*db, args));
                 }
-                b"XADD" | b"XTRIM" => writes.push((*db, without_trim_limit(args))),
-                b"HSETEX" => writes.push((*db, options_first(args, 2))),
-                b"HPEXPIREAT" => writes.push((*db, options_first(args, 1))),
                 b"EVAL" | b"EVALSHA" => {
                     let problem =
                         "the source replicates scripts instead of their effects; set its lua-replicate-commands to yes";
@@ -98,12 +94,7 @@ impl Decoder {
                     args.push("REPLACE".into());
                     writes.push((*db, with_absolute_expiry(args, now)));
                 }
-                b"FUNCTION" if args.len() > 2 && args[1].eq_ignore_ascii_case(b"restore") => {
-                    // Only the version in its footer may be too new.
-                    args[2] = payload(value_of(&args[2]).unwrap_or_default());
-                    writes.push((*db, args));
-                }
-                _ => writes.push((*db, with_absolute_expiry(args, now))),
+                _ => writes.push((*db, with_absolute_expiry(normalize(args), now))),
             }
             if self.open.is_none() {
                 (end, self.arguments) = (self.parser.consumed(), 0);
@@ -117,20 +108,6 @@ impl Decoder {
         }
         Ok(done)
     }
-}
-
-/// The source makes an approximate trim an exact one, and leaves its LIMIT in the command. That must not count again.
-fn without_trim_limit(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    let mut at = 2;
-    while let [option, value, ..] = args.get(at..).unwrap_or_default() {
-        match &option.to_ascii_uppercase()[..] {
-            b"LIMIT" => drop(args.drain(at..at + 2)),
-            b"MAXLEN" | b"MINID" => at += 2 + usize::from(value == b"="),
-            b"NOMKSTREAM" | b"KEEPREF" | b"DELREF" | b"ACKED" => at += 1,
-            _ => break,
-        }
-    }
-    args
 }
 
 /// Redis 6 sends times to live. Counted from the shards' time, which lags, they would end too early.

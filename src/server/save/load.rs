@@ -1,17 +1,18 @@
-//! Loads an RDB file into a standalone server that serves no client yet. Each key goes through the log as a RESTORE.
+//! Loads Redis's files into a standalone server that serves no client yet. Each key goes through the log as a RESTORE.
 //!
 //! As in Redis, `maxmemory` does not limit the load.
 
 use std::fmt;
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Seek};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
+use super::progress::Progress;
+use super::replay::{AofFiles, Observer, Replay, ReplayError};
 use crate::clock;
 use crate::cluster::node::router::Target;
 use crate::command::find;
@@ -21,12 +22,13 @@ use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
+use crate::settings::Setting;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
-use crate::storage::rdb::file::{FileError, FileReader, Record, aof};
+use crate::storage::rdb::file::{FileError, FileReader, Record};
+use crate::storage::{aof, rdb};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, text};
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The most keys that an error names.
 const NAMED_MAX: usize = 20;
 const OPTIONS: ExecuteOptions =
@@ -37,12 +39,17 @@ const OPTIONS: ExecuteOptions =
 pub(in crate::server) enum LoadError {
     #[error("{0}")]
     File(#[from] FileError),
-    #[error("it is only the base of an append-only file, without the later writes; {}", aof::ADVICE)]
+    #[error("{0}")]
+    Replay(#[from] ReplayError),
+    #[error(
+        "it is only the base of an append-only file, without the later writes; put all append-only files into 'dir' under \
+         their own names, and set 'appendonly yes'"
+    )]
     AofBase,
     #[error("it has keys in database {0}; set 'databases' to at least {needed}", needed = u32::from(*.0) + 1)]
     Database(u16),
-    #[error("kvorum does not support the module values of {0}")]
-    ModuleKeys(KeyList),
+    #[error("kvorum cannot store {0}")]
+    Unsupported(KeyList),
     #[error("{0}")]
     Store(String),
 }
@@ -55,10 +62,10 @@ pub(in crate::server) struct KeyList {
 }
 
 impl KeyList {
-    fn push(&mut self, db: Db, key: &[u8]) {
+    fn push(&mut self, db: Db, key: &[u8], what: &str) {
         self.count += 1;
         if self.named.len() < NAMED_MAX {
-            self.named.push(describe(db, key));
+            self.named.push(format!("{} ({what})", describe(db, key)));
         }
     }
 }
@@ -86,28 +93,32 @@ enum Piece {
     Library(Vec<u8>),
 }
 
-fn open(path: &Path) -> Result<FileReader<BufReader<File>>, FileError> {
-    FileReader::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, File::open(path)?))
+fn open(file: File) -> Result<FileReader<BufReader<File>>, FileError> {
+    FileReader::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, file))
 }
 
 /// Reads a file to its checksum, so that most refusals come before anything is stored. Blocking.
 pub(super) fn check(path: &Path, databases: u64) -> Result<(), LoadError> {
-    if aof::has_base_name(path) {
+    if aof::has_part_name(path) {
         return Err(LoadError::AofBase);
     }
-    let mut reader = open(path)?;
-    let (mut module_keys, mut last_db, mut module_records) = (KeyList::default(), 0, 0);
+    check_file(File::open(path).map_err(FileError::from)?, databases)
+}
+
+fn check_file(file: File, databases: u64) -> Result<(), LoadError> {
+    let mut reader = open(file)?;
+    let (mut unsupported, mut last_db, mut module_records) = (KeyList::default(), 0, 0);
     while let Some(record) = reader.next_record()? {
         match record {
-            Record::Aux(name, value) if aof::marks_base(&name, &value) => return Err(LoadError::AofBase),
+            Record::Aux(name, value) if aof::marks_start(&name, &value) => return Err(LoadError::AofBase),
             Record::Key(entry) => last_db = entry.db.0.max(last_db),
-            Record::ModuleValue(db, key) => module_keys.push(db, &key),
+            Record::Unsupported(db, key, what) => unsupported.push(db, &key, what),
             Record::ModuleData => module_records += 1,
             Record::Aux(..) | Record::Sizes(_) | Record::Functions(_) => {}
         }
     }
-    if module_keys.count > 0 {
-        return Err(LoadError::ModuleKeys(module_keys));
+    if unsupported.count > 0 {
+        return Err(LoadError::Unsupported(unsupported));
     }
     if u64::from(last_db) >= databases {
         return Err(LoadError::Database(last_db));
@@ -119,24 +130,45 @@ pub(super) fn check(path: &Path, databases: u64) -> Result<(), LoadError> {
 }
 
 /// Stores every key and library of a file that [`check`] has accepted.
-pub(super) async fn load(server: &Server, path: &Path) -> Result<(), LoadError> {
-    let file = path.display();
-    let size = path.metadata().map_err(FileError::from)?.len();
-    tracing::info!(%file, bytes = size, "loading an RDB file");
+pub(super) async fn load_rdb(server: &Server, path: &Path) -> Result<(), LoadError> {
+    let file = File::open(path).map_err(FileError::from)?;
+    let progress = Progress::begin(path, file.metadata().map_err(FileError::from)?.len(), "loading an RDB file");
+    store(server, file, progress, "loaded the RDB file").await
+}
+
+/// Stores every key and library that append-only files lead to.
+pub(super) async fn load_aof(server: &Server, files: AofFiles) -> Result<(), LoadError> {
+    const REPLAY_SHARE: f64 = 0.5;
+    let settings = std::sync::Arc::clone(&server.settings);
+    let replaying = tokio::task::spawn_blocking(move || -> Result<_, LoadError> {
+        let failed = |error| LoadError::File(FileError::Io(error));
+        let mut progress = Progress::begin(&files.path, files.bytes, "loading append-only files");
+        progress.begin_step(0.0..REPLAY_SHARE, files.bytes);
+        let tolerates_truncation = settings.bool(Setting::AofLoadTruncated);
+        let mut replay = Replay::new(&settings.encoding(), tolerates_truncation, &mut progress).map_err(failed)?;
+        replay.files(&files)?;
+        let mut file = replay.finish(&settings.dir())?;
+        check_file(file.try_clone().map_err(failed)?, settings.unsigned(Setting::Databases))?;
+        file.rewind().map_err(failed)?;
+        progress.begin_step(REPLAY_SHARE..1.0, file.metadata().map_err(failed)?.len());
+        Ok((file, progress))
+    });
+    let (file, progress) = replaying.await.map_err(|error| LoadError::Store(error.to_string()))??;
+    store(server, file, progress, "loaded the append-only files").await
+}
+
+async fn store(server: &Server, file: File, mut progress: Progress, last_message: &str) -> Result<(), LoadError> {
     let (pieces, mut received) = mpsc::channel(IMPORT_CHUNKS_MAX);
-    let reader = open(path)?;
+    let reader = open(file)?;
     let reading = tokio::task::spawn_blocking(move || read(reader, &pieces));
-    let (mut keys, mut reported) = (0, clock::instant());
+    let mut keys = 0;
     while let Some(piece) = received.recv().await {
         match piece {
             Piece::Library(code) => change_libraries(server, &[b"FUNCTION", b"LOAD", &code]).await?,
             Piece::Keys(restores, offset) => {
                 restore(server, &restores).await?;
                 keys += restores.len() as u64;
-                if reported.elapsed() >= PROGRESS_INTERVAL {
-                    reported = clock::instant();
-                    tracing::info!(%file, keys, percent = offset * 100 / size.max(1), "loading an RDB file");
-                }
+                progress.progress(offset, keys);
             }
         }
     }
@@ -144,7 +176,7 @@ pub(super) async fn load(server: &Server, path: &Path) -> Result<(), LoadError> 
     server.saves.loaded_keys.store(keys, Relaxed);
     server.saves.expired_keys.store(expired, Relaxed);
     server.saves.changes.store(server.sum(|shard| shard.stats.dirty.load(Relaxed)), Relaxed);
-    tracing::info!(%file, keys, expired, "loaded the RDB file");
+    progress.end(keys, expired, last_message);
     Ok(())
 }
 
@@ -160,8 +192,10 @@ fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -
             Record::Key(entry) => restores.push((entry.db, entry.into_restore(false))),
             Record::Functions(code) => send(Piece::Library(code)),
             // A running Redis may have replaced the file since the check.
-            Record::ModuleValue(db, key) => {
-                return Err(LoadError::ModuleKeys(KeyList { named: vec![describe(db, &key)], count: 1 }));
+            Record::Unsupported(db, key, what) => {
+                let mut keys = KeyList::default();
+                keys.push(db, &key, what);
+                return Err(LoadError::Unsupported(keys));
             }
             Record::Aux(..) | Record::Sizes(_) | Record::ModuleData => {}
         }
@@ -191,6 +225,8 @@ async fn restore(server: &Server, restores: &[Restore]) -> Result<(), LoadError>
         }
         execute(server, target, batch).await.map_err(|(position, error)| {
             let (db, args) = part[position];
+            // RESTORE does not say what is wrong with a value.
+            let error = rdb::restore(&args[3]).err().map_or(error, |cause| cause.to_string());
             LoadError::Store(format!("{} cannot be stored: {error}", describe(*db, &args[1])))
         })
     });

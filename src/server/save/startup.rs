@@ -1,10 +1,10 @@
-//! Decides at the start whether an RDB file is loaded.
+//! Decides at the start which of Redis's files are loaded.
 //!
-//! | the directory | `dbfilename` | Redis's append-only files |
-//! |---|---|---|
-//! | is used for the first time | is loaded; a cluster node refuses to start | the server refuses to start |
-//! | was a cache, and is durable now | is loaded | a warning |
-//! | has a log, or stays a cache | is not loaded | a warning |
+//! | the directory | what is loaded |
+//! |---|---|
+//! | is used for the first time | with `appendonly yes` the append-only files, if there are any; otherwise `dbfilename`. A cluster node refuses to start |
+//! | was a cache, and is durable now | `dbfilename` |
+//! | has a log, or stays a cache | nothing |
 //!
 //! The marker `RDB-LOADING` exists from before the first loaded key until the last one is on disk. A start that finds it
 //! discards the partial data and counts as a first start.
@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 
 use super::load::{self, LoadError};
 use super::ownership::{IDS_MARKER, RdbFiles, Writer, fallback_name};
+use super::replay::AofFiles;
 use crate::datadir::{self, DataDir, DataDirError, Persistence};
 use crate::level::Level;
 use crate::server::Server;
 use crate::settings::{Setting, Settings};
-use crate::storage::rdb::file::aof;
 
 const LOADING_MARKER: &str = "RDB-LOADING";
 /// Any of these shows that a server has stored data here. A folder `log` alone may be another program's.
@@ -28,13 +28,6 @@ const DATA_PATHS: [&str; 4] = ["metadata", "shard-1", "log/LOCK", "cluster-id"];
 /// Why the server does not start beside the files in its directory.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum StartError {
-    #[error(
-        "{} holds Redis append-only (AOF) data, which kvorum cannot load. To keep the data, {}. kvorum loads dump.rdb \
-         once the append-only files are moved out of its directory; with another 'dir' it starts empty, ready for \
-         REPLICAOF or 'kvorum import'",
-        .0.display(), aof::ADVICE
-    )]
-    AppendOnly(PathBuf),
     #[error(
         "a cluster node does not load {}. Start it with another 'dir' or move the file away, create the cluster, and load the \
          file with 'kvorum import'",
@@ -61,8 +54,21 @@ pub(in crate::server) enum StartError {
 
 /// What remains to be done once the shards are open.
 pub(in crate::server) struct InitialLoad {
-    file: Option<PathBuf>,
+    source: Option<Source>,
     is_after_interruption: bool,
+}
+
+enum Source {
+    Rdb(PathBuf),
+    Aof(AofFiles),
+}
+
+impl Source {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Rdb(path) | Self::Aof(AofFiles { path, .. }) => path,
+        }
+    }
 }
 
 impl InitialLoad {
@@ -76,30 +82,27 @@ impl InitialLoad {
         let (has_data, was_cache) = (DATA_PATHS.into_iter().any(has), dir.join("CACHE").is_file());
         let is_new = !has_data && !was_cache && !has("BOOT");
         let is_first = is_new || is_after_interruption;
-        if is_first && let Some(path) = append_only_files(settings, dir) {
-            return Err(StartError::AppendOnly(path));
-        }
+        let mut source = if is_first { choose_append_only(settings, dir)?.map(Source::Aof) } else { None };
         if is_new {
             set_marker(dir, IDS_MARKER, true)?;
         }
-        let mut file = None;
-        if is_first || (settings.is_durable() && (was_cache || !has_data)) {
+        if source.is_none() && (is_first || (settings.is_durable() && (was_cache || !has_data))) {
             let has_own = [&*name, &fallback_name(&name)].iter().any(|name| files.writer(name) == Writer::ThisServer);
             match choose(settings, &files, &name) {
-                Ok(chosen) => file = chosen,
+                Ok(chosen) => source = chosen.map(Source::Rdb),
                 Err(error) if is_first || (has_own && !settings.bool(Setting::ClusterEnabled)) => return Err(error),
                 Err(error) => tracing::warn!("{error}"),
             }
         }
-        if file.is_some() {
+        if source.is_some() {
             // Older builds would take a partial load for the whole data.
             datadir::require_level(dir, Level::newest())?;
             set_marker(dir, LOADING_MARKER, true)?;
         }
-        warn_of_ignored_files(&files, file.as_deref(), is_first);
+        warn_of_ignored_files(&files, source.as_ref().map(Source::path), is_first);
         // With these settings Redis loads the file at every start, and its users restore a backup by putting it there.
         let redis_would_load = settings.persistence() == Persistence::SavePoints;
-        if file.is_none() && redis_would_load && files.writer(&name) == Writer::ThisServer {
+        if source.is_none() && redis_would_load && files.writer(&name) == Writer::ThisServer {
             tracing::warn!(
                 "{name} is not loaded: the data comes from the log. To restore a backup, put it into an empty 'dir'"
             );
@@ -110,22 +113,25 @@ impl InitialLoad {
                 fallback_name(&name)
             );
         }
-        Ok(Self { file, is_after_interruption })
+        Ok(Self { source, is_after_interruption })
     }
 
-    /// Loads the file. No client may be served before this returns.
+    /// Loads the files. No client may be served before this returns.
     pub(in crate::server) async fn run(self, server: &Server) -> Result<(), StartError> {
-        if self.file.is_none() && !self.is_after_interruption {
+        if self.source.is_none() && !self.is_after_interruption {
             return Ok(());
         }
         let dir = server.data_dir.path();
-        let failed = |cause| StartError::Load { path: self.file.as_deref().unwrap_or(dir).to_owned(), cause };
+        let path = self.source.as_ref().map_or(dir, Source::path).to_owned();
+        let failed = |cause| StartError::Load { path: path.clone(), cause };
         if self.is_after_interruption {
-            tracing::warn!("the last start did not finish loading an RDB file; discarding the partial data");
+            tracing::warn!("the last start did not finish loading Redis's files; discarding the partial data");
             load::discard(server).await.map_err(failed)?;
         }
-        if let Some(file) = &self.file {
-            load::load(server, file).await.map_err(failed)?;
+        match self.source {
+            Some(Source::Rdb(file)) => load::load_rdb(server, &file).await.map_err(failed)?,
+            Some(Source::Aof(files)) => load::load_aof(server, files).await.map_err(failed)?,
+            None => {}
         }
         crate::runtime::block_in_place(|| {
             server.log.sync().map_err(|error| failed(LoadError::Store(error.to_string())))?;
@@ -154,15 +160,25 @@ fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<Pa
     }
 }
 
-/// The append-only file or directory that Redis would read with these settings, unless it is empty.
-fn append_only_files(settings: &Settings, dir: &Path) -> Option<PathBuf> {
-    let is_empty = |path: &Path| match fs::metadata(path) {
-        Ok(found) if found.is_dir() => fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()),
-        Ok(found) => found.len() == 0,
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    };
-    let paths = [Setting::Appenddirname, Setting::Appendfilename].map(|name| dir.join(&*settings.string(name)));
-    paths.into_iter().find(|path| !is_empty(path))
+/// The append-only files that Redis would load with these settings.
+fn choose_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>, StartError> {
+    let found =
+        AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename));
+    if !settings.bool(Setting::Appendonly) {
+        if let Ok(Some(AofFiles { path, .. })) | Err((path, _)) = found {
+            tracing::warn!(
+                "{} is not loaded, because 'appendonly' is no. If it has the newest data, use 'kvorum import'",
+                path.display()
+            );
+        }
+        return Ok(None);
+    }
+    match found.map_err(|(path, cause)| StartError::Load { path, cause: cause.into() })? {
+        Some(files) if settings.bool(Setting::ClusterEnabled) && files.bytes > 0 => {
+            Err(StartError::Clustered(files.path))
+        }
+        files => Ok(files.filter(|_| !settings.bool(Setting::ClusterEnabled))),
+    }
 }
 
 /// Names the files that look like Redis's data and are not loaded, in one line.
@@ -176,7 +192,8 @@ fn warn_of_ignored_files(files: &RdbFiles, loaded: Option<&Path>, is_first: bool
             || has_extension(path, "aof")
             || list(path).any(|inner| has_extension(&inner, "manifest"))
     };
-    let mut found: Vec<_> = list(&files.dir).filter(is_redis_data).filter(|path| Some(&**path) != loaded).collect();
+    let is_ignored = |path: &PathBuf| loaded.is_none_or(|loaded| !loaded.starts_with(path));
+    let mut found: Vec<_> = list(&files.dir).filter(is_redis_data).filter(is_ignored).collect();
     // Redis's default directory is the parent of kvorum's.
     if is_first && files.dir.ends_with(Setting::Dir.spec().default) {
         let beside = ["dump.rdb", "appendonly.aof", "appendonlydir"].map(|name| files.dir.with_file_name(name));
@@ -184,7 +201,7 @@ fn warn_of_ignored_files(files: &RdbFiles, loaded: Option<&Path>, is_first: bool
     }
     if !found.is_empty() {
         let names: Vec<_> = found.iter().take(NAMED_MAX).map(|path| path.display().to_string()).collect();
-        tracing::warn!("not loaded: {}; use 'kvorum import' for RDB files", names.join(", "));
+        tracing::warn!("not loaded: {}; 'kvorum import' loads such files", names.join(", "));
     }
 }
 

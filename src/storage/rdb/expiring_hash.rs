@@ -1,13 +1,14 @@
-//! Hashes whose fields expire, in the forms that Redis 7.4 has for them. Redis 7.0 takes neither.
+//! Hashes whose fields expire, in the two forms of Redis 7.4 and that of Valkey 9. Neither server takes the other's.
 //!
 //! ```text
 //! HASH_METADATA     earliest expiry: i64 | count | count * (time: length | field: string | value: string)
 //!                   time is 0 for a field that stays, else its expiry less the earliest, plus 1
 //! HASH_LISTPACK_EX  earliest expiry: i64 | a listpack of field, value, expiry (0: none), field, …
+//! VALKEY_HASH       count | count * (field: string | value: string | expiry: i64, -1 for none)
 //! ```
 
 use super::input::Input;
-use super::kinds::{HASH_LISTPACK_EX, HASH_METADATA};
+use super::kinds::{HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH};
 use super::listpack;
 use super::output::Output;
 use crate::codec::DecodeError;
@@ -15,8 +16,20 @@ use crate::storage::{ExpiringField, Object};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// Latest expiry that Redis takes for a field.
-const EXPIRY_MAX_MS: i64 = 1 << 46;
+/// The latest expiry that Redis loads for a field. Its commands set none beyond 46 bits, but Valkey's do.
+pub const EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
+const EXPIRY_MAX_MS_BEFORE_REDIS_8: i64 = 1 << 46;
+
+/// Writes the fields for Valkey, and answers the form.
+pub(super) fn save_for_valkey(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
+    out.count(fields.len());
+    for field in fields {
+        out.string(&field.field);
+        out.string(&field.value);
+        out.raw(&field.expires_at.map_or(-1, |at| at.0).to_le_bytes());
+    }
+    VALKEY_HASH
+}
 
 /// Writes the fields, and answers the form.
 pub(super) fn save(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
@@ -33,8 +46,9 @@ pub(super) fn save(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
 
 /// Reads a hash of a form. Names are not checked.
 pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>, DecodeError> {
+    let latest = if input.is_before_redis_8 { EXPIRY_MAX_MS_BEFORE_REDIS_8 } else { EXPIRY_MAX_MS };
     let earliest = i64::from_le_bytes(input.array()?);
-    if !(0..=EXPIRY_MAX_MS).contains(&earliest) {
+    if !(0..=latest).contains(&earliest) {
         return Err(input.error("expiry time out of range"));
     }
     let mut fields = Vec::new();
@@ -46,7 +60,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>
         }
         let mut items = items.into_iter().map(|item| item.into_bytes().into_owned());
         while let (Some(field), Some(value), Some(time)) = (items.next(), items.next(), items.next()) {
-            let time = parse_i64(&time).filter(|time| (0..=EXPIRY_MAX_MS).contains(time));
+            let time = parse_i64(&time).filter(|time| (0..=latest).contains(time));
             let time = time.ok_or_else(|| input.error("invalid expiry time"))?;
             fields.push(ExpiringField { field, value, expires_at: (time != 0).then_some(UnixMs(time)) });
         }
@@ -61,7 +75,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>
             0 => None,
             time => {
                 let after = i64::try_from(time - 1).ok();
-                let at = after.and_then(|after| earliest.checked_add(after)).filter(|at| *at <= EXPIRY_MAX_MS);
+                let at = after.and_then(|after| earliest.checked_add(after)).filter(|at| *at <= latest);
                 Some(UnixMs(at.ok_or_else(|| input.error("expiry time out of range"))?))
             }
         };

@@ -12,23 +12,23 @@
 //!             | 244 slot: length | keys: length | those that expire: length
 //! ```
 
-pub mod aof;
 mod read;
 mod write;
 
 use std::io;
 
+pub(super) use read::translate;
 pub use read::{Entry, FileReader, Record, translate_payload};
 pub use write::FileWriter;
 
+use super::REDIS_VERSION_MAX;
 use crate::types::{Db, text};
 
 const MAGIC: &[u8; 5] = b"REDIS";
 /// Valkey 9 begins its files so, with three digits.
 const VALKEY_MAGIC: &[u8; 6] = b"VALKEY";
-const VALKEY_VERSION: u16 = 80;
-/// The version of Redis 8.12. A form of a value that is unknown here is an error where it stands.
-const REDIS_VERSION_MAX: u16 = 17;
+/// In Redis 8.6, data that modules attach to the next key. In Valkey 9, the state of a slot migration.
+pub(super) const OP_KEY_METADATA: u8 = 243;
 const OP_SLOT: u8 = 244;
 pub(super) const OP_FUNCTION: u8 = 245;
 const OP_FUNCTION_OLD: u8 = 246;
@@ -42,6 +42,11 @@ const OP_EXPIRY_S: u8 = 253;
 const OP_SELECT: u8 = 254;
 const OP_END: u8 = 255;
 
+/// Whether bytes begin as an RDB file does.
+pub fn has_magic(bytes: &[u8]) -> bool {
+    bytes.starts_with(MAGIC) || bytes.starts_with(VALKEY_MAGIC)
+}
+
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
@@ -51,6 +56,9 @@ pub enum FileError {
     /// It is something else.
     #[error("it is not an RDB file: it does not begin with REDIS and a version")]
     NotRdb,
+    /// It is the output of this compression program.
+    #[error("it is not an RDB file but compressed with {0}; decompress it first, for example with '{0} -dc FILE'")]
+    Compressed(&'static str),
     /// It is from a later program.
     #[error("it has RDB version {0}, but only versions up to {max} are supported", max = REDIS_VERSION_MAX)]
     Version(u16),
@@ -194,7 +202,7 @@ mod tests {
                 Record::Aux(name, value) => format!("aux {} {}", name.escape_ascii(), value.escape_ascii()),
                 Record::Functions(code) => format!("functions {}", code.escape_ascii()),
                 Record::ModuleData => "module".to_owned(),
-                Record::ModuleValue(db, key) => format!("module value {} {}", db.0, key.escape_ascii()),
+                Record::Unsupported(db, key, _) => format!("module value {} {}", db.0, key.escape_ascii()),
                 Record::Sizes(keys) => format!("sizes {keys}"),
                 Record::Key(entry) => format!(
                     "{} {} {:?} {:?} {:?} {}",

@@ -7,7 +7,7 @@
 use super::file::OP_FUNCTION;
 use super::input::Input;
 use super::output::Output;
-use super::{RestoreError, VERSION, body_of, crc64};
+use super::{RestoreError, VERSION, crc64, split};
 use crate::limits::LIBRARIES_MAX_BYTES;
 
 /// The payload with the texts of libraries.
@@ -29,7 +29,7 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
 pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
     /// So many bytes count for a text besides its own.
     const TEXT_BYTES: usize = 512;
-    let (mut input, mut texts, mut bytes) = (Input::new(body_of(payload)?, "functions"), Vec::new(), 0);
+    let (mut input, mut texts, mut bytes) = (Input::new(split(payload, false)?.0, "functions"), Vec::new(), 0);
     while input.end().is_err() {
         if input.u8()? != OP_FUNCTION {
             return Err(input.error("not a function library").into());

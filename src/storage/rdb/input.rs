@@ -77,13 +77,15 @@ pub(super) struct Input<'a> {
     reader: Reader<'a>,
     /// What the value may still take.
     pub(super) memory: Memory,
+    /// Only what the feature levels before 5 accepted is accepted.
+    pub(super) is_before_redis_8: bool,
 }
 
 impl<'a> Input<'a> {
     /// Reads `bytes`; `what` names them in errors.
     pub(super) fn new(bytes: &'a [u8], what: &'static str) -> Self {
         let memory = EXPANDED_VALUE_MAX_BYTES.saturating_add(bytes.len().saturating_mul(MEMORY_PER_BYTE));
-        Self { reader: Reader::new(bytes, what), memory: Memory::new(memory) }
+        Self { reader: Reader::new(bytes, what), memory: Memory::new(memory), is_before_redis_8: false }
     }
 
     /// An error at the place reached.

@@ -21,21 +21,30 @@ pub(super) const LIST_QUICKLIST_2: u8 = 18;
 pub(super) const STREAM_2: u8 = 19;
 pub(super) const SET_LISTPACK: u8 = 20;
 pub(super) const STREAM_3: u8 = 21;
+/// The release candidates of Redis 7.4 wrote the next two forms without the earliest expiry.
+pub(super) const HASH_METADATA_RC: u8 = 22;
+pub(super) const HASH_LISTPACK_EX_RC: u8 = 23;
 pub(super) const HASH_METADATA: u8 = 24;
 pub(super) const HASH_LISTPACK_EX: u8 = 25;
-/// Redis 8.6: with the ids that producers have used. Only the reader of files knows this form and the next two.
+/// Redis 8.6: with the ids that producers have used.
 pub(super) const STREAM_4: u8 = 26;
 /// Redis 8.8: with the entries that consumers have given back.
 pub(super) const STREAM_5: u8 = 27;
+/// Redis 8.8: a sparse array, which is only skipped.
+pub(super) const ARRAY: u8 = 28;
 /// Valkey 9: a hash whose fields expire.
 pub(super) const VALKEY_HASH: u8 = 22;
 
-/// The oldest version of a file, from 10 on, that may contain a form.
+/// The forms whose body is a count and so many items.
+pub(super) const COUNTED: [u8; 7] = [LIST, SET, ZSET, HASH, ZSET_2, LIST_QUICKLIST, LIST_QUICKLIST_2];
+
+/// The oldest version, from 10 on, of a file or payload in which a form is written.
 pub(super) fn file_version(form: u8) -> u16 {
     match form {
         ..=STREAM_2 => 10,
         SET_LISTPACK | STREAM_3 => 11,
-        VALKEY_HASH..=HASH_LISTPACK_EX => 12,
+        VALKEY_HASH => super::VALKEY_VERSION,
+        HASH_LISTPACK_EX_RC..=HASH_LISTPACK_EX => super::VERSION_HASH_EXPIRY,
         STREAM_4 => 13,
         STREAM_5.. => 14,
     }

@@ -21,6 +21,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeErro
         HASH | HASH_ZIPMAP | HASH_ZIPLIST | HASH_LISTPACK => load_hash(kind, input),
         ZSET | ZSET_2 | ZSET_ZIPLIST | ZSET_LISTPACK => load_zset(kind, input),
         STREAM | STREAM_2 | STREAM_3 => Ok(Object::Stream(Box::new(stream::load(kind, input)?))),
+        STREAM_4 | STREAM_5 if !input.is_before_redis_8 => Ok(Object::Stream(Box::new(stream::load(kind, input)?))),
         HASH_METADATA | HASH_LISTPACK_EX => {
             let fields = expiring_hash::load(kind, input)?;
             check_names(input, fields.iter().map(|field| field.field.as_slice()))?;

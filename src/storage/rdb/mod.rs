@@ -1,8 +1,7 @@
-//! RDB: values, and whole files of them, in the format of Redis 7.0 (version 10).
+//! RDB: values, and whole files of them, in Redis's format.
 //!
-//! [`dump`] and [`restore`] are the payloads of DUMP and RESTORE; [`file`](mod@file) reads and writes whole files. Everything
-//! that Redis has written since version 1 is read, some of what later versions write too; Redis 7.0 loads what is written,
-//! except hashes whose fields expire, which need version 12.
+//! [`dump`] and [`restore`] are the payloads of DUMP and RESTORE; [`file`](mod@file) reads and writes whole files. All versions
+//! up to those of Redis 8.8 and Valkey 9 are read. What is written has the oldest version, from 10 (Redis 7.0) on, that holds it.
 //!
 //! ```text
 //! payload := form: u8 | body | version: u16 | CRC-64 of all before it: u64                   little-endian
@@ -42,18 +41,23 @@ mod ziplist;
 mod zipmap;
 
 pub use crc64::crc64;
-pub use save::SaveOptions;
+pub use expiring_hash::EXPIRY_MAX_MS as FIELD_EXPIRY_MAX_MS;
+pub use save::{Dialect, SaveOptions};
 
 use input::{Input, Memory};
 
-use super::Object;
+use super::{EncodingSettings, Object};
 use crate::codec::DecodeError;
+use crate::level::Level;
 
-/// The version that is written, unless a hash has fields that expire.
+/// The version of Redis 7.0, the oldest that is written.
 pub const VERSION: u16 = 10;
-/// The newest version that RESTORE accepts and that is written: that of Redis 7.4 and 8.0. Whole files of newer versions
-/// can be read too (`file::REDIS_VERSION_MAX`).
-pub const VERSION_MAX: u16 = 12;
+/// The version of Redis 7.4, and the newest that RESTORE accepts before feature level 5.
+const VERSION_HASH_EXPIRY: u16 = 12;
+/// The version of Redis 8.12. A form of a value that is unknown here is an error where it stands.
+const REDIS_VERSION_MAX: u16 = 17;
+/// The version of Valkey 9.
+pub const VALKEY_VERSION: u16 = 80;
 
 /// Bytes behind the body of a payload.
 const FOOTER_BYTES: usize = 10;
@@ -69,19 +73,40 @@ pub enum RestoreError {
     Damaged(#[from] DecodeError),
 }
 
-/// The version of RDB that knows a form.
-fn version_of(kind: u8) -> u16 {
-    if kind == kinds::HASH_METADATA || kind == kinds::HASH_LISTPACK_EX { VERSION_MAX } else { VERSION }
+fn is_known_version(version: u16) -> bool {
+    version <= REDIS_VERSION_MAX || version == VALKEY_VERSION
 }
 
-/// A value as DUMP answers it.
+/// A value as a payload for a Redis replica, which may be Redis 7.0.
 pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
-    let mut payload = vec![0];
-    payload[0] = save::save(object, options, &mut payload);
-    payload.extend_from_slice(&version_of(payload[0]).to_le_bytes());
-    let checksum = crc64(0, &payload);
-    payload.extend_from_slice(&checksum.to_le_bytes());
-    payload
+    dump_for(Dialect::Redis70, object, options)
+}
+
+/// A value as a payload.
+pub fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
+    let mut value = vec![0];
+    value[0] = save::save(object, options, dialect, &mut value);
+    with_footer(value)
+}
+
+/// The payload for another server; `None` if this one suits it.
+///
+/// # Errors
+/// When the payload has to be rewritten, and is not exactly one value.
+pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, RestoreError> {
+    let is_foreign = match payload.first().copied().unwrap_or_default() {
+        kinds::STREAM_3 => dialect == Dialect::Redis70,
+        kinds::HASH_METADATA | kinds::HASH_LISTPACK_EX => dialect == Dialect::Valkey,
+        kinds::VALKEY_HASH | kinds::HASH_LISTPACK_EX_RC | kinds::STREAM_4 | kinds::STREAM_5 => true,
+        _ => false,
+    };
+    let options = SaveOptions { encoding: &EncodingSettings::default(), compress: true };
+    Ok(if is_foreign { Some(dump_for(dialect, &restore(payload)?, options)) } else { None })
+}
+
+/// Whether a payload of kvorum is a stream with state that Valkey cannot hold.
+pub fn exceeds_valkey(payload: &[u8]) -> bool {
+    matches!(payload, [kinds::STREAM_4 | kinds::STREAM_5, ..])
 }
 
 /// The value that RESTORE is given.
@@ -89,31 +114,41 @@ pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
 /// # Errors
 /// When the payload is not exactly one value.
 pub fn restore(payload: &[u8]) -> Result<Object, RestoreError> {
-    Ok(decode(body_of(payload)?)?)
+    let (body, version) = split(payload, false)?;
+    if !matches!(body, [kinds::VALKEY_HASH | kinds::HASH_LISTPACK_EX_RC | file::OP_KEY_METADATA, ..]) {
+        return Ok(decode(body)?);
+    }
+    let invalid = |_| Input::new(body, "value").error("a damaged or unsupported value");
+    Ok(decode(&file::translate(body, version).map_err(invalid)?)?)
 }
 
-/// The same for a log entry of feature level 1, where memory is bounded for compressed strings only: what was acknowledged then
-/// must load again.
+/// The same for a log entry, which must be accepted or refused as it was at its feature level.
 ///
 /// # Errors
 /// When the payload is not exactly one value.
-pub fn restore_at_first_level(payload: &[u8]) -> Result<Object, RestoreError> {
-    let mut input = Input::new(body_of(payload)?, "value");
-    input.memory = Memory::of_first_level();
+pub fn restore_at(level: Level, payload: &[u8]) -> Result<Object, RestoreError> {
+    if level >= Level::REDIS_8 {
+        return restore(payload);
+    }
+    let mut input = Input::new(split(payload, true)?.0, "value");
+    input.is_before_redis_8 = true;
+    if level < Level::VALUE_CONDITIONS {
+        input.memory = Memory::of_first_level();
+    }
     Ok(decode_all(input)?)
 }
 
-/// Form and body of a payload, whose footer is checked.
-fn body_of(payload: &[u8]) -> Result<&[u8], RestoreError> {
-    let body_bytes = payload.len().checked_sub(FOOTER_BYTES).ok_or(RestoreError::Footer)?;
-    let (body, footer) = payload.split_at(body_bytes);
-    let (version, checksum) = footer.split_at(2);
-    let version = u16::from_le_bytes([version[0], version[1]]);
-    let is_whole = checksum == crc64(0, &payload[..body_bytes + 2]).to_le_bytes();
-    if version > VERSION_MAX || !is_whole {
-        return Err(RestoreError::Footer);
-    }
-    Ok(body)
+/// Form and body of a payload, and its version. The footer is checked; to Redis 8, a checksum of 0 means that there is none.
+fn split(payload: &[u8], is_before_redis_8: bool) -> Result<(&[u8], u16), RestoreError> {
+    let (body, footer) = payload.split_last_chunk::<FOOTER_BYTES>().ok_or(RestoreError::Footer)?;
+    let (version, checksum) = (u16::from_le_bytes([footer[0], footer[1]]), &footer[2..]);
+    let is_whole = checksum == crc64(0, &payload[..body.len() + 2]).to_le_bytes();
+    let is_accepted = if is_before_redis_8 {
+        version <= VERSION_HASH_EXPIRY && is_whole
+    } else {
+        is_known_version(version) && (is_whole || checksum == [0; 8])
+    };
+    if is_accepted { Ok((body, version)) } else { Err(RestoreError::Footer) }
 }
 
 /// The value of a form and body, without a footer.
@@ -135,7 +170,11 @@ fn decode_all(mut input: Input<'_>) -> Result<Object, DecodeError> {
 pub fn payload(value: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(value.len() + FOOTER_BYTES);
     payload.extend_from_slice(value);
-    payload.extend_from_slice(&version_of(value.first().copied().unwrap_or_default()).to_le_bytes());
+    with_footer(payload)
+}
+
+fn with_footer(mut payload: Vec<u8>) -> Vec<u8> {
+    payload.extend_from_slice(&kinds::file_version(payload.first().copied().unwrap_or_default()).to_le_bytes());
     let checksum = crc64(0, &payload);
     payload.extend_from_slice(&checksum.to_le_bytes());
     payload

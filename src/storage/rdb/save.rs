@@ -1,4 +1,4 @@
-//! Values as Redis 7.0 writes them, in the encodings that it would keep them in.
+//! Writes values, in the oldest forms that hold them and the encodings that Redis 7.0 would keep them in.
 
 use super::expiring_hash;
 use super::intset;
@@ -29,8 +29,20 @@ pub struct SaveOptions<'s> {
     pub compress: bool,
 }
 
-/// The number of the form that an object is written in, and the writer of its body.
-pub(super) fn save(object: &Object, options: SaveOptions<'_>, bytes: &mut Vec<u8>) -> u8 {
+/// Which server is to load a value. This matters only for hashes whose fields expire, and for streams.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// Redis, of the version that the value needs. Nothing is left out.
+    #[default]
+    Redis,
+    /// The same without the active times of consumers, which alone would rule out Redis 7.0.
+    Redis70,
+    /// Valkey. Streams lose their idempotent producers, and entries that XNACK has released get a consumer without a name.
+    Valkey,
+}
+
+/// Appends the body of an object, and returns its form.
+pub(super) fn save(object: &Object, options: SaveOptions<'_>, dialect: Dialect, bytes: &mut Vec<u8>) -> u8 {
     let mut out = Output::new(bytes, options.compress);
     let encoding = options.encoding;
     match object {
@@ -44,12 +56,10 @@ pub(super) fn save(object: &Object, options: SaveOptions<'_>, bytes: &mut Vec<u8
         }
         Object::Set(members) => save_set(members, encoding, &mut out),
         Object::Hash(pairs) => save_hash(pairs, encoding, &mut out),
+        Object::ExpiringHash(fields) if dialect == Dialect::Valkey => expiring_hash::save_for_valkey(fields, &mut out),
         Object::ExpiringHash(fields) => expiring_hash::save(fields, &mut out),
         Object::Zset(members) => save_zset(members, encoding, &mut out),
-        Object::Stream(stream) => {
-            stream::save(stream, &mut out);
-            STREAM_2
-        }
+        Object::Stream(stream) => stream::save(stream, dialect, &mut out),
     }
 }
 

@@ -3,14 +3,17 @@
 //! ```text
 //! stream   := count | count * (id of the node: string of 16 bytes | listpack: string)
 //!             | entries: length | last: id | [first: id | highest removed: id | ever added: length]
-//!             | count | count * group
+//!             | count | count * group | [producers]
 //! group    := name: string | last: id | [entries read: length]
 //!             | count | count * (16 bytes | delivered at ms: i64 | deliveries: length)
-//!             | count | count * consumer
+//!             | count | count * consumer | [count | count * 16 bytes: those that XNACK has released]
 //! consumer := name: string | seen at ms: i64 | [active at ms: i64] | count | count * 16 bytes
+//! producers := seconds: length | messages of each: length | count | count * producer | added: length | duplicates: length
+//! producer := name: string | count | count * (key: string | id)
 //! id       := ms: length | number: length                       16 bytes are the same, big-endian
 //! ```
-//! What is in brackets came with the second form, of Redis 7.0, and the third, of 7.2.
+//! What is in brackets came with later forms: the counters with Redis 7.0, the active time with 7.2, producers with 8.6,
+//! and released entries with 8.8. Those are among the group's pending entries too.
 //!
 //! ```text
 //! listpack := live | removed | count | count * field | 0 | entry*

@@ -239,7 +239,7 @@ fn a_value_takes_no_more_memory_than_it_may() {
 
     // Entries of feature level 1 load whatever they made.
     assert!(input::Memory::of_first_level().take(1 << 50).is_ok());
-    assert!(restore_at_first_level(&payload(&[&[kinds::LIST_QUICKLIST_2], &list[..]].concat())).is_ok());
+    assert!(restore_at(Level::FIRST, &payload(&[&[kinds::LIST_QUICKLIST_2], &list[..]].concat())).is_ok());
 
     let plain = [&[0x67, 0x10][..], &[0; 10_000]].concat();
     assert!(is_refused(kinds::LIST, &plain, 390_000) && !is_refused(kinds::LIST, &plain, 410_000));

@@ -1,17 +1,15 @@
 //! Reading a file.
-//!
-//! The newest forms of values become older ones here. So RESTORE, whose payloads are in the log, need not know them.
+
+mod values;
 
 use std::io::{ErrorKind, Read};
 
 use super::super::input::Input;
-use super::super::output::Output;
-use super::super::{FOOTER_BYTES, VERSION_MAX, crc64, expiring_hash, kinds, payload};
+use super::super::{FOOTER_BYTES, VALKEY_VERSION, crc64, is_known_version, kinds, payload};
 use super::{
     FileError, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_EXPIRY_S, OP_FREQUENCY, OP_FUNCTION, OP_FUNCTION_OLD, OP_IDLE,
-    OP_MODULE_AUX, OP_RESIZE, OP_SELECT, OP_SLOT, REDIS_VERSION_MAX, VALKEY_MAGIC, VALKEY_VERSION,
+    OP_KEY_METADATA, OP_MODULE_AUX, OP_RESIZE, OP_SELECT, OP_SLOT, VALKEY_MAGIC,
 };
-use crate::storage::ExpiringField;
 use crate::types::{Db, UnixMs};
 
 type FileResult<T> = Result<T, FileError>;
@@ -20,6 +18,17 @@ type FileResult<T> = Result<T, FileError>;
 const CHECKSUM_VERSION: u16 = 5;
 /// Bytes up to which room is made before they are there; a damaged length costs no more.
 const TRUSTED_BYTES: u64 = 64 * 1024;
+
+/// The length of the mark that ends a diskless transfer. `redis-cli --rdb -` leaves it behind the file.
+const TRANSFER_MARK_BYTES: usize = 40;
+/// Compression programs, and how their output begins.
+const COMPRESSORS: [(&str, &[u8]); 5] = [
+    ("gzip", b"\x1f\x8b"),
+    ("zstd", b"\x28\xb5\x2f\xfd"),
+    ("xz", b"\xfd7zXZ"),
+    ("bzip2", b"BZh"),
+    ("lz4", b"\x04\x22\x4d\x18"),
+];
 
 /// A key of a file.
 #[derive(Debug)]
@@ -65,10 +74,10 @@ pub enum Record<'r> {
     Sizes(u64),
     /// The code of a library of functions.
     Functions(Vec<u8>),
-    /// Data of a module that belongs to no key; it was skipped.
+    /// Data of a module that is not the value of a key; it was skipped.
     ModuleData,
-    /// A key whose value only a module can read; it was skipped.
-    ModuleValue(Db, Vec<u8>),
+    /// A key that was skipped, and what it has that kvorum cannot store.
+    Unsupported(Db, Vec<u8>, &'static str),
 }
 
 /// What stands where a length is expected.
@@ -86,43 +95,78 @@ pub struct FileReader<R> {
     db: Db,
     /// What was read since the last record.
     taken: Vec<u8>,
+    /// Why the value that was just taken cannot be stored.
+    unsupported: Option<&'static str>,
+    /// The last key had data of a module, which is still to be reported.
+    had_metadata: bool,
+    /// Commands may follow.
+    is_preamble: bool,
     ended: bool,
 }
 
-/// Makes a payload that RESTORE takes of one that a newer server has checked and taken.
+/// Makes a payload that RESTORE takes at every feature level, if the value allows, of one that a newer server has checked.
 ///
 /// # Errors
 /// When the value cannot be stored here.
 pub fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
-    let (input, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
-    let version = u16::from_le_bytes([footer[0], footer[1]]);
-    let mut reader = FileReader { input, version, checksum: 0, offset: 0, db: Db(0), taken: Vec::new(), ended: false };
-    let form = reader.u8()?;
-    reader.skip_body(form)?;
-    Ok(payload(&reader.taken))
+    let (value, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
+    Ok(payload(&translate(value, u16::from_le_bytes([footer[0], footer[1]]))?))
+}
+
+/// A form and body of a version, as [`decode`](super::super::decode) takes them.
+pub(in super::super) fn translate(value: &[u8], version: u16) -> FileResult<Vec<u8>> {
+    let mut reader = FileReader::at_start(value, version);
+    let mut form = reader.u8()?;
+    if form == OP_KEY_METADATA && version != VALKEY_VERSION {
+        reader.skip_key_metadata()?;
+        form = reader.u8()?;
+    }
+    reader.take_value(form)?;
+    match reader.unsupported {
+        Some(what) => Err(FileError::Unsupported(what)),
+        None if !reader.input.is_empty() => Err(reader.damaged("data after the value")),
+        None => Ok(reader.taken),
+    }
 }
 
 impl<R: Read> FileReader<R> {
+    fn at_start(input: R, version: u16) -> Self {
+        let (checksum, offset, db, taken, unsupported) = (0, 0, Db(0), Vec::new(), None);
+        let (had_metadata, is_preamble, ended) = (false, false, false);
+        Self { input, version, checksum, offset, db, taken, unsupported, had_metadata, is_preamble, ended }
+    }
+
     /// Reads the beginning of a file. Single bytes are asked for, so `input` should be buffered.
     ///
     /// # Errors
     /// When that is not the beginning of an RDB file.
     pub fn new(input: R) -> FileResult<Self> {
-        let mut reader = Self { input, version: 0, checksum: 0, offset: 0, db: Db(0), taken: Vec::new(), ended: false };
+        let mut reader = Self::at_start(input, 0);
         let begins = match reader.take(9) {
             Ok(begins) => begins,
             Err(FileError::Damaged { .. }) => return Err(FileError::NotRdb),
             Err(error) => return Err(error),
         };
+        if let Some((program, _)) = COMPRESSORS.iter().find(|(_, magic)| begins.starts_with(magic)) {
+            return Err(FileError::Compressed(program));
+        }
         let digits = begins
             .strip_prefix(MAGIC)
             .or(begins.strip_prefix(VALKEY_MAGIC))
             .and_then(|digits| std::str::from_utf8(digits).ok());
         reader.version = digits.and_then(|digits| digits.parse().ok()).ok_or(FileError::NotRdb)?;
-        if !(1..=REDIS_VERSION_MAX).contains(&reader.version) && reader.version != VALKEY_VERSION {
+        if reader.version == 0 || !is_known_version(reader.version) {
             return Err(FileError::Version(reader.version));
         }
         Ok(reader)
+    }
+
+    /// The same for the start of an append-only file: nothing behind the checksum is read.
+    ///
+    /// # Errors
+    /// When that is not the beginning of an RDB file.
+    pub fn preamble(input: R) -> FileResult<Self> {
+        Ok(Self { is_preamble: true, ..Self::new(input)? })
     }
 
     /// The version that the file has.
@@ -229,6 +273,9 @@ impl<R: Read> FileReader<R> {
         if self.ended {
             return Ok(None);
         }
+        if std::mem::take(&mut self.had_metadata) {
+            return Ok(Some(Record::ModuleData));
+        }
         let (mut expires_at, mut idle_seconds, mut frequency) = (None, None, None);
         loop {
             self.taken.clear();
@@ -247,11 +294,13 @@ impl<R: Read> FileReader<R> {
                     self.length()?;
                     return Ok(Some(Record::Sizes(keys)));
                 }
-                OP_SLOT => {
-                    for _ in 0..3 {
-                        self.length()?;
-                    }
+                OP_SLOT => self.skip_lengths(3)?,
+                OP_KEY_METADATA if self.version == VALKEY_VERSION => {
+                    self.skip_string()?;
+                    let ranges = self.length()?;
+                    self.skip_lengths(ranges.saturating_mul(2))?;
                 }
+                OP_KEY_METADATA => self.skip_key_metadata()?,
                 OP_AUX => return Ok(Some(Record::Aux(self.string()?, self.string()?))),
                 OP_FUNCTION => return Ok(Some(Record::Functions(self.string()?))),
                 OP_FUNCTION_OLD => return Err(self.damaged("functions in a pre-release Redis format")),
@@ -264,19 +313,18 @@ impl<R: Read> FileReader<R> {
                     self.end()?;
                     return Ok(None);
                 }
-                kinds::MODULE => {
-                    let key = self.string()?;
-                    self.length()?;
-                    self.skip_module_parts()?;
-                    return Ok(Some(Record::ModuleValue(self.db, key)));
-                }
                 form => {
                     let key = self.string()?;
-                    // The value is form and body; the key stood between them.
-                    self.taken.clear();
-                    self.taken.push(form);
-                    if let Err(cause) = self.skip_body(form) {
+                    if let Err(cause) = self.take_value(form) {
                         return Err(FileError::Value { db: self.db, key, cause: Box::new(cause) });
+                    }
+                    if let Some(what) = self.unsupported.take() {
+                        return Ok(Some(Record::Unsupported(self.db, key, what)));
+                    }
+                    // Old versions of Redis could save an empty collection. All versions skip it.
+                    if matches!(self.taken[..], [form, 0] if kinds::COUNTED.contains(&form)) {
+                        (expires_at, idle_seconds, frequency) = (None, None, None);
+                        continue;
                     }
                     let entry = Entry { db: self.db, key, expires_at, idle_seconds, frequency, value: &self.taken };
                     return Ok(Some(Record::Key(entry)));
@@ -294,11 +342,29 @@ impl<R: Read> FileReader<R> {
             }
         }
         self.ended = true;
-        match self.take(1) {
-            Err(FileError::Damaged { .. }) => Ok(()),
-            Err(error) => Err(error),
-            Ok(_) => Err(self.damaged("data after the end marker, as in an append-only file")),
+        let mut rest = Vec::new();
+        if !self.is_preamble {
+            (&mut self.input).take(TRANSFER_MARK_BYTES as u64 + 1).read_to_end(&mut rest)?;
         }
+        let is_mark = rest.len() == TRANSFER_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
+        if rest.is_empty() || is_mark {
+            return Ok(());
+        }
+        Err(self.damaged("data after the end marker, as in an append-only file, whose name must end in .aof"))
+    }
+
+    fn skip_lengths(&mut self, count: u64) -> FileResult<()> {
+        (0..count).try_for_each(|_| self.length().map(drop))
+    }
+
+    /// For each module that has attached data to a key: four bytes that name it, and the data.
+    fn skip_key_metadata(&mut self) -> FileResult<()> {
+        self.had_metadata = true;
+        for _ in 0..self.length()? {
+            self.take(4)?;
+            self.skip_module_parts()?;
+        }
+        Ok(())
     }
 
     /// The parts of a module's data, each of which says what it is.
@@ -319,128 +385,5 @@ impl<R: Read> FileReader<R> {
                 _ => return Err(self.damaged("unknown module data encoding")),
             }
         }
-    }
-
-    /// Takes the body of a value, so far as to know where it ends.
-    fn skip_body(&mut self, form: u8) -> FileResult<()> {
-        match form {
-            kinds::STRING
-            | kinds::HASH_ZIPMAP
-            | kinds::LIST_ZIPLIST
-            | kinds::SET_INTSET
-            | kinds::ZSET_ZIPLIST
-            | kinds::HASH_ZIPLIST
-            | kinds::HASH_LISTPACK
-            | kinds::ZSET_LISTPACK
-            | kinds::SET_LISTPACK => self.skip_string(),
-            kinds::LIST | kinds::SET | kinds::LIST_QUICKLIST => {
-                let count = self.length()?;
-                self.skip_strings(count)
-            }
-            kinds::HASH => {
-                let count = self.length()?;
-                self.skip_strings(count)?;
-                self.skip_strings(count)
-            }
-            kinds::ZSET | kinds::ZSET_2 => {
-                for _ in 0..self.length()? {
-                    self.skip_string()?;
-                    let bytes = if form == kinds::ZSET_2 { 8 } else { self.u8()? };
-                    self.take(if bytes < 253 { u64::from(bytes) } else { 0 })?;
-                }
-                Ok(())
-            }
-            kinds::LIST_QUICKLIST_2 => {
-                for _ in 0..self.length()? {
-                    self.length()?;
-                    self.skip_string()?;
-                }
-                Ok(())
-            }
-            kinds::STREAM | kinds::STREAM_2 | kinds::STREAM_3 => self.skip_stream(form),
-            kinds::STREAM_4 | kinds::STREAM_5 if self.version != VALKEY_VERSION => self.translate_stream(form),
-            kinds::VALKEY_HASH if self.version == VALKEY_VERSION => self.translate_hash(),
-            kinds::HASH_METADATA => {
-                self.take(8)?;
-                for _ in 0..self.length()? {
-                    self.length()?;
-                    self.skip_strings(2)?;
-                }
-                Ok(())
-            }
-            kinds::HASH_LISTPACK_EX => {
-                self.take(8)?;
-                self.skip_string()
-            }
-            kinds::MODULE_OLD => Err(self.damaged("a module value in an encoding that cannot be skipped")),
-            _ if self.version > VERSION_MAX => Err(FileError::Unsupported("a value of a newer type or encoding")),
-            _ => Err(self.damaged("unknown value type")),
-        }
-    }
-
-    /// Takes a hash of Valkey: a count, and for each field its name, its value and its expiry (-1: none).
-    fn translate_hash(&mut self) -> FileResult<()> {
-        let mut fields = Vec::new();
-        for _ in 0..self.length()? {
-            let (field, value, time) = (self.string()?, self.string()?, i64::from_le_bytes(self.array()?));
-            fields.push(ExpiringField { field, value, expires_at: (time >= 0).then_some(UnixMs(time)) });
-        }
-        self.taken.truncate(1);
-        self.taken[0] = expiring_hash::save(&fields, &mut Output::new(&mut self.taken, false));
-        Ok(())
-    }
-
-    /// Takes a stream that ends with two limits for idempotent producers, the producers, and two counters.
-    fn translate_stream(&mut self, form: u8) -> FileResult<()> {
-        self.skip_stream(form)?;
-        let end = self.taken.len();
-        self.skip_lengths(2)?;
-        self.drop_empty_list("a stream with idempotent producers")?;
-        self.skip_lengths(2)?;
-        self.taken.truncate(end);
-        self.taken[0] = kinds::STREAM_3;
-        Ok(())
-    }
-
-    /// Leaves out the length of a list that must be empty.
-    fn drop_empty_list(&mut self, otherwise: &'static str) -> FileResult<()> {
-        let end = self.taken.len();
-        let length = self.length()?;
-        self.taken.truncate(end);
-        if length == 0 { Ok(()) } else { Err(FileError::Unsupported(otherwise)) }
-    }
-
-    fn skip_lengths(&mut self, count: usize) -> FileResult<()> {
-        for _ in 0..count {
-            self.length()?;
-        }
-        Ok(())
-    }
-
-    fn skip_stream(&mut self, form: u8) -> FileResult<()> {
-        let nodes = self.length()?;
-        self.skip_strings(nodes)?;
-        self.skip_strings(nodes)?;
-        // Its length and last id; and since the second form the first id, the highest removed and a count.
-        self.skip_lengths(if form == kinds::STREAM { 3 } else { 8 })?;
-        for _ in 0..self.length()? {
-            self.skip_string()?;
-            self.skip_lengths(if form == kinds::STREAM { 2 } else { 3 })?;
-            for _ in 0..self.length()? {
-                self.take(16 + 8)?;
-                self.length()?;
-            }
-            for _ in 0..self.length()? {
-                self.skip_string()?;
-                self.take(if form >= kinds::STREAM_3 { 16 } else { 8 })?;
-                for _ in 0..self.length()? {
-                    self.take(16)?;
-                }
-            }
-            if form == kinds::STREAM_5 {
-                self.drop_empty_list("a stream with entries released by XNACK")?;
-            }
-        }
-        Ok(())
     }
 }

@@ -3,8 +3,8 @@
 use std::io::{self, Seek, SeekFrom, Write};
 
 use super::super::output::Output;
-use super::super::{SaveOptions, VERSION, crc64, kinds, save};
-use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT};
+use super::super::{Dialect, SaveOptions, VALKEY_VERSION, VERSION, crc64, kinds, save};
+use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT, VALKEY_MAGIC};
 use crate::storage::Object;
 use crate::types::{Db, UnixMs};
 
@@ -19,6 +19,13 @@ pub struct FileWriter<W> {
     gathered: Vec<u8>,
     db: Option<Db>,
     version: u16,
+    dialect: Dialect,
+}
+
+/// The first nine bytes of a file.
+fn header(version: u16) -> Vec<u8> {
+    let (magic, digits): (&[u8], _) = if version == VALKEY_VERSION { (VALKEY_MAGIC, 3) } else { (MAGIC, 4) };
+    [magic, format!("{version:0digits$}").as_bytes()].concat()
 }
 
 impl<W: Write + Seek> FileWriter<W> {
@@ -27,11 +34,19 @@ impl<W: Write + Seek> FileWriter<W> {
     /// # Errors
     /// When it cannot be written.
     pub fn new(out: W, checksum: bool) -> io::Result<Self> {
-        let mut writer =
-            Self { out, checksum: checksum.then_some(0), gathered: Vec::new(), db: None, version: VERSION };
-        writer.gathered.extend_from_slice(MAGIC);
-        write!(writer.gathered, "{VERSION:04}")?;
-        Ok(writer)
+        let (checksum, gathered) = (checksum.then_some(0), header(VERSION));
+        Ok(Self { out, checksum, gathered, db: None, version: VERSION, dialect: Dialect::Redis })
+    }
+
+    /// Has [`object`](Self::object) write for this server.
+    #[must_use]
+    pub fn with_dialect(self, dialect: Dialect) -> Self {
+        Self { dialect, ..self }
+    }
+
+    /// The version that the values so far need.
+    pub fn version(&self) -> u16 {
+        self.version
     }
 
     fn flush_if_large(&mut self) -> io::Result<()> {
@@ -121,7 +136,7 @@ impl<W: Write + Seek> FileWriter<W> {
         let form_at = self.gathered.len();
         self.gathered.push(0);
         self.output().string(key);
-        self.gathered[form_at] = save::save(object, options, &mut self.gathered);
+        self.gathered[form_at] = save::save(object, options, self.dialect, &mut self.gathered);
         self.version = self.version.max(kinds::file_version(self.gathered[form_at]));
         self.flush_if_large()
     }
@@ -148,12 +163,11 @@ impl<W: Write + Seek> FileWriter<W> {
         if self.version == VERSION {
             return Ok(());
         }
-        let (written, needed) = (format!("{VERSION:04}"), format!("{:04}", self.version));
-        let (start, end) = (MAGIC.len() as u64, self.out.stream_position()?);
-        self.out.seek(SeekFrom::Start(start))?;
-        self.out.write_all(needed.as_bytes())?;
+        let (needed, end) = (header(self.version), self.out.stream_position()?);
+        self.out.rewind()?;
+        self.out.write_all(&needed)?;
         self.out.seek(SeekFrom::Start(end))?;
-        for (at, (old, new)) in (start..).zip(written.bytes().zip(needed.bytes())) {
+        for (at, (old, new)) in (0..).zip(header(VERSION).into_iter().zip(needed)) {
             self.checksum = self.checksum.map(|checksum| crc64::after_change(checksum, old ^ new, end - at - 1));
         }
         Ok(())

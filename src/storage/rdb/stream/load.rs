@@ -1,12 +1,13 @@
 //! Reading streams.
 
 use super::super::input::{Input, Memory};
-use super::super::kinds::{STREAM, STREAM_3};
+use super::super::kinds::{STREAM, STREAM_3, STREAM_4, STREAM_5};
 use super::super::listpack::{self, Item};
 use super::{FLAG_REMOVED, FLAG_SAME_FIELDS, READ_UNKNOWN};
 use crate::codec::DecodeError;
 use crate::storage::streams::{
-    StreamConsumer, StreamEntry, StreamGroup, StreamHead, StreamNode, StreamObject, StreamPending,
+    Message, Producer, ProducerLimits, Producers, StreamConsumer, StreamEntry, StreamGroup, StreamHead, StreamNode,
+    StreamObject, StreamPending, StreamReleased,
 };
 use crate::types::{StreamId, UnixMs};
 
@@ -20,6 +21,9 @@ const NODE_MIN_BYTES: usize = 2;
 const PENDING_MIN_BYTES: usize = ID_BYTES + 8 + 1;
 /// Fewest bytes of a consumer: its name, a time and a number.
 const CONSUMER_MIN_BYTES: usize = 1 + 8 + 1;
+/// The consumer of a pending entry before it is known, and of one that XNACK has released.
+const NO_CONSUMER: usize = usize::MAX;
+const RELEASED: usize = usize::MAX - 1;
 
 /// Reads the body of a stream of a form.
 pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamObject, DecodeError> {
@@ -74,7 +78,29 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
     if object.groups.windows(2).any(|pair| pair[0].name == pair[1].name) {
         return Err(input.error("duplicate consumer group"));
     }
+    if form >= STREAM_4 {
+        object.producers = producers(input)?;
+    }
     Ok(object)
+}
+
+fn producers(input: &mut Input<'_>) -> Result<Producers, DecodeError> {
+    let limits = ProducerLimits { duration_s: input.length()?, max_size: input.length()? };
+    let mut list = Vec::new();
+    for _ in 0..input.count(2)? {
+        input.keep(size_of::<Producer>())?;
+        let mut producer = Producer { name: input.string()?.into_owned(), messages: Vec::new() };
+        for _ in 0..input.count(3)? {
+            input.keep(size_of::<Message>())?;
+            producer.messages.push(Message { key: input.string()?.into_owned(), id: id(input)? });
+        }
+        list.extend(Some(producer).filter(|producer| !producer.messages.is_empty()));
+    }
+    list.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    let (added, duplicates) = (input.length()?.min(COUNT_MAX), input.length()?.min(COUNT_MAX));
+    let producers = Producers { limits, added, duplicates, list };
+    producers.check().map_err(|reason| input.error(reason))?;
+    Ok(producers)
 }
 
 fn id(input: &mut Input<'_>) -> Result<StreamId, DecodeError> {
@@ -216,7 +242,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
     input.keep(pending.saturating_mul(size_of::<StreamPending>()))?;
     for _ in 0..pending {
         let (id, delivered_at, deliveries) = (raw_id(input)?, time(input)?, input.length()?);
-        group.pending.push(StreamPending { id, consumer: usize::MAX, delivered_at, deliveries });
+        group.pending.push(StreamPending { id, consumer: NO_CONSUMER, delivered_at, deliveries });
     }
     group.pending.sort_unstable_by_key(|pending| pending.id);
     if group.pending.windows(2).any(|pair| pair[0].id == pair[1].id) {
@@ -228,7 +254,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
         let name = input.string()?.into_owned();
         let seen_at = time(input)?;
         // Before it was kept, the last question is the best guess; -1 is never.
-        let active_at = if form == STREAM_3 { Some(time(input)?).filter(|at| at.0 != -1) } else { Some(seen_at) };
+        let active_at = if form >= STREAM_3 { Some(time(input)?).filter(|at| at.0 != -1) } else { Some(seen_at) };
         let mut ids = Vec::new();
         for _ in 0..input.count(ID_BYTES)? {
             ids.push(raw_id(input)?);
@@ -244,7 +270,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
         for id in ids {
             let found = group.pending.binary_search_by_key(&id, |pending| pending.id);
             match found.ok().map(|at| &mut group.pending[at]) {
-                Some(pending) if pending.consumer == usize::MAX => pending.consumer = number,
+                Some(pending) if pending.consumer == NO_CONSUMER => pending.consumer = number,
                 _ => {
                     return Err(
                         input.error("a consumer's pending entry is missing from its group or has another owner")
@@ -253,7 +279,18 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
             }
         }
     }
-    if group.pending.iter().any(|pending| pending.consumer == usize::MAX) {
+    let released = if form == STREAM_5 { input.count(ID_BYTES)? } else { 0 };
+    for _ in 0..released {
+        let id = raw_id(input)?;
+        let found = group.pending.binary_search_by_key(&id, |pending| pending.id).ok().map(|at| &mut group.pending[at]);
+        let Some(pending) = found.filter(|pending| pending.consumer == NO_CONSUMER) else {
+            return Err(input.error("a released entry is missing from its group or has an owner"));
+        };
+        pending.consumer = RELEASED;
+        group.released.push(StreamReleased { id, deliveries: pending.deliveries });
+    }
+    group.pending.retain(|pending| pending.consumer != RELEASED);
+    if group.pending.iter().any(|pending| pending.consumer == NO_CONSUMER) {
         return Err(input.error("a pending entry without a consumer"));
     }
     Ok(group)

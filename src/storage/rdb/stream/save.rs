@@ -1,16 +1,32 @@
-//! Writing streams, in the form of Redis 7.0.
+//! Writing streams, in the oldest form that holds them.
 
+use super::super::Dialect;
+use super::super::kinds::{STREAM_2, STREAM_3, STREAM_4, STREAM_5};
 use super::super::listpack::Writer;
 use super::super::output::Output;
 use super::{FLAG_SAME_FIELDS, READ_UNKNOWN};
-use crate::storage::streams::{StreamEntry, StreamGroup, StreamObject};
+use crate::storage::streams::{Producers, StreamConsumer, StreamEntry, StreamGroup, StreamObject};
 use crate::types::{StreamId, UnixMs};
 
 /// Bytes at which a node is closed, whatever the settings say.
 const NODE_MAX_BYTES: usize = 1 << 30;
 
-/// Writes the body of a stream.
-pub(in super::super) fn save(stream: &StreamObject, out: &mut Output<'_>) {
+fn form_of(stream: &StreamObject, dialect: Dialect) -> u8 {
+    let mut consumers = stream.groups.iter().flat_map(|group| &group.consumers);
+    if dialect != Dialect::Valkey && stream.groups.iter().any(|group| !group.released.is_empty()) {
+        STREAM_5
+    } else if dialect != Dialect::Valkey && stream.producers != Producers::default() {
+        STREAM_4
+    } else if dialect != Dialect::Redis70 && consumers.any(|consumer| consumer.active_at != Some(consumer.seen_at)) {
+        STREAM_3
+    } else {
+        STREAM_2
+    }
+}
+
+/// Writes the body of a stream, and returns its form.
+pub(in super::super) fn save(stream: &StreamObject, dialect: Dialect, out: &mut Output<'_>) -> u8 {
+    let form = form_of(stream, dialect);
     let mut nodes = Vec::new();
     for node in &stream.nodes {
         let mut rest = &node.entries[..];
@@ -34,7 +50,27 @@ pub(in super::super) fn save(stream: &StreamObject, out: &mut Output<'_>) {
     id(stream.max_deleted_id, out);
     out.length(stream.entries_added);
     out.count(stream.groups.len());
-    stream.groups.iter().for_each(|group| save_group(group, out));
+    stream.groups.iter().for_each(|group| save_group(group, form, out));
+    if form >= STREAM_4 {
+        save_producers(&stream.producers, out);
+    }
+    form
+}
+
+fn save_producers(producers: &Producers, out: &mut Output<'_>) {
+    out.length(producers.limits.duration_s);
+    out.length(producers.limits.max_size);
+    out.count(producers.list.len());
+    for producer in &producers.list {
+        out.string(&producer.name);
+        out.count(producer.messages.len());
+        for message in &producer.messages {
+            out.string(&message.key);
+            id(message.id, out);
+        }
+    }
+    out.length(producers.added);
+    out.length(producers.duplicates);
 }
 
 fn id(id: StreamId, out: &mut Output<'_>) {
@@ -86,25 +122,46 @@ fn pack(master: StreamId, first: &StreamEntry, entries: &[StreamEntry]) -> Vec<u
     packed.finish()
 }
 
-fn save_group(group: &StreamGroup, out: &mut Output<'_>) {
+fn save_group(group: &StreamGroup, form: u8, out: &mut Output<'_>) {
     out.string(&group.name);
     id(group.last_id, out);
     out.length(group.entries_read.unwrap_or(READ_UNKNOWN));
-    out.count(group.pending.len());
-    for pending in &group.pending {
-        out.raw(&pending.id.to_bytes());
-        time(pending.delivered_at, out);
-        out.length(pending.deliveries);
+    let delivered = group.pending.iter().map(|entry| (entry.id, entry.delivered_at, entry.deliveries));
+    let mut pending: Vec<_> =
+        delivered.chain(group.released.iter().map(|it| (it.id, UnixMs(0), it.deliveries))).collect();
+    pending.sort_by_key(|&(id, ..)| id);
+    out.count(pending.len());
+    for (id, delivered_at, deliveries) in pending {
+        out.raw(&id.to_bytes());
+        time(delivered_at, out);
+        out.length(deliveries);
     }
-    let mut owned = vec![Vec::new(); group.consumers.len()];
-    for pending in &group.pending {
-        owned[pending.consumer].push(pending.id);
+    let mut consumers: Vec<_> = group.consumers.iter().map(|consumer| (consumer, Vec::new())).collect();
+    group.pending.iter().for_each(|pending| consumers[pending.consumer].1.push(pending.id));
+    let (released, nameless): (Vec<_>, _) =
+        (group.released.iter().map(|it| it.id).collect(), StreamConsumer::default());
+    if form != STREAM_5 && !released.is_empty() {
+        // In the older forms every pending entry has a consumer. With the delivery time 0, any other can claim it.
+        if consumers.first().is_none_or(|(first, _)| !first.name.is_empty()) {
+            consumers.insert(0, (&nameless, Vec::new()));
+        }
+        consumers[0].1.extend(&released);
     }
-    out.count(group.consumers.len());
-    for (consumer, ids) in group.consumers.iter().zip(owned) {
+    out.count(consumers.len());
+    for (consumer, owned) in consumers {
         out.string(&consumer.name);
         time(consumer.seen_at, out);
-        out.count(ids.len());
-        ids.iter().for_each(|id| out.raw(&id.to_bytes()));
+        if form >= STREAM_3 {
+            time(consumer.active_at.unwrap_or(UnixMs(-1)), out);
+        }
+        raw_ids(&owned, out);
     }
+    if form == STREAM_5 {
+        raw_ids(&released, out);
+    }
+}
+
+fn raw_ids(ids: &[StreamId], out: &mut Output<'_>) {
+    out.count(ids.len());
+    ids.iter().for_each(|id| out.raw(&id.to_bytes()));
 }

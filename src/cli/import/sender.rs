@@ -1,0 +1,285 @@
+//! Sends keys and libraries to a server or a cluster.
+//!
+//! Each key is a RESTORE with the very bytes of the file, and the server checks them. Any node of a cluster takes any key,
+//! or names the node that does. Two batches are in flight to each node, so that neither side waits for the other.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::super::pipeline::Pipeline;
+use super::super::{AdminError, Node};
+use super::STOPPED;
+use super::tally::Tally;
+use crate::clock;
+use crate::limits::BULK_MAX_BYTES_DEFAULT;
+use crate::resp::client::{Value, push_request};
+use crate::storage::rdb;
+use crate::storage::rdb::file::Entry;
+use crate::types::slot::slot_of;
+use crate::types::{Db, SLOT_COUNT, human};
+
+/// Bytes of requests that are sent together.
+const BATCH_BYTES: usize = 1 << 20;
+/// Keys that are sent together.
+const BATCH_KEYS: usize = 512;
+/// How often a request is repeated that the server could not take for the moment.
+const ATTEMPTS_MAX: usize = 150;
+/// How long it is waited between.
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
+
+/// A RESTORE.
+struct Request {
+    db: Db,
+    args: Vec<Vec<u8>>,
+    attempts: usize,
+}
+
+/// The connection to one node.
+struct Link {
+    address: String,
+    node: Pipeline,
+    selected: Db,
+    /// Batches that were sent, the oldest first. `None` stands for a SELECT.
+    sent: VecDeque<Vec<Option<Request>>>,
+    batch: Vec<Option<Request>>,
+}
+
+impl Link {
+    fn open(address: &str, target: &Node) -> Result<Self, AdminError> {
+        let node = Pipeline::open(address, &target.credentials)?;
+        Ok(Self { address: address.to_owned(), node, selected: Db(0), sent: VecDeque::new(), batch: Vec::new() })
+    }
+}
+
+/// What an error says about repeating the request.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The key is there already.
+    Busy,
+    /// It surely was not executed, and may be soon.
+    Again,
+    /// Another node takes the key.
+    Moved,
+    /// It is pointless to go on.
+    Stop,
+    /// This key cannot be stored.
+    Failed,
+}
+
+fn verdict(message: &str, replace: bool) -> Verdict {
+    let code = message.split(' ').next().unwrap_or_default();
+    match code {
+        "BUSYKEY" => Verdict::Busy,
+        "MOVED" => Verdict::Moved,
+        "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" => Verdict::Again,
+        "OOM" | "MISCONF" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "READONLY" => Verdict::Stop,
+        // It may have been executed; to do it twice does no harm if it replaces.
+        _ if message.starts_with("ERR outcome unknown") && replace => Verdict::Again,
+        _ => Verdict::Failed,
+    }
+}
+
+/// The sending side of an import.
+pub(super) struct Sender<'i> {
+    pub(super) tally: &'i mut Tally,
+    target: &'i Node,
+    replace: bool,
+    /// The first is to the node that the user has named.
+    links: Vec<Link>,
+    /// For each slot, the position of its link.
+    routes: Vec<usize>,
+    /// The databases that were tried, with the reason if the server refuses one.
+    databases: BTreeMap<u16, Option<String>>,
+    /// The requests to repeat, and whether to wait before.
+    again: (Vec<Request>, bool),
+    value_bytes_max: usize,
+}
+
+impl<'i> Sender<'i> {
+    pub(super) fn open(target: &'i Node, replace: bool, tally: &'i mut Tally) -> Result<Self, AdminError> {
+        let mut link = Link::open(&target.address, target)?;
+        // A user who may not read settings may have the right to store keys.
+        let limit = link.node.setting("proto-max-bulk-len")?.and_then(|text| text.parse().ok());
+        let value_bytes_max = limit.unwrap_or(usize::try_from(BULK_MAX_BYTES_DEFAULT).unwrap_or(usize::MAX));
+        let (routes, databases) = (vec![0; usize::from(SLOT_COUNT)], BTreeMap::from([(0, None)]));
+        Ok(Self {
+            tally,
+            target,
+            replace,
+            links: vec![link],
+            routes,
+            databases,
+            again: Default::default(),
+            value_bytes_max,
+        })
+    }
+
+    pub(super) fn library(&mut self, text: &[u8]) -> Result<(), AdminError> {
+        self.finish()?;
+        let replace: &[&[u8]] = if self.replace { &[b"REPLACE"] } else { &[] };
+        match self.links[0].node.call(&[&[b"FUNCTION", &b"LOAD"[..]], replace, &[text]].concat()) {
+            Ok(_) => {}
+            Err(AdminError::Refused { message, .. }) if verdict(&message, false) == Verdict::Failed => {
+                // The files of all nodes of a cluster have the same libraries.
+                if !self.links[0].node.libraries()?.iter().any(|other| other == text) {
+                    self.tally.fail_library(text, &message);
+                    return Ok(());
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        self.tally.functions += 1;
+        Ok(())
+    }
+
+    pub(super) fn key(&mut self, entry: Entry<'_>) -> Result<(), AdminError> {
+        self.tally.read += 1;
+        if entry.expires_at.is_some_and(|at| at < clock::now()) {
+            self.tally.expired += 1;
+            return Ok(());
+        }
+        let (db, key) = (entry.db, entry.key.clone());
+        if let Some(reason) = self.refusal_of(db)? {
+            self.tally.fail(db, &key, &reason);
+            return Ok(());
+        }
+        let args = entry.into_restore(self.replace);
+        if let Some(long) = args.iter().find(|arg| arg.len() > self.value_bytes_max) {
+            let message = format!(
+                "its size of {} exceeds the server's limit; raise proto-max-bulk-len",
+                human::bytes(long.len() as u64)
+            );
+            self.tally.fail(db, &key, &message);
+            return Ok(());
+        }
+        self.push(Request { db, args, attempts: 0 })?;
+        if self.again.0.is_empty() { Ok(()) } else { self.finish() }
+    }
+
+    /// Why the server has no such database, if so. The first SELECT of each database is sent alone: were it to fail in a
+    /// pipeline, the keys behind it would land in the database before.
+    fn refusal_of(&mut self, db: Db) -> Result<Option<String>, AdminError> {
+        if let Some(known) = self.databases.get(&db.0) {
+            return Ok(known.clone());
+        }
+        self.finish()?;
+        let refusal = match self.links[0].node.call(&[b"SELECT", db.0.to_string().as_bytes()]) {
+            Ok(_) => {
+                self.links[0].selected = db;
+                None
+            }
+            Err(AdminError::Refused { message, .. }) if message.contains("out of range") => {
+                Some(format!("{message}; the server's 'databases' setting must be at least {}", u32::from(db.0) + 1))
+            }
+            Err(AdminError::Refused { message, .. }) => Some(format!("the database cannot be selected: {message}")),
+            Err(error) => return Err(error),
+        };
+        self.databases.insert(db.0, refusal.clone());
+        Ok(refusal)
+    }
+
+    fn push(&mut self, request: Request) -> Result<(), AdminError> {
+        let position = self.routes[usize::from(slot_of(&request.args[1]).0)];
+        let link = &mut self.links[position];
+        if std::mem::replace(&mut link.selected, request.db) != request.db {
+            link.node.push(&[b"SELECT", request.db.0.to_string().as_bytes()]);
+            link.batch.push(None);
+        }
+        let mut bytes = Vec::new();
+        push_request(&mut bytes, &request.args);
+        link.node.push_raw(&bytes);
+        link.batch.push(Some(request));
+        let is_full = link.node.unsent_bytes() >= BATCH_BYTES || link.batch.len() >= BATCH_KEYS;
+        if is_full { self.send(position, 1) } else { Ok(()) }
+    }
+
+    /// Sends a link's batch, and reads replies until only so many batches are in flight.
+    fn send(&mut self, position: usize, in_flight: usize) -> Result<(), AdminError> {
+        let link = &mut self.links[position];
+        link.node.send()?;
+        link.sent.push_back(std::mem::take(&mut link.batch));
+        while self.links[position].sent.len() > in_flight {
+            for request in self.links[position].sent.pop_front().into_iter().flatten() {
+                match (self.links[position].node.reply()?, request) {
+                    (Value::Error(message), Some(request)) => self.judge(position, request, &message)?,
+                    (Value::Error(message), None) => {
+                        return Err(self.links[position].node.strange(&format!("SELECT failed: {message}")));
+                    }
+                    (_, request) => self.tally.stored += u64::from(request.is_some()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&mut self, position: usize, request: Request, message: &str) -> Result<(), AdminError> {
+        let (db, key) = (request.db, &request.args[1]);
+        match verdict(message, self.replace) {
+            Verdict::Busy => self.tally.exists(db, key),
+            Verdict::Again | Verdict::Moved if request.attempts >= ATTEMPTS_MAX => {
+                self.tally.fail(db, key, message);
+                return Err(self.stopped(position, "the server was still unavailable after repeated retries"));
+            }
+            verdict @ (Verdict::Again | Verdict::Moved) => {
+                if verdict == Verdict::Moved {
+                    let link = self.link_to(message.rsplit(' ').next().unwrap_or_default())?;
+                    self.routes[usize::from(slot_of(key).0)] = link;
+                }
+                self.again.1 |= verdict == Verdict::Again || request.attempts > 0;
+                self.again.0.push(Request { attempts: request.attempts + 1, ..request });
+            }
+            Verdict::Failed => {
+                // RESTORE does not say what is wrong with a value.
+                let cause = rdb::restore(&request.args[3]).err().map(|cause| format!(" ({cause})"));
+                self.tally.fail(db, key, &format!("{message}{}", cause.unwrap_or_default()));
+            }
+            Verdict::Stop => {
+                self.tally.fail(db, key, message);
+                return Err(self.stopped(position, message));
+            }
+        }
+        Ok(())
+    }
+
+    fn stopped(&self, position: usize, why: &str) -> AdminError {
+        self.links[position].node.refused(format!("{why}\n{STOPPED}\n{}", self.tally.summary()))
+    }
+
+    fn link_to(&mut self, address: &str) -> Result<usize, AdminError> {
+        if let Some(position) = self.links.iter().position(|link| link.address == address) {
+            return Ok(position);
+        }
+        self.links.push(Link::open(address, self.target)?);
+        Ok(self.links.len() - 1)
+    }
+
+    /// Sends what is left and waits for all replies; repeats what the server could not take.
+    pub(super) fn finish(&mut self) -> Result<(), AdminError> {
+        loop {
+            (0..self.links.len()).try_for_each(|position| self.send(position, 0))?;
+            let (again, waits) = std::mem::take(&mut self.again);
+            if again.is_empty() {
+                return Ok(());
+            }
+            if waits {
+                std::thread::sleep(ATTEMPT_PAUSE);
+            }
+            again.into_iter().try_for_each(|request| self.push(request))?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_judged_by_what_they_say() {
+        assert_eq!(verdict("BUSYKEY Target key name already exists.", false), Verdict::Busy);
+        assert_eq!(verdict("CLUSTERDOWN no leader", false), Verdict::Again);
+        assert_eq!(verdict("OOM command not allowed", true), Verdict::Stop);
+        assert_eq!(verdict("ERR outcome unknown: lost", true), Verdict::Again);
+        assert_eq!(verdict("ERR outcome unknown: lost", false), Verdict::Failed);
+        assert_eq!(verdict("ERR Bad data format", true), Verdict::Failed);
+    }
+}

@@ -1,0 +1,89 @@
+//! How far the first start has come with Redis's files, for the log and for INFO.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::replay::{Observer, ReplayError};
+use crate::clock;
+
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
+/// The most warnings of a replay that are logged.
+const WARNINGS_MAX: u64 = 20;
+
+/// The start in ms, the size of the files, and the share that is done. Clients ask before there is a server.
+static LOADING: Mutex<Option<(i64, u64, f64)>> = Mutex::new(None);
+
+/// The lines of `INFO persistence` about a load in progress.
+pub(in crate::server) fn info_lines() -> String {
+    let Some((began_ms, bytes, share)) = *LOADING.lock() else { return String::new() };
+    let elapsed_s = (clock::now().0 - began_ms) as f64 / 1000.0;
+    let eta_s = if share > 0.0 { elapsed_s * (1.0 - share) / share } else { 1.0 };
+    format!(
+        "loading_start_time:{}\r\nloading_total_bytes:{bytes}\r\nloading_loaded_bytes:{:.0}\r\nloading_loaded_perc:{:.2}\r\n\
+         loading_eta_seconds:{eta_s:.0}\r\n",
+        began_ms / 1000,
+        bytes as f64 * share,
+        share * 100.0
+    )
+}
+
+/// The progress of a load, which has one step, or two for append-only files.
+pub(super) struct Progress {
+    file: PathBuf,
+    message: &'static str,
+    /// The part of the whole load that the current step is, and its size.
+    step: (Range<f64>, u64),
+    logged: Instant,
+    warnings: u64,
+}
+
+impl Progress {
+    pub(super) fn begin(file: &Path, bytes: u64, message: &'static str) -> Self {
+        *LOADING.lock() = Some((clock::now().0, bytes, 0.0));
+        tracing::info!(file = %file.display(), bytes, "{message}");
+        Self { file: file.to_owned(), message, step: (0.0..1.0, bytes), logged: clock::instant(), warnings: 0 }
+    }
+
+    pub(super) fn begin_step(&mut self, part: Range<f64>, bytes: u64) {
+        self.step = (part, bytes);
+    }
+
+    pub(super) fn end(self, keys: u64, expired: u64, message: &str) {
+        if self.warnings > WARNINGS_MAX {
+            tracing::warn!("{} more warnings; 'kvorum import --check' lists all", self.warnings - WARNINGS_MAX);
+        }
+        tracing::info!(file = %self.file.display(), keys, expired, "{message}");
+    }
+}
+
+impl Observer for Progress {
+    fn progress(&mut self, bytes: u64, keys: u64) {
+        let (part, step_bytes) = &self.step;
+        let share = part.start + (part.end - part.start) * (bytes as f64 / (*step_bytes).max(1) as f64).min(1.0);
+        if let Some((_, _, shown)) = LOADING.lock().as_mut() {
+            *shown = share;
+        }
+        if self.logged.elapsed() >= LOG_INTERVAL {
+            self.logged = clock::instant();
+            tracing::info!(file = %self.file.display(), keys, percent = (share * 100.0) as u64, "{}", self.message);
+        }
+    }
+
+    fn warn(&mut self, warning: String) {
+        self.warnings += 1;
+        if self.warnings <= WARNINGS_MAX {
+            tracing::warn!(file = %self.file.display(), "{warning}");
+        }
+    }
+
+    fn truncated(&mut self, warning: String) {
+        tracing::warn!(file = %self.file.display(), "{warning}");
+    }
+
+    fn lose(&mut self, what: String) -> Result<(), ReplayError> {
+        Err(ReplayError::Lost(what))
+    }
+}

@@ -1,0 +1,263 @@
+//! The data of a replay, and how a command changes it.
+//!
+//! No key or field may expire before the end: a later command may extend its life, and Redis has logged every deletion. So
+//! commands run at the time [`FROZEN`]. Those that need the real time get it, and their overdue keys are parked meanwhile.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::lua::Lua;
+use crate::clock;
+use crate::command::error::CommandResult;
+use crate::command::events::EventFilter;
+use crate::command::{
+    CommandError, CommandSpec, Flags, Group, Handler, ReadContext, Shared, WriteContext, find, keys_of,
+};
+use crate::level::Level;
+use crate::limits::BULK_MAX_BYTES_MAX;
+use crate::resp::{Protocol, Reply};
+use crate::storage::rdb::file::{Entry, FileWriter};
+use crate::storage::rdb::{self, SaveOptions};
+use crate::storage::store::Store;
+use crate::storage::{Address, EncodingSettings, Engine, EngineKind, KeyspaceRules, ScanCursor};
+use crate::types::number::parse_i64;
+use crate::types::rng::Rng;
+use crate::types::{Db, UnixMs};
+
+/// A time before every expiry.
+const FROZEN: UnixMs = UnixMs(0);
+/// The expiry of a parked key, and the latest that a command accepts for a field.
+const FAR_FUTURE: UnixMs = UnixMs((1 << 46) - 1);
+/// Keys of one step of the final walk.
+const STEP_KEYS: usize = 1024;
+
+/// Why a command had no effect, or only a part of it.
+pub(super) enum Failure {
+    /// Redis fails alike when it loads the file, and goes on.
+    AsInRedis(String),
+    /// Redis may execute it.
+    Lost(String),
+}
+
+impl From<CommandError> for Failure {
+    fn from(error: CommandError) -> Self {
+        let why = error.to_string();
+        if why.starts_with("WRONGTYPE") { Self::AsInRedis(why) } else { Self::Lost(why) }
+    }
+}
+
+pub(super) struct Dataset {
+    store: Store,
+    rng: Rng,
+    /// `databases` is one more than the highest that was named.
+    pub(super) shared: Shared,
+    /// The selected database.
+    pub(super) db: Db,
+    pub(super) lua: Lua,
+}
+
+impl Dataset {
+    pub(super) fn new(encoding: &EncodingSettings) -> io::Result<Self> {
+        let rules = Arc::new(KeyspaceRules::new(EngineKind::Hash, Vec::new()));
+        let store = Store::open(Path::new(""), rules, encoding, &Default::default()).map_err(io::Error::other)?;
+        let shared =
+            Shared { databases: 16, bulk_max_bytes: BULK_MAX_BYTES_MAX, one_shard: true, events: EventFilter::OFF };
+        Ok(Self { store, rng: Rng::new(0), shared, db: Db(0), lua: Lua::default() })
+    }
+
+    fn databases(&self) -> impl Iterator<Item = Db> + use<> {
+        (0..self.shared.databases).map(Db)
+    }
+
+    pub(super) fn key_count(&self) -> u64 {
+        self.databases().map(|db| self.store.len(db)).sum()
+    }
+
+    fn admit(&mut self, number: i64) -> Option<Db> {
+        let number = u16::try_from(number).ok()?;
+        self.shared.databases = self.shared.databases.max(number.checked_add(1)?);
+        Some(Db(number))
+    }
+
+    /// Stores a key of an RDB file, even if it has expired.
+    pub(super) fn put(&mut self, entry: &Entry<'_>) -> Result<(), String> {
+        let db = self.admit(entry.db.0.into()).ok_or("the database number is too high")?;
+        let object = rdb::decode(entry.value).map_err(|error| error.to_string())?;
+        let stored = self.store.hash_engine_mut().put_object(Address::new(db, &entry.key), object, entry.expires_at);
+        stored.map_err(|error| error.to_string())
+    }
+
+    /// Executes a command of a file.
+    pub(super) fn apply(&mut self, args: &[&[u8]]) -> Result<(), Failure> {
+        let lost = |why: &str| Failure::Lost(why.to_owned());
+        let spec = find(args[0]).ok_or_else(|| lost("kvorum does not have this command"))?;
+        if !spec.arity.accepts(args.len()) {
+            return Err(lost("wrong number of arguments"));
+        }
+        match (spec.name, spec.handler) {
+            ("SELECT", _) => {
+                let db = parse_i64(args[1]).and_then(|number| self.admit(number));
+                self.db = db.ok_or_else(|| lost("invalid database number"))?;
+                Ok(())
+            }
+            ("FUNCTION", _) => self.lua.function(&args[1..]).map_err(Failure::Lost),
+            ("SCRIPT", _) => {
+                args.get(2).inspect(|code| self.lua.remember(code));
+                Ok(())
+            }
+            _ if spec.flags.has(Flags::SCRIPT) => self.run_script(spec, args),
+            ("PING" | "PUBLISH" | "SPUBLISH" | "REPLCONF", _) | (_, Handler::Read(_)) => Ok(()),
+            (_, Handler::Server(_)) => Err(lost("kvorum cannot execute this command from a file")),
+            (_, Handler::Write(_)) => {
+                let executed = self.execute(spec, self.db, args, &mut Reply::new(&mut Vec::new(), Protocol::Resp2));
+                Ok(executed?)
+            }
+        }
+    }
+
+    /// Executes a read or a write.
+    pub(super) fn execute(
+        &mut self,
+        spec: &CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        self.admit(db.0.into());
+        if matches!(spec.name, "MOVE" | "COPY" | "SWAPDB") {
+            let destinations = &args[if spec.name == "SWAPDB" { 1 } else { 2 }..];
+            destinations.iter().filter_map(|arg| parse_i64(arg)).for_each(|number| _ = self.admit(number));
+        }
+        if let Some(position) = distant_field_expiry(spec, args) {
+            return self.execute_with_distant_expiry(spec, db, (args, position), reply);
+        }
+        if !needs_clock(spec, args) {
+            return self.call(spec, (db, FROZEN), args, reply);
+        }
+        let (now, mut parked) = (clock::now(), Vec::new());
+        for &(position, _) in &keys_of(spec, args)? {
+            let (at, engine) = (Address::new(db, args[position]), self.store.hash_engine_mut());
+            if let Some(expiry) = engine.meta(at, FROZEN)?.and_then(|meta| meta.expires_at).filter(|&it| it <= now) {
+                engine.set_expiry(at, Some(FAR_FUTURE), FROZEN)?;
+                parked.push((at, expiry));
+            }
+        }
+        let result = self.call(spec, (db, now), args, reply);
+        let engine = self.store.hash_engine_mut();
+        for (at, expiry) in parked {
+            if engine.meta(at, FROZEN)?.is_some_and(|meta| meta.expires_at == Some(FAR_FUTURE)) {
+                engine.set_expiry(at, Some(expiry), FROZEN)?;
+            }
+        }
+        result
+    }
+
+    /// Valkey's commands accept later expiries of fields than those here. The fields get the latest, and then the right one.
+    fn execute_with_distant_expiry(
+        &mut self,
+        spec: &CommandSpec,
+        db: Db,
+        (args, (position, expiry)): (&[&[u8]], (usize, UnixMs)),
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let (latest, mut accepted) = (FAR_FUTURE.0.to_string(), args.to_vec());
+        accepted[position] = latest.as_bytes();
+        self.call(spec, (db, FROZEN), &accepted, reply)?;
+        let (at, engine) = (Address::new(db, args[1]), self.store.engine_mut(db, args[1]));
+        for field in &args[position + 1..] {
+            let found = engine.hash(at, FROZEN)?.map(|hash| hash.field_expiry(field)).transpose()?;
+            if found.flatten().flatten() == Some(FAR_FUTURE) {
+                engine.set_field_expiry(at, field, Some(expiry), FROZEN)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn call(
+        &mut self,
+        spec: &CommandSpec,
+        (db, now): (Db, UnixMs),
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let (level, shared) = (Level::newest(), &self.shared);
+        match spec.handler {
+            Handler::Write(write) => {
+                write(&mut WriteContext::new(&mut self.store, db, now, level, shared, &mut self.rng), args, reply)
+            }
+            Handler::Read(read) => {
+                let (rng, (hits, misses, found_nothing)) = (Rng::new(self.rng.next_u64()).into(), Default::default());
+                let (store, touch, scope) = (&self.store, false, None);
+                read(
+                    &ReadContext { store, db, now, level, shared, rng, hits, misses, touch, found_nothing, scope },
+                    args,
+                    reply,
+                )
+            }
+            Handler::Server(_) => Err(CommandError::Static("ERR kvorum cannot execute this command from a file")),
+        }
+    }
+
+    /// Writes the libraries, and the keys and fields that have not expired.
+    pub(super) fn write(&self, file: File) -> io::Result<File> {
+        let (engine, now) = (self.store.hash_engine(), clock::now());
+        let options = SaveOptions { encoding: self.store.encoding(), compress: false };
+        let mut writer = FileWriter::new(file, true)?;
+        self.lua.libraries.iter().try_for_each(|library| writer.library(&library.source.text))?;
+        for db in self.databases().filter(|&db| engine.len(db) > 0) {
+            writer.select(db)?;
+            let mut next = Some(ScanCursor::START);
+            while let Some(cursor) = next {
+                let mut keys = Vec::new();
+                let mut note = |key: &[u8], _kind| {
+                    keys.push(key.to_vec());
+                    true
+                };
+                let cursor = engine.scan(db, cursor, STEP_KEYS, now, &mut note).map_err(io::Error::other)?;
+                next = (cursor != ScanCursor::START).then_some(cursor);
+                for key in keys {
+                    if let Some((object, expiry)) =
+                        engine.object(Address::new(db, &key), now).map_err(io::Error::other)?
+                    {
+                        writer.object(&key, expiry, &object, options)?;
+                    }
+                }
+            }
+        }
+        writer.finish()
+    }
+}
+
+/// The position of the first of these words among the options of a command, which end before its fields.
+fn option(args: &[&[u8]], from: usize, words: &[&str]) -> Option<usize> {
+    let mut options = (from..args.len()).take_while(|&at| !args[at].eq_ignore_ascii_case(b"FIELDS"));
+    options.find(|&at| words.iter().any(|word| args[at].eq_ignore_ascii_case(word.as_bytes())))
+}
+
+/// Whether a command stores the current time, or counts from it. Redis logs times to live only in old versions and in scripts.
+fn needs_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    let has_ttl = |from| option(args, from, &["EX", "PX"]).is_some() && option(args, from, &["EXAT", "PXAT"]).is_none();
+    match spec.name {
+        "EXPIRE" | "PEXPIRE" | "SETEX" | "PSETEX" | "HEXPIRE" | "HPEXPIRE" | "TTL" | "PTTL" => true,
+        "RESTORE" | "RESTORE-ASKING" => option(args, 4, &["ABSTTL"]).is_none(),
+        "SET" => has_ttl(3),
+        "GETEX" | "HGETEX" | "HSETEX" | "INCREX" => has_ttl(2),
+        "MSETEX" => {
+            parse_i64(args[1]).is_some_and(|count| has_ttl((count as usize).saturating_add(1).saturating_mul(2)))
+        }
+        _ => spec.group == Group::Stream,
+    }
+}
+
+/// The position and value of a field's expiry that can be stored, but that no command accepts.
+fn distant_field_expiry(spec: &CommandSpec, args: &[&[u8]]) -> Option<(usize, UnixMs)> {
+    let position = match spec.name {
+        "HPEXPIREAT" => 2,
+        "HSETEX" | "HGETEX" => option(args, 2, &["PXAT"])? + 1,
+        _ => return None,
+    };
+    let expiry = parse_i64(args.get(position)?)?;
+    (FAR_FUTURE.0 < expiry && expiry <= rdb::FIELD_EXPIRY_MAX_MS).then_some((position, UnixMs(expiry)))
+}

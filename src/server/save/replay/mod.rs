@@ -1,0 +1,226 @@
+//! Turns Redis's append-only files into an RDB file, which is then loaded or imported like any other.
+//!
+//! The commands run on a store in memory that has all keys, as Redis's had. So the result does not depend on the shards,
+//! engines or existing keys of the server that gets it, and nothing is stored there unless all files could be read.
+
+mod dataset;
+mod files;
+mod lua;
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::path::{Path, PathBuf};
+
+use self::dataset::{Dataset, Failure};
+pub use self::files::AofFiles;
+use crate::limits::IMPORT_CHUNK_BYTES;
+use crate::storage::EncodingSettings;
+use crate::storage::aof::manifest::ManifestError;
+use crate::storage::aof::{AofError, Command, CommandReader};
+use crate::storage::rdb::file::{FileError, FileReader, Record, has_magic};
+use crate::types::{Db, text};
+
+/// Why append-only files cannot be replayed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayError {
+    /// The system says so.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The manifest is invalid.
+    #[error("{0}")]
+    Manifest(#[from] ManifestError),
+    /// A directory has files, but not the manifest with this name.
+    #[error("it has no manifest named {0}; check 'appendfilename'")]
+    NoManifest(String),
+    /// The RDB part of a file cannot be read.
+    #[error("{0}")]
+    Rdb(#[from] FileError),
+    /// The commands of a file cannot be read.
+    #[error("{0}")]
+    Commands(#[from] AofError),
+    /// The last file ends early, and that is not tolerated.
+    #[error("{0}. With 'aof-load-truncated yes', everything before it is loaded")]
+    Truncated(AofError),
+    /// A key or a command would be lost.
+    #[error("cannot replay {0}")]
+    Lost(String),
+    /// The result cannot be written.
+    #[error("cannot write a temporary file in {}: {cause}", directory.display())]
+    Temporary {
+        /// Where.
+        directory: PathBuf,
+        /// Why.
+        cause: io::Error,
+    },
+    /// One of several files has the problem.
+    #[error("{name}: {cause}")]
+    InFile {
+        /// The file's name.
+        name: String,
+        /// The problem.
+        cause: Box<ReplayError>,
+    },
+}
+
+/// Follows a replay.
+pub trait Observer {
+    /// So many bytes of all files have been replayed, which has made so many keys.
+    fn progress(&mut self, bytes: u64, keys: u64);
+
+    /// Something is left out that Redis would leave out too, or that is not a key's value.
+    fn warn(&mut self, warning: String);
+
+    /// The last file ends early, and its incomplete end is left out.
+    fn truncated(&mut self, warning: String) {
+        self.warn(warning);
+    }
+
+    /// A key or a command that Redis would load is left out.
+    ///
+    /// # Errors
+    /// To end the replay.
+    fn lose(&mut self, what: String) -> Result<(), ReplayError>;
+}
+
+/// A replay in progress. All methods block.
+pub struct Replay<'o> {
+    dataset: Dataset,
+    observer: &'o mut dyn Observer,
+    /// `aof-load-truncated`
+    tolerates_truncation: bool,
+    /// The size of the files that are done.
+    done_bytes: u64,
+    steps: u64,
+}
+
+impl<'o> Replay<'o> {
+    /// Begins with no data.
+    ///
+    /// # Errors
+    /// When the store cannot be created.
+    pub fn new(
+        encoding: &EncodingSettings,
+        tolerates_truncation: bool,
+        observer: &'o mut dyn Observer,
+    ) -> io::Result<Self> {
+        Ok(Self { dataset: Dataset::new(encoding)?, observer, tolerates_truncation, done_bytes: 0, steps: 0 })
+    }
+
+    /// Replays all files.
+    ///
+    /// # Errors
+    /// When one cannot be read, or the observer ends the replay.
+    pub fn files(&mut self, files: &AofFiles) -> Result<(), ReplayError> {
+        for (path, number) in files.parts.iter().zip(1..) {
+            let file = File::open(path).map_err(ReplayError::from);
+            let replayed = file.and_then(|file| self.file(file, number == files.parts.len()));
+            replayed.map_err(|cause| if *path == files.path { cause } else { in_file(path, cause) })?;
+        }
+        Ok(())
+    }
+
+    /// Replays one file. Only the last one may end early.
+    ///
+    /// # Errors
+    /// When it cannot be read, or the observer ends the replay.
+    pub fn file(&mut self, mut input: impl Read, is_last: bool) -> Result<(), ReplayError> {
+        const MAGIC_MAX_BYTES: u64 = 9;
+        let mut start = Vec::new();
+        input.by_ref().take(MAGIC_MAX_BYTES).read_to_end(&mut start)?;
+        let mut input = BufReader::with_capacity(IMPORT_CHUNK_BYTES, start.as_slice().chain(input));
+        let offset = if has_magic(&start) { self.preamble(&mut input)? } else { 0 };
+        let mut reader = CommandReader::new(input, offset);
+        self.dataset.db = Db(0);
+        loop {
+            match reader.next_unit() {
+                Ok(Some(commands)) => commands.into_iter().try_for_each(|command| self.command(command))?,
+                Ok(None) => break,
+                Err(AofError::Truncated(offset)) if is_last && self.tolerates_truncation => {
+                    let bytes = reader.offset() - offset;
+                    self.observer.truncated(format!(
+                        "the append-only file is truncated: its last {bytes} bytes, from byte {offset}, are an incomplete \
+                         command or transaction and were left out"
+                    ));
+                    break;
+                }
+                Err(error @ AofError::Truncated(_)) if is_last => return Err(ReplayError::Truncated(error)),
+                Err(error) => return Err(error.into()),
+            }
+            self.step(reader.offset());
+        }
+        self.done_bytes += reader.offset();
+        Ok(())
+    }
+
+    /// Writes the data to an RDB file without a name, and frees its memory.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn finish(self, directory: &Path) -> Result<File, ReplayError> {
+        let write = || {
+            let mut file = self.dataset.write(tempfile::tempfile_in(directory)?)?;
+            file.rewind().map(|()| file)
+        };
+        write().map_err(|cause| ReplayError::Temporary { directory: directory.to_owned(), cause })
+    }
+
+    /// Returns the offset behind the preamble.
+    fn preamble(&mut self, input: impl BufRead) -> Result<u64, ReplayError> {
+        let (mut reader, mut module_records) = (FileReader::preamble(input)?, 0);
+        let key_in = |db: Db, key: &[u8]| format!("key {} in database {}", text::key(key), db.0);
+        while let Some(record) = reader.next_record()? {
+            let lost = match record {
+                Record::Key(entry) => {
+                    self.dataset.put(&entry).err().map(|why| format!("{}: {why}", key_in(entry.db, &entry.key)))
+                }
+                Record::Unsupported(db, key, what) => Some(format!("{}: it has {what}", key_in(db, &key))),
+                Record::Functions(code) => {
+                    self.dataset.lua.function(&[b"LOAD", &code]).err().map(|why| format!("a function library: {why}"))
+                }
+                Record::Aux(name, code) if name == b"lua" => {
+                    self.dataset.lua.remember(&code);
+                    None
+                }
+                Record::ModuleData => {
+                    module_records += 1;
+                    None
+                }
+                Record::Aux(..) | Record::Sizes(_) => None,
+            };
+            lost.map_or(Ok(()), |what| self.observer.lose(what))?;
+            self.step(reader.offset());
+        }
+        if module_records > 0 {
+            self.observer.warn(format!("{module_records} auxiliary module records were skipped"));
+        }
+        Ok(reader.offset())
+    }
+
+    fn command(&mut self, Command { offset, args }: Command) -> Result<(), ReplayError> {
+        let args = crate::server::import::arguments::normalize(args);
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let Err(failure) = self.dataset.apply(&args) else { return Ok(()) };
+        // The first argument is nearly always the key.
+        let first = args.get(1).filter(|_| !matches!(args[0], b"AUTH" | b"EVAL"));
+        let first = first.map(|arg| format!(" {}", text::key(arg))).unwrap_or_default();
+        let what = format!("command {}{first} in database {} at byte {offset}", text::key(args[0]), self.dataset.db.0);
+        match failure {
+            Failure::AsInRedis(why) => self.observer.warn(format!("{what} failed, as it does in Redis: {why}")),
+            Failure::Lost(why) => self.observer.lose(format!("{what}: {why}"))?,
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, offset: u64) {
+        const STEPS_PER_REPORT: u64 = 256;
+        self.steps += 1;
+        if self.steps.is_multiple_of(STEPS_PER_REPORT) {
+            self.observer.progress(self.done_bytes + offset, self.dataset.key_count());
+        }
+    }
+}
+
+fn in_file(path: &Path, cause: ReplayError) -> ReplayError {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    ReplayError::InFile { name, cause: Box::new(cause) }
+}

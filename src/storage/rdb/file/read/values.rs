@@ -1,0 +1,217 @@
+//! Finds the end of a value in a file.
+//!
+//! Where an older form can hold the value, it gets that form. So a cluster that is not yet fully upgraded can take it.
+
+use std::io::Read;
+use std::ops::Range;
+
+use super::super::super::output::Output;
+use super::super::super::{VALKEY_VERSION, VERSION_HASH_EXPIRY, expiring_hash, kinds};
+use super::super::FileError;
+use super::{FileReader, FileResult};
+use crate::storage::streams::ProducerLimits;
+
+impl<R: Read> FileReader<R> {
+    /// Leaves the form and the body of a value in `taken`, or the reason in `unsupported`.
+    pub(super) fn take_value(&mut self, form: u8) -> FileResult<()> {
+        self.taken.clear();
+        self.taken.push(form);
+        self.skip_body(form)
+    }
+
+    /// Takes the body of a value, so far as to know where it ends.
+    fn skip_body(&mut self, form: u8) -> FileResult<()> {
+        let is_valkey = self.version == VALKEY_VERSION;
+        match form {
+            kinds::STRING
+            | kinds::HASH_ZIPMAP
+            | kinds::LIST_ZIPLIST
+            | kinds::SET_INTSET
+            | kinds::ZSET_ZIPLIST
+            | kinds::HASH_ZIPLIST
+            | kinds::HASH_LISTPACK
+            | kinds::ZSET_LISTPACK
+            | kinds::SET_LISTPACK => self.skip_string(),
+            kinds::LIST | kinds::SET | kinds::LIST_QUICKLIST => {
+                let count = self.length()?;
+                self.skip_strings(count)
+            }
+            kinds::HASH => {
+                let count = self.length()?;
+                self.skip_strings(count)?;
+                self.skip_strings(count)
+            }
+            kinds::ZSET | kinds::ZSET_2 => {
+                for _ in 0..self.length()? {
+                    self.skip_string()?;
+                    let bytes = if form == kinds::ZSET_2 { 8 } else { self.u8()? };
+                    self.take(if bytes < 253 { u64::from(bytes) } else { 0 })?;
+                }
+                Ok(())
+            }
+            kinds::LIST_QUICKLIST_2 => {
+                for _ in 0..self.length()? {
+                    self.length()?;
+                    self.skip_string()?;
+                }
+                Ok(())
+            }
+            kinds::STREAM | kinds::STREAM_2 | kinds::STREAM_3 => self.skip_stream(form).map(drop),
+            kinds::STREAM_4 | kinds::STREAM_5 if !is_valkey => self.translate_stream(form),
+            kinds::VALKEY_HASH if is_valkey => self.translate_hash(Self::valkey_field),
+            kinds::HASH_METADATA_RC => self.translate_hash(Self::release_candidate_field),
+            kinds::HASH_LISTPACK_EX_RC if !is_valkey => {
+                // Only the earliest expiry is missing, which is a hint.
+                self.taken[0] = kinds::HASH_LISTPACK_EX;
+                self.taken.extend_from_slice(&[0; 8]);
+                self.skip_string()
+            }
+            kinds::HASH_METADATA => {
+                self.take(8)?;
+                for _ in 0..self.length()? {
+                    self.length()?;
+                    self.skip_strings(2)?;
+                }
+                Ok(())
+            }
+            kinds::HASH_LISTPACK_EX => {
+                self.take(8)?;
+                self.skip_string()
+            }
+            kinds::ARRAY if !is_valkey => {
+                self.unsupported = Some("a Redis array");
+                self.skip_array()
+            }
+            kinds::MODULE => {
+                self.unsupported = Some("a module value");
+                self.length()?;
+                self.skip_module_parts()
+            }
+            kinds::MODULE_OLD => Err(self.damaged("a module value in an encoding that cannot be skipped")),
+            _ if self.version > VERSION_HASH_EXPIRY => {
+                Err(FileError::Unsupported("a value of a newer type or encoding"))
+            }
+            _ => Err(self.damaged("unknown value type")),
+        }
+    }
+
+    /// A count, a flag and the position of the next insertion if it is set, and each element as index, tag and value.
+    fn skip_array(&mut self) -> FileResult<()> {
+        let (count, has_position) = (self.length()?, self.length()?);
+        self.skip_lengths(has_position.min(1))?;
+        for _ in 0..count {
+            self.taken.clear();
+            self.length()?;
+            match self.length()? {
+                0 | 3 => self.skip_string()?,
+                1 | 2 => self.take(8).map(drop)?,
+                _ => return Err(self.damaged("unknown array element encoding")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a name and a value, and returns where they are. They stay as they are, possibly compressed.
+    fn pair(&mut self) -> FileResult<Range<usize>> {
+        let start = self.taken.len();
+        self.skip_strings(2)?;
+        Ok(start..self.taken.len())
+    }
+
+    /// Name, value and expiry, which is -1 for none.
+    fn valkey_field(&mut self) -> FileResult<Field> {
+        Ok((self.pair()?, u64::try_from(i64::from_le_bytes(self.array()?)).ok()))
+    }
+
+    /// Expiry, which is 0 for none, name and value.
+    fn release_candidate_field(&mut self) -> FileResult<Field> {
+        let time = self.length()?;
+        Ok((self.pair()?, (time != 0).then_some(time)))
+    }
+
+    /// Takes a count and so many fields, and gives them the form of Redis 7.4.
+    fn translate_hash(&mut self, field: fn(&mut Self) -> FileResult<Field>) -> FileResult<()> {
+        let mut fields = Vec::new();
+        for _ in 0..self.length()? {
+            fields.push(field(self)?);
+        }
+        let times = || fields.iter().filter_map(|(_, time)| *time);
+        if times().any(|time| time > expiring_hash::EXPIRY_MAX_MS.unsigned_abs()) {
+            self.unsupported = Some("a hash field that expires after the year 10889");
+            return Ok(());
+        }
+        let earliest = times().min().unwrap_or(0);
+        let foreign = std::mem::replace(&mut self.taken, vec![kinds::HASH_METADATA]);
+        let mut out = Output::new(&mut self.taken, false);
+        out.raw(&earliest.to_le_bytes());
+        out.count(fields.len());
+        for (pair, time) in fields {
+            out.length(time.map_or(0, |time| time - earliest + 1));
+            out.raw(&foreign[pair]);
+        }
+        Ok(())
+    }
+
+    /// Takes a stream of Redis 8.6 or later. One that uses nothing new gets the form of Redis 7.2.
+    fn translate_stream(&mut self, form: u8) -> FileResult<()> {
+        let released = self.skip_stream(form)?;
+        let end = self.taken.len();
+        let limits = ProducerLimits { duration_s: self.length()?, max_size: self.length()? };
+        let producers = self.length()?;
+        for _ in 0..producers {
+            self.skip_string()?;
+            for _ in 0..self.length()? {
+                self.skip_string()?;
+                self.skip_lengths(2)?;
+            }
+        }
+        let counts = [producers, self.length()?, self.length()?];
+        if limits != ProducerLimits::default() || counts != [0; 3] || released.iter().any(|list| list.len() > 1) {
+            return Ok(());
+        }
+        let (newer, mut start) = (std::mem::take(&mut self.taken), 0);
+        for gap in released.into_iter().chain([end..newer.len()]) {
+            self.taken.extend_from_slice(&newer[start..gap.start]);
+            start = gap.end;
+        }
+        self.taken[0] = kinds::STREAM_3;
+        Ok(())
+    }
+
+    /// Returns where each group's list of released entries is, with its count.
+    fn skip_stream(&mut self, form: u8) -> FileResult<Vec<Range<usize>>> {
+        let nodes = self.length()?;
+        self.skip_strings(nodes)?;
+        self.skip_strings(nodes)?;
+        // Its length and last id; and since the second form the first id, the highest removed and a count.
+        self.skip_lengths(if form == kinds::STREAM { 3 } else { 8 })?;
+        let mut released = Vec::new();
+        for _ in 0..self.length()? {
+            self.skip_string()?;
+            self.skip_lengths(if form == kinds::STREAM { 2 } else { 3 })?;
+            for _ in 0..self.length()? {
+                self.take(16 + 8)?;
+                self.length()?;
+            }
+            for _ in 0..self.length()? {
+                self.skip_string()?;
+                self.take(if form >= kinds::STREAM_3 { 16 } else { 8 })?;
+                self.skip_ids()?;
+            }
+            if form == kinds::STREAM_5 {
+                let start = self.taken.len();
+                self.skip_ids()?;
+                released.push(start..self.taken.len());
+            }
+        }
+        Ok(released)
+    }
+
+    fn skip_ids(&mut self) -> FileResult<()> {
+        let count = self.length()?;
+        self.take(count.saturating_mul(16)).map(drop)
+    }
+}
+
+/// Where the name and the value of a field are, and its expiry in ms.
+type Field = (Range<usize>, Option<u64>);
