@@ -22,12 +22,14 @@
 //! | [`server`] | the process: connections, dispatch, commands about itself |
 //! | [`cli`] | `kvorum …`: command lines, and what an operator does to a cluster with them |
 //!
-//! [`codec`], [`disk`], [`fail_point`], [`level`], [`limits`] and [`runtime`] are leaves that every layer may use.
+//! [`certificates`], [`codec`], [`disk`], [`fail_point`], [`level`], [`limits`] and [`runtime`] are leaves that every layer
+//! may use.
 //!
 //! `ARCHITECTURE.md` tells how a request passes through them.
 
 pub mod acl;
 pub mod bus;
+pub mod certificates;
 pub mod cli;
 pub mod clock;
 pub mod cluster;

@@ -53,7 +53,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// What every layer may use, and what uses nothing but each other.
-const LEAVES: &[&str] = &["codec", "disk", "fail_point", "level", "limits", "runtime"];
+const LEAVES: &[&str] = &["certificates", "codec", "disk", "fail_point", "level", "limits", "runtime"];
 
 /// Names of `resp` that `command` may use: handlers write replies and never see requests' bytes.
 const COMMAND_MAY_USE_OF_RESP: &[&str] = &["Reply", "ReplyBuffer", "Protocol"];

@@ -74,7 +74,6 @@ pub(crate) use lobby::Lobby;
 pub use outbox::Urgency;
 pub use secret::Secrets;
 pub use socket::Listener;
-pub(crate) use tls::certificates;
 pub use tls::{Tls, TlsError};
 
 use crate::level::Level;

@@ -15,6 +15,7 @@ use super::frame::{HEADER_BYTES, Header, LENGTH_BYTES};
 use super::greeting::Binding;
 use super::socket::Socket;
 use super::tls::Tls;
+use crate::certificates::Failure;
 use crate::limits::{BUS_READ_CHUNK_BYTES, BUS_SHORT_FRAME_BYTES};
 use crate::runtime::block_in_place;
 
@@ -38,7 +39,9 @@ impl BusStream {
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 // Names are not checked; see `tls`.
                 let name = ServerName::from(stream.peer_addr()?.ip());
-                Ok(BusStream::Tls(Box::new(tls.connector().connect(name, stream).await?.into())))
+                Ok(BusStream::Tls(Box::new(
+                    tls.connector().connect(name, stream).await.map_err(Failure::explain)?.into(),
+                )))
             }
             #[cfg(test)]
             Socket::Simulated(stream) => Ok(BusStream::Simulated(stream)),
@@ -53,8 +56,8 @@ impl BusStream {
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 let mut accepting = pin!(tls.acceptor().accept(stream));
                 // It costs a signature, and whoever comes may ask for many: heartbeats do not wait for them.
-                let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await?;
-                Ok(BusStream::Tls(Box::new(stream.into())))
+                let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await;
+                Ok(BusStream::Tls(Box::new(stream.map_err(Failure::explain)?.into())))
             }
             #[cfg(test)]
             Socket::Simulated(stream) => Ok(BusStream::Simulated(stream)),

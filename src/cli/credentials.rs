@@ -2,15 +2,16 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::builder::{FalseyValueParser, ValueParser};
 use clap::{Arg, ArgAction, ArgMatches};
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+use crate::certificates::{Authorities, Failure, Identity, Names, Source};
 
 /// The authorities that Debian and its relatives trust.
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
@@ -64,34 +65,29 @@ impl Credentials {
     }
 
     /// Puts TLS on a connection to a host, if that is asked for.
-    pub(super) fn secure(&self, host: &str, tcp: TcpStream) -> io::Result<Box<dyn Transport>> {
+    pub(super) fn secure(&self, host: &str, mut tcp: TcpStream) -> io::Result<Box<dyn Transport>> {
         if !self.uses_tls {
             return Ok(Box::new(tcp));
         }
-        let mut roots = RootCertStore::empty();
-        roots
-            .add_parsable_certificates(certificates(self.authority.as_deref().unwrap_or(SYSTEM_AUTHORITIES.as_ref()))?);
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let builder =
-            builder.with_safe_default_protocol_versions().map_err(io::Error::other)?.with_root_certificates(roots);
+        let authorities = Source("--cacert", self.authority.as_deref().unwrap_or(SYSTEM_AUTHORITIES.as_ref()));
+        let verifier = Authorities::read(authorities).and_then(|read| read.of_servers(Names::Checked));
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.map_err(io::Error::other)?);
         let config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, &error))?;
-                builder.with_client_auth_cert(certificates(certificate)?, key).map_err(io::Error::other)?
+                let Identity { chain, key } =
+                    Identity::read(Source("--cert", certificate), Source("--key", key)).map_err(io::Error::other)?;
+                builder.with_client_auth_cert(chain, key).map_err(io::Error::other)?
             }
         };
         let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host)).map_err(io::Error::other)?;
-        let session = ClientConnection::new(Arc::new(config), name.to_owned()).map_err(io::Error::other)?;
+        let mut session = ClientConnection::new(Arc::new(config), name.to_owned()).map_err(io::Error::other)?;
         tcp.set_nodelay(true)?;
+        session.complete_io(&mut tcp).map_err(Failure::explain)?;
         Ok(Box::new(StreamOwned::new(session, tcp)))
     }
-}
-
-fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, &error))
-}
-
-fn unreadable(path: &Path, error: &pem::Error) -> io::Error {
-    io::Error::other(format!("{}: {error}", path.display()))
 }

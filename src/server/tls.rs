@@ -2,6 +2,8 @@
 //!
 //! A reload changes all or nothing, for clients and for the bus. It concerns new connections only.
 
+use std::collections::HashMap;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,21 +17,22 @@ use tokio::net::TcpStream;
 use tokio::signal::unix::Signal;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use tokio_rustls::rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion, version};
+use tokio_rustls::rustls::{ServerConfig, SupportedProtocolVersion, version};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 
 use super::connection::stream::Stream;
 use crate::bus::{self, Lobby};
+use crate::certificates::{Authorities, Failure, Identity, Source};
 use crate::clock;
 use crate::cluster::node::access::{Access, load_tls};
 use crate::limits::TLS_HANDSHAKE_TIMEOUT;
 use crate::settings::descriptors::Descriptors;
 use crate::settings::{Setting, Settings};
+use crate::stats::process::Seldom;
 
 /// The pause between two looks at `tls-auto-reload-interval`.
 const RELOAD_LOOK: Duration = Duration::from_secs(1);
@@ -59,6 +62,8 @@ pub struct Tls {
     bus: Option<bus::Tls>,
     bus_has_secret: bool,
     lobby: Arc<Lobby>,
+    /// Each cause has its own rate limit, so that a port scanner or a health check does not hide the others.
+    logged_failures: Mutex<HashMap<Failure, Seldom>>,
     /// Handshakes that failed, took too long or lost their place.
     pub failed_handshakes: AtomicU64,
     /// Reloads that left the old certificates in use.
@@ -75,6 +80,7 @@ impl Tls {
             bus: access.tls.clone(),
             bus_has_secret: !access.secrets.is_empty(),
             lobby: Lobby::new(Descriptors::of(settings).handshakes, TLS_HANDSHAKE_TIMEOUT),
+            logged_failures: Mutex::default(),
             failed_handshakes: AtomicU64::new(0),
             failed_reloads: AtomicU64::new(0),
         };
@@ -141,13 +147,22 @@ impl Tls {
             let _ = tcp.set_nodelay(true);
             let accepted = tokio::select! {
                 accepted = acceptor.accept(tcp) => accepted,
-                () = place.is_lost() => Err(std::io::ErrorKind::TimedOut.into()),
+                () = place.is_lost() => Err(io::ErrorKind::TimedOut.into()),
             };
             if let Err(error) = &accepted {
-                self.failed_handshakes.fetch_add(1, Relaxed);
-                tracing::debug!(%peer, %error, "a TLS handshake failed");
+                self.note_failure(peer, error);
             }
             accepted.ok().map(Stream::from)
+        }
+    }
+
+    fn note_failure(&self, peer: SocketAddr, error: &io::Error) {
+        self.failed_handshakes.fetch_add(1, Relaxed);
+        let cause = Failure::of(error);
+        let suppressed = self.logged_failures.lock().entry(cause).or_default().say(clock::now().0);
+        match suppressed {
+            Some(suppressed) => tracing::warn!(%peer, %error, suppressed, "TLS handshake failed: {cause}"),
+            None => tracing::debug!(%peer, %error, "TLS handshake failed: {cause}"),
         }
     }
 
@@ -167,13 +182,17 @@ impl Tls {
             "with tls-cluster, a client certificate would also grant access to the cluster bus: set cluster-secret, \
              or 'tls-auth-clients no'"
         );
-        let read = |setting: Setting| anyhow::Ok(bus::certificates(setting.spec().name, &file(settings, setting)?)?);
-        let chain = read(Setting::TlsCertFile)?;
-        let key = file(settings, Setting::TlsKeyFile)?;
-        let key = PrivateKeyDer::from_pem_file(&key).with_context(|| format!("tls-key-file {}", key.display()))?;
-        let roots = if checks_clients || self.bus.is_some() { read(Setting::TlsCaCertFile)? } else { Vec::new() };
-        let (server, authority) = (first_expiry(&chain), first_expiry(&roots));
-        let acceptor = has_port.then(|| acceptor(settings, chain, key, roots)).transpose()?;
+        let (certificate, key) = (file(settings, Setting::TlsCertFile)?, file(settings, Setting::TlsKeyFile)?);
+        let identity = Identity::read(Source("tls-cert-file", &certificate), Source("tls-key-file", &key))?;
+        let authorities = if checks_clients || self.bus.is_some() {
+            Some(Authorities::read(Source("tls-ca-cert-file", &file(settings, Setting::TlsCaCertFile)?))?)
+        } else {
+            None
+        };
+        let server = first_expiry(identity.chain.iter());
+        let authority = first_expiry(authorities.iter().flat_map(Authorities::certificates));
+        let of_clients = authorities.as_ref().filter(|_| checks_clients);
+        let acceptor = has_port.then(|| acceptor(settings, identity, of_clients)).transpose()?;
         Ok(Loaded { acceptor, server, authority })
     }
 }
@@ -181,7 +200,7 @@ impl Tls {
 fn file(settings: &Settings, setting: Setting) -> anyhow::Result<PathBuf> {
     let (name, text) = (setting.spec().name, settings.string(setting));
     ensure!(!text.is_empty(), "TLS requires {name} to be set");
-    let path = PathBuf::from(&*text);
+    let path = settings.path(setting);
     // A pipe or a device would be read for ever.
     ensure!(
         path.metadata().with_context(|| format!("{name} {text}"))?.is_file(),
@@ -190,27 +209,18 @@ fn file(settings: &Settings, setting: Setting) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-fn acceptor(
-    settings: &Settings,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    roots: Vec<CertificateDer<'static>>,
-) -> anyhow::Result<TlsAcceptor> {
-    let provider = Arc::new(ring::default_provider());
-    let mut store = RootCertStore::empty();
-    roots.into_iter().try_for_each(|root| store.add(root)).context("tls-ca-cert-file")?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), Arc::clone(&provider));
-    let verifier = match settings.word(Setting::TlsAuthClients) {
-        "no" => WebPkiClientVerifier::no_client_auth(),
-        "optional" => verifier.allow_unauthenticated().build()?,
-        _ => verifier.build()?,
+/// Without `authorities`, clients are not asked for a certificate.
+fn acceptor(settings: &Settings, identity: Identity, authorities: Option<&Authorities>) -> anyhow::Result<TlsAcceptor> {
+    let verifier = match authorities {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(authorities) => authorities.of_clients(settings.word(Setting::TlsAuthClients) != "optional")?,
     };
     // A resumed session would outlive the client's certificate.
     let resumes = settings.bool(Setting::TlsSessionCaching) && !verifier.offer_client_auth();
-    let mut config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&versions(&settings.string(Setting::TlsProtocols))?)?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
+        .with_single_cert(identity.chain, identity.key)
         .context("tls-cert-file and tls-key-file cannot be used together")?;
     config.ignore_client_order = settings.bool(Setting::TlsPreferServerCiphers);
     if !resumes {
@@ -229,7 +239,7 @@ fn versions(names: &str) -> anyhow::Result<Vec<&'static SupportedProtocolVersion
     names.split_whitespace().map(version).collect()
 }
 
-fn first_expiry(certificates: &[CertificateDer<'_>]) -> Option<Expiry> {
+fn first_expiry<'a>(certificates: impl Iterator<Item = &'a CertificateDer<'static>>) -> Option<Expiry> {
     let expiry = |der: &CertificateDer<'_>| {
         let certificate = Certificate::from_der(der).ok()?;
         let signed = certificate.tbs_certificate();
@@ -239,7 +249,7 @@ fn first_expiry(certificates: &[CertificateDer<'_>]) -> Option<Expiry> {
             serial: digits.map(|byte| format!("{byte:02X}")).collect(),
         })
     };
-    certificates.iter().filter_map(expiry).min()
+    certificates.filter_map(expiry).min()
 }
 
 /// A subject with two common names has none: its authority may have checked only the other.

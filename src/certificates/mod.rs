@@ -1,0 +1,124 @@
+//! Certificates and keys for TLS, as the client port, the cluster bus and the CLI all use them.
+//!
+//! [`Identity`] and [`Authorities`] are read from PEM files, and errors name the file and the cause. The verifiers are those of
+//! rustls, with one addition: a self-signed certificate that is itself in the CA file is trusted, as by OpenSSL.
+
+mod failure;
+mod pem;
+mod verify;
+
+use std::path::{Path, PathBuf};
+
+pub use failure::Failure;
+use tokio_rustls::rustls::Error;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::CertifiedKey;
+pub use verify::{Authorities, Names};
+use x509_cert::der::Decode;
+use x509_cert::{Certificate, Version};
+
+/// The largest PEM file. A bundle of all public CAs has a few hundred kilobytes.
+const FILE_MAX_BYTES: u64 = 16 << 20;
+
+/// A file, and the setting or option that names it.
+#[derive(Clone, Copy, Debug)]
+pub struct Source<'a>(pub &'static str, pub &'a Path);
+
+impl Source<'_> {
+    fn error(self, problem: Problem) -> FileError {
+        FileError { setting: self.0, path: self.1.to_owned(), problem }
+    }
+}
+
+/// A file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{setting} {path}: {problem}")]
+pub struct FileError {
+    setting: &'static str,
+    path: PathBuf,
+    problem: Problem,
+}
+
+/// What is wrong with a file. No text quotes it: it may hold a key.
+#[derive(Debug, thiserror::Error)]
+enum Problem {
+    #[error("{0}")]
+    Unreadable(std::io::Error),
+    #[error("the file is larger than {} MiB", FILE_MAX_BYTES >> 20)]
+    TooLarge,
+    #[error("the file is in DER or PKCS#12 format; convert it to PEM with 'openssl x509', 'pkey' or 'pkcs12'")]
+    Binary,
+    #[error("the file is encoded in UTF-16; save it as UTF-8")]
+    Utf16,
+    #[error("a PEM section is truncated or damaged")]
+    Damaged,
+    #[error("the file contains no certificate")]
+    NoCertificate,
+    #[error("the file contains no private key in PKCS#8, PKCS#1 or SEC1 format")]
+    NoKey,
+    #[error("encrypted private keys are not supported; decrypt it with 'openssl pkey -in FILE -out NEW'")]
+    EncryptedKey,
+    #[error("keys on the curve P-521 are not supported; use {KEY_TYPES}")]
+    P521,
+    #[error("the key is damaged or of an unsupported type; use {KEY_TYPES}")]
+    UnsupportedKey,
+    #[error(
+        "X.509 version 1 certificates are not supported; issue it again with an extension, such as subjectAltName, \
+         which makes it version 3"
+    )]
+    Version1,
+    #[error("the key and the first certificate in {0} cannot be used together: their public keys differ")]
+    Mismatch(PathBuf),
+    #[error("the certificate cannot be used: {0}")]
+    Rejected(String),
+    #[error("no certificate in the file is trusted for {0} authentication")]
+    NoneTrusted(&'static str),
+}
+
+const KEY_TYPES: &str = "RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
+
+/// A certificate with its intermediate certificates, and its private key.
+pub struct Identity {
+    /// The own certificate is the first.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// It belongs to that certificate.
+    pub key: PrivateKeyDer<'static>,
+}
+
+impl Identity {
+    /// Reads two PEM files, which may be the same.
+    ///
+    /// # Errors
+    /// When a file cannot be read, rustls does not support its contents, or the key is not that of the certificate.
+    pub fn read(certificate_file: Source<'_>, key_file: Source<'_>) -> Result<Self, FileError> {
+        /// The object identifier 1.3.132.0.35 in DER.
+        const P521: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x23";
+        let entries = pem::certificates(certificate_file.1).map_err(|problem| certificate_file.error(problem))?;
+        let chain: Vec<_> = entries.into_iter().map(|entry| entry.der).collect();
+        let key = pem::key(key_file.1).map_err(|problem| key_file.error(problem))?;
+        let Ok(signer) = ring::default_provider().key_provider.load_private_key(key.clone_key()) else {
+            let is_p521 = memchr::memmem::find(key.secret_der(), P521).is_some();
+            return Err(key_file.error(if is_p521 { Problem::P521 } else { Problem::UnsupportedKey }));
+        };
+        let is_version_1 = |der: &CertificateDer<'_>| {
+            Certificate::from_der(der).is_ok_and(|parsed| parsed.tbs_certificate().version() == Version::V1)
+        };
+        match CertifiedKey::new(chain.clone(), signer).keys_match() {
+            Ok(()) => Ok(Self { chain, key }),
+            Err(Error::InconsistentKeys(_)) => Err(key_file.error(Problem::Mismatch(certificate_file.1.to_owned()))),
+            Err(_) if chain.first().is_some_and(is_version_1) => Err(certificate_file.error(Problem::Version1)),
+            Err(error) => Err(certificate_file.error(Problem::rejected(&error))),
+        }
+    }
+}
+
+impl Problem {
+    /// rustls calls every certificate the peer's.
+    fn rejected(error: &Error) -> Self {
+        match error {
+            Error::InvalidCertificate(why) => Self::Rejected(why.to_string()),
+            other => Self::Rejected(other.to_string()),
+        }
+    }
+}

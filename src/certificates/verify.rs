@@ -1,0 +1,258 @@
+//! Verifies the certificates of peers against a CA file.
+//!
+//! `openssl req -x509` marks its certificate as a CA, and rustls refuses a CA's certificate from a peer. Such a certificate is
+//! accepted here if it is self-signed and the CA file has it byte for byte. Its dates, purposes and names are still checked,
+//! and the handshake proves that the peer has its key. That key could sign any certificate, so nobody else gains access.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::ext::pkix::{ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName};
+
+use super::pem::{self, Entry};
+use super::{FileError, Problem, Source};
+
+const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
+const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
+
+/// Whether a server's certificate must have the name by which the server was reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Names {
+    /// It must.
+    Checked,
+    /// Any certificate of the CA will do.
+    Ignored,
+}
+
+/// The certificates of a CA file.
+pub struct Authorities {
+    setting: &'static str,
+    path: PathBuf,
+    entries: Vec<Entry>,
+}
+
+impl Authorities {
+    /// Reads a PEM file.
+    ///
+    /// # Errors
+    /// When it cannot be read, or has no certificate.
+    pub fn read(file: Source<'_>) -> Result<Self, FileError> {
+        let entries = pem::certificates(file.1).map_err(|problem| file.error(problem))?;
+        Ok(Self { setting: file.0, path: file.1.to_owned(), entries })
+    }
+
+    /// All of them.
+    pub fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.entries.iter().map(|entry| &entry.der)
+    }
+
+    /// The verifier of clients. Unless `is_mandatory`, a client may present no certificate.
+    ///
+    /// # Errors
+    /// When no certificate can be used for that.
+    pub fn of_clients(&self, is_mandatory: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
+        let (roots, listed) = self.trusted_for(CLIENT_AUTH);
+        let chains = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(ring::default_provider())).build();
+        let chains = chains.map_err(|_| self.none_trusted("client"))?;
+        Ok(Arc::new(ClientVerifier { chains, listed, is_mandatory }))
+    }
+
+    /// The verifier of servers.
+    ///
+    /// # Errors
+    /// When no certificate can be used for that.
+    pub fn of_servers(&self, names: Names) -> Result<Arc<dyn ServerCertVerifier>, FileError> {
+        let (roots, listed) = self.trusted_for(SERVER_AUTH);
+        let chains = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(ring::default_provider())).build();
+        let chains = chains.map_err(|_| self.none_trusted("server"))?;
+        Ok(Arc::new(ServerVerifier { chains, listed, names }))
+    }
+
+    /// A certificate that rustls cannot parse is left out: a system's bundle may have one.
+    fn trusted_for(&self, purpose: ObjectIdentifier) -> (Arc<RootCertStore>, Listed) {
+        let trusted = self.entries.iter().filter(|entry| entry.is_trusted_for(purpose));
+        let certificates: Vec<_> = trusted.map(|entry| entry.der.clone()).collect();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates.iter().cloned());
+        (Arc::new(roots), Listed { certificates, purpose })
+    }
+
+    fn none_trusted(&self, side: &'static str) -> FileError {
+        Source(self.setting, &self.path).error(Problem::NoneTrusted(side))
+    }
+}
+
+/// The certificates that are trusted for a purpose.
+#[derive(Debug)]
+struct Listed {
+    certificates: Vec<CertificateDer<'static>>,
+    purpose: ObjectIdentifier,
+}
+
+impl Listed {
+    /// Checks a certificate whose chain was refused with `refusal`, which stands unless it is self-signed and listed.
+    fn check(&self, der: &CertificateDer<'_>, now: UnixTime, refusal: Error) -> Result<Certificate, Error> {
+        let is_listed = self.certificates.iter().any(|listed| listed[..] == der[..]);
+        let Some(certificate) = is_listed.then(|| Certificate::from_der(der).ok()).flatten() else {
+            return Err(refusal);
+        };
+        let signed = certificate.tbs_certificate();
+        if signed.subject() != signed.issuer() {
+            return Err(refusal);
+        }
+        // It refuses version 1, and critical extensions that it does not know.
+        ParsedCertificate::try_from(der)?;
+        if now.as_secs() < signed.validity().not_before.to_unix_duration().as_secs() {
+            return Err(CertificateError::NotValidYet.into());
+        }
+        if now.as_secs() > signed.validity().not_after.to_unix_duration().as_secs() {
+            return Err(CertificateError::Expired.into());
+        }
+        let usage = signed.get_extension::<KeyUsage>().or(Err(CertificateError::BadEncoding))?;
+        let purposes = signed.get_extension::<ExtendedKeyUsage>().or(Err(CertificateError::BadEncoding))?;
+        let is_for_handshakes =
+            usage.is_none_or(|(_, it)| it.digital_signature() || it.key_encipherment() || it.key_agreement());
+        if !is_for_handshakes || purposes.is_some_and(|(_, purposes)| !purposes.0.contains(&self.purpose)) {
+            return Err(CertificateError::InvalidPurpose.into());
+        }
+        Ok(certificate)
+    }
+}
+
+/// Whether a certificate says nothing of the hosts that it is for.
+fn has_no_names(certificate: &Certificate) -> bool {
+    let signed = certificate.tbs_certificate();
+    matches!(
+        (signed.get_extension::<SubjectAltName>(), signed.get_extension::<NameConstraints>()),
+        (Ok(None), Ok(None))
+    )
+}
+
+/// The methods that both verifiers leave to rustls.
+macro_rules! delegate_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.chains.verify_tls12_signature(message, certificate, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.chains.verify_tls13_signature(message, certificate, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.chains.supported_verify_schemes()
+        }
+    };
+}
+
+#[derive(Debug)]
+struct ClientVerifier {
+    chains: Arc<dyn ClientCertVerifier>,
+    listed: Listed,
+    is_mandatory: bool,
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.chains.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.chains
+            .verify_client_cert(end_entity, intermediates, now)
+            .or_else(|refusal| self.listed.check(end_entity, now, refusal).map(|_| ClientCertVerified::assertion()))
+    }
+
+    delegate_signatures!();
+}
+
+#[derive(Debug)]
+struct ServerVerifier {
+    chains: Arc<WebPkiServerVerifier>,
+    listed: Listed,
+    names: Names,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+            Ok(_) => {}
+            // The name is the last thing that it looks at: a certificate that fails by it has passed all else.
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if self.names == Names::Ignored => {}
+            Err(refusal) => {
+                let certificate = self.listed.check(end_entity, now, refusal)?;
+                if self.names == Names::Checked && !has_no_names(&certificate) {
+                    verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+                }
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    delegate_signatures!();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_listed_certificate_is_trusted_only_while_it_is_valid() {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2000, 1, 1), rcgen::date_time_ymd(2010, 1, 1));
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), certificate.pem()).unwrap();
+        let verifier = Authorities::read(Source("ca", file.path())).unwrap().of_clients(true).unwrap();
+        let error_in = |year: u64| {
+            let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
+            verifier.verify_client_cert(certificate.der(), &[], now).err()
+        };
+        assert_eq!(error_in(1999), Some(CertificateError::NotValidYet.into()));
+        assert_eq!(error_in(2005), None);
+        assert_eq!(error_in(2011), Some(CertificateError::Expired.into()));
+    }
+}
