@@ -1,12 +1,12 @@
 //! The rules of a selector that begin with `+` or `-`. The last one that names a command decides.
 
+use super::newer::{is_always_accepted, is_newer};
 use super::rule::{Applied, SYNTAX, join};
 use crate::command::categories::Category;
 use crate::command::{CommandSpec, Subcommand, find, find_subcommand};
+use crate::level::Level;
 
 const UNKNOWN: &str = "Unknown command or category name in ACL";
-/// The commands of Redis that kvorum does not have. ACL files from Redis may name them.
-const ABSENT: [&str; 2] = ["failover", "restore-asking"];
 
 /// The commands that a rule names.
 #[derive(Clone)]
@@ -16,19 +16,23 @@ enum Target {
     Command(&'static CommandSpec),
     /// A command with this subcommand or first argument, in lower case.
     FirstArgument(&'static CommandSpec, Vec<u8>),
-    /// One of [`ABSENT`].
-    Absent(&'static str),
+    /// A command or category of Redis or Valkey that kvorum does not have.
+    Absent(Vec<u8>),
 }
 
 impl Target {
     fn parse(name: &[u8], allows: bool) -> Result<Self, &'static str> {
+        Self::parse_present(name, allows).or_else(|why| {
+            if is_newer(name) || is_always_accepted(name) { Ok(Self::Absent(name.to_vec())) } else { Err(why) }
+        })
+    }
+
+    fn parse_present(name: &[u8], allows: bool) -> Result<Self, &'static str> {
         if let [b'@', category @ ..] = name {
             return Category::find(category).map(Self::Category).ok_or(UNKNOWN);
         }
         let mut parts = name.split(|&byte| byte == b'|');
-        let Some(spec) = parts.next().and_then(find) else {
-            return ABSENT.into_iter().find(|absent| absent.as_bytes() == name).map(Self::Absent).ok_or(UNKNOWN);
-        };
+        let spec = parts.next().and_then(find).ok_or(UNKNOWN)?;
         let Some(first) = parts.next() else { return Ok(Self::Command(spec)) };
         let is_subcommand = find_subcommand(spec, first).is_some();
         match parts.next() {
@@ -39,6 +43,14 @@ impl Target {
             }
             _ => Err(UNKNOWN),
         }
+    }
+
+    /// Whether builds before feature level 5 refuse its name.
+    fn is_newer(&self) -> bool {
+        let text = self.text();
+        let is_new_command =
+            matches!(self, Self::Command(spec) | Self::FirstArgument(spec, _) if spec.level >= Level::REDIS_8);
+        is_newer(&text) || (is_new_command && !is_always_accepted(&text))
     }
 
     /// Whether an earlier rule has no effect any more.
@@ -52,7 +64,7 @@ impl Target {
     fn text(&self) -> Vec<u8> {
         match self {
             Self::Category(category) => category.name.into(),
-            Self::Absent(name) => (*name).into(),
+            Self::Absent(name) => name.clone(),
             Self::Command(spec) => spec.name.to_ascii_lowercase().into(),
             Self::FirstArgument(spec, first) => [spec.name.to_ascii_lowercase().as_bytes(), first].join(&b'|'),
         }
@@ -78,6 +90,14 @@ impl CommandRules {
             self.rules.push((allows, target));
         }
         Ok(())
+    }
+
+    pub(super) fn has_newer_names(&self) -> bool {
+        self.rules.iter().any(|(_, target)| target.is_newer())
+    }
+
+    pub(super) fn remove_newer_names(&mut self) {
+        self.rules.retain(|(_, target)| !target.is_newer());
     }
 
     pub(super) fn allow_all(&self) -> bool {

@@ -16,6 +16,7 @@ mod commands;
 mod denial;
 mod log;
 mod needs;
+mod newer;
 mod permissions;
 mod rule;
 mod selector;

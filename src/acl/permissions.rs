@@ -6,6 +6,7 @@ use super::rule::{AclError, Applied, Channels, SYNTAX, apply_all, join, words};
 use super::selector::Selector;
 use crate::command::categories::full_name;
 use crate::command::{CommandSpec, Flags, find_subcommand};
+use crate::level::Level;
 use crate::types::Db;
 
 /// All that a user may do.
@@ -14,6 +15,8 @@ pub struct Permissions {
     /// The first has the rules that stand outside of parentheses.
     selectors: Vec<Selector>,
     rules: Vec<u8>,
+    /// The rules without the names that came with feature level 5, if they have any.
+    older_rules: Option<Vec<u8>>,
     is_unrestricted: bool,
 }
 
@@ -25,9 +28,13 @@ impl std::fmt::Debug for Permissions {
 
 impl Permissions {
     pub(super) fn new(selectors: Vec<Selector>) -> Self {
-        let others = selectors[1..].iter().map(|selector| [b"(", selector.text().as_slice(), b")"].concat());
-        let rules = join(std::iter::once(selectors[0].text()).chain(others));
-        Self { is_unrestricted: selectors.iter().any(Selector::is_unrestricted), selectors, rules }
+        let older_rules = selectors.iter().any(|selector| selector.commands.has_newer_names()).then(|| {
+            let mut older = selectors.clone();
+            older.iter_mut().for_each(|selector| selector.commands.remove_newer_names());
+            text_of(&older)
+        });
+        let (rules, is_unrestricted) = (text_of(&selectors), selectors.iter().any(Selector::is_unrestricted));
+        Self { selectors, rules, older_rules, is_unrestricted }
     }
 
     /// Reads rules, such as those of [`Self::rules`]. No rules allow nothing.
@@ -49,6 +56,11 @@ impl Permissions {
     /// The canonical text; never empty.
     pub fn rules(&self) -> &[u8] {
         &self.rules
+    }
+
+    /// The text for nodes that may know only `level`. It lacks the rules about commands that cannot run at that level.
+    pub fn rules_at(&self, level: Level) -> &[u8] {
+        self.older_rules.as_ref().filter(|_| level < Level::REDIS_8).unwrap_or(&self.rules)
     }
 
     /// The selectors. The first has the rules that stand outside of parentheses.
@@ -84,6 +96,11 @@ impl Permissions {
         let need = if is_pattern { Need::ChannelPattern(name) } else { Need::Channel(name) };
         self.selectors.iter().any(|selector| selector.grants(need))
     }
+}
+
+fn text_of(selectors: &[Selector]) -> Vec<u8> {
+    let others = selectors[1..].iter().map(|selector| [b"(", selector.text().as_slice(), b")"].concat());
+    join(std::iter::once(selectors[0].text()).chain(others))
 }
 
 /// Applies a rule to the selectors of a user.

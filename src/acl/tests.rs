@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::rule::words;
 use super::*;
+use crate::level::Level;
 use crate::types::Db;
 
 fn denied(permissions: &Permissions, request: &str) -> Option<Reason> {
@@ -52,6 +53,13 @@ fn all_databases_of_a_request_count() {
 fn an_error_in_a_file_does_not_show_a_password() {
     let error = Users::parse(b"# users\nuser a on secret\n", Channels::None, "").err().unwrap();
     assert_eq!(error.to_string(), "line 2: Syntax error");
+}
+
+#[test]
+fn newer_names_are_kept_from_older_nodes() {
+    let permissions = Permissions::parse(b"+@all -@ARRAY -failover -json.get (+get +client|capa)").unwrap();
+    assert_eq!(permissions.rules_at(Level::REDIS_8), permissions.rules());
+    assert_eq!(permissions.rules_at(Level::SLOTS), b"resetchannels +@all -failover (resetchannels -@all +get)");
 }
 
 const RULES: &str = "on|off|nopass|reset|clearselectors|reset(keys|channels|dbs|pass)|all(keys|channels|dbs)|db=[01](,2)?|\

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::rule::{AclError, Channels, is_one_word, words};
 use super::user::{DEFAULT_USER, User};
+use crate::level::Level;
 
 /// All users. The default user is always among them.
 #[derive(Clone)]
@@ -30,6 +31,7 @@ impl Users {
     /// # Errors
     /// At the first line that is wrong.
     pub fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let mut named = Self(BTreeMap::new());
         for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
             named.add_line(line, channels).map_err(|why| AclError::Line { number, why })?;
@@ -59,6 +61,11 @@ impl Users {
     /// The ACL file of these users.
     pub fn text(&self) -> Vec<u8> {
         self.all().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
+    }
+
+    /// Whether nodes that know only `level` can read [`Self::text`].
+    pub fn are_readable_at(&self, level: Level) -> bool {
+        self.all().map(|user| user.permissions()).all(|it| it.rules_at(level) == it.rules())
     }
 
     /// The user of a name.

@@ -154,7 +154,7 @@ impl Server {
             function: program.function,
             budget: self.scripts.budget(),
             user: user.map_or(b"", |user| user.name()),
-            rules: user.map_or(b"", |user| user.permissions().rules()),
+            rules: user.map_or(b"", |user| user.permissions().rules_at(Level::in_force())),
             refusal: b"",
         };
         let spec = if is_read_only { kind.read_only().spec() } else { spec };

@@ -1,0 +1,36 @@
+//! Names of commands and categories that ACL files of Redis and Valkey may have, and that builds before feature level 5 refuse.
+//!
+//! A rule may name them whether kvorum has them or not. One that it lacks matches nothing.
+
+/// Those that every build accepts.
+const ALWAYS_ACCEPTED: [&str; 2] = ["failover", "restore-asking"];
+
+/// Of Redis 8 with its bundled modules, and of Valkey 9.
+const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk @vectorset";
+const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset \
+    arnext arop arring arscan arseek arset client|capa client|import-source cluster|cancelslotmigrations \
+    cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|syncslots clusterscan \
+    script|show sentinel sflush trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
+    vsetattr vsim xcfgset xidmprecord xnack";
+/// The part before the dot in the commands of those modules.
+const MODULE_PREFIXES: &str = "_ft bf cf cms ft json search tdigest timeseries topk ts";
+
+fn is_listed(list: &str, name: &str) -> bool {
+    list.split(' ').any(|listed| listed == name)
+}
+
+/// Whether a name in lower case is one of the newer ones.
+pub(super) fn is_newer(name: &[u8]) -> bool {
+    let name = str::from_utf8(name).unwrap_or_default();
+    let is_of_module = name.split_once('.').is_some_and(|(prefix, command)| {
+        is_listed(MODULE_PREFIXES, prefix)
+            && !command.is_empty()
+            && command.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_|".contains(&byte))
+    });
+    is_of_module || is_listed(CATEGORIES, name) || is_listed(COMMANDS, name)
+}
+
+/// Whether every build accepts a name in lower case, even one that lacks the command.
+pub(super) fn is_always_accepted(name: &[u8]) -> bool {
+    ALWAYS_ACCEPTED.iter().any(|accepted| accepted.as_bytes() == name)
+}
