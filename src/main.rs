@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use kvorum::cli::arguments::Invocation;
 use kvorum::cli::terminal::{print, print_error};
 use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE, secrets};
-use rustix::fs::Mode;
+use kvorum::server::{daemon, restart, runtime_files};
 
 /// jemalloc keeps fragmentation low over months; INFO and MEMORY read its statistics.
 #[global_allocator]
@@ -26,8 +26,7 @@ mod allocator {
 }
 
 fn main() -> ExitCode {
-    // Every file and directory that the program or a storage engine creates is for its owner only.
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    runtime_files::restrict_umask();
     let args: Vec<_> = std::env::args_os().collect();
     secrets::hide_from_process_list(&args);
     let invocation = match Invocation::parse(&args) {
@@ -69,10 +68,12 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
+    let input = settings.standard_input().map(<[u8]>::to_vec);
     match kvorum::server::serve(settings) {
         Ok(()) => ExitCode::from(EXIT_OK),
         Err(error) => {
-            let error = kvorum::server::restart::restart_if_needed(error, &args);
+            let error = restart::restart_if_needed(error, &args, input.as_deref());
+            daemon::report_failure(&error);
             print_error(format_args!("kvorum: {error:#}\n"));
             ExitCode::from(EXIT_ERROR)
         }

@@ -32,7 +32,8 @@ pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
         writeln!(text, "  {label:<12} {}", one_line(fact)).expect("writing to a string does not fail");
     };
     let kind = |port| if settings.port(Setting::TlsPort) == Some(port) { " (TLS)" } else { "" };
-    let addresses: Vec<String> = facts.addresses.iter().map(|at| format!("{at}{}", kind(at.port()))).collect();
+    let mut addresses: Vec<String> = facts.addresses.iter().map(|at| format!("{at}{}", kind(at.port()))).collect();
+    addresses.extend(super::unix_socket::path(settings).map(|path| path.display().to_string()));
     line("listening", &addresses.join(", "));
     let threads = settings.io_threads();
     let plural = if threads == 1 { "" } else { "s" };

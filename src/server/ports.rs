@@ -13,6 +13,7 @@ const BUS_PORT_OFFSET: i64 = 10_000;
 
 /// The port of the bus of a node whose clients connect to `port`.
 pub(super) fn bus_port(settings: &Settings, port: u16) -> anyhow::Result<u16> {
+    anyhow::ensure!(port != 0, "a cluster node needs a TCP port: set port or tls-port");
     let bus_port = match settings.int(Setting::ClusterPort) {
         0 => i64::from(port) + BUS_PORT_OFFSET,
         port => port,

@@ -45,6 +45,10 @@ pub(super) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<
             }
         }
         ServerCommand::Config if args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"set")) => {
+            // A value without a name may be the second word of a password.
+            if args.len() > 3 && !args.len().is_multiple_of(2) {
+                shown[args.len() - 1] = REDACTED;
+            }
             for pair in shown[2..].chunks_exact_mut(2) {
                 let setting = std::str::from_utf8(pair[0]).ok().and_then(Setting::named);
                 // An unknown name may be a misspelled or newer name of a secret setting.

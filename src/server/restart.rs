@@ -1,21 +1,45 @@
 //! Restarts the process in place, for findings that only a fresh start can act on.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::{daemon, runtime_files};
 use crate::cluster::restore::Stop;
 
 /// Replaces this process by a new run of `arguments` if the error with which the server ended asks for that. Otherwise, and
-/// if it fails, returns the error to report.
-pub fn restart_if_needed(error: anyhow::Error, arguments: &[OsString]) -> anyhow::Error {
+/// if it fails, returns the error to report. `input` is the configuration, if this run read it from standard input.
+pub fn restart_if_needed(error: anyhow::Error, arguments: &[OsString], input: Option<&[u8]>) -> anyhow::Error {
     // systemd has been told that the service is stopping, and would kill the new process. It restarts the service itself.
     let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some();
     let is_needed = error.downcast_ref::<Stop>().is_some_and(Stop::needs_restart) && !is_supervised;
     let Some((name, rest)) = arguments.split_first().filter(|_| is_needed) else { return error };
-    let failure = match std::env::current_exe() {
-        Ok(program) => Command::new(program).arg0(name).args(rest).exec(),
+    let failure = match command(name, rest, input) {
+        Ok(mut command) => {
+            daemon::report_started();
+            runtime_files::restore_umask();
+            command.exec()
+        }
         Err(failure) => failure,
     };
     error.context(format!("cannot restart ({failure}); start the node again"))
+}
+
+fn command(name: &OsString, arguments: &[OsString], input: Option<&[u8]>) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg0(name).args(arguments);
+    if daemon::is_daemon() {
+        command.env(daemon::RESTARTED_DAEMON, std::process::id().to_string());
+    }
+    if let Some(input) = input {
+        let mut copy = File::from(memfd_create("configuration", MemfdFlags::CLOEXEC)?);
+        copy.write_all(input)?;
+        copy.rewind()?;
+        command.stdin(copy);
+    }
+    Ok(command)
 }

@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::banner::{BannerFacts, banner};
-use super::connection::accept::accept_forever;
 use super::health::{Health, why_broken};
+use super::listeners::Listeners;
 use super::loading::Entrance;
 use super::ports::{listen_on, listen_to_peers};
 use super::process::{Data, Server};
@@ -20,7 +19,7 @@ use super::save::startup::InitialLoad;
 use super::signals::Signals;
 use super::supervisor::{self, State};
 use super::tls::Tls;
-use super::{logging, memory, repair};
+use super::{daemon, logging, memory, repair, runtime_files};
 use crate::clock;
 use crate::clock::file::ClockFile;
 use crate::cluster::controller::leaders;
@@ -69,8 +68,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         tracing::warn!("settings that are accepted and have no effect in this server: {}", ignored.join(", "));
     }
     descriptors::hold_maxclients(&settings);
-    let listeners = listen(&settings)?;
-    let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
+    let listeners = Listeners::open(&settings)?;
+    let addresses = listeners.addresses()?;
     let port = addresses.first().map_or(0, SocketAddr::port);
     let access = Access::load(&settings)?;
     let users = super::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
@@ -80,6 +79,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = DataDir::open(&settings.dir())?;
+    // Only now, so that a second start by mistake leaves the file of the running server alone.
+    runtime_files::write_pidfile(&settings);
     let planning = tokio::task::spawn_blocking({
         let settings = Arc::clone(&settings);
         move || InitialLoad::plan(&settings, &data_dir).map(|initial_load| (initial_load, data_dir))
@@ -113,10 +114,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
 
     let (server_ready, entrance) =
         Entrance::new(usize::try_from(settings.unsigned(Setting::Maxclients)).unwrap_or(usize::MAX));
-    for listener in listeners {
-        let tls = tls.serves(listener.local_addr()?).then(|| Arc::clone(&tls));
-        tokio::spawn(accept_forever(entrance.clone(), listener, tls));
-    }
+    listeners.accept(&settings, &entrance, &tls)?;
     let loading = load(settings, Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft });
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
     server.start_scripts(alone.as_ref());
@@ -153,6 +151,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     tracing::info!(port, "Ready to accept connections");
     supervisor::notify(State::Ready);
+    daemon::report_started();
     let ended = tokio::select! {
         () = signals.until_asked(&server) => Ok(()),
         why = until_broken(&server) => {
@@ -252,50 +251,6 @@ fn open_log(settings: &Settings, machine_went_down: bool, has_copies: bool) -> a
         options.task_sync_max_us = 0;
     }
     repair::open_log(&settings.dir(), options)
-}
-
-/// Listens for clients; the listeners for TLS are the last.
-fn listen(settings: &Settings) -> anyhow::Result<Vec<TcpListener>> {
-    let has_tls = settings.port(Setting::TlsPort).is_some();
-    let mut listeners = Vec::new();
-    if !has_tls || settings.port(Setting::Port).is_some() {
-        listeners = listen_at(settings, Setting::Port)?;
-    }
-    if has_tls {
-        listeners.extend(listen_at(settings, Setting::TlsPort)?);
-    }
-    Ok(listeners)
-}
-
-fn listen_at(settings: &Settings, setting: Setting) -> anyhow::Result<Vec<TcpListener>> {
-    let (port, name) = (settings.port(setting).unwrap_or(0), setting.spec().name);
-    let backlog = u32::try_from(settings.int(Setting::TcpBacklog)).unwrap_or(511);
-    let mut hosts: Vec<(String, bool)> =
-        settings.bind_addresses().into_iter().map(|address| (address.host, address.optional)).collect();
-    if hosts.is_empty() {
-        hosts = vec![("0.0.0.0".to_owned(), false), ("::".to_owned(), true)];
-    }
-    let mut listeners: Vec<TcpListener> = Vec::new();
-    for (host, optional) in hosts {
-        // With port 0 the first address chooses for all.
-        let port = match listeners.first() {
-            Some(first) => first.local_addr()?.port(),
-            None => port,
-        };
-        match listen_on(&host, port, backlog) {
-            Ok(listener) => listeners.push(listener),
-            // One that somebody else listens on is not left out: clients would reach him instead.
-            Err(error) if optional && error.kind() != std::io::ErrorKind::AddrInUse => {
-                tracing::debug!(host, %error, "not listening on an optional address")
-            }
-            Err(error) => {
-                return Err(error)
-                    .with_context(|| format!("cannot listen on {host} port {port} (settings bind and {name})"));
-            }
-        }
-    }
-    anyhow::ensure!(!listeners.is_empty(), "cannot listen on any address in the 'bind' setting");
-    Ok(listeners)
 }
 
 fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Option<HttpPort>> {

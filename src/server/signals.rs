@@ -8,7 +8,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::ending::FileNeed;
 use super::supervisor::{self, State};
-use super::{Server, logging};
+use super::{Server, logging, runtime_files};
 use crate::settings::Setting;
 
 /// The signals that ask the process to end.
@@ -44,6 +44,7 @@ impl Signals {
             loaded = supervisor::during(State::Loading, loading) => loaded,
             (name, _) = self.next() => {
                 tracing::warn!("Received {name} during loading, exiting now.");
+                runtime_files::remove_all();
                 std::process::exit(0);
             }
         }

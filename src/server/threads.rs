@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{logging, run};
+use super::daemon::{self, Role};
+use super::{logging, run, runtime_files};
 use crate::datadir::DataDir;
 use crate::runtime::{RAFT_THREADS, start_threads};
 use crate::settings::{Setting, Settings};
@@ -12,12 +13,21 @@ use crate::settings::{Setting, Settings};
 const LAST_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs the server until it is asked to end. Not `async`, so that its code is made with this crate, and not once more for each
-/// program.
+/// program. With `daemonize`, it returns in the parent process as soon as the server has started.
 ///
 /// # Errors
 /// When it cannot start, or had to end.
 pub fn serve(settings: Settings) -> anyhow::Result<()> {
     logging::start(&settings)?;
+    if daemon::detach(&settings)? == Role::Parent {
+        return Ok(());
+    }
+    let ended = run_on_threads(settings);
+    runtime_files::remove_all();
+    ended
+}
+
+fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
     let workers = start_threads("kvorum-worker", settings.io_threads())?;
     if !settings.bool(Setting::ClusterEnabled) && DataDir::is_converted(&settings.dir()) {
         tracing::warn!("this server was converted to a cluster node and starts as one; set 'cluster-enabled yes'");

@@ -33,7 +33,9 @@ pub(super) fn info(entry: &Entry, reply: &mut Reply<'_>) {
     reply.array(10);
     reply.bulk(entry.name.as_bytes());
     reply.integer(i64::from(entry.arity.0));
-    let flags = FLAG_NAMES.iter().filter(|(flag, _)| entry.flags.has(*flag)).map(|&(_, name)| name);
+    // The flags of a container such as XGROUP only route it. Clients are told those of its subcommands.
+    let only_contains = !entry.subcommands.is_empty() && !entry.arity.accepts(1);
+    let flags = FLAG_NAMES.iter().filter(|(flag, _)| entry.flags.has(*flag) && !only_contains).map(|&(_, name)| name);
     flag_set(&flags.collect::<Vec<_>>(), reply);
     reply.integer(first);
     reply.integer(last);

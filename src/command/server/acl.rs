@@ -5,6 +5,8 @@ use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, Serve
 const HARMLESS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 const ADMIN: Flags = HARMLESS.or(Flags::ADMIN);
 
+const ON_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
+
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
     name: "ACL",
@@ -33,6 +35,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             summary: "Deletes users and closes their connections.",
             complexity: "O(N)",
             args: &[Arg::string("username").multiple()],
+            tips: ON_ALL_NODES,
             ..Subcommand::BASE
         },
         Subcommand {
@@ -109,6 +112,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             flags: ADMIN,
             summary: "Writes all users to the ACL file.",
             complexity: "O(N)",
+            tips: ON_ALL_NODES,
             ..Subcommand::BASE
         },
         Subcommand {
@@ -119,6 +123,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             summary: "Creates or changes a user.",
             complexity: "O(N)",
             args: &[Arg::string("username"), Arg::string("rule").optional().multiple()],
+            tips: ON_ALL_NODES,
             ..Subcommand::BASE
         },
         Subcommand {

@@ -2,6 +2,46 @@
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, ServerCommand, Subcommand};
 
+const CLIENT_TYPES: &[Arg] = &[
+    Arg::word("normal", "normal"),
+    Arg::word("master", "master"),
+    Arg::word("primary", "primary"),
+    Arg::word("slave", "slave"),
+    Arg::word("replica", "replica"),
+    Arg::word("pubsub", "pubsub"),
+];
+
+/// The filters of CLIENT KILL and CLIENT LIST.
+const CLIENT_FILTERS: &[Arg] = &[
+    Arg::integer("client-id").after("ID").optional().multiple(),
+    Arg::one_of("client-type", CLIENT_TYPES).after("TYPE").optional(),
+    Arg::string("username").after("USER").optional(),
+    Arg::string("addr").after("ADDR").shown_as("ip:port").optional(),
+    Arg::string("laddr").after("LADDR").shown_as("ip:port").optional(),
+    Arg::one_of("skipme", &[Arg::word("yes", "YES"), Arg::word("no", "NO")]).after("SKIPME").optional(),
+    Arg::integer("maxage").after("MAXAGE").optional(),
+    Arg::integer("idle").after("IDLE").optional(),
+    Arg::string("name").after("NAME").optional(),
+    Arg::string("flags").after("FLAGS").optional(),
+    Arg::string("lib-name").after("LIB-NAME").optional(),
+    Arg::string("lib-ver").after("LIB-VER").optional(),
+    Arg::string("capa").after("CAPA").optional(),
+    Arg::string("ip").after("IP").optional(),
+    Arg::integer("db").after("DB").optional(),
+    Arg::integer("not-client-id").after("NOT-ID").optional().multiple(),
+    Arg::one_of("not-client-type", CLIENT_TYPES).after("NOT-TYPE").optional(),
+    Arg::string("not-username").after("NOT-USER").optional(),
+    Arg::string("not-addr").after("NOT-ADDR").shown_as("ip:port").optional(),
+    Arg::string("not-laddr").after("NOT-LADDR").shown_as("ip:port").optional(),
+    Arg::string("not-name").after("NOT-NAME").optional(),
+    Arg::string("not-flags").after("NOT-FLAGS").optional(),
+    Arg::string("not-lib-name").after("NOT-LIB-NAME").optional(),
+    Arg::string("not-lib-ver").after("NOT-LIB-VER").optional(),
+    Arg::string("not-capa").after("NOT-CAPA").optional(),
+    Arg::string("not-ip").after("NOT-IP").optional(),
+    Arg::integer("not-db").after("NOT-DB").optional(),
+];
+
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
@@ -40,6 +80,16 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 summary: "Sets whether the keys of the next command are tracked.",
                 complexity: "O(1)",
                 args: &[Arg::one_of("mode", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])],
+                ..Subcommand::BASE
+            },
+            Subcommand {
+                name: "CAPA",
+                since: "8.0.0",
+                arity: Arity::at_least(3),
+                flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
+                summary: "Declares the capabilities of the client.",
+                complexity: "O(1)",
+                args: &[Arg::string("capability").multiple()],
                 ..Subcommand::BASE
             },
             Subcommand {
@@ -99,31 +149,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                     "filter",
                     &[
                         Arg::string("old-format").shown_as("ip:port"),
-                        Arg::one_of(
-                            "new-format",
-                            &[
-                                Arg::integer("client-id").after("ID").optional(),
-                                Arg::one_of(
-                                    "client-type",
-                                    &[
-                                        Arg::word("normal", "normal"),
-                                        Arg::word("master", "master"),
-                                        Arg::word("slave", "slave"),
-                                        Arg::word("replica", "replica"),
-                                        Arg::word("pubsub", "pubsub"),
-                                    ],
-                                )
-                                .after("TYPE")
-                                .optional(),
-                                Arg::string("username").after("USER").optional(),
-                                Arg::string("addr").after("ADDR").shown_as("ip:port").optional(),
-                                Arg::string("laddr").after("LADDR").shown_as("ip:port").optional(),
-                                Arg::one_of("skipme", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])
-                                    .after("SKIPME")
-                                    .optional(),
-                            ],
-                        )
-                        .multiple(),
+                        Arg::one_of("new-format", CLIENT_FILTERS).multiple(),
                     ],
                 )],
                 ..Subcommand::BASE
@@ -135,20 +161,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
                 summary: "Lists the connections.",
                 complexity: "O(N)",
-                args: &[
-                    Arg::one_of(
-                        "client-type",
-                        &[
-                            Arg::word("normal", "normal"),
-                            Arg::word("master", "master"),
-                            Arg::word("replica", "replica"),
-                            Arg::word("pubsub", "pubsub"),
-                        ],
-                    )
-                    .after("TYPE")
-                    .optional(),
-                    Arg::integer("client-id").after("ID").optional().multiple(),
-                ],
+                args: CLIENT_FILTERS,
                 tips: &["nondeterministic_output"],
                 ..Subcommand::BASE
             },

@@ -251,7 +251,7 @@ impl Server {
     /// Adds a denial to ACL LOG, and counts it for INFO.
     pub fn log_denial(&self, client: &Client, user: &[u8], denial: &Denial, context: Context) {
         let mut described = String::new();
-        describe(&mut described, client, clock::now().0);
+        describe(&mut described, client, clock::now().0, true);
         self.log_denial_of(&described, user, denial, context);
     }
 

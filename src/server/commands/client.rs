@@ -1,5 +1,7 @@
 //! `CLIENT`: what a connection says of itself, and what it does to others.
 
+pub(super) mod filter;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,6 +21,7 @@ use crate::types::number::parse_i64;
 pub(super) fn client(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "CACHING" => client_tracking::caching(call),
+        "CAPA" => capa(call),
         "GETNAME" => getname(call),
         "GETREDIR" => client_tracking::getredir(call),
         "HELP" => call.help("CLIENT"),
@@ -112,6 +115,14 @@ fn setinfo(call: &mut Call<'_>) -> Executed {
         labels.library_version = value;
     }
     drop(labels);
+    call.ok()
+}
+
+/// Capabilities that this server does not know are ignored, as in Valkey.
+fn capa(call: &mut Call<'_>) -> Executed {
+    if call.args[2..].iter().any(|name| name.eq_ignore_ascii_case(b"redirect")) {
+        call.session.client.follows_redirects.store(true, Ordering::Relaxed);
+    }
     call.ok()
 }
 

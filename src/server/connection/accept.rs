@@ -1,13 +1,14 @@
 //! New connections: who is let in, and who is told why not.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 use super::clients::Client;
+use super::peer::Peer;
 use super::stream::Stream;
 use super::{administrators, serve};
 use crate::clock;
@@ -44,13 +45,25 @@ pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpL
                     tokio::task::yield_now().await;
                 }
             },
-            Err(error) => {
-                // Out of file descriptors, most likely: closing connections will mend it.
-                tracing::warn!(%error, "accepting a connection failed");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-            }
+            Err(error) => pause_after(&error).await,
         }
     }
+}
+
+/// Accepts connections to the Unix socket until the process ends.
+pub(in crate::server) async fn accept_unix_forever(entrance: Entrance, listener: UnixListener) {
+    loop {
+        match listener.accept().await.and_then(|(stream, _)| Stream::try_from(stream)) {
+            Ok(stream) => enter(&entrance, stream, (Ipv4Addr::LOCALHOST, 0).into()),
+            Err(error) => pause_after(&error).await,
+        }
+    }
+}
+
+/// Out of file descriptors, most likely: closing connections will fix it.
+async fn pause_after(error: &std::io::Error) {
+    tracing::warn!(%error, "accepting a connection failed");
+    tokio::time::sleep(ACCEPT_RETRY).await;
 }
 
 fn enter(entrance: &Entrance, stream: Stream, peer: SocketAddr) {
@@ -72,10 +85,15 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
         serve::refuse(&mut stream, PROTECTED);
         return;
     }
-    if let Err(error) = prepare_socket(stream.tcp(), server.settings.int(Setting::TcpKeepalive)) {
-        tracing::debug!(%peer, %error, "setting socket options failed");
-    }
-    let Ok(local) = stream.tcp().local_addr() else { return };
+    let (peer, local) = if stream.is_unix() {
+        (Peer::Unix(Arc::from(&*server.settings.string(Setting::Unixsocket))), (peer.ip(), server.port).into())
+    } else {
+        if let Err(error) = prepare_socket(stream.tcp(), server.settings.int(Setting::TcpKeepalive)) {
+            tracing::debug!(%peer, %error, "setting socket options failed");
+        }
+        let Ok(local) = stream.tcp().local_addr() else { return };
+        (Peer::Tcp(peer), local)
+    };
     let fd = std::os::fd::AsRawFd::as_raw_fd(stream.tcp());
     let client = Client::new(server.clients.next_id(), peer, local, fd, clock::now().0, !password_required);
     let clients_max = server.limits.clients_max.load(Ordering::Relaxed);

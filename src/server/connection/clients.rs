@@ -7,12 +7,13 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use super::peer::Peer;
 use super::redis_replica::RedisReplica;
 use super::waiter::Waiter;
 use crate::acl::DEFAULT_USER;
 use crate::command::CommandSpec;
 use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
-use crate::pubsub::{Inbox, Subscription, Tracker};
+use crate::pubsub::{Inbox, Subscription, Tracker, TrackingMode};
 use crate::shard::Mailbox;
 
 /// Bytes that a watched key, a subscription or a tracked prefix is taken to cost.
@@ -23,8 +24,8 @@ pub struct Client {
     /// Counts the connections since start.
     pub id: u64,
     /// The client's end.
-    pub peer: SocketAddr,
-    /// Our end.
+    pub peer: Peer,
+    /// Our end. For a client of the Unix socket, the server's port on the loopback address.
     pub local: SocketAddr,
     /// The socket's file descriptor.
     pub fd: i32,
@@ -44,6 +45,8 @@ pub struct Client {
     pub no_evict: AtomicBool,
     /// `CLIENT NO-TOUCH`.
     pub no_touch: AtomicBool,
+    /// `CLIENT CAPA redirect`.
+    pub follows_redirects: AtomicBool,
     /// Position of its last command in the table, plus one; 0 before the first.
     pub last_command: AtomicUsize,
     /// Its last subcommand, in lower case, if the last command has any.
@@ -118,7 +121,15 @@ pub struct Labels {
 
 impl Client {
     /// A fresh connection.
-    pub fn new(id: u64, peer: SocketAddr, local: SocketAddr, fd: i32, now_ms: i64, authenticated: bool) -> Arc<Self> {
+    pub fn new(
+        id: u64,
+        peer: impl Into<Peer>,
+        local: SocketAddr,
+        fd: i32,
+        now_ms: i64,
+        authenticated: bool,
+    ) -> Arc<Self> {
+        let peer = peer.into();
         let mailbox = Mailbox::new();
         mailbox.set_origin(crate::stats::slowlog::Origin { address: peer.to_string(), name: String::new() });
         let woken = Arc::clone(&mailbox);
@@ -135,6 +146,7 @@ impl Client {
             login: Mutex::new(Login { user: DEFAULT_USER.to_vec(), ..Login::default() }),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
+            follows_redirects: AtomicBool::new(false),
             last_command: AtomicUsize::new(0),
             last_subcommand: Mutex::new(None),
             query_bytes: AtomicUsize::new(0),
@@ -173,6 +185,37 @@ impl Client {
             + prefix_bytes
             + self.feed.lock().len()
             + (self.watched_keys.load(Ordering::Relaxed) + subscriptions + prefixes) * NAME_BYTES
+    }
+
+    /// Our end, as CLIENT LIST shows it.
+    pub fn local_address(&self) -> String {
+        if self.peer.is_unix() { self.peer.to_string() } else { self.local.to_string() }
+    }
+
+    /// The letters of its `flags` in CLIENT LIST.
+    pub fn flags(&self) -> String {
+        let tracking = self.tracker.lock().as_ref().map(|tracker| tracker.options());
+        let flags = [
+            ('O', self.monitor.load(Ordering::Relaxed)),
+            ('S', self.replica.get().is_some()),
+            ('P', self.inbox.is_subscribed()),
+            ('x', self.queued.load(Ordering::Relaxed) >= 0),
+            ('b', self.blocked.load(Ordering::Relaxed)),
+            ('t', tracking.is_some()),
+            ('R', tracking.as_ref().is_some_and(|options| options.is_redirect_broken)),
+            ('B', tracking.as_ref().is_some_and(|options| options.mode == TrackingMode::Broadcast)),
+            ('A', self.is_killed()),
+            ('U', self.peer.is_unix()),
+            ('e', self.no_evict.load(Ordering::Relaxed)),
+            ('T', self.no_touch.load(Ordering::Relaxed)),
+        ];
+        let letters: String = flags.into_iter().filter_map(|(letter, is_set)| is_set.then_some(letter)).collect();
+        if letters.is_empty() { "N".to_owned() } else { letters }
+    }
+
+    /// The letters of its `capa` in CLIENT LIST.
+    pub fn capabilities(&self) -> &'static str {
+        if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }
 
     /// Orders the connection to close.

@@ -9,6 +9,7 @@ pub mod clients;
 mod exec;
 mod export;
 pub mod monitor;
+pub mod peer;
 pub mod pushes;
 pub mod read_ahead;
 pub mod redis_replica;

@@ -58,13 +58,14 @@ impl Monitors {
     pub fn show(&self, from: &Client, db: Db, spec: &CommandSpec, args: &[&[u8]]) {
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
         let flags = subcommand.map_or(spec.flags, |subcommand| subcommand.flags);
-        if flags.has(Flags::ADMIN) || flags.has(Flags::SKIP_MONITOR) {
+        // Redis flags scripts so because it shows them by other means.
+        if flags.has(Flags::ADMIN) || (flags.has(Flags::SKIP_MONITOR) && !flags.has(Flags::SCRIPT)) {
             return;
         }
         let line = match spec.handler {
             Handler::Server(command) => match redacted(command, args) {
-                Some(shown) => line(&from.peer.to_string(), db, &shown),
-                None => line(&from.peer.to_string(), db, args),
+                Some(shown) => line(&from.peer.in_monitor(), db, &shown),
+                None => line(&from.peer.in_monitor(), db, args),
             },
             _ if flags.has(Flags::SCRIPT)
                 && let Some((invocation, request)) = Invocation::split(args) =>
@@ -72,9 +73,9 @@ impl Monitors {
                 let name = invocation.kind.spec().name.to_ascii_lowercase();
                 let source = Source::find(&invocation.source).filter(|_| invocation.kind.has_text());
                 let first = [name.as_bytes(), source.as_ref().map_or(request[1], |source| &source.text)];
-                line(&from.peer.to_string(), db, &[&first, &request[2..]].concat())
+                line(&from.peer.in_monitor(), db, &[&first, &request[2..]].concat())
             }
-            _ => line(&from.peer.to_string(), db, args),
+            _ => line(&from.peer.in_monitor(), db, args),
         };
         self.feed(&line, Some(from));
     }

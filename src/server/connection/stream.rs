@@ -1,6 +1,7 @@
 //! A client's socket, with or without TLS, behind the interface of a plain one.
 //!
-//! A plain connection pays one branch for each system call.
+//! A plain connection pays one branch for each system call. A connection to the Unix socket is held as a `TcpStream` too,
+//! because reads, writes and shutdowns are the same system calls for both: so TCP clients pay nothing for the other kind.
 //!
 //! # Invariants
 //! - Bytes count as written only when the kernel has their records. So no reply waits here unknown to the connection, and
@@ -9,11 +10,12 @@
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::rustls::ServerConnection;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::server::TlsStream;
@@ -24,6 +26,7 @@ use crate::limits::TLS_OUTPUT_MAX_BYTES;
 pub struct Stream {
     tcp: TcpStream,
     tls: Option<Box<Tls>>,
+    is_unix: bool,
 }
 
 struct Tls {
@@ -36,7 +39,16 @@ struct Tls {
 
 impl From<TcpStream> for Stream {
     fn from(tcp: TcpStream) -> Self {
-        Self { tcp, tls: None }
+        Self { tcp, tls: None, is_unix: false }
+    }
+}
+
+impl TryFrom<UnixStream> for Stream {
+    type Error = io::Error;
+
+    fn try_from(stream: UnixStream) -> io::Result<Self> {
+        let tcp = TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())?;
+        Ok(Self { tcp, tls: None, is_unix: true })
     }
 }
 
@@ -44,7 +56,7 @@ impl From<TlsStream<TcpStream>> for Stream {
     fn from(stream: TlsStream<TcpStream>) -> Self {
         let (tcp, mut session) = stream.into_inner();
         session.set_buffer_limit(Some(TLS_OUTPUT_MAX_BYTES));
-        Self { tcp, tls: Some(Box::new(Tls { session, encrypted: 0, peeked: Vec::new() })) }
+        Self { tcp, tls: Some(Box::new(Tls { session, encrypted: 0, peeked: Vec::new() })), is_unix: false }
     }
 }
 
@@ -52,6 +64,11 @@ impl Stream {
     /// The socket, for its options and to drop input unread.
     pub fn tcp(&self) -> &TcpStream {
         &self.tcp
+    }
+
+    /// Whether it came through the Unix socket. Then it has no IP addresses and no TCP options.
+    pub fn is_unix(&self) -> bool {
+        self.is_unix
     }
 
     /// The client's certificate, which the handshake has verified.
@@ -174,7 +191,7 @@ impl Tls {
 impl AsyncRead for Stream {
     #[inline]
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { tcp, tls } = self.get_mut();
+        let Self { tcp, tls, .. } = self.get_mut();
         match tls {
             None => Pin::new(tcp).poll_read(cx, out),
             Some(tls) => tls.poll_read(tcp, cx, out),

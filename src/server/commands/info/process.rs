@@ -39,7 +39,7 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
     let supervised = std::env::var_os("NOTIFY_SOCKET").is_some();
     out.field("process_supervised", if supervised { "systemd" } else { "no" });
     out.field("run_id", &server.run_id);
-    let plain_port = Some(server.port).filter(|port| server.tls.port() != Some(*port));
+    let plain_port = Some(server.port).filter(|port| *port != 0 && server.tls.port() != Some(*port));
     out.field("tcp_port", plain_port.unwrap_or(0));
     out.field("server_time_usec", micros);
     out.field("clock_source", clock::source());
@@ -57,8 +57,11 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
     let addresses = server.settings.bind_addresses();
     let ports = plain_port.map(|port| ("tcp", port)).into_iter().chain(server.tls.port().map(|port| ("tls", port)));
     let listeners = ports.flat_map(|port| addresses.iter().map(move |address| (port, &address.host)));
-    for (number, ((name, port), host)) in listeners.enumerate() {
-        out.field(format_args!("listener{number}"), format_args!("name={name},bind={host},port={port}"));
+    let listeners = listeners.map(|((name, port), host)| format!("name={name},bind={host},port={port}"));
+    let socket = server.settings.string(Setting::Unixsocket);
+    let socket = (!socket.is_empty()).then(|| format!("name=unix,bind={socket}"));
+    for (number, listener) in listeners.chain(socket).enumerate() {
+        out.field(format_args!("listener{number}"), listener);
     }
 }
 
