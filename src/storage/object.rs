@@ -51,7 +51,8 @@ impl Object {
         self.each_string(|string| bytes += BYTES_PER_STRING + string.len());
         if let Self::Stream(stream) = self {
             const BYTES_PER_PENDING_ENTRY: usize = 40;
-            bytes += stream.groups.iter().map(|group| group.pending.len() * BYTES_PER_PENDING_ENTRY).sum::<usize>();
+            let pending = stream.groups.iter().map(|group| group.pending.len() + group.released.len());
+            bytes += pending.sum::<usize>() * BYTES_PER_PENDING_ENTRY;
         }
         bytes
     }
@@ -69,7 +70,10 @@ impl Object {
                 let names = stream.groups.iter().flat_map(|group| {
                     std::iter::once(&group.name).chain(group.consumers.iter().map(|consumer| &consumer.name))
                 });
-                texts.chain(names).for_each(visit)
+                let producers = stream.producers.list.iter().flat_map(|producer| {
+                    std::iter::once(&producer.name).chain(producer.messages.iter().map(|message| &message.key))
+                });
+                texts.chain(names).chain(producers).for_each(visit)
             }
         }
     }

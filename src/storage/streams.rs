@@ -2,7 +2,8 @@
 //!
 //! A stream is a log of entries in the order of their ids, and the groups of consumers that read it together. A
 //! group remembers what it has delivered last, and a *pending list*: which entries were delivered to whom and are not
-//! yet acknowledged. Unlike other collections a stream may be empty.
+//! yet acknowledged. A stream also remembers the recent messages of idempotent producers ([`ProducerTable`]). Unlike other
+//! collections it may be empty.
 //!
 //! Engines offer primitives, [`StreamView`] to read one stream and [`StreamEdit`] to change it. What commands
 //! make of them is written once, above this module.
@@ -14,11 +15,16 @@
 
 pub mod counters;
 pub mod object;
-pub mod producers;
+pub mod pending;
+mod producer_table;
+mod producers;
+pub(in crate::storage) mod tail;
 pub mod trim;
 pub mod weight;
 
 pub use object::{StreamConsumer, StreamEntry, StreamGroup, StreamNode, StreamObject, StreamPending, StreamReleased};
+pub use pending::{Holder, Pending};
+pub use producer_table::ProducerTable;
 pub use producers::{Message, Producer, ProducerLimits, Producers};
 pub use trim::{Threshold, Trim};
 
@@ -78,6 +84,10 @@ pub struct GroupHead {
     pub pending: u64,
     /// Number of consumers.
     pub consumers: u64,
+    /// Number of the pending entries that are released.
+    pub released: u64,
+    /// A turn after that of every released entry.
+    pub next_turn: u64,
 }
 
 /// What a consumer says of itself.
@@ -89,17 +99,6 @@ pub struct ConsumerHead {
     pub active_at: Option<UnixMs>,
     /// Number of entries that are pending with it.
     pub pending: u64,
-}
-
-/// An entry that was delivered and not yet acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pending {
-    /// To whom.
-    pub consumer: ConsumerId,
-    /// When last.
-    pub delivered_at: UnixMs,
-    /// How many times.
-    pub deliveries: u64,
 }
 
 /// Whose pending entries are meant.
@@ -146,6 +145,8 @@ pub type VisitGroup<'v> = dyn FnMut(&[u8], GroupId, &GroupHead) -> bool + 'v;
 pub type VisitConsumer<'v> = dyn FnMut(&[u8], ConsumerId, &ConsumerHead) -> bool + 'v;
 /// Called with a pending entry; answers whether to go on.
 pub type VisitPending<'v> = dyn FnMut(StreamId, &Pending) -> bool + 'v;
+/// Called with a key of the producers' table; answers whether to go on.
+pub type VisitKey<'v> = dyn FnMut(&[u8]) -> StorageResult<bool> + 'v;
 
 /// One stream, to read it.
 pub trait StreamView {
@@ -157,6 +158,8 @@ pub trait StreamView {
     fn entries(&self, range: IdRange, reverse: bool, visit: &mut VisitEntry<'_>) -> StorageResult<()>;
     /// Visits the nodes in order.
     fn nodes(&self, visit: &mut dyn FnMut(NodeMark)) -> StorageResult<()>;
+    /// The node of an entry that is there.
+    fn node(&self, id: StreamId) -> StorageResult<Option<NodeMark>>;
     /// A group by its name.
     fn group(&self, name: &[u8]) -> StorageResult<Option<(GroupId, GroupHead)>>;
     /// Visits the groups in the order of their names.
@@ -173,6 +176,13 @@ pub trait StreamView {
     fn pending(&self, owner: Owner, range: IdRange, visit: &mut VisitPending<'_>) -> StorageResult<()>;
     /// The first and the last id that are pending in a group.
     fn pending_bounds(&self, group: GroupId) -> StorageResult<Option<(StreamId, StreamId)>>;
+    /// Visits a group's pending entries: the released ones by turn, then the others by time of delivery and id. Unless
+    /// [`StreamEdit::index_pending`] was called, it sorts them all first.
+    fn pending_by_rank(&self, group: GroupId, visit: &mut VisitPending<'_>) -> StorageResult<()>;
+    /// A value of the ordered table in which [`ProducerTable`] keeps its state.
+    fn producer_row(&self, key: &[u8]) -> StorageResult<Option<Vec<u8>>>;
+    /// Visits the keys of that table in order, from `start` on.
+    fn producer_keys(&self, start: &[u8], visit: &mut VisitKey<'_>) -> StorageResult<()>;
 }
 
 /// One stream, to change it. Ids of groups and consumers are those of the same stream.
@@ -207,6 +217,11 @@ pub trait StreamEdit: StreamView {
     fn put_pending(&mut self, group: GroupId, id: StreamId, pending: Pending) -> StorageResult<()>;
     /// Removes a pending entry; answers whether it was there.
     fn remove_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<bool>;
+    /// Keeps an index for [`StreamView::pending_by_rank`] from now on; needs feature level 5. It changes no result, and a copy
+    /// of the stream may lack it.
+    fn index_pending(&mut self, group: GroupId) -> StorageResult<()>;
+    /// Sets a value of the producers' table, or removes it; needs feature level 5.
+    fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>);
 }
 
 /// What [`StreamEngine::edit_stream`] does with a stream; answers whether it changed anything. An edit that answers
@@ -322,6 +337,33 @@ macro_rules! delegate_view {
                 group: $crate::storage::streams::GroupId,
             ) -> $crate::storage::StorageResult<Option<($crate::types::StreamId, $crate::types::StreamId)>> {
                 self.$view().pending_bounds(group)
+            }
+
+            fn node(
+                &self,
+                id: $crate::types::StreamId,
+            ) -> $crate::storage::StorageResult<Option<$crate::storage::streams::NodeMark>> {
+                self.$view().node(id)
+            }
+
+            fn pending_by_rank(
+                &self,
+                group: $crate::storage::streams::GroupId,
+                visit: &mut $crate::storage::streams::VisitPending<'_>,
+            ) -> $crate::storage::StorageResult<()> {
+                self.$view().pending_by_rank(group, visit)
+            }
+
+            fn producer_row(&self, key: &[u8]) -> $crate::storage::StorageResult<Option<Vec<u8>>> {
+                self.$view().producer_row(key)
+            }
+
+            fn producer_keys(
+                &self,
+                start: &[u8],
+                visit: &mut $crate::storage::streams::VisitKey<'_>,
+            ) -> $crate::storage::StorageResult<()> {
+                self.$view().producer_keys(start, visit)
             }
         }
     };

@@ -103,7 +103,7 @@ fn apply(stream: &mut dyn StreamEdit, op: &Op) -> StorageResult<u64> {
         Op::PutPending(name, ids, consumer, delivered_at, deliveries) => {
             let group = group_of(stream, name)?;
             let (consumer, _) = stream.consumer(group, consumer)?.expect("the model has it");
-            let pending = Pending { consumer, delivered_at: *delivered_at, deliveries: *deliveries };
+            let pending = Pending::delivered(consumer, *delivered_at, *deliveries);
             for id in ids {
                 stream.put_pending(group, *id, pending)?;
             }
@@ -282,7 +282,7 @@ impl ModelGroup {
             for range in [range, IdRange::ALL] {
                 let mut found = Vec::new();
                 view.pending(Owner { group, consumer }, range, &mut |id, pending| {
-                    found.push((id, pending.delivered_at, pending.deliveries));
+                    found.push((id, pending.delivered_at(), pending.deliveries));
                     true
                 })
                 .unwrap();

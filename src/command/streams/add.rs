@@ -1,20 +1,23 @@
 //! XADD, XTRIM, XDEL, XSETID: entries.
 
 use super::args::{AddOptions, edit, id_time, reply_id, strict_id};
-use super::references;
+use super::idempotence::InitialLimits;
+use super::references::{self, Trimmed};
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::effects::{request, word};
 use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::command::events::EventClass;
+use crate::level::Level;
 use crate::resp::Reply;
-use crate::storage::streams::IdRange;
 use crate::storage::streams::weight::NODE_MAX_BYTES;
+use crate::storage::streams::{IdRange, Message, ProducerTable};
 use crate::types::StreamId;
 use crate::types::stream_id::NewId;
 
-/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold [LIMIT count]]
+/// *|id field value [field value ...]`
 pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const ZERO: CommandError = CommandError::Static("ERR The ID specified in XADD must be greater than 0-0");
     const EXHAUSTED: CommandError =
@@ -31,53 +34,75 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         return Err(ZERO);
     }
     let is_too_large = fields.iter().map(|part| part.len() as u64).sum::<u64>() > NODE_MAX_BYTES;
-    let now_ms = id_time(ctx.now);
+    let (now, level) = (ctx.now, ctx.level);
     let limit = options.trim.and_then(|trim| trim.limit(ctx.store.encoding()));
-    let mut trimmed = 0;
-    let added = edit(ctx, args[1], !options.no_stream, |stream| {
+    let references = options.references.unwrap_or_default();
+    let message = options.origin.map(|origin| (origin.producer, origin.key(fields)));
+    let is_known_duplicate = options.is_replicated && new == NewId::Auto;
+    let initial_limits = InitialLimits::of(ctx, args[1])?;
+    let outcome = edit(ctx, args[1], !options.no_stream && !is_known_duplicate, |stream| {
+        if let Some((producer, key)) = message.as_ref().filter(|_| new == NewId::Auto) {
+            let table = ProducerTable::of(&*stream)?;
+            let earlier = table.find(&*stream, producer, key, now)?;
+            if earlier.is_some() || is_known_duplicate {
+                table.count_duplicate(stream);
+                return Ok(((earlier, None), true));
+            }
+        }
         let last = stream.head().last;
         if last == StreamId::MAX {
             return Err(EXHAUSTED);
         }
-        let id = new.resolve(last, now_ms).ok_or(TOO_SMALL)?;
+        let id = new.resolve(last, id_time(now)).ok_or(TOO_SMALL)?;
         if is_too_large {
             return Err(TOO_LARGE);
         }
+        initial_limits.store(stream)?;
         stream.append(id, fields)?;
-        if let Some(trim) = &options.trim {
-            trimmed = references::trim(stream, trim, limit, options.references.unwrap_or_default())?;
+        if let Some((producer, key)) = &message {
+            ProducerTable::of(&*stream)?.record(stream, producer, &Message { key: key.clone(), id }, now)?;
         }
-        Ok(((id, stream.head().len), true))
+        let trimmed = match &options.trim {
+            Some(trim) => references::trim(stream, trim, limit, references, level)?,
+            None => Trimmed::default(),
+        };
+        Ok(((Some(id), Some(trimmed)), true))
     })?;
-    match added {
-        Some((id, len)) => {
-            ctx.effect(|| request(&[&[args[0], args[1], &word(id)], fields].concat()));
-            ctx.changed(1, EventClass::Stream, "xadd", args[1]);
-            if trimmed > 0 {
-                ctx.effect(|| options.references.unwrap_or_default().trim_effect(args[1], len));
-                ctx.notify(EventClass::Stream, "xtrim", args[1]);
-            }
-            reply_id(id, reply);
+    let Some((Some(id), added)) = outcome else {
+        reply.null();
+        return Ok(());
+    };
+    if let Some(trimmed) = added {
+        ctx.effect(|| request(&[&[args[0], args[1], &word(id)], fields].concat()));
+        if let Some((producer, key)) = &message {
+            // With IDMP, a replica whose clock is behind could take the entry for a duplicate.
+            ctx.effect(|| request(&[b"XIDMPRECORD", args[1], producer, key, &word(id)]));
         }
-        None => reply.null(),
+        ctx.changed(1, EventClass::Stream, "xadd", args[1]);
+        if trimmed.removed > 0 {
+            ctx.effect(|| trimmed.effect(args[1], references));
+            ctx.notify(EventClass::Stream, "xtrim", args[1]);
+        }
     }
+    reply_id(id, reply);
     Ok(())
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub(super) fn xtrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let options = AddOptions::parse(args, false, ctx.level)?;
-    let trim = options.trim.ok_or(SYNTAX)?;
+    let level = ctx.level;
+    let options = AddOptions::parse(args, false, level)?;
+    let (trim, references) = (options.trim.ok_or(SYNTAX)?, options.references.unwrap_or_default());
     let limit = trim.limit(ctx.store.encoding());
-    let removed = edit(ctx, args[1], false, |stream| {
-        let removed = references::trim(stream, &trim, limit, options.references.unwrap_or_default())?;
-        Ok(((removed, stream.head().len), removed > 0))
+    let trimmed = edit(ctx, args[1], false, |stream| {
+        let trimmed = references::trim(stream, &trim, limit, references, level)?;
+        Ok((trimmed, trimmed.removed > 0))
     })?;
-    let (removed, len) = removed.unwrap_or_default();
-    if removed > 0 {
-        ctx.effect(|| options.references.unwrap_or_default().trim_effect(args[1], len));
+    let trimmed = trimmed.unwrap_or_default();
+    if trimmed.removed > 0 {
+        ctx.effect(|| trimmed.effect(args[1], references));
     }
-    reply_count(ctx, removed, "xtrim", args[1], reply);
+    reply_count(ctx, trimmed.removed, "xtrim", args[1], reply);
     Ok(())
 }
 
@@ -111,6 +136,8 @@ pub(super) fn reply_count(
 pub(super) fn xsetid(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const BEFORE_DELETED: CommandError =
         CommandError::Static("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
+    const BEFORE_GAP: CommandError =
+        CommandError::Static("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
     const BEFORE_TOP: CommandError =
         CommandError::Static("ERR The ID specified in XSETID is smaller than the target stream top item");
     const FEWER: CommandError =
@@ -135,8 +162,12 @@ pub(super) fn xsetid(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
             return Err(SYNTAX);
         }
     }
+    let level = ctx.level;
     let set = edit(ctx, args[1], false, |stream| {
         let head = stream.head();
+        if level >= Level::REDIS_8 && last < head.max_deleted {
+            return Err(BEFORE_GAP);
+        }
         if head.len > 0 {
             let mut top = StreamId::MIN;
             stream.entries(IdRange::ALL, true, &mut |id, _| {

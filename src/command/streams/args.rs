@@ -1,5 +1,6 @@
 //! What the commands of streams have in common: ids, options, replies.
 
+use super::idempotence::Origin;
 use super::references::References;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
@@ -95,22 +96,27 @@ pub(super) fn edit<T>(
 // ---- options of XADD and XTRIM ----
 
 /// What stands between the key and the fields of XADD, or behind the key of XTRIM.
-pub(super) struct AddOptions {
+#[derive(Default)]
+pub(super) struct AddOptions<'a> {
     /// Do not make a stream.
     pub(super) no_stream: bool,
     /// How to trim.
     pub(super) trim: Option<Trim>,
     /// The treatment of references to trimmed entries.
     pub(super) references: Option<References>,
+    /// The idempotent producer.
+    pub(super) origin: Option<Origin<'a>>,
+    /// `REPLICATED`, which imports add: the source has looked for a duplicate, and names an id unless it found one.
+    pub(super) is_replicated: bool,
     /// The id of XADD, `None` for XTRIM.
     pub(super) id: Option<NewId>,
     /// Where the fields of XADD begin.
     pub(super) fields_at: usize,
 }
 
-impl AddOptions {
+impl<'a> AddOptions<'a> {
     /// Reads the options, checked in Redis's order.
-    pub(super) fn parse(args: &[&[u8]], adds: bool, level: Level) -> Result<Self, CommandError> {
+    pub(super) fn parse(args: &[&'a [u8]], adds: bool, level: Level) -> Result<Self, CommandError> {
         const TWO_STRATEGIES: CommandError =
             CommandError::Static("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
         const NO_STRATEGY: CommandError =
@@ -119,7 +125,12 @@ impl AddOptions {
             CommandError::Static("ERR syntax error, XTRIM must be called with a trimming strategy");
         const EXACT_LIMIT: CommandError =
             CommandError::Static("ERR syntax error, LIMIT cannot be used without the special ~ option");
-        let mut options = Self { no_stream: false, trim: None, references: None, id: None, fields_at: args.len() };
+        const TWO_ORIGINS: CommandError =
+            CommandError::Static("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
+        const NOT_AUTOMATIC: CommandError =
+            CommandError::Static("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
+        let has_producers = adds && level >= Level::REDIS_8;
+        let mut options = Self::default();
         let mut limit = None;
         let mut at = 2;
         while at < args.len() {
@@ -152,8 +163,18 @@ impl AddOptions {
                 && let Some(references) = References::parse(args[at])
             {
                 options.references = Some(references);
+            } else if has_producers && let Some(origin) = Origin::parse(&args[at..]) {
+                if options.origin.replace(origin).is_some() {
+                    return Err(TWO_ORIGINS);
+                }
+                at += origin.check()?;
+            } else if has_producers && is("REPLICATED") && Origin::parse(&args[at + 1..]).is_some() {
+                options.is_replicated = true;
             } else if adds {
                 options.id = Some(StreamId::parse_new(args[at]).ok_or(INVALID_ID)?);
+                if options.origin.is_some() && !options.is_replicated {
+                    return Err(NOT_AUTOMATIC);
+                }
                 break;
             } else {
                 return Err(SYNTAX);
@@ -195,6 +216,11 @@ pub(super) fn reply_id(id: StreamId, reply: &mut Reply<'_>) {
 pub(super) fn reply_entry(id: StreamId, fields: &Fields<'_>, reply: &mut Reply<'_>) {
     reply.array(2);
     reply_id(id, reply);
+    reply_fields(fields, reply);
+}
+
+/// Answers fields with their values.
+pub(super) fn reply_fields(fields: &Fields<'_>, reply: &mut Reply<'_>) {
     reply.array(fields.len() * 2);
     for (field, value) in fields {
         reply.bulk(field);

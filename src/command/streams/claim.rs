@@ -1,11 +1,12 @@
 //! XCLAIM and XAUTOCLAIM: pending entries change hands.
 
 use super::args::{Gathered, edit, integer_or, no_group, range_start, reply_id, reply_one, strict_id};
-use super::read::{consumer_of, note_new_consumer};
+use super::group_read::{consumer_of, note_new_consumer};
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::effects::{request, word};
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::streams::{ConsumerId, GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
 use crate::types::number::parse_i64;
@@ -16,8 +17,16 @@ const BATCH_ENTRIES: usize = 256;
 /// XAUTOCLAIM looks at so many times as many entries as it is to claim.
 const ATTEMPTS_FACTOR: u64 = 10;
 
+/// The number of deliveries at which counting stops. `XNACK … FATAL` sets it.
+pub(super) const DELIVERIES_MAX: u64 = i64::MAX.unsigned_abs();
+
+/// The number of deliveries after another one.
+pub(super) fn one_more(deliveries: u64, level: Level) -> u64 {
+    if level >= Level::REDIS_8 && deliveries >= DELIVERIES_MAX { deliveries } else { deliveries.saturating_add(1) }
+}
+
 /// Fails unless key and group are there.
-fn check_group(ctx: &WriteContext<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError> {
+pub(super) fn check_group(ctx: &WriteContext<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError> {
     let at = ctx.at(key);
     let found = match ctx.engine(at).stream(at, ctx.now)? {
         Some(stream) => stream.group(group)?.is_some(),
@@ -28,6 +37,7 @@ fn check_group(ctx: &WriteContext<'_>, key: &[u8], group: &[u8]) -> Result<(), C
 
 /// How entries are claimed.
 struct Claim {
+    level: Level,
     min_idle_ms: i64,
     delivered_at: UnixMs,
     deliveries: Option<u64>,
@@ -38,8 +48,9 @@ struct Claim {
 
 impl Claim {
     /// The options behind the ids.
-    fn parse(args: &[&[u8]], first: usize, min_idle_ms: i64, now: UnixMs) -> Result<Self, CommandError> {
+    fn parse(args: &[&[u8]], first: usize, min_idle_ms: i64, now: UnixMs, level: Level) -> Result<Self, CommandError> {
         let mut claim = Self {
+            level,
             min_idle_ms: min_idle_ms.max(0),
             delivered_at: now,
             deliveries: None,
@@ -101,20 +112,18 @@ impl Claim {
         if !stream.contains(id)? {
             return Ok((false, stream.remove_pending(group, id)?));
         }
-        let old = match pending {
-            Some(old) => {
-                if self.min_idle_ms > 0 && now.0.saturating_sub(old.delivered_at.0) < self.min_idle_ms {
-                    return Ok((false, false));
-                }
-                old
+        let before = match pending {
+            Some(old) if self.min_idle_ms > 0 && old.idle_ms(now).is_some_and(|idle_ms| idle_ms < self.min_idle_ms) => {
+                return Ok((false, false));
             }
+            Some(old) => old.deliveries,
             // As if it had been delivered to nobody just now.
-            None if self.force => Pending { consumer, delivered_at: now, deliveries: 1 },
+            None if self.force => 1,
             None => return Ok((false, false)),
         };
-        let counted = old.deliveries.saturating_add(u64::from(!self.just_id));
+        let counted = if self.just_id { before } else { one_more(before, self.level) };
         let deliveries = self.deliveries.unwrap_or(counted);
-        stream.put_pending(group, id, Pending { consumer, delivered_at: self.delivered_at, deliveries })?;
+        stream.put_pending(group, id, Pending::delivered(consumer, self.delivered_at, deliveries))?;
         Ok((true, true))
     }
 }
@@ -143,7 +152,7 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let min_idle_ms = integer_or(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids: Vec<StreamId> = args[5..].iter().map_while(|id| StreamId::parse(id, 0)).collect();
     let now = ctx.now;
-    let claim = Claim::parse(args, 5 + ids.len(), min_idle_ms, now)?;
+    let claim = Claim::parse(args, 5 + ids.len(), min_idle_ms, now, ctx.level)?;
     let mut changed_ids = Vec::new();
     let done = edit(ctx, key, false, |stream| {
         let (group, head) = stream.group(group)?.ok_or_else(|| no_group(key, group))?;
@@ -200,6 +209,7 @@ pub(super) fn xautoclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
     }
     let now = ctx.now;
     let claim = Claim {
+        level: ctx.level,
         min_idle_ms: min_idle_ms.max(0),
         delivered_at: now,
         deliveries: None,

@@ -2,12 +2,15 @@
 
 use super::add::reply_count;
 use super::args::{edit, lenient_id, no_group_of, strict_id};
+use super::idempotence::InitialLimits;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::docs::help;
 use crate::command::error::{CommandError, CommandResult, wrong_subcommand};
 use crate::command::events::EventClass;
+use crate::level::Level;
 use crate::resp::Reply;
+use crate::storage::streams::StreamView;
 use crate::types::StreamId;
 
 const NO_KEY: CommandError = CommandError::Static(
@@ -56,6 +59,11 @@ impl Options {
         }
         Ok(options)
     }
+
+    /// How many entries the group counts as read.
+    fn entries_read(&self, stream: &dyn StreamView, level: Level) -> Option<u64> {
+        self.entries_read.map(|read| if level >= Level::REDIS_8 { read.min(stream.head().added) } else { read })
+    }
 }
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]`
@@ -63,6 +71,7 @@ fn create(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
     const ARGS_MAX: usize = 8;
     const BUSY: CommandError = CommandError::Static("BUSYGROUP Consumer Group name already exists");
     let options = Options::parse(args, true)?;
+    let (level, initial_limits) = (ctx.level, InitialLimits::of(ctx, args[2])?);
     let created = edit(ctx, args[2], options.make_stream, |stream| {
         if args.len() > ARGS_MAX {
             return Err(wrong_subcommand(args));
@@ -71,7 +80,9 @@ fn create(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
         if stream.group(args[3])?.is_some() {
             return Err(BUSY);
         }
-        stream.create_group(args[3], last, options.entries_read)?;
+        initial_limits.store(stream)?;
+        let entries_read = options.entries_read(&*stream, level);
+        stream.create_group(args[3], last, entries_read)?;
         Ok(((), true))
     })?;
     created.ok_or(NO_KEY)?;
@@ -83,14 +94,15 @@ fn create(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
 /// `XGROUP SETID key group id|$ [ENTRIESREAD entries-read]`
 fn set_id(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const ARGS_MAX: usize = 7;
-    let options = Options::parse(args, false)?;
+    let (options, level) = (Options::parse(args, false)?, ctx.level);
     let set = edit(ctx, args[2], false, |stream| {
         let (group, _) = stream.group(args[3])?.ok_or_else(|| no_group_of(args[2], args[3]))?;
         if args.len() > ARGS_MAX {
             return Err(wrong_subcommand(args));
         }
         let last = if args[4] == b"$" { stream.head().last } else { lenient_id(args[4], 0)? };
-        stream.set_group(group, last, options.entries_read)?;
+        let entries_read = options.entries_read(&*stream, level);
+        stream.set_group(group, last, entries_read)?;
         Ok(((), true))
     })?;
     set.ok_or(NO_KEY)?;

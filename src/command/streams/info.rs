@@ -5,8 +5,11 @@ use super::pending::Names;
 use crate::command::context::ReadContext;
 use crate::command::docs::help;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, wrong_subcommand};
+use crate::level::Level;
 use crate::resp::Reply;
-use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, Owner, StreamHead, StreamView};
+use crate::storage::streams::{
+    ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, Owner, ProducerTable, StreamHead, StreamView,
+};
 use crate::types::number::parse_i64;
 use crate::types::{StreamId, UnixMs};
 
@@ -26,10 +29,10 @@ pub(super) fn xinfo(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
     let stream = ctx.stream(key)?.ok_or(NO_SUCH_KEY)?;
     match subcommand.as_slice() {
         b"CONSUMERS" => consumers(&*stream, args, ctx.now, reply),
-        b"GROUPS" => groups(&*stream, reply),
+        b"GROUPS" => groups(&*stream, ctx.level, reply),
         b"STREAM" => match full_count(args)? {
-            None => short(&*stream, reply),
-            Some(count) => full(&*stream, count, reply),
+            None => short(ctx, &*stream, reply),
+            Some(count) => full(ctx, &*stream, count, reply),
         },
         _ => Err(wrong_subcommand(args)),
     }
@@ -70,8 +73,10 @@ fn optional(value: Option<i64>, reply: &mut Reply<'_>) {
     }
 }
 
-/// What both forms of XINFO STREAM begin with.
-fn beginning(stream: &dyn StreamView, reply: &mut Reply<'_>) -> CommandResult {
+/// What both forms of XINFO STREAM begin with: a map that has room for `more` fields.
+fn beginning(ctx: &ReadContext<'_>, stream: &dyn StreamView, more: usize, reply: &mut Reply<'_>) -> CommandResult {
+    let has_producers = ctx.level >= Level::REDIS_8;
+    reply.map(more + if has_producers { 13 } else { 7 });
     let StreamHead { len, first, last, max_deleted, added, nodes, .. } = stream.head();
     number("length", len, reply);
     number("radix-tree-keys", nodes, reply);
@@ -80,6 +85,16 @@ fn beginning(stream: &dyn StreamView, reply: &mut Reply<'_>) -> CommandResult {
     id("max-deleted-entry-id", max_deleted, reply);
     number("entries-added", added, reply);
     id("recorded-first-entry-id", first, reply);
+    if has_producers {
+        let table = ProducerTable::of(stream)?;
+        let (producers, messages) = table.live_counts(stream, ctx.now)?;
+        number("idmp-duration", table.limits.duration_s, reply);
+        number("idmp-maxsize", table.limits.max_size, reply);
+        number("pids-tracked", producers, reply);
+        number("iids-tracked", messages, reply);
+        number("iids-added", table.added, reply);
+        number("iids-duplicates", table.duplicates, reply);
+    }
     Ok(())
 }
 
@@ -110,9 +125,8 @@ fn radix_nodes_below(keys: &[[u8; 16]], depth: usize) -> u64 {
 }
 
 /// `XINFO STREAM key`
-fn short(stream: &dyn StreamView, reply: &mut Reply<'_>) -> CommandResult {
-    reply.map(10);
-    beginning(stream, reply)?;
+fn short(ctx: &ReadContext<'_>, stream: &dyn StreamView, reply: &mut Reply<'_>) -> CommandResult {
+    beginning(ctx, stream, 3, reply)?;
     number("groups", stream.head().groups, reply);
     for (text, reverse) in [("first-entry", false), ("last-entry", true)] {
         name(text, reply);
@@ -133,9 +147,8 @@ fn short(stream: &dyn StreamView, reply: &mut Reply<'_>) -> CommandResult {
 }
 
 /// `XINFO STREAM key FULL [COUNT count]`
-fn full(stream: &dyn StreamView, count: usize, reply: &mut Reply<'_>) -> CommandResult {
-    reply.map(9);
-    beginning(stream, reply)?;
+fn full(ctx: &ReadContext<'_>, stream: &dyn StreamView, count: usize, reply: &mut Reply<'_>) -> CommandResult {
+    beginning(ctx, stream, 2, reply)?;
     name("entries", reply);
     let mut entries = Gathered::new();
     stream.entries(IdRange::ALL, false, &mut |id, fields| {
@@ -151,11 +164,15 @@ fn full(stream: &dyn StreamView, count: usize, reply: &mut Reply<'_>) -> Command
     })?;
     reply.array(all.len());
     for (group_name, group, head) in all {
-        reply.map(7);
+        let has_released = ctx.level >= Level::REDIS_8;
+        reply.map(7 + usize::from(has_released));
         name("name", reply);
         reply.bulk(&group_name);
-        progress(stream, &head, reply);
+        progress(stream, &head, ctx.level, reply);
         number("pel-count", head.pending, reply);
+        if has_released {
+            number("nacked-count", head.released, reply);
+        }
         name("pending", reply);
         full_pending(stream, Owner { group, consumer: None }, count, reply)?;
         name("consumers", reply);
@@ -165,12 +182,12 @@ fn full(stream: &dyn StreamView, count: usize, reply: &mut Reply<'_>) -> Command
 }
 
 /// How far a group has come.
-fn progress(stream: &dyn StreamView, head: &GroupHead, reply: &mut Reply<'_>) {
+fn progress(stream: &dyn StreamView, head: &GroupHead, level: Level, reply: &mut Reply<'_>) {
     id("last-delivered-id", head.last, reply);
     name("entries-read", reply);
     optional(head.entries_read.map(|read| i64::try_from(read).unwrap_or(i64::MAX)), reply);
     name("lag", reply);
-    optional(head.lag(&stream.head()), reply);
+    optional(head.lag(&stream.head(), level), reply);
 }
 
 /// Pending entries of a group, with the consumer of each, or of a consumer.
@@ -186,9 +203,9 @@ fn full_pending(stream: &dyn StreamView, owner: Owner, count: usize, reply: &mut
         reply.array(if owner.consumer.is_none() { 4 } else { 3 });
         reply_id(id, reply);
         if owner.consumer.is_none() {
-            reply.bulk(names.of(pending.consumer)?);
+            reply.bulk(names.of(pending.consumer())?);
         }
-        reply.integer(pending.delivered_at.0);
+        reply.integer(pending.delivered_at().0);
         reply.integer(i64::try_from(pending.deliveries).unwrap_or(i64::MAX));
     }
     Ok(())
@@ -242,7 +259,7 @@ fn consumers(stream: &dyn StreamView, args: &[&[u8]], now: UnixMs, reply: &mut R
 }
 
 /// `XINFO GROUPS key`
-fn groups(stream: &dyn StreamView, reply: &mut Reply<'_>) -> CommandResult {
+fn groups(stream: &dyn StreamView, level: Level, reply: &mut Reply<'_>) -> CommandResult {
     let mut groups = Gathered::new();
     stream.groups(&mut |group_name, _, head| {
         let reply = &mut groups.next(reply);
@@ -251,7 +268,7 @@ fn groups(stream: &dyn StreamView, reply: &mut Reply<'_>) -> CommandResult {
         reply.bulk(group_name);
         number("consumers", head.consumers, reply);
         number("pending", head.pending, reply);
-        progress(stream, head, reply);
+        progress(stream, head, level, reply);
         true
     })?;
     groups.finish(reply);

@@ -95,8 +95,8 @@ fn list(
     let mut found = Vec::new();
     if filter.count > 0 {
         stream.pending(Owner { group, consumer }, filter.range, &mut |id, pending| {
-            let idle_ms = now.0.saturating_sub(pending.delivered_at.0);
-            if filter.min_idle_ms == 0 || idle_ms >= filter.min_idle_ms {
+            let idle_ms = pending.idle_ms(now);
+            if filter.min_idle_ms == 0 || idle_ms.is_none_or(|idle_ms| idle_ms >= filter.min_idle_ms) {
                 found.push((id, *pending, idle_ms));
             }
             (found.len() as u64) < filter.count
@@ -107,8 +107,8 @@ fn list(
     for (id, pending, idle_ms) in found {
         reply.array(4);
         reply_id(id, reply);
-        reply.bulk(names.of(pending.consumer)?);
-        reply.integer(idle_ms.max(0));
+        reply.bulk(names.of(pending.consumer())?);
+        reply.integer(idle_ms.map_or(-1, |idle_ms| idle_ms.max(0)));
         reply.integer(i64::try_from(pending.deliveries).unwrap_or(i64::MAX));
     }
     Ok(())
@@ -126,8 +126,9 @@ impl<'s> Names<'s> {
         Self { stream, group, last: None }
     }
 
-    /// The name of a consumer.
-    pub(super) fn of(&mut self, consumer: ConsumerId) -> Result<&[u8], CommandError> {
+    /// The name of a consumer; empty for nobody.
+    pub(super) fn of(&mut self, consumer: Option<ConsumerId>) -> Result<&[u8], CommandError> {
+        let Some(consumer) = consumer else { return Ok(&[]) };
         let is_last = self.last.as_ref().is_some_and(|(last, _)| *last == consumer);
         if !is_last {
             self.last = Some((consumer, self.stream.consumer_name(self.group, consumer)?));

@@ -1,11 +1,12 @@
 //! Removing entries that groups may refer to: KEEPREF, DELREF and ACKED.
 
 use crate::command::effects::{request, word};
+use crate::level::Level;
 use crate::storage::StorageResult;
-use crate::storage::streams::{GroupId, IdRange, StreamEdit, Threshold, Trim};
+use crate::storage::streams::{GroupId, IdRange, StreamEdit, StreamView, Threshold, Trim};
 use crate::types::StreamId;
 
-/// A trim reads at most so many ids at a time.
+/// Below feature level 5, a trim reads at most so many ids at a time.
 const TRIM_STEP_ENTRIES: u64 = 256;
 
 /// The treatment of the groups' references to an entry that is to be removed.
@@ -22,17 +23,6 @@ pub(super) enum References {
 
 impl References {
     const WORDS: [(&str, Self); 3] = [("KEEPREF", Self::Keep), ("DELREF", Self::Delete), ("ACKED", Self::Acknowledged)];
-
-    /// The effect of a trim that has left so many entries. An approximate trim would depend on the replica's nodes.
-    pub(super) fn trim_effect(self, key: &[u8], len: u64) -> Vec<u8> {
-        let len = word(len);
-        let mut args = vec![b"XTRIM", key, b"MAXLEN", &len];
-        // Redis 7 does not know the word for the default.
-        args.extend(
-            Self::WORDS.iter().filter(|(_, it)| *it == self && self != Self::Keep).map(|(name, _)| name.as_bytes()),
-        );
-        request(&args)
-    }
 
     /// The treatment that a word asks for.
     pub(super) fn parse(word: &[u8]) -> Option<Self> {
@@ -85,37 +75,84 @@ impl Remover {
     }
 }
 
-/// Trims a stream; answers how many entries were removed. `limit` is [`Trim::limit`].
+/// What a trim has done.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Trimmed {
+    /// Entries that it has removed.
+    pub(super) removed: u64,
+    /// Entries that it has left.
+    left: u64,
+    /// The last entry that it has removed, if others may be left before that.
+    last: Option<StreamId>,
+}
+
+impl Trimmed {
+    /// The request that removes the same entries, however a replica's nodes are cut.
+    pub(super) fn effect(&self, key: &[u8], references: References) -> Vec<u8> {
+        let (strategy, threshold): (&[u8], _) = match self.last.and_then(StreamId::next) {
+            Some(end) => (b"MINID", word(end)),
+            None => (b"MAXLEN", word(self.left)),
+        };
+        let mut args = vec![b"XTRIM", key, strategy, &threshold];
+        // Redis 7 does not know the word for the default.
+        let words = References::WORDS.iter().filter(|(_, it)| *it == references && references != References::Keep);
+        args.extend(words.map(|(name, _)| name.as_bytes()));
+        request(&args)
+    }
+}
+
+/// Trims a stream. `limit` is [`Trim::limit`].
 pub(super) fn trim(
     stream: &mut dyn StreamEdit,
     trim: &Trim,
     limit: Option<u64>,
     references: References,
-) -> StorageResult<u64> {
+    level: Level,
+) -> StorageResult<Trimmed> {
     if references == References::Keep {
-        return stream.trim(trim);
+        let removed = stream.trim(trim)?;
+        return Ok(Trimmed { removed, left: stream.head().len, last: None });
     }
     let (head, mut remover) = (stream.head(), Remover::new(stream, references)?);
     let (surplus, end) = match trim.threshold {
         Threshold::MaxLen(len) => (head.len.saturating_sub(len), StreamId::MAX),
         Threshold::MinId(id) => (head.len, id.previous().unwrap_or(StreamId::MIN)),
     };
-    let (wanted, end) = (surplus.min(limit.unwrap_or(u64::MAX)), end.min(remover.last_removable));
-    let mut next = Some(head.first);
+    let (limit, end) = (limit.unwrap_or(u64::MAX), end.min(remover.last_removable));
+    let wanted = surplus.min(limit);
+    let (mut next, mut last) = (Some(head.first), None);
     while let Some(start) = next.filter(|_| remover.removed < wanted) {
-        let (mut ids, step) = (Vec::new(), TRIM_STEP_ENTRIES.min(wanted - remover.removed));
-        stream.entries(IdRange { start, end }, false, &mut |id, _| {
-            ids.push(id);
-            (ids.len() as u64) < step
-        })?;
-        next = ids.last().and_then(|id| id.next());
-        for id in ids {
-            remover.remove(stream, id)?;
+        let (mut step, mut is_final) = (TRIM_STEP_ENTRIES.min(wanted - remover.removed), false);
+        if level >= Level::REDIS_8 {
+            // Redis goes node by node. It begins none that would exceed the limit, and ends with the first that may not go whole.
+            let Some(&first) = ids(&*stream, IdRange { start, end }, 1)?.first() else { break };
+            step = stream.node(first)?.map_or(1, |node| node.live.into());
+            if remover.removed + step > limit {
+                break;
+            }
+            is_final = remover.removed + step > surplus;
+        }
+        let found = ids(&*stream, IdRange { start, end }, step)?;
+        next = found.last().and_then(|id| id.next()).filter(|_| !is_final);
+        for id in found {
+            if remover.removed < wanted && remover.remove(stream, id)?.is_some() {
+                last = Some(id);
+            }
         }
     }
     if remover.removed > 0 {
         // Trimmed entries do not count as deleted.
         stream.set_counters(head.last, head.added, head.max_deleted)?;
     }
-    Ok(remover.removed)
+    Ok(Trimmed { removed: remover.removed, left: stream.head().len, last })
+}
+
+/// The first ids of a range; `count` is not zero.
+fn ids(stream: &dyn StreamView, range: IdRange, count: u64) -> StorageResult<Vec<StreamId>> {
+    let mut ids = Vec::new();
+    stream.entries(range, false, &mut |id, _| {
+        ids.push(id);
+        (ids.len() as u64) < count
+    })?;
+    Ok(ids)
 }

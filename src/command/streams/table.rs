@@ -3,11 +3,14 @@
 use super::add::{xadd, xdel, xsetid, xtrim};
 use super::claim::{xautoclaim, xclaim};
 use super::delete::{xackdel, xdelex};
+use super::group_read::xreadgroup;
 use super::groups::{xack, xgroup};
+use super::idempotence::{xcfgset, xidmprecord};
 use super::info::xinfo;
 use super::pending::xpending;
 use super::range::{xlen, xrange, xrevrange};
-use super::read::{xread, xreadgroup};
+use super::read::xread;
+use super::release::xnack;
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, Subcommand, TimeoutArg, Waits,
 };
@@ -75,6 +78,14 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::key("key"),
             Arg::word("nomkstream", "NOMKSTREAM").optional(),
             REFERENCES,
+            Arg::one_of(
+                "idmp",
+                &[
+                    Arg::string("pid").after("IDMPAUTO"),
+                    Arg::block("idmp", &[Arg::string("pid"), Arg::string("iid")]).after("IDMP"),
+                ],
+            )
+            .optional(),
             Arg::block("trim", TRIM_PARTS).optional(),
             Arg::one_of("id-selector", &[Arg::word("auto-id", "*"), Arg::string("ID").shown_as("id")]),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
@@ -103,6 +114,24 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         ],
         tips: &["nondeterministic_output"],
         handler: Handler::Write(xautoclaim),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
+        name: "XCFGSET",
+        since: "8.6.0",
+        level: Level::REDIS_8,
+        group: Group::Stream,
+        arity: Arity::at_least(2),
+        flags: Flags::WRITE.or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::Update)],
+        summary: "Sets for how long a stream remembers idempotent IDs, and how many. A change forgets them all.",
+        complexity: "O(N) where N is the number of idempotent IDs",
+        args: &[
+            Arg::key("key"),
+            Arg::integer("idmp-duration").after("IDMP-DURATION").optional(),
+            Arg::integer("idmp-maxsize").after("IDMP-MAXSIZE").optional(),
+        ],
+        handler: Handler::Write(xcfgset),
         ..CommandSpec::BASE
     },
     CommandSpec {
@@ -171,6 +200,20 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         ..CommandSpec::BASE
     },
     CommandSpec {
+        name: "XIDMPRECORD",
+        since: "8.6.2",
+        level: Level::REDIS_8,
+        group: Group::Stream,
+        arity: Arity::exactly(5),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::Update)],
+        summary: "Records the producer and idempotent ID of an existing entry. Used by replication and append-only files.",
+        complexity: "O(1)",
+        args: &[Arg::key("key"), Arg::string("pid"), Arg::string("iid"), Arg::string("stream-id")],
+        handler: Handler::Write(xidmprecord),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
         name: "XINFO",
         since: "5.0.0",
         group: Group::Stream,
@@ -193,6 +236,30 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key")],
         handler: Handler::Read(xlen),
+        ..CommandSpec::BASE
+    },
+    CommandSpec {
+        name: "XNACK",
+        since: "8.8.0",
+        level: Level::REDIS_8,
+        group: Group::Stream,
+        arity: Arity::at_least(7),
+        flags: Flags::WRITE.or(Flags::FAST),
+        keys: &[KeySpec::one(1, Access::Update)],
+        summary: "Releases pending entries, so that any consumer of the group can claim them at once.",
+        complexity: "O(1) for each ID",
+        args: &[
+            Arg::key("key"),
+            Arg::string("group"),
+            Arg::one_of(
+                "mode",
+                &[Arg::word("silent", "SILENT"), Arg::word("fail", "FAIL"), Arg::word("fatal", "FATAL")],
+            ),
+            COUNTED_IDS,
+            Arg::integer("count").after("RETRYCOUNT").optional(),
+            Arg::word("force", "FORCE").optional(),
+        ],
+        handler: Handler::Write(xnack),
         ..CommandSpec::BASE
     },
     CommandSpec {
@@ -264,6 +331,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::block("group-block", &[Arg::string("group"), Arg::string("consumer")]).after("GROUP"),
             Arg::COUNT,
             BLOCK,
+            Arg::integer("min-idle-time").after("CLAIM").optional(),
             Arg::word("noack", "NOACK").optional(),
             STREAMS,
         ],

@@ -1,25 +1,19 @@
 //! What a client of XREAD or XREADGROUP with `BLOCK` waits for. The waiting itself is the server's affair.
 
+use super::group_read::claimable;
 use super::read::{From, ReadArgs, no_group};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandError;
 use crate::storage::StorageError;
 use crate::storage::streams::IdRange;
+use crate::types::StreamId;
 
 /// A read of streams that found nothing and is to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamWait {
-    /// How long, in milliseconds; 0 is for ever.
-    pub timeout_ms: u64,
-    /// Where the keys to wait for are among the arguments.
-    pub keys: std::ops::Range<usize>,
-    /// The request to be executed when there may be something, with the ids that `$` stands for now, and with the
-    /// number of entries that Redis reads after a wait if the client names none.
+    /// The request to be executed when there may be something, with the ids that `$` stands for now.
     pub args: Vec<Vec<u8>>,
 }
-
-/// Most entries of each stream that are read after a wait, if the client does not say.
-const COUNT_AFTER_WAIT: &[u8] = b"1000";
 
 /// Whether a read of streams is to wait, and how. `None` when it is to be executed at once: because there is something
 /// to read, because it does not want to wait, or because executing it answers an error. Counts no hit and no miss.
@@ -27,8 +21,9 @@ const COUNT_AFTER_WAIT: &[u8] = b"1000";
 /// # Errors
 /// When an engine cannot be read.
 pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<StreamWait>, CommandError> {
-    let Ok(read) = ReadArgs::parse(args) else { return Ok(None) };
-    let Some(timeout_ms) = read.block_ms else { return Ok(None) };
+    let Ok(read @ ReadArgs { block_ms: Some(_), .. }) = ReadArgs::parse(args, ctx.now, ctx.level) else {
+        return Ok(None);
+    };
     match find_news(ctx, args, false) {
         Ok(true) => return Ok(None),
         Err(error) if error.is_deterministic() => return Ok(None),
@@ -43,17 +38,11 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
             resolved[ids_at + position] = last.to_string().into_bytes();
         }
     }
-    let mut keys = read.keys_at..ids_at;
-    if read.count == 0 {
-        let before = read.keys_at - 1;
-        resolved.splice(before..before, [b"COUNT".to_vec(), COUNT_AFTER_WAIT.to_vec()]);
-        keys = keys.start + 2..keys.end + 2;
-    }
-    Ok(Some(StreamWait { timeout_ms, keys, args: resolved }))
+    Ok(Some(StreamWait { args: resolved }))
 }
 
-/// Whether a read of streams that waits is to be executed: because there is something to read, or because a group that it
-/// waits for is gone. A key that has come to hold something else does not end the wait of XREAD, as in Redis.
+/// Whether a read of streams that waits is to be executed: because there is something to read or to claim, or because a
+/// group that it waits for is gone. A key that has come to hold something else does not end the wait of XREAD, as in Redis.
 ///
 /// # Errors
 /// When an engine cannot be read.
@@ -65,7 +54,7 @@ pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandEr
 }
 
 fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], waits: bool) -> Result<bool, CommandError> {
-    let read = ReadArgs::parse(args)?;
+    let read = ReadArgs::parse(args, ctx.now, ctx.level)?;
     let mut found = false;
     for (position, key) in read.keys.iter().enumerate() {
         if found && waits {
@@ -85,6 +74,7 @@ fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], waits: bool) -> Result<bool,
         };
         let after = match (from, read.group) {
             (From::Now, _) => None,
+            (From::Last, _) => Some(StreamId::MIN),
             (From::After(_), Some(_)) => {
                 found = true;
                 None
@@ -92,7 +82,10 @@ fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], waits: bool) -> Result<bool,
             (From::After(id), None) => id.next(),
             (From::Undelivered, group) => {
                 let Some((name, _)) = group else { continue };
-                let Some((_, head)) = stream.group(name)? else { return Err(no_group(key, name)) };
+                let Some((group, head)) = stream.group(name)? else { return Err(no_group(key, name)) };
+                if let Some(min_idle_ms) = read.claim_ms.filter(|_| !found) {
+                    found = !claimable(&*stream, group, min_idle_ms, ctx.now, 1)?.is_empty();
+                }
                 head.last.next()
             }
         };

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::key_events::{ChangedKeys, changed_keys};
 use crate::command::effects::{Effects, word};
 use crate::command::{CommandSpec, Databases, Group, WriteContext, keys_of};
-use crate::storage::{Address, StorageResult, StringValue};
+use crate::storage::{Address, StorageResult, StringValue, rdb};
 use crate::types::{Db, UnixMs};
 
 fn written_keys<'k>(context: &WriteContext<'_>, spec: &CommandSpec, args: &[&'k [u8]]) -> Vec<(Db, &'k [u8])> {
@@ -68,6 +68,9 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
     let find = |from: usize, option: &[u8]| (from..args.len()).find(|&at| args[at].eq_ignore_ascii_case(option));
     let written = || written_keys(context, spec, args).into_iter().map(|(_, key)| key);
     match spec.name {
+        "SET" if args.len() == 5 && args[3].eq_ignore_ascii_case(b"PXAT") && context.meta(key)?.is_some() => {
+            effects.push(db, args);
+        }
         "SET" if args.len() > 3 => {
             // The word may also be the value of a condition.
             let keeps_expiry = args.len() == 4 && find(3, b"KEEPTTL").is_some();
@@ -82,13 +85,17 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             Some(None) => effects.push(db, &[b"PERSIST", key]),
             None => effects.push(db, &[b"DEL", key]),
         },
-        "RESTORE" => match context.meta(key)?.map(|meta| meta.expires_at) {
+        "RESTORE" | "RESTORE-ASKING" if !is_widely_known(args[3]) => {
+            effects.push_value(context.store, context.at(key), context.now)?;
+        }
+        "RESTORE" | "RESTORE-ASKING" => match context.meta(key)?.map(|meta| meta.expires_at) {
             Some(Some(at)) if find(4, b"ABSTTL").is_none() => {
-                effects.push(db, &[&[args[0], key, &word(at.0)], &args[3..], &[b"ABSTTL"]].concat());
+                effects.push(db, &[&[b"RESTORE", key, &word(at.0)], &args[3..], &[b"ABSTTL"]].concat());
             }
-            Some(_) => effects.push(db, args),
+            Some(_) => effects.push(db, &[&[b"RESTORE".as_slice()], &args[1..]].concat()),
             None => effects.push(db, &[b"DEL", key]),
         },
+        "HGETDEL" => effects.push(db, &[&[b"HDEL", key], &args[4..]].concat()),
         "BLMOVE" => effects.push(db, &[b"LMOVE", key, args[2], args[3], args[4]]),
         "BRPOPLPUSH" => effects.push(db, &[b"RPOPLPUSH", key, args[2]]),
         "SORT" | "SPOP" | "GEORADIUS" | "GEORADIUSBYMEMBER" | "GEOSEARCHSTORE" => {
@@ -109,6 +116,11 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
         _ => effects.push(db, args),
     }
     Ok(())
+}
+
+/// Whether every replica takes the version in the footer of a payload.
+fn is_widely_known(payload: &[u8]) -> bool {
+    payload.last_chunk::<10>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) <= rdb::VERSION)
 }
 
 /// Adds a string as it is now.

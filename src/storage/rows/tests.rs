@@ -657,11 +657,7 @@ fn a_destroyed_group_costs_an_lsm_tree_little() {
             let group = stream.create_group(b"group", StreamId::MIN, None)?;
             let consumer = stream.create_consumer(group, b"consumer", NOW)?;
             for ms in 1..=5_000 {
-                stream.put_pending(
-                    group,
-                    StreamId { ms, seq: 0 },
-                    Pending { consumer, delivered_at: NOW, deliveries: 1 },
-                )?;
+                stream.put_pending(group, StreamId { ms, seq: 0 }, Pending::delivered(consumer, NOW, 1))?;
             }
             Ok(true)
         });

@@ -2,15 +2,27 @@
 //!
 //! A stream counts the entries that were ever added. Where no entry was removed from the middle of what is left, the
 //! number of entries up to an id follows for the ids at both ends, and a group's count can be carried on from
-//! delivery to delivery. Otherwise it is unknown. The rules are those of Redis 7.
+//! delivery to delivery. Otherwise it is unknown. The rules are those of Redis 8, and below feature level 5 those of
+//! Redis 7.0.
 
 use super::{GroupHead, StreamHead};
+use crate::level::Level;
 use crate::types::StreamId;
 
 impl StreamHead {
-    /// Whether XDEL may have removed an entry from `start` on that is not before the first entry left.
-    pub fn has_gap_from(&self, start: StreamId) -> bool {
-        self.len > 0 && !self.max_deleted.is_zero() && self.first <= self.max_deleted && start <= self.max_deleted
+    /// Whether XDEL may have removed an entry from `start` on.
+    fn has_gap_from(&self, start: StreamId, level: Level) -> bool {
+        let counts = level >= Level::REDIS_8 || self.first <= self.max_deleted;
+        counts && self.len > 0 && !self.max_deleted.is_zero() && start <= self.max_deleted
+    }
+
+    /// How many entries a group has read that has come to an id, if that can be told.
+    fn read_up_to(&self, id: StreamId, level: Level) -> Option<u64> {
+        let is_decided = self.added == 0 || (self.len == 0 && id <= self.last);
+        if level >= Level::REDIS_8 && !is_decided && !id.is_zero() && id < self.max_deleted {
+            return None;
+        }
+        self.added_up_to(id)
     }
 
     /// How many entries were added up to an id, if that can be told.
@@ -39,25 +51,34 @@ impl StreamHead {
 
 impl GroupHead {
     /// How many entries are yet to be delivered, if that can be told.
-    pub fn lag(&self, stream: &StreamHead) -> Option<i64> {
+    pub fn lag(&self, stream: &StreamHead, level: Level) -> Option<i64> {
         if stream.added == 0 {
             return Some(0);
         }
+        let is_all_unread = self.last < stream.first && stream.max_deleted < stream.first;
+        if level >= Level::REDIS_8 && (stream.len == 0 || is_all_unread) {
+            return Some(stream.len.cast_signed());
+        }
         let read = match self.entries_read {
-            Some(read) if !stream.has_gap_from(self.last) => read,
-            _ => stream.added_up_to(self.last)?,
+            Some(read) if !stream.has_gap_from(self.last, level) => read,
+            _ => stream.read_up_to(self.last, level)?,
         };
         Some(stream.added.wrapping_sub(read).cast_signed())
     }
 
     /// Notes that an entry was delivered.
-    pub fn deliver(&mut self, stream: &StreamHead, id: StreamId) {
+    pub fn deliver(&mut self, stream: &StreamHead, id: StreamId, level: Level) {
         if id <= self.last {
             return;
         }
+        let is_next = if level >= Level::REDIS_8 {
+            self.last >= stream.first && !stream.has_gap_from(self.last, level)
+        } else {
+            !stream.has_gap_from(id, level)
+        };
         match self.entries_read {
-            Some(read) if !stream.has_gap_from(id) => self.entries_read = Some(read.wrapping_add(1)),
-            _ if stream.added > 0 => self.entries_read = stream.added_up_to(id),
+            Some(read) if is_next => self.entries_read = Some(read.wrapping_add(1)),
+            _ if stream.added > 0 => self.entries_read = stream.read_up_to(id, level),
             _ => {}
         }
         self.last = id;

@@ -1,7 +1,7 @@
 //! Whole streams, independent of any engine.
 //!
 //! ```text
-//! stream   := last: id | max deleted: id | added: varint | count: varint | node* | count: varint | group*
+//! stream   := last: id | max deleted: id | added: varint | count: varint | node* | tail
 //! node     := master: id | last: id | total: varint | weight: varint | count: varint | entry*
 //! entry    := id | count: varint | count * (field: run | value: run)
 //! group    := name: run | last: id | read: varint, 0 when unknown, else one more | count: varint | consumer*
@@ -11,11 +11,11 @@
 //! id       := 16 bytes, big-endian
 //! ```
 //! Entries, nodes and pending entries are in the order of their ids, groups and consumers in that of their names.
-//! Runs and varints are those of [`crate::codec`].
+//! Runs and varints are those of [`crate::codec`]. The tail has the groups and the producers; see `tail`.
 
 use std::collections::BTreeMap;
 
-use super::{GroupHead, GroupId, IdRange, NodeMark, Owner, Producers, StreamView};
+use super::{ConsumerId, GroupHead, GroupId, Holder, IdRange, NodeMark, Owner, Pending, Producers, StreamView, tail};
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
@@ -198,7 +198,7 @@ impl StreamObject {
             max_deleted_id: head.max_deleted,
             entries_added: head.added,
             groups,
-            producers: Producers::default(),
+            producers: Producers::of(view)?,
         })
     }
 
@@ -215,6 +215,14 @@ impl StreamObject {
         for group in &self.groups {
             bytes.clear();
             group.encode(&mut bytes);
+            if !group.released.is_empty() {
+                tail::encode_released(&group.released, &mut bytes);
+            }
+            visit(&bytes);
+        }
+        if self.producers != Producers::default() {
+            bytes.clear();
+            tail::encode_producers(&self.producers, &mut bytes);
             visit(&bytes);
         }
     }
@@ -237,8 +245,7 @@ impl StreamObject {
             push_varint(out, node.entries.len() as u64);
             node.entries.iter().for_each(|entry| encode_entry(entry, out));
         }
-        push_varint(out, self.groups.len() as u64);
-        self.groups.iter().for_each(|group| group.encode(out));
+        tail::encode(&self.groups, &self.producers, out);
     }
 
     /// Reads what [`encode`](Self::encode) wrote.
@@ -255,16 +262,8 @@ impl StreamObject {
             }
             nodes.push(node);
         }
-        let count = read_count(reader, 19)?;
-        let mut groups: Vec<StreamGroup> = Vec::with_capacity(count);
-        for _ in 0..count {
-            let group = StreamGroup::decode(reader)?;
-            if groups.last().is_some_and(|before| before.name >= group.name) {
-                return Err(corrupt(reader, "groups that are out of order"));
-            }
-            groups.push(group);
-        }
-        Ok(Self { nodes, last_id, max_deleted_id, entries_added, groups, producers: Producers::default() })
+        let (groups, producers) = tail::decode(reader)?;
+        Ok(Self { nodes, last_id, max_deleted_id, entries_added, groups, producers })
     }
 }
 
@@ -284,20 +283,44 @@ impl StreamGroup {
         })?;
         consumers.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
         let indexes: BTreeMap<_, _> = consumers.iter().enumerate().map(|(index, (id, _))| (*id, index)).collect();
-        let mut pending = Vec::with_capacity(head.pending as usize);
-        view.pending(Owner { group: id, consumer: None }, IdRange::ALL, &mut |id, entry| {
-            if let Some(&consumer) = indexes.get(&entry.consumer) {
-                let (delivered_at, deliveries) = (entry.delivered_at, entry.deliveries);
-                pending.push(StreamPending { id, consumer, delivered_at, deliveries });
+        let (mut pending, mut released) = (Vec::with_capacity(head.pending as usize), Vec::new());
+        view.pending(Owner { group: id, consumer: None }, IdRange::ALL, &mut |id, &Pending { holder, deliveries }| {
+            match holder {
+                Holder::Consumer(consumer, delivered_at) => {
+                    pending.extend(indexes.get(&consumer).map(|&consumer| StreamPending {
+                        id,
+                        consumer,
+                        delivered_at,
+                        deliveries,
+                    }))
+                }
+                Holder::Nobody { turn } => released.push((turn, StreamReleased { id, deliveries })),
             }
             true
         })?;
+        released.sort_by_key(|(turn, _)| *turn);
+        let released = released.into_iter().map(|(_, entry)| entry).collect();
         let consumers = consumers.into_iter().map(|(_, consumer)| consumer).collect();
-        Ok(Self { name, last_id: head.last, entries_read: head.entries_read, consumers, pending, released: Vec::new() })
+        Ok(Self { name, last_id: head.last, entries_read: head.entries_read, consumers, pending, released })
+    }
+
+    /// All that is pending, for an engine that has given these ids to the consumers.
+    pub(in crate::storage) fn all_pending(
+        &self,
+        consumers: &[ConsumerId],
+    ) -> impl Iterator<Item = (StreamId, Pending)> {
+        let delivered = self.pending.iter().map(move |entry| {
+            (entry.id, Pending::delivered(consumers[entry.consumer], entry.delivered_at, entry.deliveries))
+        });
+        let released =
+            self.released.iter().zip(0..).map(|(entry, turn)| {
+                (entry.id, Pending { holder: Holder::Nobody { turn }, deliveries: entry.deliveries })
+            });
+        delivered.chain(released)
     }
 
     /// Appends the group in the format of this module.
-    pub(in crate::storage) fn encode(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         push_sized(out, &self.name);
         out.extend_from_slice(&self.last_id.to_bytes());
         push_varint(out, self.entries_read.map_or(0, |read| read.saturating_add(1)));
@@ -316,7 +339,7 @@ impl StreamGroup {
     }
 
     /// Reads what [`encode`](Self::encode) wrote.
-    pub(in crate::storage) fn decode(reader: &mut Reader<'_>) -> StorageResult<Self> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let name = reader.sized()?.to_vec();
         let last_id = read_id(reader)?;
         let entries_read = reader.varint()?.checked_sub(1);
@@ -363,12 +386,12 @@ fn push_times(out: &mut Vec<u8>, seen_at: UnixMs, active_at: Option<UnixMs>) {
     }
 }
 
-fn read_id(reader: &mut Reader<'_>) -> StorageResult<StreamId> {
+pub(super) fn read_id(reader: &mut Reader<'_>) -> StorageResult<StreamId> {
     Ok(StreamId::from_bytes(reader.array()?))
 }
 
 /// The number of items of at least `item_bytes` each that follow; more than fit are not believed.
-fn read_count(reader: &mut Reader<'_>, item_bytes: usize) -> StorageResult<usize> {
+pub(super) fn read_count(reader: &mut Reader<'_>, item_bytes: usize) -> StorageResult<usize> {
     let count = reader.varint()?;
     if count > (reader.remaining() / item_bytes) as u64 {
         return Err(corrupt(reader, format_args!("{count} items")));
@@ -411,6 +434,7 @@ fn decode_node(reader: &mut Reader<'_>) -> StorageResult<StreamNode> {
 #[cfg(test)]
 pub(in crate::storage) mod tests {
     use super::*;
+    use crate::storage::streams::{Message, Producer, ProducerLimits};
 
     /// A stream with a bit of everything.
     pub(in crate::storage) fn sample() -> StreamObject {
@@ -462,9 +486,28 @@ pub(in crate::storage) mod tests {
         }
     }
 
+    /// The sample, with what came with feature level 5.
+    pub(in crate::storage) fn level_5_sample() -> StreamObject {
+        let mut stream = sample();
+        let released = [(4, 2, 0), (2, 0, 9)];
+        stream.groups[1].released =
+            released.map(|(ms, seq, deliveries)| StreamReleased { id: StreamId::new(ms, seq), deliveries }).into();
+        let message = |key: &str, ms| Message { key: key.into(), id: StreamId::new(ms, 0) };
+        stream.producers = Producers {
+            limits: ProducerLimits { duration_s: 7, max_size: 3 },
+            added: 5,
+            duplicates: 2,
+            list: vec![
+                Producer { name: b"one".to_vec(), messages: vec![message("z", 2), message("a", 3)] },
+                Producer { name: b"two".to_vec(), messages: vec![message("a", 1)] },
+            ],
+        };
+        stream
+    }
+
     #[test]
     fn round_trips() {
-        for stream in [StreamObject::default(), sample()] {
+        for stream in [StreamObject::default(), sample(), level_5_sample()] {
             let mut bytes = Vec::new();
             stream.encode(&mut bytes);
             let mut reader = Reader::new(&bytes, "stream");
@@ -477,7 +520,7 @@ pub(in crate::storage) mod tests {
     }
 
     fn is_refused(change: impl FnOnce(&mut StreamObject)) -> bool {
-        let mut stream = sample();
+        let mut stream = level_5_sample();
         change(&mut stream);
         let mut bytes = Vec::new();
         stream.encode(&mut bytes);
@@ -498,5 +541,9 @@ pub(in crate::storage) mod tests {
         assert!(is_refused(|stream| stream.groups[1].consumers.swap(0, 1)));
         assert!(is_refused(|stream| stream.groups[1].pending.swap(0, 1)));
         assert!(is_refused(|stream| stream.groups[1].pending[0].consumer = 2));
+        assert!(is_refused(|stream| stream.groups[1].released[0].id = StreamId::new(1, 0)));
+        assert!(is_refused(|stream| stream.producers.limits.max_size = 0));
+        assert!(is_refused(|stream| stream.producers.list.swap(0, 1)));
+        assert!(is_refused(|stream| stream.producers.list[0].messages[0].key = b"a".to_vec()));
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::storage::hash::allocation::allocated_bytes;
-use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, Pending, VisitPending};
+use crate::storage::streams::pending::Rank;
+use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, Holder, IdRange, Pending, VisitPending};
 use crate::types::{StreamId, UnixMs};
 
 /// A B-tree's nodes are three quarters full on average.
-const fn tree_item_bytes(bytes: usize) -> usize {
+pub(super) const fn tree_item_bytes(bytes: usize) -> usize {
     bytes * 4 / 3
 }
 
@@ -106,6 +107,10 @@ pub(super) struct Group {
     pub(super) entries_read: Option<u64>,
     pub(super) consumers: Named<Consumer>,
     pub(super) pending: BTreeMap<StreamId, Pending>,
+    released: u64,
+    next_turn: u64,
+    /// The pending entries in the order of claiming, once somebody claims.
+    pub(super) ranks: Option<BTreeSet<Rank>>,
 }
 
 impl Group {
@@ -115,12 +120,15 @@ impl Group {
             entries_read: self.entries_read,
             pending: self.pending.len() as u64,
             consumers: self.consumers.len() as u64,
+            released: self.released,
+            next_turn: self.next_turn,
         }
     }
 
     /// Bytes of memory of what it owns.
     pub(super) fn bytes(&self) -> usize {
-        self.consumers.bytes() + self.pending.len() * PENDING_BYTES
+        let ranks = self.ranks.as_ref().map_or(0, BTreeSet::len) * tree_item_bytes(size_of::<Rank>());
+        self.consumers.bytes() + self.pending.len() * PENDING_BYTES + ranks
     }
 
     pub(super) fn create_consumer(&mut self, name: &[u8], seen_at: UnixMs) -> ConsumerId {
@@ -131,32 +139,55 @@ impl Group {
     /// Removes a consumer with what is pending with it; answers how much that was.
     pub(super) fn remove_consumer(&mut self, name: &[u8]) -> u64 {
         let Some(consumer) = self.consumers.remove(name) else { return 0 };
-        for id in &consumer.pending {
-            self.pending.remove(id);
+        for &id in &consumer.pending {
+            self.remove_pending(id);
         }
         consumer.pending.len() as u64
     }
 
     pub(super) fn put_pending(&mut self, id: StreamId, pending: Pending) {
-        let old = self.pending.insert(id, pending).map(|old| old.consumer);
-        if old == Some(pending.consumer) {
-            return;
+        if let Some(old) = self.pending.insert(id, pending) {
+            self.unlist(id, &old);
         }
-        if let Some(ConsumerId(old)) = old
-            && let Some(consumer) = self.consumers.get_mut(old)
-        {
-            consumer.pending.remove(&id);
+        match pending.holder {
+            Holder::Consumer(ConsumerId(number), _) => {
+                let consumer = self.consumers.get_mut(number);
+                consumer.expect("an entry is pending with a consumer that is there").pending.insert(id);
+            }
+            Holder::Nobody { turn } => {
+                self.released += 1;
+                self.next_turn = self.next_turn.max(turn + 1);
+            }
         }
-        let consumer = self.consumers.get_mut(pending.consumer.0);
-        consumer.expect("an entry is pending with a consumer that is there").pending.insert(id);
+        if let Some(ranks) = &mut self.ranks {
+            ranks.insert(Rank::of(id, &pending));
+        }
     }
 
     pub(super) fn remove_pending(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
-        if let Some(consumer) = self.consumers.get_mut(pending.consumer.0) {
-            consumer.pending.remove(&id);
-        }
+        self.unlist(id, &pending);
         true
+    }
+
+    /// Takes a pending entry from its holder, and out of the index.
+    fn unlist(&mut self, id: StreamId, pending: &Pending) {
+        match pending.consumer() {
+            Some(ConsumerId(number)) => {
+                if let Some(consumer) = self.consumers.get_mut(number) {
+                    consumer.pending.remove(&id);
+                }
+            }
+            None => self.released -= 1,
+        }
+        if let Some(ranks) = &mut self.ranks {
+            ranks.remove(&Rank::of(id, pending));
+        }
+    }
+
+    pub(super) fn index_pending(&mut self) {
+        let Self { ranks, pending, .. } = self;
+        ranks.get_or_insert_with(|| pending.iter().map(|(&id, pending)| Rank::of(id, pending)).collect());
     }
 
     /// Visits what is pending, with all consumers or with one.

@@ -9,7 +9,7 @@ mod view;
 
 use std::collections::BTreeMap;
 
-use groups::Groups;
+use groups::{Groups, tree_item_bytes};
 use node::{Node, Packed};
 pub(super) use snapshot::FrozenStream;
 pub(super) use view::MemoryView;
@@ -33,6 +33,10 @@ pub(in crate::storage) struct MemoryStream {
     /// Bytes of all nodes.
     node_bytes: usize,
     groups: Groups,
+    /// The table of the idempotent producers.
+    producers: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    /// Bytes of that table.
+    producer_bytes: usize,
 }
 
 fn node_bytes(node: &Node) -> usize {
@@ -42,7 +46,7 @@ fn node_bytes(node: &Node) -> usize {
 impl MemoryStream {
     /// Approximate bytes that the stream takes.
     pub(in crate::storage) fn bytes(&self) -> usize {
-        allocated_bytes(size_of::<Self>()) + self.node_bytes + self.groups.bytes()
+        allocated_bytes(size_of::<Self>()) + self.node_bytes + self.groups.bytes() + self.producer_bytes
     }
 
     /// Approximate bytes of its nodes.
@@ -57,7 +61,7 @@ impl MemoryStream {
 
     /// Number of allocations, about, to judge how long freeing it takes.
     pub(in crate::storage) fn allocations(&self) -> usize {
-        self.nodes.len() + self.groups.items()
+        self.nodes.len() + self.groups.items() + 2 * self.producers.len()
     }
 
     /// The stream of an object.
@@ -86,19 +90,28 @@ impl MemoryStream {
                     }
                     consumers.push(id);
                 }
-                for pending in &group.pending {
-                    let consumer = consumers[pending.consumer];
-                    let (delivered_at, deliveries) = (pending.delivered_at, pending.deliveries);
-                    inner.put_pending(pending.id, Pending { consumer, delivered_at, deliveries });
-                }
+                group.all_pending(&consumers).for_each(|(id, pending)| inner.put_pending(id, pending));
             });
         }
+        object.producers.fill(&mut |key, value| stream.set_producer_row(key, value));
         stream
     }
 
     /// This stream with the thresholds of nodes, to change it.
     pub(in crate::storage) fn edit<'e>(&'e mut self, settings: &'e EncodingSettings) -> MemoryEdit<'e> {
         MemoryEdit { stream: self, settings }
+    }
+
+    fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        let fixed = tree_item_bytes(2 * size_of::<Box<[u8]>>()) + allocated_bytes(key.len());
+        let old = match value {
+            Some(value) => {
+                self.producer_bytes += fixed + allocated_bytes(value.len());
+                self.producers.insert(key.into(), value.into())
+            }
+            None => self.producers.remove(&key[..]),
+        };
+        self.producer_bytes -= old.map_or(0, |old| fixed + allocated_bytes(old.len()));
     }
 
     fn add_node(&mut self, master: StreamId, node: Node) {
@@ -282,6 +295,15 @@ impl StreamEdit for MemoryEdit<'_> {
 
     fn remove_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<bool> {
         Ok(self.stream.groups.change(group, |group| group.remove_pending(id)))
+    }
+
+    fn index_pending(&mut self, group: GroupId) -> StorageResult<()> {
+        self.stream.groups.change(group, |group| group.index_pending());
+        Ok(())
+    }
+
+    fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.stream.set_producer_row(key, value);
     }
 }
 

@@ -1,12 +1,12 @@
 //! A stream in a snapshot of the hash engine.
 //!
 //! ```text
-//! stream := last: id | max deleted: id | added: varint | count: varint | node* | count: varint | group*
+//! stream := last: id | max deleted: id | added: varint | count: varint | node* | tail
 //! node   := master: id | last: id | total: varint | weight: varint | its bytes: run
-//! group  := as in crate::storage::streams::object
+//! tail   := as in crate::storage::streams::tail
 //! ```
 //!
-//! A part of a stream is a stream with some of the nodes. Only the last part has the groups.
+//! A part of a stream is a stream with some of the nodes. Only the last part has the groups and the producers.
 
 use std::collections::VecDeque;
 
@@ -16,11 +16,11 @@ use crate::codec::{Reader, push_varint};
 use crate::storage::StorageResult;
 use crate::storage::hash::sharing::Counted;
 use crate::storage::object_codec::corrupt;
-use crate::storage::streams::{StreamGroup, StreamObject};
+use crate::storage::streams::{Producers, StreamGroup, StreamObject, tail};
 use crate::types::StreamId;
 
-/// Fewest bytes of a node, and of a group.
-const ITEM_MIN_BYTES: usize = 19;
+/// Fewest bytes of a node.
+const NODE_MIN_BYTES: usize = 19;
 
 /// A stream as it was.
 pub(in crate::storage::hash) struct FrozenStream {
@@ -53,11 +53,11 @@ impl FrozenStream {
 }
 
 impl MemoryStream {
-    /// The stream as it is now. It shares the closed nodes; the groups are serialised at once.
+    /// The stream as it is now. It shares the closed nodes; groups and producers are serialised at once.
     pub(in crate::storage::hash) fn freeze(&self) -> FrozenStream {
         let (mut counters, mut groups) = (Vec::new(), Vec::new());
         self.write_counters(&mut counters);
-        self.write_groups(&mut groups);
+        self.write_tail(&mut groups);
         let nodes: VecDeque<_> = self.nodes.iter().map(|(master, node)| (*master, node.freeze())).collect();
         let counted = [nodes.capacity() * size_of::<(StreamId, Node)>(), groups.capacity()].map(Counted::new);
         FrozenStream { counters, nodes, groups, _counted: counted }
@@ -68,12 +68,13 @@ impl MemoryStream {
         let last = self.nodes.last_key_value();
         let last = last.and_then(|(master, node)| node.packed(*master).filter(Packed::is_live).last());
         let overlaps = last.zip(part.nodes.first_key_value()).is_some_and(|(last, (master, _))| last.id >= *master);
-        if overlaps || self.head.last != part.head.last || self.head.groups > 0 {
+        if overlaps || self.head.last != part.head.last || self.head.groups > 0 || !self.producers.is_empty() {
             return false;
         }
         self.head.len += part.head.len;
         self.head.groups = part.head.groups;
         self.groups = part.groups;
+        (self.producers, self.producer_bytes) = (part.producers, part.producer_bytes);
         part.nodes.into_iter().for_each(|(master, node)| self.add_node(master, node));
         self.find_first();
         true
@@ -84,7 +85,7 @@ impl MemoryStream {
         self.write_counters(out);
         push_varint(out, self.nodes.len() as u64);
         self.nodes.iter().for_each(|(master, node)| node.write(*master, out));
-        self.write_groups(out);
+        self.write_tail(out);
     }
 
     fn write_counters(&self, out: &mut Vec<u8>) {
@@ -93,12 +94,11 @@ impl MemoryStream {
         push_varint(out, self.head.added);
     }
 
-    fn write_groups(&self, out: &mut Vec<u8>) {
-        push_varint(out, self.groups.len() as u64);
-        for (name, id, group) in self.groups.by_name() {
-            let group = StreamGroup::of(self, name.to_vec(), id, &group.head());
-            group.expect("memory can be read").encode(out);
-        }
+    fn write_tail(&self, out: &mut Vec<u8>) {
+        let groups =
+            self.groups.by_name().map(|(name, id, group)| StreamGroup::of(self, name.to_vec(), id, &group.head()));
+        let groups: Vec<_> = groups.collect::<StorageResult<_>>().expect("memory can be read");
+        tail::encode(&groups, &Producers::of(self).expect("memory can be read"), out);
     }
 
     /// Reads what [`write`](Self::write) wrote.
@@ -117,16 +117,8 @@ impl MemoryStream {
             before = Some(last);
             nodes.push((master, node));
         }
-        let count = read_count(reader)?;
-        let mut groups: Vec<StreamGroup> = Vec::with_capacity(count);
-        for _ in 0..count {
-            let group = StreamGroup::decode(reader)?;
-            if groups.last().is_some_and(|before| before.name >= group.name) {
-                return Err(corrupt(reader, "groups that are out of order"));
-            }
-            groups.push(group);
-        }
-        let object = StreamObject { last_id, max_deleted_id, entries_added, groups, ..StreamObject::default() };
+        let (groups, producers) = tail::decode(reader)?;
+        let object = StreamObject { nodes: Vec::new(), last_id, max_deleted_id, entries_added, groups, producers };
         let mut stream = Self::from_object(&object);
         for (master, node) in nodes {
             stream.head.len += u64::from(node.live());
@@ -139,7 +131,7 @@ impl MemoryStream {
 
 fn read_count(reader: &mut Reader<'_>) -> StorageResult<usize> {
     let count = reader.varint()?;
-    if count > (reader.remaining() / ITEM_MIN_BYTES) as u64 {
+    if count > (reader.remaining() / NODE_MIN_BYTES) as u64 {
         return Err(corrupt(reader, format_args!("{count} items")));
     }
     Ok(count as usize)

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::codec::Reader;
-use crate::storage::streams::object::tests::sample;
+use crate::storage::streams::object::tests::level_5_sample;
 use crate::storage::streams::{IdRange, Owner, StreamView};
 
 fn read(bytes: &[u8]) -> StorageResult<MemoryStream> {
@@ -14,7 +14,7 @@ fn read(bytes: &[u8]) -> StorageResult<MemoryStream> {
 
 #[test]
 fn snapshots_bring_back_everything() {
-    let mut stream = MemoryStream::from_object(&sample());
+    let mut stream = MemoryStream::from_object(&level_5_sample());
     assert!(stream.remove(StreamId::new(3, 9)));
     let mut bytes = Vec::new();
     stream.write(&mut bytes);
@@ -26,7 +26,7 @@ fn snapshots_bring_back_everything() {
 #[test]
 fn damage_never_gets_in() {
     let mut bytes = Vec::new();
-    MemoryStream::from_object(&sample()).write(&mut bytes);
+    MemoryStream::from_object(&level_5_sample()).write(&mut bytes);
     for end in 0..bytes.len() {
         assert!(read(&bytes[..end]).is_err(), "{end}");
     }
@@ -85,7 +85,7 @@ fn bytes_are_accounted_for() {
         stream.groups.change(group, |group| {
             let consumer = group.create_consumer(b"consumer", UnixMs(1));
             for i in 0..100 {
-                group.put_pending(StreamId::new(1, i), Pending { consumer, delivered_at: UnixMs(1), deliveries: 1 });
+                group.put_pending(StreamId::new(1, i), Pending::delivered(consumer, UnixMs(1), 1));
             }
         });
         assert!(stream.bytes() > empty + 1000 * 8);

@@ -1,11 +1,14 @@
 //! Reading a stream in memory.
 
+use std::ops::Bound;
+
 use super::MemoryStream;
 use super::node::{Node, Packed};
 use crate::storage::StorageResult;
+use crate::storage::streams::pending::visit_sorted;
 use crate::storage::streams::{
     ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, NodeMark, Owner, Pending, StreamHead, StreamView,
-    VisitConsumer, VisitEntry, VisitGroup, VisitPending,
+    VisitConsumer, VisitEntry, VisitGroup, VisitKey, VisitPending,
 };
 use crate::types::StreamId;
 
@@ -60,6 +63,10 @@ impl StreamView for MemoryStream {
         Ok(())
     }
 
+    fn node(&self, id: StreamId) -> StorageResult<Option<NodeMark>> {
+        Ok(self.node_of(id).map(|(master, node)| node.mark(master)))
+    }
+
     fn group(&self, name: &[u8]) -> StorageResult<Option<(GroupId, GroupHead)>> {
         Ok(self.groups.find(name).map(|(id, group)| (id, group.head())))
     }
@@ -99,6 +106,26 @@ impl StreamView for MemoryStream {
         let pending = &self.groups.get(group).pending;
         let first = pending.first_key_value().map(|(id, _)| *id);
         Ok(first.zip(pending.last_key_value().map(|(id, _)| *id)))
+    }
+
+    fn pending_by_rank(&self, group: GroupId, visit: &mut VisitPending<'_>) -> StorageResult<()> {
+        let inner = self.groups.get(group);
+        let Some(ranks) = &inner.ranks else { return visit_sorted(self, group, visit) };
+        ranks.iter().all(|rank| inner.pending.get(&rank.id()).is_none_or(|pending| visit(rank.id(), pending)));
+        Ok(())
+    }
+
+    fn producer_row(&self, key: &[u8]) -> StorageResult<Option<Vec<u8>>> {
+        Ok(self.producers.get(key).map(|value| value.to_vec()))
+    }
+
+    fn producer_keys(&self, start: &[u8], visit: &mut VisitKey<'_>) -> StorageResult<()> {
+        for (key, _) in self.producers.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)) {
+            if !visit(key)? {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -91,7 +91,7 @@ impl Shape {
                 let id = StreamId { ms: 5, seq: 0 };
                 let group = stream.create_group(b"group", id, None).unwrap();
                 let consumer = stream.create_consumer(group, b"consumer", NOW).unwrap();
-                stream.put_pending(group, id, Pending { consumer, delivered_at: NOW, deliveries: 1 }).unwrap();
+                stream.put_pending(group, id, Pending::delivered(consumer, NOW, 1)).unwrap();
             });
         }
         engine

@@ -2,7 +2,7 @@
 
 use twox_hash::XxHash3_64;
 
-use super::format::{State, entry_row, node_row, node_value};
+use super::format::{State, entry_row, node_row, node_value, producer_row};
 use super::view::{Changed, RowStream};
 use crate::codec::{push_sized, push_varint};
 use crate::storage::StorageResult;
@@ -71,6 +71,7 @@ impl<'e> RowStreamEdit<'e> {
         for group in &object.groups {
             self.fill_group(group)?;
         }
+        object.producers.fill(&mut |key, value| self.set_producer_row(key, value));
         Ok(())
     }
 
@@ -270,6 +271,18 @@ impl StreamEdit for RowStreamEdit<'_> {
 
     fn remove_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<bool> {
         self.drop_pending(group, id)
+    }
+
+    fn index_pending(&mut self, group: GroupId) -> StorageResult<()> {
+        self.build_ranks(group)
+    }
+
+    fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        let row = producer_row(self.version, &key);
+        match value {
+            Some(value) => self.engine.overlay.put(row, value),
+            None => self.engine.overlay.remove(row),
+        }
     }
 }
 

@@ -15,7 +15,13 @@
 //! 3  group u64  3  consumer u64                           a consumer: seen at i64, was active u8, active at i64, pending u64,
 //!                                                         first pending id, the name
 //! 3  group u64  4  consumer u64  id                       an entry that is pending with a consumer: empty
+//! 3  group u64  5  rank                                   a pending entry in the order of claiming: empty
+//! 4  key                                                  a value of the table of idempotent producers
 //! ```
+//!
+//! Feature level 5 brought the last two, and the following. A released entry is pending with the consumer of all ones, and has its
+//! turn in the place of the time. The row of a group that has released an entry or has an index goes on with: released u64, next
+//! turn u64, and with an index the first rank of the released entries and that of the others.
 //!
 //! The row of the key goes on after the number of elements with: length u64, first id, last id, max deleted id, added
 //! u64, groups u64, nodes u64, next group u64, and the last node: a hash of its fields u64, its id, last id, live u32, total u32, weight
@@ -26,7 +32,10 @@
 //! that remove the first, which meet each tombstone once.
 
 use crate::storage::rows::format::{RowRange, element_prefix, index_name, index_value, push_part};
-use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, NodeMark, Pending, StreamHead};
+use crate::storage::streams::pending::Rank;
+use crate::storage::streams::{
+    ConsumerHead, ConsumerId, GroupHead, GroupId, Holder, IdRange, NodeMark, Pending, StreamHead,
+};
 use crate::storage::{StorageError, StorageResult};
 use crate::types::{StreamId, UnixMs};
 
@@ -34,15 +43,19 @@ const ENTRY: u8 = 0;
 const NODE: u8 = 1;
 const GROUP_NAME: u8 = 2;
 const GROUP: u8 = 3;
+const PRODUCERS: u8 = 4;
 
 const GROUP_HEAD: u8 = 0;
 const PENDING: u8 = 1;
 const CONSUMER_NAME: u8 = 2;
 const CONSUMER: u8 = 3;
 const CONSUMER_PENDING: u8 = 4;
+const RANK: u8 = 5;
 
 /// What stands for a number of entries read that is not known.
 const UNKNOWN: u64 = u64::MAX;
+/// What stands for the consumer of a released entry.
+const NOBODY: u64 = u64::MAX;
 
 /// Takes numbers off the front of a row or its value.
 struct Parts<'r> {
@@ -195,6 +208,8 @@ pub(super) struct GroupRow {
     pub(super) next_consumer: u64,
     /// The first id that is pending, if any is.
     pub(super) first: StreamId,
+    /// With an index: the first rank of each of its queues, or the highest possible if that is empty.
+    pub(super) fronts: Option<[Rank; 2]>,
 }
 
 impl GroupRow {
@@ -205,6 +220,11 @@ impl GroupRow {
             value.extend_from_slice(&number.to_be_bytes());
         }
         value.extend_from_slice(&self.first.to_bytes());
+        if self.head.next_turn > 0 || self.fronts.is_some() {
+            value.extend_from_slice(&self.head.released.to_be_bytes());
+            value.extend_from_slice(&self.head.next_turn.to_be_bytes());
+            self.fronts.iter().flatten().for_each(|rank| value.extend_from_slice(&rank.0));
+        }
         value
     }
 
@@ -213,8 +233,12 @@ impl GroupRow {
         let last = parts.id()?;
         let read = parts.u64()?;
         let (pending, consumers, next_consumer) = (parts.u64()?, parts.u64()?, parts.u64()?);
-        let head = GroupHead { last, entries_read: (read != UNKNOWN).then_some(read), pending, consumers };
-        Ok(Self { head, next_consumer, first: parts.id()? })
+        let first = parts.id()?;
+        let (released, next_turn) = if parts.rest.is_empty() { (0, 0) } else { (parts.u64()?, parts.u64()?) };
+        let fronts = if parts.rest.is_empty() { None } else { Some([Rank(parts.take()?), Rank(parts.take()?)]) };
+        let entries_read = (read != UNKNOWN).then_some(read);
+        let head = GroupHead { last, entries_read, pending, consumers, released, next_turn };
+        Ok(Self { head, next_consumer, first, fronts })
     }
 }
 
@@ -285,15 +309,39 @@ pub(super) fn pending_rows(version: u64, group: GroupId, range: IdRange) -> RowR
 }
 
 pub(super) fn pending_value(pending: &Pending) -> Vec<u8> {
-    let mut value = pending.consumer.0.to_be_bytes().to_vec();
-    value.extend_from_slice(&pending.delivered_at.0.to_be_bytes());
-    value.extend_from_slice(&pending.deliveries.to_be_bytes());
-    value
+    let (consumer, order) = match pending.holder {
+        Holder::Consumer(ConsumerId(consumer), at) => (consumer, at.0.cast_unsigned()),
+        Holder::Nobody { turn } => (NOBODY, turn),
+    };
+    [consumer, order, pending.deliveries].map(u64::to_be_bytes).concat()
 }
 
 pub(super) fn decode_pending(value: &[u8]) -> StorageResult<Pending> {
     let mut parts = Parts::new(value, "pending entry");
-    Ok(Pending { consumer: ConsumerId(parts.u64()?), delivered_at: parts.time()?, deliveries: parts.u64()? })
+    let holder = match parts.u64()? {
+        NOBODY => Holder::Nobody { turn: parts.u64()? },
+        consumer => Holder::Consumer(ConsumerId(consumer), parts.time()?),
+    };
+    Ok(Pending { holder, deliveries: parts.u64()? })
+}
+
+pub(super) fn rank_row(version: u64, group: GroupId, rank: Rank) -> Vec<u8> {
+    let mut row = in_group(version, group, RANK);
+    row.extend_from_slice(&rank.0);
+    row
+}
+
+/// The rows of a group's index from a rank on.
+pub(super) fn rank_rows(version: u64, group: GroupId, first: Rank) -> RowRange {
+    RowRange { start: rank_row(version, group, first), ..RowRange::with_prefix(in_group(version, group, RANK)) }
+}
+
+/// The rank that a row ends with.
+pub(super) fn rank_of(row: &[u8]) -> StorageResult<Rank> {
+    match row.last_chunk() {
+        Some(bytes) => Ok(Rank(*bytes)),
+        None => Err(StorageError::Corrupt { what: "index of pending entries", detail: format!("{} bytes", row.len()) }),
+    }
 }
 
 // ---- consumers ----
@@ -358,6 +406,15 @@ pub(super) fn consumer_pending_rows(version: u64, group: GroupId, consumer: Cons
     id_rows(&consumer_pending_prefix(version, group, consumer), range)
 }
 
+// ---- producers ----
+
+/// The row of a key of the producers' table.
+pub(super) fn producer_row(version: u64, key: &[u8]) -> Vec<u8> {
+    let mut row = tagged(version, PRODUCERS);
+    row.extend_from_slice(key);
+    row
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -381,9 +438,14 @@ mod tests {
         assert_eq!(State::decode(&body).unwrap(), state);
         assert!(State::decode(&body[..body.len() - 1]).is_err());
         for entries_read in [None, Some(0), Some(9)] {
-            let head = GroupHead { last: StreamId::new(1, 1), entries_read, pending: 2, consumers: 3 };
-            let group = GroupRow { head, next_consumer: 4, first: StreamId::new(0, 1) };
-            assert_eq!(GroupRow::decode(&group.encode()).unwrap(), group);
+            let head =
+                GroupHead { last: StreamId::new(1, 1), entries_read, pending: 2, consumers: 3, ..GroupHead::default() };
+            for (head, fronts) in
+                [(head, None), (head, Some(Rank::ends())), (GroupHead { released: 1, next_turn: 5, ..head }, None)]
+            {
+                let group = GroupRow { head, next_consumer: 4, first: StreamId::new(0, 1), fronts };
+                assert_eq!(GroupRow::decode(&group.encode()).unwrap(), group);
+            }
         }
         for active_at in [None, Some(UnixMs(-3))] {
             let head = ConsumerHead { seen_at: UnixMs(5), active_at, pending: 6 };

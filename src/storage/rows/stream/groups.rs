@@ -8,8 +8,9 @@ use super::format::{
 use super::view::Changed;
 use crate::storage::StorageResult;
 use crate::storage::rows::format::Garbage;
+use crate::storage::streams::pending::Rank;
 use crate::storage::streams::{
-    ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, Owner, Pending, StreamGroup, StreamView,
+    ConsumerHead, ConsumerId, GroupHead, GroupId, Holder, IdRange, Owner, Pending, StreamGroup, StreamView,
 };
 use crate::types::{StreamId, UnixMs};
 
@@ -37,6 +38,9 @@ impl RowStreamEdit<'_> {
                 None => self.group_mut(group)?.first = first,
                 Some(consumer) => self.consumer_mut(group, consumer)?.first = first,
             }
+        }
+        for group in std::mem::take(&mut self.changed.stale_fronts) {
+            self.find_fronts(group)?;
         }
         let Changed { groups, consumers, .. } = std::mem::take(&mut self.changed);
         for (group, row) in groups {
@@ -78,6 +82,7 @@ impl RowStreamEdit<'_> {
         self.changed.groups.remove(&group);
         self.changed.consumers.retain(|(of, _), _| *of != group);
         self.changed.stale.retain(|(of, _)| *of != group);
+        self.changed.stale_fronts.remove(&group);
         self.state.head.groups -= 1;
         self.engine.overlay.remove(group_name_row(self.version, name));
         self.engine.note_garbage(Garbage::Group(self.version, group.0), Vec::new());
@@ -102,7 +107,12 @@ impl RowStreamEdit<'_> {
             ids.push(id);
             Ok(true)
         })?;
+        let has_index = self.group_mut(group)?.fronts.is_some();
         for &id in &ids {
+            if has_index {
+                let rank = self.pending_entry(group, id)?.map(|pending| Rank::of(id, &pending));
+                self.move_rank(group, rank, None)?;
+            }
             self.engine.overlay.remove(pending_row(self.version, group, id));
             self.engine.overlay.remove(consumer_pending_row(self.version, group, consumer, id));
         }
@@ -120,27 +130,39 @@ impl RowStreamEdit<'_> {
     }
 
     pub(super) fn add_pending(&mut self, group: GroupId, id: StreamId, pending: Pending) -> StorageResult<()> {
-        let old = self.pending_entry(group, id)?.map(|old| old.consumer);
+        let old = self.pending_entry(group, id)?;
         self.engine.overlay.put(pending_row(self.version, group, id), pending_value(&pending));
-        if old == Some(pending.consumer) {
-            return Ok(());
-        }
+        self.move_rank(group, old.map(|old| Rank::of(id, &old)), Some(Rank::of(id, &pending)))?;
         match old {
-            Some(consumer) => self.take_from_consumer(group, consumer, id)?,
+            Some(old) if old.consumer().is_some() && old.consumer() == pending.consumer() => return Ok(()),
+            Some(old) => self.take_from_holder(group, &old, id)?,
             None => {
                 let row = self.group_mut(group)?;
                 row.first = if row.head.pending == 0 { id } else { row.first.min(id) };
                 row.head.pending += 1;
             }
         }
-        let row = self.consumer_mut(group, pending.consumer)?;
-        row.first = if row.head.pending == 0 { id } else { row.first.min(id) };
-        row.head.pending += 1;
-        self.engine.overlay.put(consumer_pending_row(self.version, group, pending.consumer, id), Vec::new());
+        match pending.holder {
+            Holder::Consumer(consumer, _) => {
+                let row = self.consumer_mut(group, consumer)?;
+                row.first = if row.head.pending == 0 { id } else { row.first.min(id) };
+                row.head.pending += 1;
+                self.engine.overlay.put(consumer_pending_row(self.version, group, consumer, id), Vec::new());
+            }
+            Holder::Nobody { turn } => {
+                let head = &mut self.group_mut(group)?.head;
+                head.released += 1;
+                head.next_turn = head.next_turn.max(turn + 1);
+            }
+        }
         Ok(())
     }
 
-    fn take_from_consumer(&mut self, group: GroupId, consumer: ConsumerId, id: StreamId) -> StorageResult<()> {
+    fn take_from_holder(&mut self, group: GroupId, pending: &Pending, id: StreamId) -> StorageResult<()> {
+        let Some(consumer) = pending.consumer() else {
+            self.group_mut(group)?.head.released -= 1;
+            return Ok(());
+        };
         let row = self.consumer_mut(group, consumer)?;
         row.head.pending -= 1;
         if row.first == id {
@@ -160,7 +182,8 @@ impl RowStreamEdit<'_> {
             row.first = id.next().unwrap_or(id);
             self.changed.stale.insert((group, None));
         }
-        self.take_from_consumer(group, pending.consumer, id)?;
+        self.take_from_holder(group, &pending, id)?;
+        self.move_rank(group, Some(Rank::of(id, &pending)), None)?;
         Ok(true)
     }
 
@@ -173,11 +196,6 @@ impl RowStreamEdit<'_> {
             self.consumer_mut(id, consumer_id)?.head.active_at = consumer.active_at;
             consumers.push(consumer_id);
         }
-        for pending in &group.pending {
-            let consumer = consumers[pending.consumer];
-            let (delivered_at, deliveries) = (pending.delivered_at, pending.deliveries);
-            self.add_pending(id, pending.id, Pending { consumer, delivered_at, deliveries })?;
-        }
-        Ok(())
+        group.all_pending(&consumers).try_for_each(|(entry, pending)| self.add_pending(id, entry, pending))
     }
 }

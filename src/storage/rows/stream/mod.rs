@@ -3,6 +3,7 @@
 mod edit;
 mod format;
 mod groups;
+mod ranks;
 mod view;
 
 pub(super) use edit::RowStreamEdit;

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::format::{
     ConsumerRow, GroupRow, State, consumer_name_row, consumer_names, consumer_pending_rows, consumer_row, decode_node,
     decode_pending, entry_row, entry_rows, group_name_row, group_names, group_row, id_of, node_rows, number_of,
-    pending_row, pending_rows, split_name,
+    pending_row, pending_rows, producer_row, split_name,
 };
 use crate::codec::Reader;
 use crate::storage::rows::format::RowRange;
 use crate::storage::rows::overlay::Merged;
+use crate::storage::streams::pending::visit_sorted;
 use crate::storage::streams::{
     ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, NodeMark, Owner, Pending, StreamHead, StreamView,
-    VisitConsumer, VisitEntry, VisitGroup, VisitPending,
+    VisitConsumer, VisitEntry, VisitGroup, VisitKey, VisitPending,
 };
 use crate::storage::{StorageError, StorageResult};
 use crate::types::StreamId;
@@ -24,6 +25,8 @@ pub(super) struct Changed {
     pub(super) consumers: BTreeMap<(GroupId, ConsumerId), ConsumerRow>,
     /// Groups, and consumers of groups, whose first pending id is only a lower bound.
     pub(super) stale: BTreeSet<(GroupId, Option<ConsumerId>)>,
+    /// Groups whose first ranks are only lower bounds.
+    pub(super) stale_fronts: BTreeSet<GroupId>,
 }
 
 /// A read view of a stream kept as rows.
@@ -186,6 +189,10 @@ impl StreamView for RowStream<'_> {
         Ok(())
     }
 
+    fn node(&self, id: StreamId) -> StorageResult<Option<NodeMark>> {
+        self.node_of(id)
+    }
+
     fn group(&self, name: &[u8]) -> StorageResult<Option<(GroupId, GroupHead)>> {
         if self.state.head.groups == 0 {
             return Ok(None);
@@ -250,5 +257,24 @@ impl StreamView for RowStream<'_> {
             })?;
         }
         Ok(Some((row.first, last)))
+    }
+
+    fn pending_by_rank(&self, group: GroupId, visit: &mut VisitPending<'_>) -> StorageResult<()> {
+        let has_index = self.walk_ranks(group, &mut |rank| {
+            let pending = self.pending_entry(group, rank.id())?.ok_or_else(|| missing("pending entry"))?;
+            Ok(visit(rank.id(), &pending))
+        })?;
+        if has_index { Ok(()) } else { visit_sorted(self, group, visit) }
+    }
+
+    fn producer_row(&self, key: &[u8]) -> StorageResult<Option<Vec<u8>>> {
+        self.reads.get_with(&producer_row(self.version, key), |value| Ok(value.to_vec()))
+    }
+
+    fn producer_keys(&self, start: &[u8], visit: &mut VisitKey<'_>) -> StorageResult<()> {
+        let prefix = producer_row(self.version, b"");
+        let prefix_bytes = prefix.len();
+        let rows = RowRange { start: producer_row(self.version, start), ..RowRange::with_prefix(prefix) };
+        self.reads.walk(&rows, &mut |row, _| visit(&row[prefix_bytes..]))
     }
 }

@@ -144,7 +144,7 @@ fn write_values(engine: &mut dyn Engine, db: Db, prefix: &str, count: usize, byt
             for name in [b"a", b"b"] {
                 let group = stream.create_group(name, id(1), Some(1))?;
                 let consumer = stream.create_consumer(group, b"c", EARLY)?;
-                stream.put_pending(group, id(1), Pending { consumer, delivered_at: EARLY, deliveries: 1 })?;
+                stream.put_pending(group, id(1), Pending::delivered(consumer, EARLY, 1))?;
             }
             Ok(true)
         })

@@ -1,0 +1,101 @@
+//! The index of a group's pending entries in the order of claiming, as rows.
+
+use super::edit::RowStreamEdit;
+use super::format::{rank_of, rank_row, rank_rows};
+use super::view::RowStream;
+use crate::storage::StorageResult;
+use crate::storage::streams::pending::Rank;
+use crate::storage::streams::{GroupHead, GroupId, IdRange, Owner, StreamView};
+
+/// How many entries are released, and how many are with a consumer.
+fn queue_lengths(head: &GroupHead) -> [u64; 2] {
+    [head.released, head.pending - head.released]
+}
+
+impl RowStream<'_> {
+    /// Visits the `left` ranks from `front` on, which are of one queue. Answers whether `visit` wants more.
+    fn walk_queue(
+        &self,
+        group: GroupId,
+        (front, mut left): (Rank, u64),
+        visit: &mut dyn FnMut(Rank) -> StorageResult<bool>,
+    ) -> StorageResult<bool> {
+        let mut goes_on = true;
+        if left > 0 {
+            // Behind the last one there may be tombstones only.
+            self.reads.walk(&rank_rows(self.version, group, front), &mut |row, _| {
+                left -= 1;
+                goes_on = visit(rank_of(row)?)?;
+                Ok(goes_on && left > 0)
+            })?;
+        }
+        Ok(goes_on)
+    }
+
+    /// Visits the index of a group. Answers false if it has none.
+    pub(super) fn walk_ranks(
+        &self,
+        group: GroupId,
+        visit: &mut dyn FnMut(Rank) -> StorageResult<bool>,
+    ) -> StorageResult<bool> {
+        let row = self.group_row(group)?;
+        let Some(fronts) = row.fronts else { return Ok(false) };
+        for queue in fronts.into_iter().zip(queue_lengths(&row.head)) {
+            if !self.walk_queue(group, queue, visit)? {
+                break;
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl RowStreamEdit<'_> {
+    /// Builds the index of a group that has none.
+    pub(super) fn build_ranks(&mut self, group: GroupId) -> StorageResult<()> {
+        let row = self.group_mut(group)?;
+        if row.fronts.is_some() {
+            return Ok(());
+        }
+        row.fronts = Some(Rank::ends());
+        let mut ranks = Vec::new();
+        self.pending(Owner { group, consumer: None }, IdRange::ALL, &mut |id, pending| {
+            ranks.push(Rank::of(id, pending));
+            true
+        })?;
+        ranks.into_iter().try_for_each(|rank| self.move_rank(group, None, Some(rank)))
+    }
+
+    /// Takes a pending entry from its old rank to its new one, if the group has an index.
+    pub(super) fn move_rank(&mut self, group: GroupId, old: Option<Rank>, new: Option<Rank>) -> StorageResult<()> {
+        let Some(fronts) = &mut self.group_mut(group)?.fronts else { return Ok(()) };
+        let was_front = old.is_some_and(|old| fronts[old.queue()] == old);
+        if let Some(new) = new {
+            fronts[new.queue()] = fronts[new.queue()].min(new);
+        }
+        if was_front {
+            self.changed.stale_fronts.insert(group);
+        }
+        if let Some(old) = old {
+            self.engine.overlay.remove(rank_row(self.version, group, old));
+        }
+        if let Some(new) = new {
+            self.engine.overlay.put(rank_row(self.version, group, new), Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Finds the first rank of both queues of a group.
+    pub(super) fn find_fronts(&mut self, group: GroupId) -> StorageResult<()> {
+        let row = *self.group_mut(group)?;
+        let Some(bounds) = row.fronts else { return Ok(()) };
+        let mut fronts = Rank::ends();
+        for (queue, front) in bounds.into_iter().zip(queue_lengths(&row.head)).zip(&mut fronts) {
+            self.view().walk_queue(group, queue, &mut |rank| {
+                *front = rank;
+                Ok(false)
+            })?;
+        }
+        self.group_mut(group)?.fronts = Some(fronts);
+        Ok(())
+    }
+}

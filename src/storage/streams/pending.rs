@@ -1,0 +1,109 @@
+//! Pending entries, and the order in which `XREADGROUP … CLAIM` takes them.
+
+use super::{ConsumerId, GroupId, IdRange, Owner, StreamView, VisitPending};
+use crate::storage::StorageResult;
+use crate::types::{StreamId, UnixMs};
+
+/// An entry that was delivered and not yet acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pending {
+    /// Who has it.
+    pub holder: Holder,
+    /// How many times it was delivered.
+    pub deliveries: u64,
+}
+
+/// Who has a pending entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holder {
+    /// A consumer, since the last delivery.
+    Consumer(ConsumerId, UnixMs),
+    /// XNACK has released it.
+    Nobody {
+        /// Orders the released entries of a group. Only the order is the same on all replicas.
+        turn: u64,
+    },
+}
+
+impl Pending {
+    /// An entry that a consumer got at a time.
+    pub fn delivered(consumer: ConsumerId, at: UnixMs, deliveries: u64) -> Self {
+        Self { holder: Holder::Consumer(consumer, at), deliveries }
+    }
+
+    /// Its consumer; `None` if it was released.
+    pub fn consumer(&self) -> Option<ConsumerId> {
+        match self.holder {
+            Holder::Consumer(consumer, _) => Some(consumer),
+            Holder::Nobody { .. } => None,
+        }
+    }
+
+    /// When it was last delivered; 0 if it was released.
+    pub fn delivered_at(&self) -> UnixMs {
+        match self.holder {
+            Holder::Consumer(_, at) => at,
+            Holder::Nobody { .. } => UnixMs(0),
+        }
+    }
+
+    /// For how long its consumer has had it; `None` if it was released.
+    pub fn idle_ms(&self, now: UnixMs) -> Option<i64> {
+        self.consumer().map(|_| now.0.saturating_sub(self.delivered_at().0))
+    }
+}
+
+/// The place of a pending entry in the order of claiming: released entries by turn, then the others by time of delivery and
+/// id. Rows hold these bytes.
+///
+/// ```text
+/// rank := 0: u8 | turn: u64 | id   |   1: u8 | delivered at: i64 with its sign flipped | id             big-endian
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::storage) struct Rank(pub(in crate::storage) [u8; 25]);
+
+impl Rank {
+    fn new(queue: u8, order: u64, id: StreamId) -> Self {
+        let mut bytes = [queue; 25];
+        bytes[1..9].copy_from_slice(&order.to_be_bytes());
+        bytes[9..].copy_from_slice(&id.to_bytes());
+        Self(bytes)
+    }
+
+    pub(in crate::storage) fn of(id: StreamId, pending: &Pending) -> Self {
+        match pending.holder {
+            Holder::Nobody { turn } => Self::new(0, turn, id),
+            Holder::Consumer(_, at) => Self::new(1, at.0.cast_unsigned() ^ (1 << 63), id),
+        }
+    }
+
+    /// The highest rank of a released entry, and of a delivered one.
+    pub(in crate::storage) fn ends() -> [Self; 2] {
+        [0, 1].map(|queue| Self::new(queue, u64::MAX, StreamId::MAX))
+    }
+
+    /// 0 for a released entry, 1 for a delivered one.
+    pub(in crate::storage) fn queue(&self) -> usize {
+        self.0[0].into()
+    }
+
+    pub(in crate::storage) fn id(&self) -> StreamId {
+        StreamId::from_bytes(*self.0.last_chunk().expect("a rank is longer than an id"))
+    }
+}
+
+/// [`StreamView::pending_by_rank`] for a group without an index.
+pub(in crate::storage) fn visit_sorted(
+    view: &dyn StreamView,
+    group: GroupId,
+    visit: &mut VisitPending<'_>,
+) -> StorageResult<()> {
+    let mut all = Vec::new();
+    view.pending(Owner { group, consumer: None }, IdRange::ALL, &mut |id, pending| {
+        all.push((Rank::of(id, pending), *pending));
+        true
+    })?;
+    all.sort_unstable_by_key(|(rank, _)| *rank);
+    all.iter().all(|(rank, pending)| visit(rank.id(), pending));
+    Ok(())
+}
