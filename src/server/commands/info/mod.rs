@@ -5,12 +5,15 @@
 
 mod counters;
 mod data;
+mod key_sizes;
 mod process;
 mod scrub;
 
 use std::fmt::{Display, Write as _};
+use std::sync::Arc;
 
-use super::call::{Call, Executed};
+use super::call::{Call, Executed, late_error};
+use crate::resp::Reply;
 use crate::server::Server;
 use crate::types::text::one_line;
 
@@ -83,7 +86,23 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     for section in SECTIONS.iter().filter(|section| wanted.includes(section)) {
         (section.write)(&mut writer, call.server);
     }
-    call.text(&writer.text)
+    if !wanted.names.iter().any(|name| name.eq_ignore_ascii_case(b"keysizes")) {
+        return call.text(&writer.text);
+    }
+    let (server, walker, protocol) = (Arc::clone(call.server), Arc::clone(call.server), call.session.protocol);
+    let walk = move || key_sizes::key_sizes(&mut writer, &walker).map(|()| writer.text);
+    Ok(Some(Box::pin(async move {
+        let failed = |error: &dyn Display| late_error(&server, protocol, &format!("ERR reading keys failed: {error}"));
+        match tokio::task::spawn_blocking(walk).await {
+            Ok(Ok(text)) => {
+                let mut out = Vec::new();
+                Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes());
+                out.into()
+            }
+            Ok(Err(error)) => failed(&error),
+            Err(error) => failed(&error),
+        }
+    })))
 }
 
 /// What was asked for.

@@ -1,0 +1,88 @@
+//! `INFO keysizes`: histograms of the sizes of values, by database and type.
+//!
+//! They come from a walk over all keys, so that writes do not pay for them. Hence the section appears only if it is named.
+
+use std::collections::BTreeMap;
+
+use super::Writer;
+use crate::clock;
+use crate::server::Server;
+use crate::shard::Shard;
+use crate::storage::{Address, Engine, EngineKind, Kind, ScanCursor, StorageResult};
+use crate::types::{Db, UnixMs};
+
+/// Keys that are measured under one hold of the store's read lock.
+const STEP_KEYS: usize = 128;
+
+/// The types that have a histogram, in the order of the reply.
+const HISTOGRAMS: [(Kind, &str); 5] = [
+    (Kind::String, "strings_sizes"),
+    (Kind::List, "lists_items"),
+    (Kind::Set, "sets_items"),
+    (Kind::Zset, "zsets_items"),
+    (Kind::Hash, "hashes_items"),
+];
+
+/// The number of values in each bucket. A bucket is the base 2 logarithm of a size, and `None` for empty strings.
+type Histogram = BTreeMap<Option<u32>, u64>;
+
+/// Writes the section for this node's replicas. It blocks for the whole walk.
+pub(super) fn key_sizes(out: &mut Writer, server: &Server) -> StorageResult<()> {
+    out.title("Keysizes");
+    let router = server.router();
+    for db in server.databases() {
+        let mut histograms = <[Histogram; HISTOGRAMS.len()]>::default();
+        for shard in router.shards() {
+            for engine in EngineKind::ALL {
+                walk(shard, engine, db, &mut histograms)?;
+            }
+        }
+        for ((_, name), histogram) in HISTOGRAMS.iter().zip(histograms).filter(|(_, it)| !it.is_empty()) {
+            let buckets: Vec<_> = histogram.iter().map(|(&log, count)| format!("{}={count}", label(log))).collect();
+            out.field(format_args!("db{}_distrib_{name}", db.0), buckets.join(","));
+        }
+    }
+    Ok(())
+}
+
+fn walk(shard: &Shard, kind: EngineKind, db: Db, histograms: &mut [Histogram]) -> StorageResult<()> {
+    let mut cursor = ScanCursor::START;
+    loop {
+        let store = shard.replica();
+        let Some((_, engine)) = store.engines().find(|&(other, engine)| other == kind && engine.len(db) > 0) else {
+            return Ok(());
+        };
+        let (now, mut keys) = (shard.read_time(clock::now()), Vec::new());
+        cursor = engine.scan(db, cursor, STEP_KEYS, now, &mut |key, kind| {
+            keys.push((key.to_vec(), kind));
+            true
+        })?;
+        for (key, kind) in keys {
+            let position = HISTOGRAMS.iter().position(|&(other, _)| other == kind);
+            if let Some((position, size)) = position.zip(size(engine, Address::new(db, &key), kind, now)?) {
+                *histograms[position].entry(size.checked_ilog2()).or_default() += 1;
+            }
+        }
+        if cursor == ScanCursor::START {
+            return Ok(());
+        }
+    }
+}
+
+/// The bytes of a string, or the elements of a collection.
+fn size(engine: &dyn Engine, at: Address<'_>, kind: Kind, now: UnixMs) -> StorageResult<Option<u64>> {
+    Ok(match kind {
+        Kind::String => engine.string(at, now)?.map(|string| string.into_bytes().len() as u64),
+        Kind::List => engine.list(at, now)?.map(|list| list.len()),
+        Kind::Set => engine.members(at, now)?.map(|set| set.len()),
+        Kind::Zset => engine.zset(at, now)?.map(|zset| zset.len()),
+        Kind::Hash => engine.hash(at, now)?.map(|hash| hash.len()),
+        Kind::Stream => None,
+    })
+}
+
+/// The smallest size in a bucket, such as `512` or `2K`.
+fn label(log: Option<u32>) -> String {
+    const UNITS: [&str; 7] = ["", "K", "M", "G", "T", "P", "E"];
+    log.map_or_else(|| "0".to_owned(), |log| format!("{}{}", 1 << (log % 10), UNITS[log as usize / 10]))
+}
