@@ -1,6 +1,9 @@
 //! The settings as their users meet them: the table, `CONFIG`, files, and the shipped
 //! configurations.
 
+#[path = "settings/redis_format.rs"]
+mod redis_format;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -76,7 +79,7 @@ fn table_is_sound() {
         names.extend(spec.names());
     }
     for (position, name) in names.iter().enumerate() {
-        assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'), "{name}");
+        assert!(name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_')), "{name}");
         assert!(!names[..position].contains(name), "{name} is there twice");
         assert_eq!(Setting::named(&name.to_uppercase()), Setting::named(name));
     }
@@ -273,7 +276,7 @@ fn file_errors_name_line_setting_value_and_what_is_allowed() {
         ("\n\nmaxclient = 5", "kvorum.toml:3: unknown setting 'maxclient'; did you mean 'maxclients'?"),
         (
             "rename-command = \"x\"",
-            "kvorum.toml:1: unknown setting 'rename-command'; kvorum does not support this Redis directive",
+            "kvorum.toml:1: unknown setting 'rename-command'; it needs a flag or a file in Redis's format",
         ),
         (
             "[network]\nport = 1",
@@ -513,11 +516,14 @@ fn data_in_the_usual_directory_are_not_left_behind() {
 
 #[test]
 fn the_rdb_file_cannot_take_the_place_of_another() {
-    for name in ["CACHE", "VERSION", "node-id", "cluster-id", "log", "shard-1", "dump"] {
+    for name in ["CACHE", "VERSION", "node-id", "cluster-id", "log", "shard-1", "VERSION.tmp", "RDB-IDS"] {
         let error = Settings::with(&[("dbfilename", name)]).expect_err(name).to_string();
-        assert!(error.contains("must end with .rdb"), "{error}");
+        assert!(error.contains("is reserved"), "{error}");
         let settings = Settings::with(&[("enable-protected-configs", "yes")]).expect("valid");
-        assert!(refusal(&settings, &[("dbfilename", name)]).contains("must end with .rdb"), "{name}");
+        assert!(refusal(&settings, &[("dbfilename", name)]).contains("is reserved"), "{name}");
+    }
+    for name in ["backup.db", "dump", "shard-1.rdb"] {
+        assert_eq!(Settings::with(&[("dbfilename", name)]).expect(name).get(Setting::Dbfilename), name);
     }
 }
 
@@ -531,9 +537,10 @@ fn many_patterns_are_cheap() {
 fn settings_without_effect_are_named() {
     let all = || SETTINGS.iter().map(|spec| spec.setting);
     assert!(Settings::default().without_effect(all()).is_empty());
-    let settings = [("pidfile", "/run/k.pid"), ("maxmemory-policy", "allkeys-lru"), ("maxmemory", "1gb"), ("hz", "10")];
+    let settings =
+        [("syslog-ident", "kvorum"), ("maxmemory-policy", "allkeys-lru"), ("maxmemory", "1gb"), ("hz", "10")];
     let settings = Settings::with(&settings).expect("valid");
-    assert_eq!(settings.without_effect(all()), ["pidfile"]);
+    assert_eq!(settings.without_effect(all()), ["syslog-ident"]);
     assert!(settings.without_effect([Setting::Maxmemory]).is_empty());
 }
 

@@ -17,6 +17,8 @@ pub mod codec {
     pub use reader::DecodeError;
     pub(crate) use reader::*;
 }
+#[path = "../../src/settings/redis/syntax.rs"]
+pub mod configuration;
 #[path = "../../src/level.rs"]
 pub mod level;
 #[path = "../../src/limits.rs"]
@@ -31,6 +33,7 @@ pub mod runtime;
 #[path = "../../src/storage"]
 pub mod storage {
     mod address;
+    pub mod aof;
     pub mod field_expiry;
     mod kind;
     mod object;

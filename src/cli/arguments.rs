@@ -1,15 +1,12 @@
 //! The command line: `kvorum server` and its flags, which are the settings.
 //!
-//! The frame is declared here; the flags of `server` come from the settings table. A flag takes its
-//! value as `--name value` or `--name=value`. A setting of several words takes them all
-//! (`--save 900 1`), and repeated flags add up (`--save 900 1 --save 60 1000`); for the others the
-//! last flag wins.
+//! The frame and the help are declared here; the flags of `server` come from the settings table, and [`server`] reads them.
+
+mod server;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
-use clap::builder::ValueParser;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgAction, Command};
 
 use super::cluster_arguments::{cluster_command, cluster_options};
 use super::transfer_arguments::{export_command, export_invocation, import_command, import_invocation};
@@ -17,7 +14,7 @@ use crate::cli::{ClusterOptions, ExportOptions, ImportOptions};
 use crate::server::banner::version;
 
 use crate::server::repair::{RepairOptions, repair_command};
-use crate::settings::{Group, Kind, LoadError, SETTINGS, Setting, SettingSpec, Settings, When};
+use crate::settings::{Group, LoadError, SETTINGS, Setting, SettingSpec, Settings, Sources, When};
 
 const ABOUT: &str = "A Redis-protocol distributed store that loses no acknowledged write";
 
@@ -34,17 +31,20 @@ Exit codes: 0 after a clean shutdown, 1 on an error, 2 on a usage error.";
 const SERVER_LONG: &str = "\
 Runs the server until SIGINT or SIGTERM.
 
-Every setting is both a flag and a key in the configuration file (TOML). Flags override the \
-file, and the file overrides the defaults. CONFIG GET reads the settings of a running server; \
+Every setting is both a flag and a line in the configuration file, which has Redis's format or is TOML. Flags override \
+the file, and the file overrides the defaults. A file in Redis's format has Redis's defaults for dir, bind, appendonly and \
+save. Redis's directives --include, --user and --rename-command are flags too. \
+CONFIG GET reads the settings of a running server; \
 CONFIG SET changes them, except those marked 'requires restart'; CONFIG REWRITE writes them to the file.";
 
 const SERVER_AFTER: &str = "\
 Examples:
   kvorum server --port 7000 --dir /var/lib/kvorum --appendfsync always
+  kvorum server /etc/redis/redis.conf --check
   kvorum server --config kvorum.toml --maxmemory=4gb
   kvorum server --appendonly no --save \"\"     a cache without persistence
 
-Keyspaces can only be defined in the configuration file:
+Keyspaces can only be defined in a TOML file:
   [[keyspace]]
   name = \"archive\"        # unique
   database = 0             # default 0
@@ -56,12 +56,10 @@ Keyspaces can only be defined in the configuration file:
 pub enum Invocation {
     /// `kvorum server`.
     Server {
-        /// A configuration file whose settings are weaker than those of the other.
-        defaults: Option<PathBuf>,
-        /// The configuration file.
-        config: Option<PathBuf>,
-        /// The settings given as flags.
-        flags: Vec<(String, String)>,
+        /// Where its settings come from.
+        sources: Sources,
+        /// `--check`: the server is not started.
+        only_checks: bool,
     },
     /// `kvorum cluster`.
     Cluster(ClusterOptions),
@@ -77,26 +75,24 @@ impl Invocation {
     /// Reads a command line, the program's name included. The error is also how clap says that
     /// it has printed help or the version; [`clap::Error::exit_code`] tells.
     pub fn parse(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
+        let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
+        if args.get(1).is_some_and(|name| name == "server") {
+            return server::parse(&args[2..]);
+        }
         let matches = command().try_get_matches_from(args)?;
         match matches.subcommand() {
             Some(("cluster", cluster)) => Ok(Self::Cluster(cluster_options(cluster))),
             Some(("import", import)) => Ok(import_invocation(import)),
             Some(("export", export)) => Ok(export_invocation(export)),
             Some(("repair", repair)) => Ok(Self::Repair(RepairOptions::from(repair))),
-            Some((_, server)) => {
-                let file = |name| server.get_one::<PathBuf>(name).cloned();
-                Ok(Self::Server { defaults: file("defaults"), config: file("config"), flags: flags(server) })
-            }
-            None => unreachable!("clap insists on a subcommand"),
+            _ => unreachable!("clap insists on a subcommand, and `server` can only be the first argument"),
         }
     }
 
     /// Reads the configuration file and checks all values.
     pub fn settings(&self) -> Result<Settings, LoadError> {
         match self {
-            Self::Server { defaults, config, flags } => {
-                Settings::load_over(defaults.as_deref(), config.as_deref(), flags)
-            }
+            Self::Server { sources, .. } => Settings::read(sources),
             Self::Cluster(_) | Self::Import(_) | Self::Export(_) | Self::Repair(_) => Settings::load(None, &[]),
         }
     }
@@ -118,23 +114,22 @@ pub fn command() -> Command {
 }
 
 fn server_command() -> Command {
-    let config = Arg::new("config")
-        .long("config")
-        .short('c')
+    let config =
+        Arg::new("config").long("config").short('c').value_name("FILE").help("Configuration file; the same as FILE");
+    let file = Arg::new("file")
         .value_name("FILE")
-        .value_parser(ValueParser::path_buf())
-        .help("Configuration file (TOML)");
+        .help("Configuration file, in Redis's format or TOML; - reads standard input");
+    let check = Arg::new("check").long("check").action(ArgAction::SetTrue).help("Validate the configuration and exit");
     let defaults = Arg::new("defaults")
         .long("defaults")
         .value_name("FILE")
-        .value_parser(ValueParser::path_buf())
         .hide_short_help(true)
-        .help("Configuration file with defaults that --config overrides, for container images and packages");
+        .help("TOML file with defaults that --config overrides, for container images and packages");
     Command::new("server")
         .about("Runs the server; -h lists its main settings, --help all of them")
         .long_about(SERVER_LONG)
         .after_long_help(SERVER_AFTER)
-        .args([config, defaults])
+        .args([file, config, defaults, check])
         .args(SETTINGS.iter().map(flag))
 }
 
@@ -149,16 +144,9 @@ fn flag(spec: &'static SettingSpec) -> Arg {
         .hide_short_help(spec.compat || spec.group == Group::Encodings)
         .help(first_sentence(spec.doc))
         .long_help(long_help(spec));
-    // Everybody on the machine can read a command line.
-    let arg = match spec.setting {
-        Setting::ClusterSecret => arg.env("KVORUM_CLUSTER_SECRET").hide_env_values(true),
+    match spec.setting {
+        Setting::ClusterSecret => arg.env(server::SECRET_VARIABLE).hide_env_values(true),
         _ => arg,
-    };
-    match spec.kind {
-        Kind::Int { .. } => arg.allow_negative_numbers(true),
-        Kind::String | Kind::Special { several: false, .. } => arg.allow_hyphen_values(true),
-        Kind::Special { several: true, .. } => arg.num_args(0..).default_missing_value("").allow_negative_numbers(true),
-        Kind::Bool | Kind::Bytes { .. } | Kind::BytesOrPercent | Kind::Enum(_) => arg,
     }
 }
 
@@ -175,23 +163,10 @@ fn long_help(spec: &SettingSpec) -> String {
     format!("{}\n[{}; default: {default}{when}]", spec.doc, spec.allowed())
 }
 
-/// The settings that were given, each once.
-fn flags(matches: &ArgMatches) -> Vec<(String, String)> {
-    let mut flags = Vec::new();
-    for spec in SETTINGS {
-        let Some(values) = matches.get_many::<String>(spec.name) else { continue };
-        let values: Vec<&str> = values.map(String::as_str).collect();
-        let value = match spec.kind {
-            Kind::Special { several: true, .. } => values.join(" ").trim().to_owned(),
-            _ => values.last().copied().unwrap_or_default().to_owned(),
-        };
-        flags.push((spec.name.to_owned(), value));
-    }
-    flags
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
     use crate::cli::{EXIT_OK, EXIT_USAGE};
 
@@ -247,6 +222,7 @@ mod tests {
             ("--loglevel verbose --save", ""),
             ("--save 900 1 --loglevel verbose", "900 1"),
             ("--save 900 1 --save 60 10", "900 1 60 10"),
+            ("--save 900 1 --save '' --SAVE 60 10", "60 10"),
         ] {
             assert_eq!(&*settings(args).string(Setting::Save), expected, "{args}");
         }
@@ -254,9 +230,8 @@ mod tests {
 
     #[test]
     fn wrong_flags_are_usage_errors() {
-        let error = Invocation::parse(["kvorum", "server", "--prot", "1"]).expect_err("no such flag");
-        assert_eq!(error.exit_code(), i32::from(EXIT_USAGE));
-        assert!(error.to_string().contains("'--port'"), "{error}");
+        let error = parse("--prot 1").settings().expect_err("no such flag");
+        assert!(error.is_usage() && error.to_string().contains("'port'"), "{error}");
         let error = parse("--port 70000").settings().expect_err("too large");
         assert!(error.is_usage());
         assert_eq!(error.to_string(), "command line: port cannot be '70000': expected an integer from 0 to 65535");

@@ -15,6 +15,10 @@ fn is_secret_flag(name: &[u8]) -> bool {
 /// The arguments that hold a secret: the index of each, and the offset at which the secret begins.
 fn find(args: &[OsString]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
+    // Elsewhere, `--user` takes only a name.
+    let is_server = args.iter().take(2).any(|arg| arg == "server");
+    let is_secret_directive =
+        |name: &[u8]| name.eq_ignore_ascii_case(b"user") || name.eq_ignore_ascii_case(b"rename-command");
     let (mut needs_value, mut takes_more) = (false, false);
     for (index, arg) in args.iter().map(|arg| arg.as_encoded_bytes()).enumerate() {
         let flag = arg.strip_prefix(b"--");
@@ -23,8 +27,8 @@ fn find(args: &[OsString]) -> Vec<(usize, usize)> {
             found.push((index, 0));
         }
         let Some(flag) = flag else { continue };
-        let name = flag.split(|byte| b"= ".contains(byte)).next().unwrap_or(flag);
-        let is_secret = is_secret_flag(name);
+        let name = flag.split(|byte| b"= \t".contains(byte)).next().unwrap_or(flag);
+        let is_secret = is_secret_flag(name) || (is_server && is_secret_directive(name));
         needs_value = is_secret && name.len() == flag.len();
         // The words after `--password` are operands, such as the file to import.
         takes_more = is_secret && name != b"password";
@@ -113,7 +117,8 @@ mod tests {
     fn secrets_are_found_in_every_form() {
         assert_eq!(secrets("server --requirepass a --port 1 --masterauth=b=c --dir d"), ["a", "b=c"]);
         assert_eq!(secrets("server --cluster-secret a b --requirepass --c --port 1"), ["a", "b", "--c"]);
-        assert_eq!(secrets("import --password a dump.rdb"), ["a"]);
+        assert_eq!(secrets("server --user a >b --RENAME-COMMAND c d --port 1"), ["a", ">b", "c", "d"]);
+        assert_eq!(secrets("import --user b --password a dump.rdb"), ["a"]);
         assert!(secrets("server --cluster-secret-file a --requirepass").is_empty());
     }
 }

@@ -12,7 +12,7 @@ mod tree;
 
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::key_positions::keys_of;
-use super::table::all;
+use super::renames::Renames;
 use crate::resp::Reply;
 use crate::types::glob;
 use entry::Entry;
@@ -24,31 +24,31 @@ pub use page::commands_page;
 ///
 /// # Errors
 /// With Redis's texts, when the arguments are not in order.
-pub fn command(args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+pub fn command(renames: &Renames, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let Some(subcommand) = args.get(1) else {
-        info_all(reply);
+        info_all(renames, reply);
         return Ok(());
     };
     match subcommand.to_ascii_uppercase().as_slice() {
-        b"COUNT" => reply.integer(i64::try_from(all().count()).expect("the table is small")),
-        b"DOCS" => docs(&args[2..], reply),
-        b"GETKEYS" => getkeys(&args[2..], false, reply)?,
-        b"GETKEYSANDFLAGS" => getkeys(&args[2..], true, reply)?,
+        b"COUNT" => reply.integer(i64::try_from(renames.enabled().count()).expect("the table is small")),
+        b"DOCS" => docs(renames, &args[2..], reply),
+        b"GETKEYS" => getkeys(renames, &args[2..], false, reply)?,
+        b"GETKEYSANDFLAGS" => getkeys(renames, &args[2..], true, reply)?,
         b"HELP" => help("COMMAND", reply),
-        b"INFO" if args.len() == 2 => info_all(reply),
+        b"INFO" if args.len() == 2 => info_all(renames, reply),
         b"INFO" => {
             reply.array(args.len() - 2);
             for name in &args[2..] {
                 if reply.is_cut() {
                     break;
                 }
-                match Entry::find(name) {
+                match Entry::find(renames, name) {
                     Some(entry) => info::info(&entry, reply),
                     None => reply.null(),
                 }
             }
         }
-        b"LIST" => list(&args[2..], reply)?,
+        b"LIST" => list(renames, &args[2..], reply)?,
         _ => {
             let spec = super::find(b"COMMAND").expect("the table has COMMAND");
             return Err(super::error::unknown_subcommand(spec, subcommand));
@@ -57,18 +57,18 @@ pub fn command(args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-fn info_all(reply: &mut Reply<'_>) {
-    reply.array(all().count());
-    for spec in all() {
+fn info_all(renames: &Renames, reply: &mut Reply<'_>) {
+    reply.array(renames.enabled().count());
+    for spec in renames.enabled() {
         info::info(&Entry::of(spec), reply);
     }
 }
 
-fn docs(names: &[&[u8]], reply: &mut Reply<'_>) {
+fn docs(renames: &Renames, names: &[&[u8]], reply: &mut Reply<'_>) {
     if names.is_empty() {
-        docs_of(|| all().map(Entry::of), reply);
+        docs_of(|| renames.enabled().map(Entry::of), reply);
     } else {
-        docs_of(|| names.iter().filter_map(|name| Entry::find(name)), reply);
+        docs_of(|| names.iter().filter_map(|name| Entry::find(renames, name)), reply);
     }
 }
 
@@ -85,13 +85,13 @@ fn docs_of<I: Iterator<Item = Entry>>(entries: impl Fn() -> I, reply: &mut Reply
 }
 
 /// `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`: the keys of the whole command in `request`.
-fn getkeys(request: &[&[u8]], with_flags: bool, reply: &mut Reply<'_>) -> CommandResult {
+fn getkeys(renames: &Renames, request: &[&[u8]], with_flags: bool, reply: &mut Reply<'_>) -> CommandResult {
     const INVALID_COMMAND: CommandError = CommandError::Static("ERR Invalid command specified");
     const NO_KEYS: CommandError = CommandError::Static("ERR The command has no key arguments");
     const WRONG_ARITY: CommandError = CommandError::Static("ERR Invalid number of arguments specified for command");
     const INVALID: CommandError = CommandError::Static("ERR Invalid arguments specified for command");
 
-    let spec = request.first().and_then(|name| super::find(name)).ok_or(INVALID_COMMAND)?;
+    let spec = request.first().and_then(|name| renames.find(name)).ok_or(INVALID_COMMAND)?;
     let entry = match request.get(1) {
         Some(name) if !spec.subcommands.is_empty() => {
             let subcommand = super::find_subcommand(spec, name).ok_or(INVALID_COMMAND)?;
@@ -123,7 +123,7 @@ fn getkeys(request: &[&[u8]], with_flags: bool, reply: &mut Reply<'_>) -> Comman
 }
 
 /// `COMMAND LIST`: names of commands and subcommands, all or those that a filter lets through.
-fn list(args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+fn list(renames: &Renames, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     enum Filter {
         All,
         None,
@@ -148,7 +148,7 @@ fn list(args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
         Filter::Pattern(pattern) => pattern.matches(entry.name.as_bytes()),
     };
     let mut names = Vec::new();
-    for spec in all() {
+    for spec in renames.enabled() {
         let subcommands = spec.subcommands.iter().map(|subcommand| Entry::of_subcommand(spec, subcommand));
         names.extend(std::iter::once(Entry::of(spec)).chain(subcommands).filter(passes).map(|entry| entry.name));
     }

@@ -19,6 +19,7 @@ pub mod effects;
 pub mod error;
 pub mod events;
 pub mod key_positions;
+pub mod renames;
 pub mod spec;
 pub mod table;
 

@@ -20,8 +20,6 @@
 //! no bulk is scanned at all, so parsing is linear in the bytes received. Memory grows with what was
 //! received, never with what was announced. Nothing recurses.
 
-mod inline;
-
 use std::ops::Range;
 
 use smallvec::SmallVec;
@@ -416,11 +414,12 @@ impl RequestParser {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         self.is_inline = true;
         self.unescaped.clear();
-        let split =
-            inline::split_words(line, &mut self.unescaped, |start, end| self.args.push(ArgRange { start, end }));
-        if let Err(error) = split {
+        let split = crate::types::words::split_words(line, &mut self.unescaped, |start, end| {
+            self.args.push(ArgRange { start, end })
+        });
+        if split.is_err() {
             self.args.clear();
-            return Err(error);
+            return Err(ProtocolError::UnbalancedQuotes);
         }
         self.is_inline = !self.args.is_empty();
         self.scanned = 0;

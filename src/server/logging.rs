@@ -85,7 +85,10 @@ pub fn start(settings: &Settings) -> Result<(), LoggingError> {
     let ansi = path.is_empty() && io::stdout().is_terminal();
     if !path.is_empty() {
         let failed = |source| LoggingError::File { path: path.to_string(), source };
-        let path = std::path::absolute(&*path).map_err(failed)?;
+        let path = std::path::absolute(settings.path(Setting::Logfile)).map_err(failed)?;
+        if path.starts_with(settings.dir()) {
+            crate::disk::create_dir_all(&settings.dir()).map_err(failed)?;
+        }
         let file = RwLock::new(Arc::new(open(&path).map_err(failed)?));
         LOG_FILE.set(LogFile { path, file }).map_err(|_| LoggingError::Twice)?;
     }

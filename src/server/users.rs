@@ -1,5 +1,6 @@
 //! Puts users in force, authenticates sessions, and closes the connections that a change leaves without permission.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::connection::clients::Client;
 use super::connection::session::Session;
 use super::process::Server;
-use crate::acl::{Channels, DEFAULT_USER, User, Users};
+use crate::acl::{AclError, Channels, DEFAULT_USER, User, Users};
 use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
 use crate::level::Level;
@@ -35,8 +36,25 @@ pub(super) fn read_configured(settings: &Settings) -> Result<Users, String> {
         Some(_) => return Err("the settings 'users' and 'aclfile' are mutually exclusive".to_owned()),
     };
     let text = text.map_err(|error| format!("{source}: {error}"))?;
-    Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass))
-        .map_err(|error| format!("{source}, {error}"))
+    Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass)).map_err(|error| {
+        match &error {
+            AclError::Line { number, why } => settings.user_place(*number).map(|place| format!("{place}: {why}")),
+            _ => None,
+        }
+        .unwrap_or_else(|| format!("{source}, {error}"))
+    })
+}
+
+/// Words each unchanged user as the configuration does, so that CONFIG REWRITE can leave that line alone.
+fn as_declared(settings: &Settings, users: &str) -> String {
+    let declared = settings.string(Setting::Users);
+    let by_canonical = |line| {
+        let name = str::split_ascii_whitespace(line).nth(1)?;
+        let users = Users::parse(line.as_bytes(), default_channels(settings), "").ok()?;
+        Some((users.get(name.as_bytes())?.line(), line))
+    };
+    let declared: BTreeMap<Vec<u8>, &str> = declared.lines().filter_map(by_canonical).collect();
+    users.lines().map(|line| declared.get(line.as_bytes()).copied().unwrap_or(line)).collect::<Vec<_>>().join("\n")
 }
 
 impl Server {
@@ -159,7 +177,7 @@ impl Server {
         let (settings, text) = (&*self.settings, self.acl.users().text());
         if acl_file(settings).is_none() && !read_configured(settings).is_ok_and(|users| users.text() == text) {
             let text = String::from_utf8(text).map_err(|_| "a user's name or rule is not UTF-8; use an ACL file")?;
-            settings.set_users(text);
+            settings.set_users(if settings.is_redis_format() { as_declared(settings, &text) } else { text });
         }
         Ok(())
     }

@@ -2,7 +2,25 @@
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::suggest;
+use super::table::SETTINGS;
+use crate::types::text::one_line;
+
+/// Stands for a value that is not to be read.
+pub(super) const SECRET: &str = "(secret)";
+
+/// The lines of a Redis configuration file that are not settings.
+const DIRECTIVES: [&str; 4] = ["include", "loadmodule", "rename-command", "user"];
+
+/// As much of somebody's text as an error repeats, on one line.
+pub(super) fn excerpt(text: &str) -> String {
+    const SHOWN_MAX_BYTES: usize = 256;
+    let shown = &text[..text.floor_char_boundary(SHOWN_MAX_BYTES)];
+    format!("{}{}", one_line(shown), if shown.len() < text.len() { "…" } else { "" })
+}
 
 /// Why `CONFIG SET` changed nothing; displayed, it is the whole reply, as Redis words it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,7 +44,7 @@ pub enum Place {
     /// A line of a file.
     File {
         /// The file, as it was named.
-        path: PathBuf,
+        path: Arc<Path>,
         /// The line, from 1.
         line: usize,
     },
@@ -37,7 +55,7 @@ pub enum Place {
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File { path, line } => write!(f, "{}:{line}", path.display()),
+            Self::File { path, line } => write!(f, "{}:{line}", one_line(path.display())),
             Self::CommandLine => f.write_str("command line"),
         }
     }
@@ -54,7 +72,7 @@ pub enum LoadError {
         /// Why.
         source: io::Error,
     },
-    /// The configuration file is not TOML.
+    /// A line is malformed, or asks for something that kvorum does not have.
     #[error("{place}: {message}")]
     Syntax {
         /// The line.
@@ -98,6 +116,14 @@ pub enum LoadError {
         /// The one with data.
         usual: PathBuf,
     },
+    /// Settings contradict each other.
+    #[error("{place}: {message}")]
+    Conflict {
+        /// Where one of them was written.
+        place: Place,
+        /// What is wrong, and the alternative.
+        message: &'static str,
+    },
     /// A keyspace is not described well.
     #[error("{place}: {message}")]
     Keyspace {
@@ -109,10 +135,27 @@ pub enum LoadError {
 }
 
 impl LoadError {
+    /// The error for a name that is no setting, with a suggestion.
+    pub(super) fn unknown(place: Place, name: &str) -> Self {
+        // What follows may be a password, on a line that mixes the two formats.
+        let (name, has_value) = name.split_once('=').map_or((name, false), |(name, _)| (name, true));
+        let name = excerpt(name);
+        let hint = match name.as_str() {
+            _ if has_value => "; in Redis's format, a space separates the name from the value".to_owned(),
+            "user" => "; use the setting 'users', with lines of the form 'user NAME RULE …'".to_owned(),
+            name if DIRECTIVES.contains(&name) => "; it needs a flag or a file in Redis's format".to_owned(),
+            name => {
+                let known = SETTINGS.iter().filter(|spec| !spec.hidden).flat_map(|spec| spec.names());
+                suggest::hint(name, known.chain(DIRECTIVES))
+            }
+        };
+        Self::Unknown { place, name, hint }
+    }
+
     /// Whether the command line is to blame, and not a file.
     pub fn is_usage(&self) -> bool {
         match self {
-            Self::Unreadable { .. } | Self::OtherData { .. } => false,
+            Self::Unreadable { .. } | Self::OtherData { .. } | Self::Conflict { .. } => false,
             Self::Syntax { place, .. }
             | Self::Unknown { place, .. }
             | Self::Value { place, .. }
@@ -133,4 +176,13 @@ pub enum RewriteError {
     /// The file is no longer TOML: somebody has edited it since the start.
     #[error("ERR Rewriting config file: the file is no longer valid TOML: {0}")]
     Syntax(String),
+    /// The same for a file in Redis's format.
+    #[error("ERR Rewriting config file: the file is no longer valid: {0}")]
+    Invalid(String),
+    /// A user has changed whom another file declares.
+    #[error(
+        "ERR Rewriting config file: the user at {0} has changed, but included files are not rewritten; move the line to \
+         the main file, or use an aclfile"
+    )]
+    IncludedUser(Place),
 }

@@ -5,8 +5,8 @@
 //! defaults, the configuration file, and the command line; `CONFIG SET` changes those that may
 //! change at run time and `CONFIG REWRITE` writes them back to the file.
 //!
-//! The configuration file is TOML: a setting is a key, and each `[[keyspace]]` table binds the keys
-//! of a database that start with a prefix to an engine.
+//! The configuration file has Redis's format (`redis/`), which brings Redis's defaults, or is TOML. There a setting is a key, and
+//! each `[[keyspace]]` table binds the keys of a database that start with a prefix to an engine.
 //!
 //! # Invariants
 //! - A value in the store has passed its row's check; readers never parse what a user wrote.
@@ -18,18 +18,24 @@
 mod bytes;
 pub mod descriptors;
 mod error;
+mod ignored;
 mod keyspaces;
 mod load;
+mod loader;
 mod page;
+mod redis;
 mod rewrite;
 mod spec;
 mod special;
 mod store;
 mod suggest;
 mod table;
+mod toml;
 
 pub use error::{LoadError, Place, RewriteError, SettingError};
+pub use load::{Flag, Sources};
 pub use page::settings_page;
+pub use redis::{Rename, syntax as redis_syntax};
 pub use rewrite::{inherit_permissions, replace_file};
 pub use spec::{Canonical, Group, Kind, SettingSpec, When};
 pub use special::{BindAddress, OutputBufferLimit, OutputBufferLimits, SavePoint, cluster_secret};

@@ -12,9 +12,9 @@ const PREFACE: &str = "\
 
 Generated from the settings table by `make docs`; do not edit.
 
-Every setting is both a flag of `kvorum server` (`--maxmemory 1gb`) and a key of the TOML
-[configuration file](deployment.md#configuration) (`maxmemory = \"1gb\"`). The file can also define
-[keyspaces](engines.md#keyspaces).
+Every setting is both a flag of `kvorum server` (`--maxmemory 1gb`) and a line of the
+[configuration file](configuration.md), in Redis's format (`maxmemory 1gb`) or TOML (`maxmemory = \"1gb\"`). A file in
+Redis's format has [Redis's defaults](configuration.md#defaults) for `dir`, `bind`, `appendonly` and `save`.
 
 | column | meaning |
 |---|---|
@@ -89,9 +89,8 @@ fn values(spec: &SettingSpec) -> String {
 }
 
 fn ignored_name(spec: &SettingSpec) -> String {
-    match spec.kind {
-        Kind::Enum([only]) => format!("`{}` (only `{only}`)", spec.name),
-        _ if spec.setting == Setting::Replicaof => format!("`{}` (only empty)", spec.name),
+    match spec.setting {
+        Setting::Replicaof => format!("`{}` (only `no one`)", spec.name),
         _ => format!("`{}`", spec.name),
     }
 }

@@ -1,6 +1,7 @@
 //! `CONFIG REWRITE`: the values of now, written to the configuration file.
 //!
-//! The file stays the user's: comments, order, keyspaces and keys unknown to this version are kept.
+//! The file keeps its format (`redis/rewrite.rs` has Redis's), and stays the user's:
+//! comments, order, keyspaces and keys unknown to this version are kept.
 //! A key is touched only where the file says something else than the server does, and a setting
 //! that the file does not name is added only when its value is not the default. The new file
 //! replaces the old one in one step.
@@ -15,10 +16,11 @@ use toml_edit::{DocumentMut, Item, Value as TomlValue};
 
 use super::bytes;
 use super::error::RewriteError;
-use super::load::text_of;
+use super::redis::read_bounded;
 use super::spec::{Kind, Value};
 use super::store::Settings;
 use super::table::{SETTINGS, Setting};
+use super::toml::text_of;
 
 impl Settings {
     /// Rewrites the file that the settings were read from.
@@ -31,11 +33,18 @@ impl Settings {
     pub fn rewrite(&self, path: &Path) -> Result<(), RewriteError> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();
-        let text = match fs::read_to_string(path) {
+        if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+            return Err(io::Error::other("it is not a regular file").into());
+        }
+        let text = match File::open(path).and_then(read_bounded) {
             Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error.into()),
         };
+        if self.is_redis_format {
+            return Ok(replace_file(path, &self.rewrite_lines(path, &text)?)?);
+        }
+        let text = String::from_utf8(text).map_err(|error| RewriteError::Syntax(error.to_string()))?;
         let mut document: DocumentMut =
             text.parse().map_err(|error: toml_edit::TomlError| RewriteError::Syntax(error.message().to_owned()))?;
         self.update(&mut document);
@@ -57,7 +66,7 @@ impl Settings {
                 let key = document.iter().map(|(key, _)| key).find(|key| key.eq_ignore_ascii_case(name));
                 let Some(key) = key.map(str::to_owned) else { continue };
                 let Some(item) = document.get_mut(&key) else { continue };
-                let in_file = text_of(item, spec.takes_several()).ok().and_then(|text| spec.parse(base, &text).ok());
+                let in_file = text_of(item, spec, "").ok().and_then(|text| spec.parse(base, &text).ok());
                 if in_file.as_ref() != Some(&now)
                     && let Some(value) = item.as_value_mut()
                 {

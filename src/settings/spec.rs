@@ -257,7 +257,6 @@ impl SettingSpec {
                 format!("a size {}, in bytes or with a unit such as kb, mb or gb", bounds(min, max, bytes::format))
             }
             Kind::BytesOrPercent => "a size, or a percentage of maxmemory from 0% to 100%".to_owned(),
-            Kind::Enum([only]) => format!("only {only}"),
             Kind::Enum(names) => format!("one of {}", names.join(", ")),
             Kind::String => "a string".to_owned(),
             Kind::Special { allowed, .. } => allowed.to_owned(),

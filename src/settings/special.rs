@@ -64,6 +64,11 @@ pub(super) fn permissions(_current: &str, asked: &str) -> Result<String, String>
     }
 }
 
+pub(super) fn size_or_none(_current: &str, asked: &str) -> Result<String, String> {
+    let size = if asked == "-1" { Some(-1) } else { bytes::parse(asked) };
+    size.map(|size| size.to_string()).ok_or_else(|| "argument must be a memory value".to_owned())
+}
+
 /// Fewer could be found by trying: whoever overhears two nodes that greet each other can try at leisure.
 const CLUSTER_SECRET_MIN_CHARS: usize = 16;
 
@@ -226,7 +231,8 @@ const SHUTDOWN_FLAGS: [&str; 4] = ["save", "nosave", "now", "force"];
 
 pub(super) fn shutdown_flags(_current: &str, asked: &str) -> Result<String, String> {
     let words: Vec<String> = asked.split_whitespace().map(str::to_ascii_lowercase).collect();
-    let known = |word: &String| word == "default" || SHUTDOWN_FLAGS.contains(&word.as_str());
+    // Valkey's `failover` asks for what a node always does.
+    let known = |word: &String| word == "default" || word == "failover" || SHUTDOWN_FLAGS.contains(&word.as_str());
     if words.is_empty() || !words.iter().all(known) {
         let reason = "argument(s) must be one of the following: default, save, nosave, now, force";
         return Err(reason.to_owned());
@@ -239,14 +245,10 @@ pub(super) fn shutdown_flags(_current: &str, asked: &str) -> Result<String, Stri
     Ok(if flags.is_empty() { "default".to_owned() } else { flags.join(" ") })
 }
 
-/// A replica of a Redis server cannot be had: replication is by raft.
+/// `no one` means none. A master is refused once all lines and flags are read.
 pub(super) fn replica_of(_current: &str, asked: &str) -> Result<String, String> {
-    let words: Vec<&str> = asked.split_whitespace().collect();
-    match words.as_slice() {
-        [] => Ok(String::new()),
-        [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => Ok(String::new()),
-        _ => Err("kvorum replicates with Raft; use the REPLICAOF command to import from a Redis server".to_owned()),
-    }
+    let words = asked.split_whitespace().collect::<Vec<_>>().join(" ");
+    Ok(if words.eq_ignore_ascii_case("no one") { String::new() } else { words })
 }
 
 /// Makes a directory's name absolute, so that it means the same wherever it is read.
@@ -258,17 +260,26 @@ pub(super) fn directory(_current: &str, asked: &str) -> Result<String, String> {
 pub(super) fn file_name(_current: &str, asked: &str) -> Result<String, String> {
     match asked {
         "" => Err("it can't be empty".to_owned()),
-        _ if asked.contains(['/', '\\']) => Err("it can't be a path, just a filename".to_owned()),
+        _ if asked.contains(['/', '\\', '\0']) || asked == "." || asked == ".." => {
+            Err("it can't be a path, just a filename".to_owned())
+        }
         _ => Ok(asked.to_owned()),
     }
 }
 
-/// The name of the RDB file, which stands beside the server's own: none of those ends like this.
+/// The server's own files in the data directory. Each is replaced through a file with `.tmp` after its name.
+const OWN_FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK REPLACED RESTORED SAVE-POINTS VERSION clock cluster-id \
+                         cluster-secret cluster-users history log metadata node-id";
+/// How the names of its other files and directories begin. None of them ends with `.rdb`.
+const OWN_PREFIXES: [&str; 4] = ["AOF-", "RDB-", "before-cache-", "shard-"];
+
+/// The name of the RDB file, which stands beside the server's own.
 pub(super) fn rdb_name(current: &str, asked: &str) -> Result<String, String> {
-    match file_name(current, asked)? {
-        name if name.ends_with(".rdb") => Ok(name),
-        _ => Err("it must end with .rdb, so that it cannot overwrite the server's own files".to_owned()),
-    }
+    let name = file_name(current, asked)?;
+    let is_own = OWN_FILES.split(' ').any(|own| own == name.strip_suffix(".tmp").unwrap_or(&name))
+        || (OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !name.ends_with(".rdb"))
+        || name.starts_with(crate::datadir::UNFINISHED_RDB_PREFIX);
+    if is_own { Err("the name is reserved for the server's own files".to_owned()) } else { Ok(name) }
 }
 
 fn join(numbers: &[i64]) -> String {

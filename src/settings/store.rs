@@ -1,12 +1,14 @@
 //! The values of all settings.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::error::SettingError;
+use super::error::{Place, SettingError};
+use super::redis::Rename;
 use super::spec::{Kind, SettingSpec, Value, When};
 use super::special::{self, BindAddress, OutputBufferLimits, SavePoint};
 use super::table::{SETTINGS, Setting};
@@ -50,6 +52,13 @@ pub struct Settings {
     /// The configuration file or standard input had Redis's syntax.
     pub(super) is_redis_format: bool,
     pub(super) standard_input: Option<Vec<u8>>,
+    pub(super) renames: Vec<Rename>,
+    /// The `user` lines, by their line number in the setting `users`.
+    pub(super) user_places: BTreeMap<usize, Place>,
+    /// The names of the lines without effect, as they were written.
+    pub(super) ignored: BTreeSet<String>,
+    /// The bundled modules that `loadmodule` names.
+    pub(super) modules: BTreeSet<&'static str>,
     /// What a file says that takes the place of the table's defaults.
     pub(super) defaults: Vec<(Setting, Value)>,
 }
@@ -69,6 +78,10 @@ impl Default for Settings {
             config_file: None,
             is_redis_format: false,
             standard_input: None,
+            renames: Vec::new(),
+            user_places: BTreeMap::new(),
+            ignored: BTreeSet::new(),
+            modules: BTreeSet::new(),
             defaults: Vec::new(),
         };
         for spec in SETTINGS {
@@ -172,6 +185,30 @@ impl Settings {
         some.into_iter().filter(is_ignored).map(|setting| setting.spec().name).collect()
     }
 
+    /// What the configuration names in vain. In Redis's format that is every ignored line, even one with the default value.
+    pub fn ignored_at_start(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.ignored.iter().map(String::as_str).collect();
+        if !self.is_redis_format {
+            names.extend(self.without_effect(SETTINGS.iter().map(|spec| spec.setting)));
+        }
+        names
+    }
+
+    /// The files of the modules that Redis would load, and kvorum does not.
+    pub fn modules(&self) -> Vec<&'static str> {
+        self.modules.iter().copied().collect()
+    }
+
+    /// The `rename-command` lines, in order.
+    pub fn renames(&self) -> &[Rename] {
+        &self.renames
+    }
+
+    /// Where a line of the setting `users` was written, if it was a `user` line. Lines count from 1.
+    pub fn user_place(&self, line: usize) -> Option<&Place> {
+        self.user_places.get(&line)
+    }
+
     /// A number that grows with every change: whoever keeps a copy of settings compares it to know
     /// whether the copy is old.
     #[inline]
@@ -267,6 +304,8 @@ impl Settings {
     pub fn persistence(&self) -> Persistence {
         match (self.bool(Setting::Appendonly), self.had_save_points) {
             (true, _) => Persistence::AppendOnly,
+            // A start as a cache may set such data aside, which must never happen to a node's log and votes.
+            (false, true) if self.bool(Setting::ClusterEnabled) => Persistence::AppendOnly,
             (false, true) => Persistence::SavePoints,
             (false, false) => Persistence::None,
         }

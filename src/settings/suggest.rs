@@ -3,7 +3,7 @@
 /// The nearest of `known`, unless none is near.
 pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let name = name.to_ascii_lowercase().replace('_', "-");
-    let allowed = (name.len() / 3).clamp(1, 4);
+    let allowed = (name.len() / 4).clamp(1, 3);
     known
         .map(|candidate| (strsim::osa_distance(&name, candidate), candidate))
         .filter(|&(distance, _)| distance <= allowed)

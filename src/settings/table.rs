@@ -2,8 +2,9 @@
 //!
 //! Adding a setting is adding a row: the index [`Setting`], `CONFIG GET` and `CONFIG SET`, the
 //! configuration file, the command line and its help all read this table. Defaults are Redis
-//! 7.0's unless the row says why not.
+//! unless the row says why not. The settings without effect are in `ignored.rs`.
 
+use super::ignored::with_ignored_settings;
 use super::spec::{Canonical, Group, Kind, SettingSpec, Traits, When};
 use super::special;
 use crate::limits::BULK_MAX_BYTES_MAX;
@@ -73,14 +74,14 @@ const fn words(canonical: Canonical, allowed: &'static str) -> Kind {
 
 const MIB: i64 = 1 << 20;
 
-settings! {
+with_ignored_settings! {
     Network {
         /// Addresses to listen on, separated by spaces. `*` means all IPv4 addresses and `::*` all IPv6 addresses. An
         /// address with a leading `-` is skipped if it is unavailable.
         Bind: "bind", words(special::bind, "up to 16 addresses"),
             "127.0.0.1 -::1", START;
-        /// TCP port for clients. 0 disables plain TCP if `tls-port` or `unixsocket` is set or the configuration file
-        /// has Redis's format. Otherwise it picks a free port.
+        /// TCP port for clients. 0 disables it if `tls-port` or `unixsocket` is set, or in a file in Redis's format;
+        /// otherwise 0 picks a free port.
         Port: "port", Kind::Int { min: 0, max: 65535 }, "6379", START;
         /// Path of a Unix socket for clients. A relative path is resolved against `dir`.
         Unixsocket: "unixsocket", Kind::String, "", START;
@@ -96,7 +97,7 @@ settings! {
         TcpKeepalive: "tcp-keepalive", SMALL_COUNT, "300", CLUSTER_WIDE;
         /// Number of threads that serve connections and run commands. 0 means the number of cores minus one (at least
         /// 1), which leaves a core for the log, the engines and the kernel.
-        IoThreads: "io-threads", Kind::Int { min: 0, max: 128 }, "0", START;
+        IoThreads: "io-threads", Kind::Int { min: 0, max: 256 }, "0", START;
     }
     Cluster {
         /// Run as a cluster node. `kvorum cluster create` forms a cluster from such nodes.
@@ -173,7 +174,7 @@ settings! {
         /// Load below which a node is never considered overloaded, in percent of a CPU core.
         ClusterBalanceMinLoad: "cluster-balance-min-load", SMALL_COUNT, "5", CLUSTER_WIDE;
         /// Rack, room or availability zone of this node. The replicas of each shard are spread across zones.
-        Zone: "zone", Kind::String, "", START;
+        Zone: "zone" | "availability-zone", Kind::String, "", START;
         /// Host name or IP address that this node announces to clients and other nodes. If empty, a node added by host
         /// name keeps that name, and a node added by IP address follows the machine's address.
         ClusterAnnounceIp: "cluster-announce-ip", Kind::String, "", RUNTIME;
@@ -231,7 +232,7 @@ settings! {
         Save: "save", words(special::save, "pairs of seconds and changes"), "", RUNTIME;
         /// Name of the RDB file in `dir` that SAVE and BGSAVE write, and that the first start loads. A file written by
         /// another server is never overwritten: saves then go to `kvorum-NAME`.
-        Dbfilename: "dbfilename", one(special::rdb_name, "a file name ending in .rdb"), "dump.rdb",
+        Dbfilename: "dbfilename", one(special::rdb_name, "a file name"), "dump.rdb",
             RUNTIME.protected();
         /// SHUTDOWN options to apply on SIGINT. By default, an RDB file is written if there are save points. If that
         /// fails, the server keeps running unless `force` is given.
@@ -413,65 +414,13 @@ settings! {
         /// Empty disables notifications.
         NotifyKeyspaceEvents: "notify-keyspace-events",
             one(special::keyspace_events, "any of the letters Ag$lshzxeKEtmdn"), "", CLUSTER_WIDE;
-        /// Growth in percent after which Redis rewrites its append-only file.
-        AutoAofRewritePercentage: "auto-aof-rewrite-percentage", SMALL_COUNT, "100", COMPAT;
-        /// Minimum size at which Redis rewrites its append-only file.
-        AutoAofRewriteMinSize: "auto-aof-rewrite-min-size", SIZE, "64mb", COMPAT;
-        /// Whether Redis skips fsync during a rewrite.
-        NoAppendfsyncOnRewrite: "no-appendfsync-on-rewrite", Kind::Bool, "no", COMPAT;
-        /// Whether Redis's append-only file starts with an RDB preamble.
-        AofUseRdbPreamble: "aof-use-rdb-preamble", Kind::Bool, "yes", COMPAT;
-        /// Whether Redis's append-only file has timestamps.
-        AofTimestampEnabled: "aof-timestamp-enabled", Kind::Bool, "no", COMPAT;
-        /// Whether Redis keeps old append-only files.
-        AofDisableAutoGc: "aof-disable-auto-gc", Kind::Bool, "no", COMPAT;
-        /// Whether Redis syncs a rewritten append-only file incrementally.
-        AofRewriteIncrementalFsync: "aof-rewrite-incremental-fsync", Kind::Bool, "yes", COMPAT;
-        /// Whether Redis syncs an RDB file incrementally.
-        RdbSaveIncrementalFsync: "rdb-save-incremental-fsync", Kind::Bool, "yes", COMPAT;
-        /// Whether Redis deletes the RDB files used for replication.
-        RdbDelSyncFiles: "rdb-del-sync-files", Kind::Bool, "no", COMPAT;
-        /// Whether Redis refuses writes after a failed background save. In kvorum, the log keeps them durable.
-        StopWritesOnBgsaveError: "stop-writes-on-bgsave-error", Kind::Bool, "yes", COMPAT;
-        /// How thoroughly Redis validates a RESTORE payload.
-        SanitizeDumpPayload: "sanitize-dump-payload", Kind::Enum(&["no", "yes", "clients"]), "no", COMPAT;
-        /// Frequency of Redis's background tasks, per second.
-        Hz: "hz", SMALL_COUNT, "10", COMPAT;
-        /// Whether Redis adapts `hz` to the number of clients.
-        DynamicHz: "dynamic-hz", Kind::Bool, "yes", COMPAT;
-        /// Effort of Redis's active expiry cycle. kvorum indexes keys by expiry time instead.
-        ActiveExpireEffort: "active-expire-effort", Kind::Int { min: 1, max: 10 }, "1", COMPAT;
-        /// Whether Redis rehashes in the background.
-        Activerehashing: "activerehashing", Kind::Bool, "yes", COMPAT;
-        /// Whether eviction frees memory in the background.
-        LazyfreeLazyEviction: "lazyfree-lazy-eviction", Kind::Bool, "no", COMPAT;
-        /// Whether expiry frees memory in the background.
-        LazyfreeLazyExpire: "lazyfree-lazy-expire", Kind::Bool, "no", COMPAT;
-        /// Whether replaced values are freed in the background.
-        LazyfreeLazyServerDel: "lazyfree-lazy-server-del", Kind::Bool, "no", COMPAT;
-        /// Whether DEL frees memory in the background.
-        LazyfreeLazyUserDel: "lazyfree-lazy-user-del", Kind::Bool, "no", COMPAT;
-        /// Whether FLUSHALL without ASYNC or SYNC frees memory in the background.
-        LazyfreeLazyUserFlush: "lazyfree-lazy-user-flush", Kind::Bool, "no", COMPAT;
-        /// Whether Redis defragments memory. kvorum's allocator cannot, so only `no` is accepted.
-        Activedefrag: "activedefrag", Kind::Enum(&["no"]), "no", COMPAT;
-        /// Minimum CPU percentage for Redis's defragmentation.
-        ActiveDefragCycleMin: "active-defrag-cycle-min", Kind::Int { min: 1, max: 99 }, "1", COMPAT;
-        /// Maximum CPU percentage for Redis's defragmentation.
-        ActiveDefragCycleMax: "active-defrag-cycle-max", Kind::Int { min: 1, max: 99 }, "25", COMPAT;
-        /// Fragmentation percentage at which Redis starts to defragment.
-        ActiveDefragThresholdLower: "active-defrag-threshold-lower", Kind::Int { min: 0, max: 1000 }, "10", COMPAT;
-        /// Fragmentation percentage at which Redis defragments with maximum effort.
-        ActiveDefragThresholdUpper: "active-defrag-threshold-upper", Kind::Int { min: 0, max: 1000 }, "100", COMPAT;
-        /// Minimum fragmented memory at which Redis starts to defragment.
-        ActiveDefragIgnoreBytes: "active-defrag-ignore-bytes", Kind::Bytes { min: 1, max: i64::MAX }, "100mb", COMPAT;
-        /// Number of elements above which Redis defragments a value separately.
-        ActiveDefragMaxScanFields: "active-defrag-max-scan-fields", Kind::Int { min: 1, max: i64::MAX }, "1000", COMPAT;
-        /// Whether jemalloc purges memory in a background thread. In kvorum, it always does.
-        JemallocBgThread: "jemalloc-bg-thread", Kind::Bool, "yes", COMPAT;
-        /// Master that Redis replicates from. Only an empty value is accepted; use the REPLICAOF command to start a
-        /// live import.
-        Replicaof: "replicaof" | "slaveof", words(special::replica_of, "an empty value"), "", COMPAT_START;
+        /// Run in the background, detached from the terminal.
+        Daemonize: "daemonize", Kind::Bool, "no", START;
+        /// File that holds the process ID while the server runs. A relative path is resolved against `dir`.
+        Pidfile: "pidfile", Kind::String, "", START;
+        /// Supervisor to notify when the server is ready. kvorum notifies systemd in every unit of `Type=notify`,
+        /// whatever this value.
+        Supervised: "supervised", Kind::Enum(&["systemd", "auto", "no", "upstart"]), "no", START;
     }
     Replication {
         /// Password for the source server of a live import (REPLICAOF).
@@ -480,103 +429,12 @@ settings! {
         Masteruser: "masteruser" | "primaryuser", Kind::String, "", RUNTIME.sensitive();
         /// Require TLS for a live import. kvorum imports over plain TCP only, so with `yes` it refuses REPLICAOF.
         TlsReplication: "tls-replication", Kind::Bool, "no", RUNTIME;
-    }
-    Other {
-        /// Minimum number of replicas that Redis needs to accept writes. kvorum always needs a majority.
-        MinReplicasToWrite: "min-replicas-to-write" | "min-slaves-to-write", SMALL_COUNT, "0", COMPAT;
-        /// Maximum lag of a replica that counts for `min-replicas-to-write`, in seconds.
-        MinReplicasMaxLag: "min-replicas-max-lag" | "min-slaves-max-lag", SMALL_COUNT, "10", COMPAT;
-        /// Size of Redis's replication backlog.
-        ReplBacklogSize: "repl-backlog-size", Kind::Bytes { min: 1, max: i64::MAX }, "1mb", COMPAT;
-        /// Seconds Redis keeps the backlog without replicas.
-        ReplBacklogTtl: "repl-backlog-ttl", COUNT, "3600", COMPAT;
-    }
-    Replication {
         /// Timeout for a silent peer in a live import or export, in seconds. It also limits how long REPLICAOF NO ONE
         /// waits for the import.
         ReplTimeout: "repl-timeout", Kind::Int { min: 1, max: INT_MAX }, "60", RUNTIME;
         /// Interval between pings to Redis replicas during a live export, in seconds.
         ReplPingReplicaPeriod: "repl-ping-replica-period" | "repl-ping-slave-period",
             Kind::Int { min: 1, max: INT_MAX }, "10", RUNTIME;
-    }
-    Other {
-        /// Whether Redis streams the RDB to replicas without writing a file.
-        ReplDisklessSync: "repl-diskless-sync", Kind::Bool, "yes", COMPAT;
-        /// Seconds that Redis waits for more replicas before a diskless sync.
-        ReplDisklessSyncDelay: "repl-diskless-sync-delay", SMALL_COUNT, "5", COMPAT;
-        /// Number of replicas that Redis waits for before a diskless sync.
-        ReplDisklessSyncMaxReplicas: "repl-diskless-sync-max-replicas", SMALL_COUNT, "0", COMPAT;
-        /// Whether a Redis replica loads the RDB directly from the socket.
-        ReplDisklessLoad: "repl-diskless-load", Kind::Enum(&["disabled", "on-empty-db", "swapdb"]), "disabled", COMPAT;
-        /// Whether Redis delays small packets to replicas.
-        ReplDisableTcpNodelay: "repl-disable-tcp-nodelay", Kind::Bool, "no", COMPAT;
-        /// Whether a Redis replica serves reads while disconnected from its master.
-        ReplicaServeStaleData: "replica-serve-stale-data" | "slave-serve-stale-data", Kind::Bool, "yes", COMPAT;
-        /// Whether a Redis replica refuses writes.
-        ReplicaReadOnly: "replica-read-only" | "slave-read-only", Kind::Bool, "yes", COMPAT;
-        /// Whether a Redis replica leaves eviction to its master.
-        ReplicaIgnoreMaxmemory: "replica-ignore-maxmemory" | "slave-ignore-maxmemory", Kind::Bool, "yes", COMPAT;
-        /// Whether a Redis replica frees its old data in the background.
-        ReplicaLazyFlush: "replica-lazy-flush" | "slave-lazy-flush", Kind::Bool, "no", COMPAT;
-        /// Failover priority of a Redis replica.
-        ReplicaPriority: "replica-priority" | "slave-priority", SMALL_COUNT, "100", COMPAT;
-        /// Address a Redis replica announces.
-        ReplicaAnnounceIp: "replica-announce-ip" | "slave-announce-ip", Kind::String, "", COMPAT;
-        /// Port a Redis replica announces.
-        ReplicaAnnouncePort: "replica-announce-port" | "slave-announce-port", Kind::Int { min: 0, max: 65535 }, "0",
-            COMPAT;
-        /// Whether a Redis replica is listed by sentinels.
-        ReplicaAnnounced: "replica-announced", Kind::Bool, "yes", COMPAT;
-        /// Whether a Redis replica continues after a disk write error.
-        ReplicaIgnoreDiskWriteErrors: "replica-ignore-disk-write-errors", Kind::Bool, "no", COMPAT;
-        /// What Redis does when a replicated command fails.
-        PropagationErrorBehavior: "propagation-error-behavior", Kind::Enum(&["ignore", "panic", "panic-on-replicas"]),
-            "ignore", COMPAT;
-        /// Whether Redis Cluster stops when a slot has no owner.
-        ClusterRequireFullCoverage: "cluster-require-full-coverage", Kind::Bool, "yes", COMPAT;
-        /// Whether Redis Cluster answers reads while it is down.
-        ClusterAllowReadsWhenDown: "cluster-allow-reads-when-down", Kind::Bool, "no", COMPAT;
-        /// Whether Redis adjusts its score for the kernel's OOM killer.
-        OomScoreAdj: "oom-score-adj", Kind::Enum(&["no", "yes", "relative", "absolute"]), "no", COMPAT;
-        /// The scores that `oom-score-adj` sets.
-        OomScoreAdjValues: "oom-score-adj-values",
-            words(special::oom_scores, "three numbers from -2000 to 2000"), "0 200 800", COMPAT;
-        /// Seconds that Redis waits for replicas at shutdown.
-        ShutdownTimeout: "shutdown-timeout", SMALL_COUNT, "10", COMPAT;
-        /// Run in the background, detached from the terminal.
-        Daemonize: "daemonize", Kind::Bool, "no", START;
-        /// File that holds the process ID while the server runs. A relative path is resolved against `dir`.
-        Pidfile: "pidfile", Kind::String, "", START;
-        /// Supervisor to notify when the server is ready. kvorum notifies systemd in every unit of `Type=notify`,
-        /// whatever this value.
-        Supervised: "supervised", Kind::Enum(&["systemd", "auto", "no"]), "no", START;
-        /// Whether Redis logs to syslog.
-        SyslogEnabled: "syslog-enabled", Kind::Enum(&["no"]), "no", COMPAT_START;
-        /// Whether Redis's I/O threads also read. kvorum's always do.
-        IoThreadsDoReads: "io-threads-do-reads", Kind::Bool, "yes", COMPAT_START;
-        /// Whether Redis prints its logo.
-        AlwaysShowLogo: "always-show-logo", Kind::Bool, "no", COMPAT_START;
-        /// Whether Redis shows its state in the process title.
-        SetProcTitle: "set-proc-title", Kind::Bool, "no", COMPAT_START;
-        /// Template for Redis's process title.
-        ProcTitleTemplate: "proc-title-template", Kind::String, "{title} {listen-addr} {server-mode}", COMPAT;
-        /// Whether Redis logs a report when it crashes.
-        CrashLogEnabled: "crash-log-enabled", Kind::Bool, "yes", COMPAT;
-        /// Whether Redis tests memory when it crashes.
-        CrashMemcheckEnabled: "crash-memcheck-enabled", Kind::Bool, "yes", COMPAT;
-        /// Whether Redis disables transparent huge pages.
-        DisableThp: "disable-thp", Kind::Bool, "yes", COMPAT_START;
-        /// Startup warnings that Redis ignores.
-        IgnoreWarnings: "ignore-warnings", Kind::String, "", COMPAT;
-        /// Microseconds Redis sleeps after each key it saves, for its tests.
-        RdbKeySaveDelay: "rdb-key-save-delay", Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "0", COMPAT.hidden();
-        /// Microseconds Redis sleeps after each key it loads, for its tests.
-        KeyLoadDelay: "key-load-delay", Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "0", COMPAT.hidden();
-        /// Bytes that Redis loads between checks for client events.
-        LoadingProcessEventsIntervalBytes: "loading-process-events-interval-bytes",
-            Kind::Int { min: 1024, max: INT_MAX }, "2097152", COMPAT.hidden();
-        /// Period of Redis's software watchdog.
-        WatchdogPeriod: "watchdog-period", SMALL_COUNT, "0", COMPAT.hidden();
     }
 }
 

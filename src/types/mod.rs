@@ -19,6 +19,7 @@ pub mod slot;
 mod slot_set;
 pub mod stream_id;
 pub mod text;
+pub mod words;
 
 pub use damage::is_damage;
 pub use ids::{Db, LogIndex, NodeId, SLOT_COUNT, ShardId, Slot, UnixMs};

@@ -1,6 +1,7 @@
 //! A command or a subcommand, seen alike.
 
 use crate::command::categories::CATEGORIES;
+use crate::command::renames::Renames;
 use crate::command::spec::{Arg, Arity, CommandSpec, Deprecation, Flags, Group, KeySpec, Subcommand};
 
 /// What the table says of a command or a subcommand.
@@ -61,9 +62,9 @@ impl Entry {
     }
 
     /// The entry of a name such as `get` or `config|get`, in any case.
-    pub(super) fn find(name: &[u8]) -> Option<Self> {
+    pub(super) fn find(renames: &Renames, name: &[u8]) -> Option<Self> {
         let mut parts = name.split(|&byte| byte == b'|');
-        let spec = crate::command::find(parts.next()?)?;
+        let spec = renames.find(parts.next()?)?;
         let Some(subcommand) = parts.next() else { return Some(Self::of(spec)) };
         if parts.next().is_some() {
             return None;

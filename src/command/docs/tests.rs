@@ -1,12 +1,13 @@
 //! The replies of `COMMAND`; the golden script `command.txt` has more of them.
 
 use super::*;
+use crate::command::table::all;
 use crate::resp::Protocol;
 
 fn reply(request: &str, protocol: Protocol) -> String {
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let mut bytes = Vec::new();
-    command(&args, &mut Reply::new(&mut bytes, protocol)).expect("the request is in order");
+    command(&Renames::default(), &args, &mut Reply::new(&mut bytes, protocol)).expect("the request is in order");
     String::from_utf8(bytes).expect("names are text")
 }
 
@@ -42,7 +43,8 @@ fn all_commands_are_told() {
 
 #[test]
 fn categories_follow_from_flags() {
-    let categories = |name: &str| Entry::find(name.as_bytes()).expect("the command is there").categories();
+    let categories =
+        |name: &str| Entry::find(&Renames::default(), name.as_bytes()).expect("the command is there").categories();
     assert_eq!(categories("get"), ["@read", "@string", "@fast"]);
     assert_eq!(categories("hset"), ["@write", "@hash", "@fast"]);
     assert_eq!(categories("config|set"), ["@admin", "@slow", "@dangerous"]);

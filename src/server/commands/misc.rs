@@ -3,6 +3,8 @@
 use super::call::{Call, DONE, Executed};
 use crate::clock;
 use crate::command::CommandError;
+use crate::command::renames::Renames;
+use crate::server::dispatch::renames;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 
 /// `TIME`
@@ -48,6 +50,6 @@ pub(super) fn pfselftest(call: &mut Call<'_>) -> Executed {
 /// `COMMAND …`
 pub(super) fn command(call: &mut Call<'_>) -> Executed {
     let (args, mut reply) = (call.args, call.reply());
-    crate::command::docs::command(args, &mut reply)?;
+    crate::command::docs::command(renames::of_node().unwrap_or(&Renames::default()), args, &mut reply)?;
     DONE
 }

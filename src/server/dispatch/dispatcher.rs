@@ -14,6 +14,7 @@ use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
 use super::pending::PendingBatches;
+use super::renames;
 use super::request::Request;
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
@@ -33,7 +34,7 @@ use crate::server::connection::pushes::check_listener;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::redact::redacted;
 use crate::server::replies::{CANNOT_SERVE_TEXT, NO_CLUSTER, Pending};
-use crate::shard::Read;
+use crate::shard::{Read, Shard};
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp};
@@ -152,10 +153,19 @@ impl<'s> Dispatcher<'s> {
             session.take_pushes(self.server, out);
         }
         session.reply_start = out.len();
+        let spec = renames::find(args[0]);
+        let restored: Vec<&[u8]>;
+        let args = match spec.filter(|spec| renames::of_node().is_some_and(|it| it.name_of(spec).is_some())) {
+            Some(spec) => {
+                restored = [&[spec.name.as_bytes()], &args[1..]].concat();
+                &restored
+            }
+            None => args,
+        };
         let outcome = if session.reply_mode == ReplyMode::On {
-            self.dispatch_loudly(session, batches, args, out)
+            self.dispatch_loudly(session, batches, (spec, args), out)
         } else {
-            self.dispatch_silently(session, batches, args, out)
+            self.dispatch_silently(session, batches, (spec, args), out)
         };
         if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::Paused) {
             session.spend_caching(args[0]);
@@ -167,10 +177,10 @@ impl<'s> Dispatcher<'s> {
         &mut self,
         session: &mut Session,
         batches: &mut PendingBatches,
-        args: &[&[u8]],
+        (spec, args): (Option<&'static CommandSpec>, &[&[u8]]),
         out: &mut ReplyBuffer,
     ) -> Outcome {
-        match self.checked(session, args) {
+        match spec.ok_or_else(|| unknown_command(args)).and_then(|spec| self.checked(session, spec, args)) {
             Ok(spec) => self.dispatch_checked(&mut Request { session, batches, spec, args, out }),
             Err(_) if !batches.is_empty() => Outcome::FlushFirst,
             Err(_) if is_http(args[0]) => {
@@ -182,8 +192,11 @@ impl<'s> Dispatcher<'s> {
                 Outcome::Done
             }
             Err(error) => {
-                let error = self.spoil_transaction(session, args[0], error);
-                self.note_rejection(args);
+                // The old name of a renamed command is as unknown as any other.
+                let error = self.spoil_transaction(session, spec.map_or(&[], |_| args[0]), error);
+                if spec.is_some() {
+                    self.note_rejection(args);
+                }
                 self.refuse(session, &error, out);
                 Outcome::Done
             }
@@ -213,11 +226,11 @@ impl<'s> Dispatcher<'s> {
         &mut self,
         session: &mut Session,
         batches: &mut PendingBatches,
-        args: &[&[u8]],
+        (spec, args): (Option<&'static CommandSpec>, &[&[u8]]),
         out: &mut ReplyBuffer,
     ) -> Outcome {
         let (before, start, was_cut) = (session.reply_mode, out.len(), out.is_cut());
-        let outcome = self.dispatch_loudly(session, batches, args, out);
+        let outcome = self.dispatch_loudly(session, batches, (spec, args), out);
         let is_client = args[0].eq_ignore_ascii_case(b"client");
         if session.reply_mode == ReplyMode::On && (is_client || before == ReplyMode::Off) {
             // CLIENT REPLY ON, or RESET.
@@ -234,10 +247,12 @@ impl<'s> Dispatcher<'s> {
 
     /// The command, if the client may run it with so many arguments.
     #[inline]
-    fn checked(&self, session: &Session, args: &[&[u8]]) -> Result<&'static CommandSpec, CommandError> {
-        let Some(spec) = find(args[0]) else {
-            return Err(unknown_command(args));
-        };
+    fn checked(
+        &self,
+        session: &Session,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+    ) -> Result<&'static CommandSpec, CommandError> {
         if !spec.level.is_in_force() {
             // Until a node has its cluster's metadata, it does not know the level.
             return Err(if self.router.is_empty() { NO_CLUSTER } else { unavailable_command(spec) });
@@ -357,7 +372,7 @@ impl<'s> Dispatcher<'s> {
         self.last_read_ended = Some(ended);
         self.busy_ns += ended.duration_since(begun).as_nanos() as u64;
         self.tally.lease_reads += 1;
-        if context.misses.get() > 0 && shard.has_due_keys(store, self.now) {
+        if Shard::may_have_met_expired(spec, &context) && shard.has_due_keys(store, self.now) {
             // The read met a key whose time has come: it is removed before the next command.
             self.release();
             let shard = Arc::clone(shard);

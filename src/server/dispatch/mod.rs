@@ -14,6 +14,7 @@ pub mod gather;
 mod owner;
 pub mod pending;
 mod redirect;
+pub mod renames;
 pub(super) mod request;
 mod route;
 mod scoped;

@@ -1,18 +1,21 @@
-//! The words of an inline request, with Redis's quoting (`sdssplitargs`).
+//! The words of an inline request or a configuration line, with Redis's quoting (`sdssplitargs`).
 //!
 //! Words are separated by white space. Within `"…"`, `\n \r \t \b \a` and `\xHH` mean what they
 //! mean in C and any other escaped byte means itself; within `'…'` only `\'` is special. A quote
 //! may open in the middle of a word, but where it closes the word ends.
 
-use super::ProtocolError;
-use crate::types::number::is_c_space;
+use super::number::is_c_space;
+
+/// A quote is left open, or closed in the middle of a word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnbalancedQuotes;
 
 /// Appends the words' bytes to `unescaped` and tells the place of each.
-pub(super) fn split_words(
+pub fn split_words(
     line: &[u8],
     unescaped: &mut Vec<u8>,
     mut word: impl FnMut(usize, usize),
-) -> Result<(), ProtocolError> {
+) -> Result<(), UnbalancedQuotes> {
     let mut rest = line;
     loop {
         rest = &rest[rest.iter().take_while(|byte| is_c_space(**byte)).count()..];
@@ -26,7 +29,7 @@ pub(super) fn split_words(
 }
 
 /// Unescapes the word that `text` begins with; answers what follows it.
-fn take_word<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+fn take_word<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         text = match text {
             // A vertical tab or a form feed separates words only after another separator.
@@ -41,10 +44,10 @@ fn take_word<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8]
     }
 }
 
-fn take_double_quoted<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+fn take_double_quoted<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         let (byte, rest) = match text {
-            [] => return Err(ProtocolError::UnbalancedQuotes),
+            [] => return Err(UnbalancedQuotes),
             [b'"', rest @ ..] => return after_quote(rest),
             [b'\\', b'x', high, low, rest @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
                 (hex_digit(*high) << 4 | hex_digit(*low), rest)
@@ -57,10 +60,10 @@ fn take_double_quoted<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result
     }
 }
 
-fn take_single_quoted<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+fn take_single_quoted<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         let (byte, rest) = match text {
-            [] => return Err(ProtocolError::UnbalancedQuotes),
+            [] => return Err(UnbalancedQuotes),
             [b'\'', rest @ ..] => return after_quote(rest),
             [b'\\', b'\'', rest @ ..] => (b'\'', rest),
             [byte, rest @ ..] => (*byte, rest),
@@ -71,9 +74,9 @@ fn take_single_quoted<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result
 }
 
 /// A closing quote must end the word.
-fn after_quote(rest: &[u8]) -> Result<&[u8], ProtocolError> {
+fn after_quote(rest: &[u8]) -> Result<&[u8], UnbalancedQuotes> {
     match rest.first() {
-        Some(byte) if !is_c_space(*byte) => Err(ProtocolError::UnbalancedQuotes),
+        Some(byte) if !is_c_space(*byte) => Err(UnbalancedQuotes),
         _ => Ok(rest),
     }
 }

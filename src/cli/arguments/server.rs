@@ -1,0 +1,113 @@
+//! Reads the arguments of `kvorum server` as redis-server reads its own.
+//!
+//! A flag takes the words up to the next flag, and may come in one argument with them. clap cannot express that, nor names in
+//! any case, nor the order of different flags. It only prints the help.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::PathBuf;
+
+use clap::error::ErrorKind;
+
+use super::{Invocation, command};
+use crate::settings::{Flag, Kind, Setting, Sources};
+
+/// Everybody on the machine can read a command line, so the cluster's secret may come in this variable.
+pub(super) const SECRET_VARIABLE: &str = "KVORUM_CLUSTER_SECRET";
+
+/// Reads what follows `server`.
+pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
+    let (mut sources, mut only_checks) = (Sources::default(), false);
+    let mut args = args.iter().map(|arg| arg.as_bytes()).peekable();
+    while let Some(arg) = args.next() {
+        let mut flag = match arg {
+            b"-h" | b"--help" => return Err(printed(&["server".as_ref(), OsStr::from_bytes(arg)])),
+            b"-v" | b"-V" | b"--version" => return Err(printed(&["--version".as_ref()])),
+            b"--" => continue,
+            b"-" => Flag { name: "config".to_owned(), values: vec![arg.to_vec()] },
+            b"-c" => Flag { name: "config".to_owned(), values: Vec::new() },
+            [b'-', b'c', b'=', file @ ..] | [b'-', b'c', file @ ..] => {
+                Flag { name: "config".to_owned(), values: vec![file.to_vec()] }
+            }
+            [b'-', b'-', flag @ ..] => split(flag)?,
+            // It is not quoted, because it may be part of a password.
+            [b'-', ..] => return Err(usage("unexpected argument; the name of a setting follows two dashes")),
+            _ => {
+                sources.is_positional = true;
+                Flag { name: "config".to_owned(), values: vec![arg.to_vec()] }
+            }
+        };
+        match flag.name.as_str() {
+            "check" if flag.values.is_empty() => only_checks = true,
+            "config" | "defaults" => {
+                let path = flag.values.pop().or_else(|| args.next().map(<[u8]>::to_vec));
+                let path = path.filter(|_| flag.values.is_empty());
+                let path = path.ok_or_else(|| usage(&format!("--{} takes one file name", flag.name)))?;
+                let file = if flag.name == "config" { &mut sources.file } else { &mut sources.defaults };
+                if path == b"-" && flag.name == "config" {
+                    sources.reads_standard_input = true;
+                } else if file.replace(PathBuf::from(OsString::from_vec(path))).is_some() {
+                    return Err(usage("more than one configuration file; use --include to add another"));
+                }
+            }
+            _ => {
+                let kind = Setting::named(&flag.name).map(|setting| setting.spec().kind);
+                // A password or a path may begin with dashes.
+                if flag.values.is_empty() && matches!(kind, Some(Kind::String | Kind::Special { several: false, .. })) {
+                    flag.values.extend(args.next().map(<[u8]>::to_vec));
+                }
+                while let Some(value) = args.next_if(|next| is_value(&flag.name, next)) {
+                    flag.values.push(value.to_vec());
+                }
+                if flag.values.is_empty() && matches!(kind, Some(Kind::Special { several: true, .. })) {
+                    flag.values.push(Vec::new());
+                }
+                sources.flags.push(flag);
+            }
+        }
+    }
+    gather_cluster_secrets(&mut sources.flags);
+    Ok(Invocation::Server { sources, only_checks })
+}
+
+/// Splits `name`, `name=value` or `name value …`.
+fn split(flag: &[u8]) -> Result<Flag, clap::Error> {
+    match flag.iter().position(|&byte| byte == b'=' || byte.is_ascii_whitespace()) {
+        Some(at) if flag[at] == b'=' => {
+            let name = String::from_utf8_lossy(&flag[..at]).to_ascii_lowercase();
+            Ok(Flag { name, values: vec![flag[at + 1..].to_vec()] })
+        }
+        _ => Flag::from_line(flag).ok_or_else(|| usage("a flag has unbalanced quotes or no name")),
+    }
+}
+
+/// Whether an argument belongs to the flag before it. ACL rules and optional addresses begin with one dash.
+fn is_value(flag: &str, arg: &[u8]) -> bool {
+    match arg {
+        [b'-', b'-', ..] | b"-" | b"-h" | b"-v" | b"-V" | b"-c" => false,
+        [b'-', b'c', ..] => matches!(flag, "user" | "bind"),
+        _ => true,
+    }
+}
+
+/// Joins the flags `--cluster-secret`, of which a rotation needs two. Without one, the environment may have the secret.
+fn gather_cluster_secrets(flags: &mut Vec<Flag>) {
+    let name = Setting::ClusterSecret.spec().name;
+    let mut values: Vec<_> = flags.extract_if(.., |flag| flag.name == name).flat_map(|flag| flag.values).collect();
+    if values.is_empty() {
+        values.extend(std::env::var_os(SECRET_VARIABLE).filter(|secret| !secret.is_empty()).map(OsString::into_vec));
+    }
+    if !values.is_empty() {
+        flags.push(Flag { name: name.to_owned(), values });
+    }
+}
+
+/// The help or the version, which clap hands over as an error.
+fn printed(args: &[&OsStr]) -> clap::Error {
+    let args = [OsStr::new("kvorum")].into_iter().chain(args.iter().copied());
+    command().try_get_matches_from(args).expect_err("these flags only print")
+}
+
+fn usage(message: &str) -> clap::Error {
+    clap::Error::raw(ErrorKind::InvalidValue, format!("{message}\n\nFor more information, try '--help'.\n"))
+}

@@ -1,0 +1,27 @@
+//! The `rename-command` lines of this node.
+
+use std::sync::OnceLock;
+
+use crate::command::CommandSpec;
+use crate::command::renames::Renames;
+
+static RENAMES: OnceLock<Renames> = OnceLock::new();
+
+/// Puts the renames in force, before the process serves clients.
+pub fn enforce(renames: Renames) {
+    if !renames.is_empty() {
+        RENAMES.get_or_init(|| renames);
+    }
+}
+
+/// The renames, if there are any.
+#[inline]
+pub fn of_node() -> Option<&'static Renames> {
+    RENAMES.get()
+}
+
+/// The command that a client of this node means by a name.
+#[inline]
+pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
+    of_node().map_or_else(|| crate::command::find(name), |renames| renames.find(name))
+}

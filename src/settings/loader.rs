@@ -1,0 +1,114 @@
+//! Settings while they are being read: what both file formats and the flags have in common.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use super::error::{LoadError, Place, SECRET, excerpt};
+use super::redis::Progress;
+use super::spec::{Kind, Value};
+use super::store::Settings;
+use super::table::{SETTINGS, Setting};
+
+/// Settings that are not complete yet.
+#[derive(Default)]
+pub(super) struct Loader {
+    pub(super) settings: Settings,
+    /// Where each setting was last written.
+    pub(super) places: BTreeMap<Setting, Place>,
+    pub(super) progress: Progress,
+}
+
+impl Loader {
+    /// Begins where a restart of a server would be before it reads its configuration file.
+    pub(super) fn over_defaults_of(server: &Settings) -> Self {
+        let mut loader = Self::default();
+        loader.settings.is_redis_format = server.is_redis_format;
+        server.defaults.iter().for_each(|(setting, value)| loader.set_default(*setting, value.clone()));
+        loader
+    }
+
+    /// Replaces the table's default, unless that has been done already.
+    pub(super) fn set_default(&mut self, setting: Setting, value: Value) {
+        if !self.settings.defaults.iter().any(|(known, _)| *known == setting) {
+            self.settings.store(setting, value.clone());
+            self.settings.defaults.push((setting, value));
+        }
+    }
+
+    /// Checks and stores one value.
+    pub(super) fn configure(&mut self, name: &str, text: &str, place: Place) -> Result<(), LoadError> {
+        let Some(setting) = Setting::named(name) else { return Err(LoadError::unknown(place, name)) };
+        let spec = setting.spec();
+        // Only this setting is given in parts; copying a long value for each line would take quadratic time.
+        let current =
+            if setting == Setting::ClientOutputBufferLimit { self.settings.get(setting) } else { String::new() };
+        let value = spec.parse(&current, text).map_err(|reason| {
+            let allowed = format!("expected {}", spec.allowed());
+            LoadError::Value {
+                place: place.clone(),
+                name: name.to_owned(),
+                value: if spec.sensitive { SECRET.to_owned() } else { excerpt(text) },
+                reason: match spec.kind {
+                    Kind::Special { .. } => format!("{}; {allowed}", excerpt(&reason)),
+                    _ => allowed,
+                },
+            }
+        })?;
+        self.settings.store(setting, value);
+        if self.places.insert(setting, place).is_none() && spec.compat && self.settings.is_redis_format {
+            self.settings.ignored.insert(name.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Stores what several lines add up to, and gives the settings that nobody has written the default that the others imply.
+    pub(super) fn finish(&mut self) {
+        let settings = &mut self.settings;
+        if let Some(points) = self.progress.save_points.take() {
+            settings.store(Setting::Save, Value::Text(points));
+        }
+        settings.is_fsync_configured.store(self.places.contains_key(&Setting::Appendfsync), Ordering::Relaxed);
+        for spec in SETTINGS.iter().filter(|spec| !self.places.contains_key(&spec.setting)) {
+            settings.store(spec.setting, settings.default_of(spec));
+        }
+        settings.had_save_points = !settings.save_points().is_empty();
+        if !self.progress.users.is_empty() {
+            let before = settings.string(Setting::Users);
+            let mut lines: Vec<&str> = before.lines().collect();
+            for user in &self.progress.users {
+                lines.push(&user.text);
+                settings.user_places.insert(lines.len(), user.place.clone());
+            }
+            settings.store(Setting::Users, Value::Text(lines.join("\n")));
+        }
+    }
+
+    /// Refuses what kvorum cannot honor. Only the final values count, so that a flag can override a line.
+    pub(super) fn check(&mut self) -> Result<(), LoadError> {
+        let settings = &self.settings;
+        let place = |setting| self.places.get(&setting).cloned().unwrap_or(Place::CommandLine);
+        if let Some(error) = self.progress.stray_module_setting.take().filter(|_| settings.modules.is_empty()) {
+            return Err(error);
+        }
+        if !settings.string(Setting::Replicaof).is_empty() {
+            return Err(LoadError::Value {
+                place: place(Setting::Replicaof),
+                name: "replicaof".to_owned(),
+                value: excerpt(&settings.get(Setting::Replicaof)),
+                reason: "kvorum replicates with Raft; form a cluster with 'kvorum cluster create', or remove this \
+                         setting and use the REPLICAOF command to import from a Redis server"
+                    .to_owned(),
+            });
+        }
+        if settings.bool(Setting::ClusterEnabled) && !settings.is_durable() {
+            let message = "a cluster node must persist its Raft log and votes: 'cluster-enabled yes' needs \
+                           'appendonly yes' or a save point";
+            return Err(LoadError::Conflict { place: place(Setting::ClusterEnabled), message });
+        }
+        if let Some(user) = self.progress.users.first().filter(|_| !settings.string(Setting::Aclfile).is_empty()) {
+            let message = "'user' lines and 'aclfile' are mutually exclusive; move the users to the ACL file";
+            return Err(LoadError::Conflict { place: user.place.clone(), message });
+        }
+        Ok(())
+    }
+}
