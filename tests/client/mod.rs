@@ -100,7 +100,7 @@ impl Client {
                 self.store.commit(self.entry).expect("the engines commit");
                 result
             }
-            Handler::Server(ServerCommand::Command) => docs::command(args, &mut reply),
+            Handler::Server(ServerCommand::Command) => docs::command(&Default::default(), args, &mut reply),
             Handler::Server(ServerCommand::Select) => {
                 self.db = Db(String::from_utf8_lossy(args[1]).parse().expect("the script selects a database"));
                 reply.ok();
