@@ -1,6 +1,9 @@
 """Data of every type moves between kvorum, Redis 8 and Valkey 9: as files, through pipes, and as payloads."""
 
+import os
+import re
 import subprocess
+from pathlib import Path
 
 import peers
 import pytest
@@ -11,7 +14,7 @@ FUTURE = 4_000_000_000_000
 COMMON = f"""SET string{{n}} text; SET number{{n}} 7 PXAT {FUTURE}; INCRBYFLOAT number{{n}} 0.5; SETBIT bits{{n}} 77 1
 RPUSH list{{n}} a 1 b; LMOVE list{{n}} moved{{n}} LEFT LEFT; SADD set{{n}} a b c; SPOP set{{n}}; SADD integers{{n}} 1 2
 SUNIONSTORE union{{n}} set{{n}} integers{{n}}; ZADD zset{{n}} 1.5 a inf b; GEOADD geo{{n}} 13.3 38.1 a; PFADD count{{n}} a b
-HSET hash{{n}} a 1 b 2; RENAME hash{{n}} renamed{{n}}; COPY zset{{n}} copy{{n}} DB 5; SELECT 3; SET other{{n}} 1; SELECT 0
+PFCOUNT count{{n}}; HSET hash{{n}} a 1 b 2; RENAME hash{{n}} renamed{{n}}; COPY zset{{n}} copy{{n}} DB 5; SELECT 3; SET other{{n}} 1; SELECT 0
 XADD stream{{n}} 1-1 a 1; XADD stream{{n}} 2-1 a 2; XADD stream{{n}} MAXLEN ~ 9 3-1 b 3; XGROUP CREATE stream{{n}} group 0
 XGROUP CREATECONSUMER stream{{n}} group idle; XREADGROUP GROUP group busy COUNT 2 STREAMS stream{{n}} >; XDEL stream{{n}} 3-1"""
 EXPIRING = f"HSETEX fields{{n}} PXAT {FUTURE} FIELDS 2 a 1 b 2; HSET fields{{n}} c 3"
@@ -34,7 +37,7 @@ def fill(node, kind, n=0):
 
 
 def pairs(flat):
-    return dict(zip(flat[::2], flat[1::2]))
+    return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
 def stream(client, key, times):
@@ -115,6 +118,31 @@ def test_kvorum_starts_in_the_directory_of_a_stopped_peer(server, kind, form):
     assert content(node, has_times) == expected
     assert node.stop() == 0
     assert files.items() <= files_of(node.directory).items()
+
+
+@pytest.mark.parametrize("appendonly", ["no", "yes"])
+def test_kvorum_replaces_debians_redis_with_its_stock_file(server, tmp_path, appendonly):
+    stock, file = Path("/etc/redis/redis.conf"), tmp_path / "redis.conf"
+    if not os.access(stock, os.R_OK):
+        pytest.skip(f"cannot read {stock}")
+    redis = server(kind="redis", start=False)
+    node, text = server(directory=redis.directory, port=redis.port, start=False), stock.read_text()
+    # The test must not use the machine's own port and paths, and has to keep hold of the process.
+    paths = {"dir": redis.directory, "logfile": tmp_path / "redis.log", "pidfile": tmp_path / "redis.pid"}
+    for name, setting in {**paths, "port": redis.port, "daemonize": "no", "appendonly": appendonly}.items():
+        text, count = re.subn(f"(?m)^{name} .*", f"{name} {setting}", text)
+        assert count == 1, name
+    file.write_text(text)
+    redis.command, node.command = (lambda: ["redis-server", file]), (lambda: [kvorum_binary(), "server", file])
+    fill(redis.start(), "redis")
+    expected = content(redis, times=False)
+    assert redis.stop() == 0
+    files = files_of(redis.directory)
+    for _ in range(2):
+        assert content(node.start(), times=False) == expected
+        assert node.stop() == 0
+    assert files.items() <= files_of(node.directory).items()
+    assert ("loaded the append-only files" in paths["logfile"].read_text()) == (appendonly == "yes")
 
 
 @pytest.mark.parametrize("kind", KINDS)

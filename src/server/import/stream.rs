@@ -6,7 +6,7 @@ use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS, TRANSACTION_MAX_BYTE
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::storage::rdb::file::translate_payload;
 use crate::types::number::parse_i64;
-use crate::types::{Db, UnixMs};
+use crate::types::{Db, UnixMs, text};
 
 const LIMITS: ParseLimits =
     ParseLimits { max_args: MULTIBULK_MAX_ARGS, max_bulk_bytes: BULK_MAX_BYTES_MAX, authenticated: true };
@@ -90,7 +90,8 @@ impl Decoder {
                 }
                 b"RESTORE" | b"RESTORE-ASKING" if args.len() > 3 => {
                     args[0] = "RESTORE".into();
-                    args[3] = translate_payload(&args[3]).map_err(|error| damaged(&error))?;
+                    let in_key = |error| damaged(&format_args!("RESTORE of key {}: {error}", text::key(&args[1])));
+                    args[3] = translate_payload(&args[3]).map_err(in_key)?;
                     args.push("REPLACE".into());
                     writes.push((*db, with_absolute_expiry(args, now)));
                 }

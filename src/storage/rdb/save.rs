@@ -7,7 +7,7 @@ use super::listpack::Writer;
 use super::output::Output;
 use super::stream;
 use crate::storage::{EncodingSettings, Object};
-use crate::types::number::{format_f64, parse_i64};
+use crate::types::number::{format_f64_17_digits, parse_i64};
 
 /// Bytes beyond which nothing is kept as a listpack, nor as an element of one.
 const LISTPACK_MAX_BYTES: usize = 1 << 30;
@@ -161,7 +161,7 @@ fn save_zset(members: &[(Vec<u8>, f64)], encoding: &EncodingSettings, out: &mut 
             packed.push(member);
             match whole(*score) {
                 Some(number) => packed.push_int(number),
-                None => packed.push(format_f64(*score).as_bytes()),
+                None => packed.push(format_f64_17_digits(*score).as_bytes()),
             }
         }
         out.string(&packed.finish());

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::command::{
 };
 use crate::level::Level;
 use crate::limits::BULK_MAX_BYTES_MAX;
-use crate::resp::{Protocol, Reply};
+use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::storage::rdb::file::{Entry, FileWriter};
 use crate::storage::rdb::{self, SaveOptions};
 use crate::storage::store::Store;
@@ -108,6 +109,7 @@ impl Dataset {
                 Ok(())
             }
             _ if spec.flags.has(Flags::SCRIPT) => self.run_script(spec, args),
+            ("PFCOUNT", _) if args.len() == 2 => Ok(self.cache_count(spec, args)?),
             ("PING" | "PUBLISH" | "SPUBLISH" | "REPLCONF", _) | (_, Handler::Read(_)) => Ok(()),
             (_, Handler::Server(_)) => Err(lost("kvorum cannot execute this command from a file")),
             (_, Handler::Write(_)) => {
@@ -115,6 +117,18 @@ impl Dataset {
                 Ok(executed?)
             }
         }
+    }
+
+    /// Redis logs PFCOUNT because it stores the count in the string's header.
+    fn cache_count(&mut self, spec: &CommandSpec, args: &[&[u8]]) -> CommandResult {
+        const CACHE: Range<usize> = 8..16;
+        let (at, mut reply) = (Address::new(self.db, args[1]), Vec::new());
+        self.call(spec, (at.db, FROZEN), args, &mut Reply::new(&mut reply, Protocol::Resp2))?;
+        let (count, engine) = (ReplyReader::new(&reply).integer().to_le_bytes(), self.store.hash_engine_mut());
+        if engine.meta(at, FROZEN)?.is_some() {
+            engine.edit_string(at, FROZEN, &mut |bytes| bytes[CACHE].copy_from_slice(&count))?;
+        }
+        Ok(())
     }
 
     /// Executes a read or a write.
