@@ -346,7 +346,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "3.0.0",
         group: Group::Generic,
         arity: Arity::exactly(3),
-        flags: Flags::CONNECTION,
+        flags: Flags::BLOCKING.or(Flags::CONNECTION),
         summary: "Blocks until the connection's earlier writes have reached a number of replicas.",
         complexity: "O(1)",
         args: &[Arg::integer("numreplicas"), Arg::integer("timeout")],

@@ -107,6 +107,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT),
                 summary: "Returns an empty list.",
                 complexity: "O(1)",
+                tips: &["nondeterministic_output_order"],
                 ..Subcommand::BASE
             },
             Subcommand {
@@ -190,7 +191,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         level: Level::PROGRAMS,
         group: Group::Generic,
         arity: Arity::exactly(4),
-        flags: Flags::NOSCRIPT.or(Flags::CONNECTION),
+        flags: Flags::BLOCKING.or(Flags::CONNECTION),
         summary: "Blocks until earlier writes are synced to disk on the leader and a number of replicas.",
         complexity: "O(1)",
         args: &[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")],

@@ -9,7 +9,8 @@ use crate::command::{Access, KeySpec, find_subcommand, keys_of};
 
 #[test]
 fn whoever_may_wait_says_for_what() {
-    for spec in all() {
+    // These wait for replicas, not for keys.
+    for spec in all().filter(|spec| !matches!(spec.name, "WAIT" | "WAITAOF")) {
         assert_eq!(spec.waits.is_some(), spec.flags.has(Flags::BLOCKING), "{}", spec.name);
     }
 }
