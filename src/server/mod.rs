@@ -7,6 +7,7 @@
 
 pub mod banner;
 pub mod commands;
+pub mod configuration;
 pub mod connection;
 mod conversion;
 pub mod daemon;

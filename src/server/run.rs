@@ -38,7 +38,7 @@ use crate::level::Level;
 use crate::metrics::HttpPort;
 use crate::raft::{LogOptions, SharedLog};
 use crate::settings::descriptors;
-use crate::settings::{SETTINGS, Setting, Settings};
+use crate::settings::{Setting, Settings};
 use crate::shard::{Shard, fsync_policy};
 use crate::stats::Counters;
 use crate::stats::budget::Budget;
@@ -63,10 +63,7 @@ const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// cannot serve its data any more; and when the log could not be closed.
 pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let mut signals = Signals::catch()?;
-    let ignored = settings.without_effect(SETTINGS.iter().map(|spec| spec.setting));
-    if !ignored.is_empty() {
-        tracing::warn!("settings that are accepted and have no effect in this server: {}", ignored.join(", "));
-    }
+    super::configuration::apply(&settings)?;
     descriptors::hold_maxclients(&settings);
     let listeners = Listeners::open(&settings)?;
     let addresses = listeners.addresses()?;
@@ -93,10 +90,6 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         );
     }
     let clustered = settings.bool(Setting::ClusterEnabled);
-    anyhow::ensure!(
-        !clustered || settings.bool(Setting::Appendonly),
-        "a cluster node must persist its Raft log and votes: 'cluster-enabled yes' needs 'appendonly yes'"
-    );
     let clean = data_dir.take_clean_marker()?.is_some();
     data_dir.prepare(settings.persistence())?;
     if let Some(boot_id) = datadir::boot_id() {
