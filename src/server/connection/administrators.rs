@@ -16,6 +16,7 @@ use super::stream::Stream;
 use crate::command::{Flags, table};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::server::Server;
+use crate::server::dispatch::renames;
 
 /// How long the first command may take to arrive: who says nothing must not take the places.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,7 +90,7 @@ fn is_administrators(request: &[u8]) -> Option<bool> {
     match parser.parse(request, &limits) {
         Ok(Parsed::Request) => {
             let name = parser.arg(request, 0);
-            Some(table::find(name).is_some_and(|spec| spec.flags.has(Flags::BEYOND_MAXCLIENTS)))
+            Some(renames::find(name).is_some_and(|spec| spec.flags.has(Flags::BEYOND_MAXCLIENTS)))
         }
         Ok(Parsed::Incomplete) if request.len() < FIRST_BYTES => None,
         Ok(Parsed::Incomplete) | Err(_) => Some(false),
