@@ -102,8 +102,9 @@ pub fn unknown_command(args: &[&[u8]]) -> CommandError {
         beginning.extend_from_slice(b"' ");
     }
     let name = args.first().map_or(&[][..], |name| quoted(name, QUOTED_MAX_BYTES));
+    let introduction = if args.len() > 1 { ", with args beginning with: " } else { "" };
     CommandError::Text(one_line(format!(
-        "ERR unknown command '{}', with args beginning with: {}",
+        "ERR unknown command '{}'{introduction}{}",
         String::from_utf8_lossy(name),
         String::from_utf8_lossy(&beginning)
     )))

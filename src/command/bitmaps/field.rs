@@ -108,6 +108,7 @@ pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
         answer_reads(&operations, &bytes, reply);
         return Ok(());
     };
+    let is_new = value.is_none();
     let grows = value.is_none_or(|value| value.into_bytes().len() < end);
     let mut answers = Vec::with_capacity(operations.len());
     let mut changes = 0;
@@ -123,8 +124,14 @@ pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
             answers.push(answer);
         }
     })?;
-    // A string that grew is another one, also where all writes were refused.
-    ctx.changed(changes.max(u64::from(grows)), EventClass::String, "setbit", args[1]);
+    ctx.changed(changes, EventClass::String, "setbit", args[1]);
+    if changes == 0 && grows {
+        // A string that grew is another one, also where all writes were refused. Redis has no event for that.
+        ctx.dirty += 1;
+        if is_new {
+            ctx.notify(EventClass::New, "new", args[1]);
+        }
+    }
     reply.array(answers.len());
     for answer in answers {
         match answer {

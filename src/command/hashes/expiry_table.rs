@@ -14,7 +14,6 @@ const CONDITION: Arg = Arg::one_of(
 )
 .optional();
 
-/// The commands of this part of the family.
 /// What the commands that tell expiries have in common.
 const TELLS: CommandSpec = CommandSpec {
     since: "7.4.0",
@@ -32,12 +31,13 @@ const SETS: CommandSpec = CommandSpec {
     since: "7.4.0",
     group: Group::Hash,
     arity: Arity::at_least(6),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.or(Flags::DENYOOM_BELOW_REDIS_8).or(Flags::FAST),
     keys: &[KeySpec::one(1, Access::Update)],
     complexity: "O(N)",
     ..CommandSpec::BASE
 };
 
+/// The commands of this part of the family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "HEXPIRE",
@@ -150,6 +150,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         args: &[
             Arg::key("key"),
+            Arg::one_of("key-condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")]).optional(),
             Arg::one_of("condition", &[Arg::word("fnx", "FNX"), Arg::word("fxx", "FXX")]).optional(),
             Arg::one_of(
                 "expiration",

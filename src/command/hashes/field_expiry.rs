@@ -1,5 +1,6 @@
 //! Expiries of fields: `HEXPIRE`, `HTTL`, `HPERSIST` and their like.
 
+use super::field_args;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
 use crate::command::events::EventClass;
@@ -57,8 +58,8 @@ pub(super) fn parse_fields<'a>(
 }
 
 /// Under which condition an expiry is set.
-#[derive(Clone, Copy)]
-enum Condition {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
     None,
     NoneBefore,
     SomeBefore,
@@ -67,7 +68,7 @@ enum Condition {
 }
 
 impl Condition {
-    fn parse(word: &[u8]) -> Option<Self> {
+    pub(super) fn parse(word: &[u8]) -> Option<Self> {
         Some(match word.to_ascii_uppercase().as_slice() {
             b"NX" => Self::NoneBefore,
             b"XX" => Self::SomeBefore,
@@ -117,12 +118,9 @@ fn expire(
     name: &str,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    const COUNT: CommandError = CommandError::Static("ERR Parameter `numFields` should be greater than 0");
     ctx.hash(args[1])?;
     let time = parse_expiry(args[2], unit_ms, base, name)?;
-    let condition = Condition::parse(args[3]);
-    let fields = parse_fields(args, if condition.is_some() { 4 } else { 3 }, COUNT)?;
-    let condition = condition.unwrap_or(Condition::None);
+    let (condition, fields) = field_args::of_hexpire(args, ctx.level)?;
     reply.array(fields.len());
     // A field may be named twice: what was done for the first one counts for the second.
     for field in fields {

@@ -1,6 +1,8 @@
 //! Hashes: maps of fields to byte strings under one key.
 
 mod expiry_table;
+mod field_args;
+mod field_args_level_4;
 mod field_expiry;
 mod getset;
 mod number;

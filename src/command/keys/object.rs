@@ -4,14 +4,19 @@ use crate::command::context::ReadContext;
 use crate::command::docs::help;
 use crate::command::error::unknown_subcommand;
 use crate::command::error::{CommandError, CommandResult};
+use crate::command::text::string_len;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::hash::counts_accesses;
-use crate::storage::{Kind, StringValue};
+use crate::storage::streams::weight::element_bytes;
+use crate::storage::{Kind, ListRead, StorageResult, StringValue};
 
-/// Integers below this are one shared object in Redis.
+/// Integers below this are one shared object in Redis 7.0.
 const SHARED_INTEGERS: i64 = 10_000;
 /// What Redis answers as the reference count of a shared object.
 const SHARED_REFERENCES: i64 = i32::MAX as i64;
+/// Redis 8 embeds a string if it has at most so many bytes together with its key.
+const EMBEDDED_MAX_BYTES: usize = 41;
 
 /// `OBJECT ENCODING|FREQ|HELP|IDLETIME|REFCOUNT`
 pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
@@ -35,7 +40,15 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
     let at = ctx.at(key);
     let engine = ctx.engine(at);
     match subcommand.as_slice() {
+        b"ENCODING" if ctx.level >= Level::REDIS_8 && meta.kind == Kind::List => match engine.list(at, ctx.now)? {
+            Some(list) => reply.bulk(list_encoding(&list, ctx.store.encoding().list_max_listpack_size)?.as_bytes()),
+            None => reply.null(),
+        },
         b"ENCODING" => match engine.encoding(at, ctx.now)? {
+            Some("embstr") if ctx.level >= Level::REDIS_8 => {
+                let len = engine.string(at, ctx.now)?.as_ref().map_or(0, string_len);
+                reply.bulk(if key.len() + len <= EMBEDDED_MAX_BYTES { "embstr" } else { "raw" }.as_bytes());
+            }
             Some(name) => reply.bulk(name.as_bytes()),
             None => reply.null(),
         },
@@ -48,7 +61,8 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
         }
         b"FREQ" => return Err(NO_FREQUENCY),
         b"REFCOUNT" => {
-            let shared = meta.kind == Kind::String
+            let shared = ctx.level < Level::REDIS_8
+                && meta.kind == Kind::String
                 && matches!(engine.string(at, ctx.now)?, Some(StringValue::Int(0..SHARED_INTEGERS)));
             reply.integer(if shared { SHARED_REFERENCES } else { 1 });
         }
@@ -58,4 +72,23 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
         }
     }
     Ok(())
+}
+
+/// `listpack` for a list that fits one node under this `list-max-listpack-size`. Only the elements of one node are looked at.
+fn list_encoding(list: &ListRead<'_>, size: i64) -> StorageResult<&'static str> {
+    /// The header and the end of a listpack.
+    const EMPTY_BYTES: u64 = 7;
+    let (count_max, bytes_max) = match u64::try_from(size) {
+        Ok(count) => (count.max(1), 8192),
+        Err(_) => (u64::MAX, 4096 << (-1 - size).min(4)),
+    };
+    let mut bytes = EMPTY_BYTES;
+    let may_fit = list.len() <= count_max.min(bytes_max);
+    if may_fit {
+        list.walk(0, false, &mut |element| {
+            bytes += element_bytes(element);
+            bytes <= bytes_max
+        })?;
+    }
+    Ok(if may_fit && bytes <= bytes_max { "listpack" } else { "quicklist" })
 }

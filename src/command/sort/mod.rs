@@ -88,12 +88,13 @@ struct Source<'a> {
     store: &'a Store,
     db: Db,
     now: UnixMs,
+    level: Level,
 }
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]`
 fn sort(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args, true, ctx.shared.one_shard && ctx.store.owns_all())?;
-    let source = Source { store: ctx.store, db: ctx.db, now: ctx.now };
+    let source = Source { store: ctx.store, db: ctx.db, now: ctx.now, level: ctx.level };
     let bytes_max = if ctx.level >= Level::VALUE_CONDITIONS { EXPANDED_VALUE_MAX_BYTES } else { usize::MAX };
     let rows = sorted(source, args[1], &options, bytes_max)?;
     let Some(destination) = options.store else {
@@ -116,7 +117,7 @@ fn sort(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Co
 /// `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]`
 fn sort_ro(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args, false, ctx.shared.one_shard && ctx.store.owns_all())?;
-    let source = Source { store: ctx.store, db: ctx.db, now: ctx.now };
+    let source = Source { store: ctx.store, db: ctx.db, now: ctx.now, level: ctx.level };
     ctx.lookup_meta(args[1])?;
     let rows = sorted(source, args[1], &options, EXPANDED_VALUE_MAX_BYTES)?;
     answer(source, &rows, &options, reply)?;
@@ -193,7 +194,7 @@ fn sorted(
                 elements.reverse();
             }
         }
-        By::Elements => order::by_elements(&mut elements, options)?,
+        By::Elements => order::by_elements(&mut elements, options, source.level)?,
         By::Pattern(pattern) if options.alpha => {
             let mut copied = 0;
             let look_up = |element: &[u8]| {
@@ -206,7 +207,7 @@ fn sorted(
             elements = order::by_texts(texts, elements, options);
         }
         By::Pattern(pattern) => {
-            let weight = |element: &[u8]| order::weight(pattern.look_up(source, element)?.as_deref());
+            let weight = |element: &[u8]| order::weight(pattern.look_up(source, element)?.as_deref(), source.level);
             let numbers = for_each(&elements, kind, weight)?;
             elements = order::by_numbers(numbers, elements, options);
         }

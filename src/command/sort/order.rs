@@ -6,16 +6,21 @@ use std::rc::Rc;
 
 use super::options::Options;
 use crate::command::error::CommandError;
+use crate::level::Level;
 use crate::types::number::{is_c_space, parse_f64};
 
 /// Sorts elements by what they are.
-pub(super) fn by_elements(elements: &mut Vec<Vec<u8>>, options: &Options<'_>) -> Result<(), CommandError> {
+pub(super) fn by_elements(
+    elements: &mut Vec<Vec<u8>>,
+    options: &Options<'_>,
+    level: Level,
+) -> Result<(), CommandError> {
     if options.alpha {
         let direct = |ordering: Ordering| if options.descending { ordering.reverse() } else { ordering };
         elements.sort_by(|a, b| direct(compare(a, b, options)));
         return Ok(());
     }
-    let numbers = elements.iter().map(|element| weight(Some(element))).collect::<Result<_, _>>()?;
+    let numbers = elements.iter().map(|element| weight(Some(element), level)).collect::<Result<_, _>>()?;
     *elements = by_numbers(numbers, std::mem::take(elements), options);
     Ok(())
 }
@@ -44,9 +49,9 @@ pub(super) fn by_texts(
 }
 
 /// The number by which an element is sorted that names a text. It is 0 for one that names nothing.
-pub(super) fn weight(text: Option<&[u8]>) -> Result<f64, CommandError> {
+pub(super) fn weight(text: Option<&[u8]>, level: Level) -> Result<f64, CommandError> {
     const NOT_NUMBER: CommandError = CommandError::Static("ERR One or more scores can't be converted into double");
-    text.map_or(Some(0.0), number).ok_or(NOT_NUMBER)
+    text.map_or(Some(0.0), if level >= Level::REDIS_8 { parse_f64 } else { number }).ok_or(NOT_NUMBER)
 }
 
 /// Sorts elements by their numbers.
@@ -60,7 +65,7 @@ pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Op
     numbered.into_iter().map(|(_, element)| element).collect()
 }
 
-/// A number as `strtod` reads it: white space may stand before it, and nothing at all is 0.
+/// A number up to level 4, as `strtod` reads it: white space may stand before it, and nothing at all is 0.
 fn number(text: &[u8]) -> Option<f64> {
     let text = c_string(text);
     if text.is_empty() {

@@ -308,6 +308,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS),
         keys: &[KeySpec::CountedPairs { count_at: 1, access: Access::Overwrite }],
         summary: "Sets several keys to strings with one expiry.",
+        tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         complexity: "O(N)",
         args: &[
             Arg::integer("numkeys"),

@@ -55,18 +55,12 @@ impl Unit {
     }
 }
 
-/// When a key is set only under a condition.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition<'a> {
-    Absent,
-    Present,
-    Value(Comparison, &'a [u8]),
-}
-
 /// The options of SET, MSETEX and GETEX.
 #[derive(Default)]
 struct Options<'a> {
-    condition: Option<Condition<'a>>,
+    /// `XX` or `NX`: whether the key must exist, or must not.
+    exists: Option<bool>,
+    comparison: Option<(Comparison, &'a [u8])>,
     get: bool,
     keep_ttl: bool,
     persist: bool,
@@ -79,15 +73,20 @@ impl<'a> Options<'a> {
         let mut options = Self::default();
         let mut cursor = Cursor::new(args, first);
         while cursor.remaining() > 0 {
-            let may_be = |condition| options.condition.is_none_or(|earlier| earlier == condition);
-            if may_be(Condition::Absent) && cursor.accept("NX") {
-                options.condition = Some(Condition::Absent);
-            } else if may_be(Condition::Present) && cursor.accept("XX") {
-                options.condition = Some(Condition::Present);
-            } else if options.condition.is_none()
+            // Redis 8 takes NX and XX after a comparison, but not before one.
+            let may_add = options.comparison.is_none() || level >= Level::REDIS_8;
+            if may_add && options.exists != Some(true) && cursor.accept("NX") {
+                options.exists = Some(false);
+            } else if may_add && options.exists != Some(false) && cursor.accept("XX") {
+                options.exists = Some(true);
+            } else if may_add
+                && options.exists.is_none()
                 && let Some(comparison) = accept_comparison(&mut cursor, level)
             {
-                options.condition = Some(Condition::Value(comparison, cursor.required()?));
+                let earlier = options.comparison.replace((comparison, cursor.required()?));
+                if earlier.is_some_and(|(earlier, _)| earlier != comparison) {
+                    return Err(SYNTAX);
+                }
             } else if cursor.accept("GET") {
                 options.get = true;
             } else if options.expire.is_none() && cursor.accept("KEEPTTL") {
@@ -164,15 +163,16 @@ pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
     let found = if options.get {
         reply_old(ctx, args[1], reply)?
     } else {
-        options.condition.is_some() && ctx.meta(args[1])?.is_some()
+        (options.exists.is_some() || options.comparison.is_some()) && ctx.meta(args[1])?.is_some()
     };
-    let allowed = match options.condition {
+    let allowed = match options.comparison {
+        _ if options.exists == Some(!found) => false,
+        Some((comparison, argument)) => comparison.holds(ctx.string(args[1])?, argument)?,
         None => true,
-        Some(Condition::Absent) => !found,
-        Some(Condition::Present) => found,
-        Some(Condition::Value(comparison, argument)) => comparison.holds(ctx.string(args[1])?, argument)?,
     };
-    if allowed {
+    if allowed && ctx.level >= Level::REDIS_8 && matches!(expiry, Expiry::At(time) if time <= ctx.now) {
+        ctx.remove(args[1])?;
+    } else if allowed {
         store(ctx, args[1], args[2], expiry)?;
     } else if found {
         let at = ctx.at(args[1]);
@@ -310,13 +310,13 @@ pub(super) fn msetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let count = parse_i64(args[1]).filter(|count| (1..=i64::from(i32::MAX)).contains(count)).ok_or(NO_COUNT)?;
     let (pairs, options) = args[2..].split_at_checked(2 * count as usize).ok_or(TOO_FEW)?;
     let options = Options::of_set(options, 0, ctx.level)?;
-    if options.get || matches!(options.condition, Some(Condition::Value(..))) {
+    if options.get || options.comparison.is_some() {
         return Err(SYNTAX);
     }
     let expiry = options.expiry(ctx.now, INVALID)?;
-    if let Some(condition) = options.condition {
+    if let Some(wanted) = options.exists {
         for key in pairs.iter().step_by(2) {
-            if ctx.meta(key)?.is_some() != (condition == Condition::Present) {
+            if ctx.meta(key)?.is_some() != wanted {
                 reply.integer(0);
                 return Ok(());
             }

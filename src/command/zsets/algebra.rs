@@ -373,11 +373,18 @@ fn store_result(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let place = Place { store: ctx.store, db: ctx.db, now: ctx.now, level: ctx.level, counters: None };
-    let members = Query::parse(place, args, 2, operation, Form::Store)?.evaluate()?;
+    let query = Query::parse(place, args, 2, operation, Form::Store)?;
+    let counts = query.aggregate == Aggregate::Count;
+    let members = query.evaluate()?;
     let event = match operation {
         Operation::Union => "zunionstore",
         Operation::Intersection => "zinterstore",
         Operation::Difference => "zdiffstore",
     };
-    store(ctx, args[1], members, 1, event, reply)
+    store(ctx, args[1], members, 1, event, reply)?;
+    // Replicas older than Redis 8.8 do not know COUNT, so they are sent the result.
+    if counts && let Some(effects) = &mut ctx.effects {
+        effects.push_value(ctx.store, Address::new(ctx.db, args[1]), ctx.now)?;
+    }
+    Ok(())
 }

@@ -115,7 +115,8 @@ pub(in crate::shard) fn misses_of_read(
     spec: &CommandSpec,
     args: &[&[u8]],
 ) -> Vec<Notification> {
-    if context.misses.get() == 0 {
+    // OBJECT counts a miss, but does not announce it.
+    if context.misses.get() == 0 || spec.name == "OBJECT" {
         return Vec::new();
     }
     let keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(index, _)| args[index]);
