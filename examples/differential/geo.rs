@@ -112,8 +112,12 @@ impl Search {
                 names.is_some_and(|names| names.len() == count && self.may_be(members, &names, true))
             }
             (Some((_, distances)), [Value::Integer(stored), Value::Array(pairs), Value::Integer(_)]) => {
+                // RESP3 nests the pairs.
+                let is_nested = matches!(pairs.first(), Some(Value::Array(_)));
+                let pairs: Vec<&[Value]> =
+                    if is_nested { pairs.iter().map(Value::elements).collect() } else { pairs.chunks(2).collect() };
                 let names: Option<Vec<&[u8]>> =
-                    pairs.chunks(2).map(|pair| stored_name(members, pair, *distances)).collect();
+                    pairs.into_iter().map(|pair| stored_name(members, pair, *distances)).collect();
                 *stored == count as i64
                     && names.is_some_and(|names| names.len() == count && self.may_be(members, &names, false))
             }
@@ -156,6 +160,21 @@ impl Search {
         let mut all: Vec<f64> = members.values().map(|(distance, _)| *distance).collect();
         sort(&mut all);
         self.any || all.starts_with(&distances)
+    }
+}
+
+/// Rewrites the coordinates in a reply of Redis's form in Valkey's: 17 digits behind the point, less trailing zeros.
+pub(crate) fn write_points_as_valkey(reply: &mut Value) {
+    let is_distance = |text: &[u8]| text.iter().rev().nth(4) == Some(&b'.');
+    let Value::Array(parts) = reply else { return };
+    if let [longitude, latitude] = &parts[..]
+        && !latitude.bytes().is_some_and(is_distance)
+        && let (Some(longitude), Some(latitude)) = (number(longitude), number(latitude))
+    {
+        let text = |degrees: f64| format!("{degrees:.17}").trim_end_matches('0').trim_end_matches('.').into();
+        *parts = vec![Value::Bulk(text(longitude)), Value::Bulk(text(latitude))];
+    } else {
+        parts.iter_mut().for_each(write_points_as_valkey);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use kvorum::types::glob;
 
+use super::grammar::Peer;
 use super::reply::Value;
 
 struct Entry {
@@ -21,9 +22,8 @@ impl Entry {
 pub(crate) struct Known(Vec<Entry>);
 
 impl Known {
-    pub(crate) fn parse(text: &str) -> Self {
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let entries = lines.map(|line| {
+    pub(crate) fn parse(text: &str, peer: Peer) -> Self {
+        let entries = peer.lines(text).map(|line| {
             let parts: Vec<&str> = line.split(" | ").map(str::trim).collect();
             let [command, expected, found] = parts[..] else { panic!("command | reply | reply: {line}") };
             Entry { command: command.to_owned(), expected: expected.to_owned(), found: found.to_owned(), seen: 0 }

@@ -15,8 +15,14 @@ pub(crate) enum How {
     Scan,
     /// A cursor, and pairs of elements in any order.
     ScanPairs,
-    /// Integers that the servers' clocks may move a little.
+    /// Integers, also in an array, that the servers' clocks may move a little.
     Near,
+    /// A description of a stream, whose times and idle times the clocks may move.
+    Timed,
+    /// The same, but ours may have more fields.
+    Wider,
+    /// Anything but an error.
+    Any,
     /// Only the kind of reply and the number of its elements.
     Shape,
     /// Byte by byte, but only for servers whose encodings are Redis's. `TYPE` is asked before, and `known.txt` sees it in
@@ -24,6 +30,8 @@ pub(crate) enum How {
     Encoding,
     /// As `geo.rs` says.
     Geo,
+    /// Byte by byte, but Valkey writes coordinates with other digits.
+    Points,
 }
 
 /// How far apart integers that depend on the clock may be: milliseconds, and so many seconds more than enough.
@@ -38,6 +46,10 @@ impl How {
             "scan" => Self::Scan,
             "scan-pairs" => Self::ScanPairs,
             "near" => Self::Near,
+            "timed" => Self::Timed,
+            "wider" => Self::Wider,
+            "points" => Self::Points,
+            "any" => Self::Any,
             "shape" => Self::Shape,
             "encoding" => Self::Encoding,
             "geo" => Self::Geo,
@@ -49,9 +61,12 @@ impl How {
     pub(crate) fn agree(self, one: &[u8], other: &[u8]) -> bool {
         let (one, other) = (Value::read(one), Value::read(other));
         match (self, &one, &other) {
-            (Self::Near, Value::Integer(a), Value::Integer(b)) => {
-                *a > 0 && *b > 0 && a.abs_diff(*b) < NEAR.unsigned_abs()
+            (Self::Near, Value::Array(a), Value::Array(b)) => {
+                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_near(a, b))
             }
+            (Self::Near, ..) => is_near(&one, &other),
+            (Self::Timed | Self::Wider, ..) => describe_alike(&one, &other, self == Self::Wider),
+            (Self::Any, ..) => !one.is_error() && !other.is_error(),
             (Self::Shape, Value::Array(a), Value::Array(b)) => a.len() == b.len(),
             (Self::Shape, ..) => std::mem::discriminant(&one) == std::mem::discriminant(&other) && !one.is_error(),
             (Self::Sorted, ..) => one.sorted(1) == other.sorted(1),
@@ -63,7 +78,32 @@ impl How {
     }
 }
 
-/// A reply of RESP2.
+fn is_near(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Integer(a @ 0..), Value::Integer(b @ 0..)) => a.abs_diff(*b) < NEAR.unsigned_abs(),
+        _ => one == other,
+    }
+}
+
+/// Whether two descriptions of a stream differ only in their times, and with `is_wider` in fields that only ours has.
+fn describe_alike(theirs: &Value, ours: &Value, is_wider: bool) -> bool {
+    const TIMES: [&[u8]; 4] = [b"idle", b"inactive", b"seen-time", b"active-time"];
+    let (Value::Array(theirs), Value::Array(ours)) = (theirs, ours) else { return theirs == ours };
+    let first = theirs.first().and_then(Value::bytes).unwrap_or_default();
+    let ours: Vec<&Value> = match first {
+        b"length" | b"name" if is_wider => ours.chunks(2).filter(|pair| theirs.contains(&pair[0])).flatten().collect(),
+        _ => ours.iter().collect(),
+    };
+    // A pending entry begins with its id, and ends with a time and the number of its deliveries.
+    let is_time = |at: usize| {
+        (first.contains(&b'-') && at + 2 == theirs.len())
+            || (at > 0 && theirs[at - 1].bytes().is_some_and(|name| TIMES.contains(&name)))
+    };
+    let is_alike = |(at, (a, b))| (is_time(at) && is_near(a, b)) || describe_alike(a, b, is_wider);
+    theirs.len() == ours.len() && theirs.iter().zip(ours).enumerate().all(is_alike)
+}
+
+/// A reply. The types of RESP3 are read as those that RESP2 has in their place.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Value {
     Simple(Vec<u8>),
@@ -90,7 +130,10 @@ impl Value {
             b'+' => Self::Simple(line),
             b'-' => Self::Error(line),
             b':' => Self::Integer(number().expect("an integer")),
-            b'$' => match usize::try_from(number().expect("a length")) {
+            b',' => Self::Bulk(line),
+            b'_' => Self::Null,
+            b'%' => Self::Array((0..2 * number().expect("a length")).map(|_| Self::take(bytes)).collect()),
+            b'$' | b'=' => match usize::try_from(number().expect("a length")) {
                 Ok(len) => {
                     let value = bytes[..len].to_vec();
                     *bytes = &bytes[len + 2..];
@@ -98,7 +141,7 @@ impl Value {
                 }
                 Err(_) => Self::Null,
             },
-            b'*' => match usize::try_from(number().expect("a length")) {
+            b'*' | b'~' => match usize::try_from(number().expect("a length")) {
                 Ok(len) => Self::Array((0..len).map(|_| Self::take(bytes)).collect()),
                 Err(_) => Self::NullArray,
             },
@@ -115,6 +158,11 @@ impl Value {
             Self::Bulk(bytes) => Some(bytes),
             _ => None,
         }
+    }
+
+    /// The elements of an array; nothing else has any.
+    pub(crate) fn elements(&self) -> &[Self] {
+        if let Self::Array(elements) = self { elements } else { &[] }
     }
 
     /// The array with its elements, or groups of so many, in order.
@@ -153,6 +201,17 @@ impl fmt::Display for Value {
     }
 }
 
+/// The elements of a complete reply that is an array; nothing else has any.
+pub(crate) fn elements_of(reply: &[u8]) -> Vec<&[u8]> {
+    let header = reply.iter().position(|&byte| byte == b'\n').filter(|_| reply[0] == b'*');
+    let mut rest = header.map_or(&[][..], |end| &reply[end + 1..]);
+    std::iter::from_fn(|| {
+        let end = end_of(rest, 0)?;
+        rest.split_off(..end)
+    })
+    .collect()
+}
+
 /// Where the reply that begins at `at` ends, if it is complete.
 pub(crate) fn end_of(bytes: &[u8], mut at: usize) -> Option<usize> {
     let mut left = 1u64;
@@ -164,15 +223,15 @@ pub(crate) fn end_of(bytes: &[u8], mut at: usize) -> Option<usize> {
         };
         left -= 1;
         match bytes[at] {
-            b'$' if bytes[at + 1] != b'-' => {
+            b'$' | b'=' if bytes[at + 1] != b'-' => {
                 let end = line_end + 2 + usize::try_from(number()?).ok()? + 2;
                 if end > bytes.len() {
                     return None;
                 }
                 at = end;
             }
-            b'*' => {
-                left += number()?;
+            kind @ (b'*' | b'~' | b'%') => {
+                left += number()? * if kind == b'%' { 2 } else { 1 };
                 at = line_end + 2;
             }
             _ => at = line_end + 2,

@@ -5,8 +5,9 @@ use kvorum::types::rng::Rng;
 /// Kinds of keys by the first letter of their names: strings, hashes, lists, sets, sorted sets, streams,
 /// bitmaps. Commands for one kind are now and then given a key of another.
 const KINDS: &[u8] = b"shltzxb";
-/// Lists, sorted sets whose scores are all equal, places, HyperLogLogs, and damaged ones, that only commands get that ask for one.
-const APART: &[u8] = b"qypcg";
+/// Lists, sorted sets whose scores are all equal, places, HyperLogLogs, damaged ones, scores with many digits, hashes whose fields
+/// expire, and streams with busy groups, that only commands get that ask for one.
+const APART: &[u8] = b"qypcgdfw";
 
 /// A generator of values for one round.
 pub(crate) struct Values<'r> {
@@ -66,7 +67,7 @@ impl<'r> Values<'r> {
         Self::key_name(kind, number)
     }
 
-    /// Appends what `<name>` stands for: one argument, or several for counted keys.
+    /// Appends what `<name>` stands for: one argument, or several for counted ones.
     pub(crate) fn produce(&mut self, name: &str, args: &mut Vec<Vec<u8>>) {
         if let Some(word) = name.strip_prefix('=') {
             return args.push(word.as_bytes().to_vec());
@@ -75,13 +76,11 @@ impl<'r> Values<'r> {
             let key = self.key(kind.bytes().next());
             return args.push(key);
         }
-        if let Some(kind) = name.strip_prefix("keys:") {
+        // `<count:a,b>` is a number and so many times `<a> <b>`; `<exact-count:a,b>` never has a wrong number.
+        if let Some((kind @ ("count" | "exact-count"), names)) = name.split_once(':') {
             let count = 1 + self.below(3);
-            args.push(if self.chance(40) { self.integer() } else { count.to_string() }.into_bytes());
-            for _ in 0..count {
-                let key = self.key(kind.bytes().next());
-                args.push(key);
-            }
+            args.push(if kind == "count" && self.chance(40) { self.integer() } else { count.to_string() }.into_bytes());
+            (0..count).flat_map(|_| names.split(',')).for_each(|name| self.produce(name, args));
             return;
         }
         if let Some((low, high)) = name.split_once("..") {
@@ -120,7 +119,13 @@ impl<'r> Values<'r> {
                 self.rare_of(&["38.115556", "37.502669", "48.864716", "37.805186", "0"], &["86", "x", "85.05"])
             }
             "radius" => self.rare_of(&["0", "1", "100", "200.5", "5000", "20000"], &["-1", "x", "inf"]),
-            "unit" => self.rare_of(&["m", "km", "mi", "ft"], &["x"]),
+            "double" => self.double(),
+            "cursor" => self.rare_of(&["0"], &["-1", "x", "", "+0", "-0", " 0", "0 ", "18446744073709551616"]),
+            // Those of the values `n0`, `n1` and `1`.
+            "digest" => self.rare_of(
+                &["dedd986ed91cf0e9", "d733a26dd4b49b94", "65CD25028F98F158"],
+                &["0000000000000000", "xxxxxxxxxxxxxxxx"],
+            ),
             "new-id" => self.new_id(),
             "id" => self.stream_id(),
             "id-bound" => self.id_bound(),
@@ -142,7 +147,7 @@ impl<'r> Values<'r> {
         match self.below(20) {
             0 => Vec::new(),
             1 => b"\x00\xff\r\n\x80".to_vec(),
-            2 => vec![b'x'; [43, 44, 45, 64, 65, 300][self.below(6) as usize]],
+            2 => vec![b'x'; [39, 40, 45, 64, 65, 300][self.below(6) as usize]],
             3 => self.float().into_bytes(),
             4..10 => self.integer().into_bytes(),
             _ => self.name(),
@@ -195,7 +200,14 @@ impl<'r> Values<'r> {
             "3.0",
             "0.30000000000000004",
         ];
-        self.rare_of(FLOATS, &["inf", "-inf", "nan", "1e308", "x", "", " 1", "0x10"])
+        self.rare_of(FLOATS, &["inf", "-inf", "nan", "1e308", "x", "", " 1"])
+    }
+
+    /// A double with any number of digits.
+    fn double(&mut self) -> String {
+        let digits = 1 + self.below(17) as u32;
+        let exponent = if self.chance(5) { self.between(-290, 280) } else { self.between(-22, 8) };
+        format!("{}{}e{exponent}", self.pick(&["", "-"]), 1 + self.below(10u64.pow(digits)))
     }
 
     /// No negative zero: SORT makes Redis keep a small set in the other encoding, in which there is one. And nothing that
