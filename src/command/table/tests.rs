@@ -242,7 +242,7 @@ fn errors_repeat_what_was_sent() {
         unknown_command(&words("foo a b")).to_string(),
         "ERR unknown command 'foo', with args beginning with: 'a' 'b' "
     );
-    assert_eq!(unknown_command(&words("foo")).to_string(), "ERR unknown command 'foo', with args beginning with: ");
+    assert_eq!(unknown_command(&words("foo")).to_string(), "ERR unknown command 'foo'");
     let config = find(b"config").expect("the command is there");
     assert_eq!(unknown_subcommand(config, b"x\ny").to_string(), "ERR unknown subcommand 'x y'. Try CONFIG HELP.");
 }
