@@ -9,13 +9,15 @@ use super::spec::{Access, CommandSpec, Databases, Flags, find_subcommand};
 use crate::codec::{DecodeError, Reader, push_sized};
 use crate::types::Db;
 
-/// The command whose flags decide whether a write is refused for lack of room. A subcommand that needs memory, such as XGROUP CREATE,
-/// is judged as SET; its container has no such flag.
-#[inline]
-pub fn judged_as<'s>(spec: &'s CommandSpec, args: &[&[u8]]) -> &'s CommandSpec {
-    match args.get(1).and_then(|name| find_subcommand(spec, name)) {
-        Some(subcommand) if subcommand.flags.has(Flags::DENYOOM) => super::find(b"SET").expect("the table has SET"),
-        _ => spec,
+impl CommandSpec {
+    /// The command whose flags decide whether a write is refused for lack of room. A subcommand that needs memory, such as
+    /// XGROUP CREATE, is judged as SET; its container has no such flag.
+    #[inline]
+    pub fn judged_as(&self, args: &[&[u8]]) -> &Self {
+        match args.get(1).and_then(|name| find_subcommand(self, name)) {
+            Some(subcommand) if subcommand.flags.has(Flags::DENYOOM) => super::find(b"SET").expect("the table has SET"),
+            _ => self,
+        }
     }
 }
 
@@ -27,7 +29,7 @@ pub fn adds_to_full_keyspace(
     (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
     full_keyspace_of: impl Fn(Db, &[u8]) -> Option<usize>,
 ) -> bool {
-    let needs_memory = judged_as(spec, args).flags.has(Flags::DENYOOM);
+    let needs_memory = spec.judged_as(args).flags.has(Flags::DENYOOM);
     let other_db = if let Databases::Destination(of) = spec.databases { of(db, u16::MAX, args).ok() } else { None };
     let of_destination = |at: usize| full_keyspace_of(other_db.unwrap_or(db), args[at]);
     let keys = keys_of(spec, args).unwrap_or_default();
