@@ -291,6 +291,13 @@ def test_nothing_expires_in_the_middle_of_a_replay(beside):
     assert "LPUSH kept in database 0" in node.log_tail()
 
 
+def test_renamed_commands_are_replayed(beside):
+    node = beside({"appendonly.aof": aof("SET a 1", "hidden a", "INCR a")})
+    command = [*node.command(), "--rename-command", "INCR", "hidden"]
+    node.command = lambda: command
+    assert node.start().call("GET", "a") == b"3"
+
+
 def test_a_killed_replay_shows_progress_and_starts_over(beside):
     node = beside({"appendonly.aof": aof("INCR count") * 600 + aof(("EVAL", "while true do end", 0))})
     node.launch()

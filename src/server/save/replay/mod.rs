@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use self::dataset::{Dataset, Failure};
 pub use self::files::AofFiles;
 use crate::limits::IMPORT_CHUNK_BYTES;
+use crate::server::dispatch::renames;
+use crate::server::import::arguments::normalize;
 use crate::storage::EncodingSettings;
 use crate::storage::aof::manifest::ManifestError;
 use crate::storage::aof::{AofError, Command, CommandReader};
@@ -196,8 +198,12 @@ impl<'o> Replay<'o> {
         Ok(reader.offset())
     }
 
-    fn command(&mut self, Command { offset, args }: Command) -> Result<(), ReplayError> {
-        let args = crate::server::import::arguments::normalize(args);
+    fn command(&mut self, Command { offset, mut args }: Command) -> Result<(), ReplayError> {
+        // Redis logs a command under the name that `rename-command` has given it.
+        if let Some(spec) = renames::of_node().and_then(|renames| renames.find(&args[0])) {
+            args[0] = spec.name.into();
+        }
+        let args = normalize(args);
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let Err(failure) = self.dataset.apply(&args) else { return Ok(()) };
         // The first argument is nearly always the key.
