@@ -11,6 +11,7 @@ use super::lists::{self, lmove, lmpop, parse_lmpop, rpoplpush};
 use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, TimeoutArg, Waits};
 use super::streams::block_ms;
 use super::zsets::{self, parse_zmpop, zmpop};
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{Kind, ListEnd, StorageError};
 use crate::types::number::parse_f64;
@@ -19,7 +20,7 @@ const NOT_FLOAT: CommandError = CommandError::Static("ERR timeout is not a float
 const NEGATIVE: CommandError = CommandError::Static("ERR timeout is negative");
 const OUT_OF_RANGE: CommandError = CommandError::Static("ERR timeout is out of range");
 
-const POP: Flags = Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::BLOCKING);
+const POP: Flags = Flags::WRITE.or(Flags::BLOCKING);
 const TIMEOUT: Arg = Arg::double("timeout");
 
 /// What pops of one or more keys have in common.
@@ -190,6 +191,19 @@ fn timeout(arg: &[u8]) -> Result<Option<u64>, CommandError> {
     Ok((millis > 0.0).then_some(millis as u64))
 }
 
+/// Checks a time-out. From level 5 on, the time at which it ends has to fit 64 bits.
+fn check_timeout(ctx: &WriteContext<'_>, arg: &[u8]) -> CommandResult {
+    let beyond_a_double = || std::str::from_utf8(arg).ok()?.parse().ok().filter(|seconds: &f64| seconds.is_infinite());
+    match timeout(arg) {
+        checked if ctx.level < Level::REDIS_8 => checked.map(drop),
+        Ok(Some(millis)) if ctx.now.0.checked_add_unsigned(millis).is_none() => Err(OUT_OF_RANGE),
+        Ok(_) => Ok(()),
+        Err(error) => {
+            Err(beyond_a_double().map_or(error, |seconds| if seconds > 0.0 { OUT_OF_RANGE } else { NEGATIVE }))
+        }
+    }
+}
+
 /// The end of a list or a sorted set that a command pops from.
 #[derive(Clone, Copy)]
 enum Pop {
@@ -200,7 +214,7 @@ enum Pop {
 /// Pops from the first key that has a value, and answers the key before the element.
 fn pop_first(pop: Pop, ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (timeout_arg, keys) = args[1..].split_last().expect("the number of arguments was checked");
-    timeout(timeout_arg)?;
+    check_timeout(ctx, timeout_arg)?;
     let kind = match pop {
         Pop::List(_) => Kind::List,
         Pop::Zset(_) => Kind::Zset,
@@ -250,27 +264,27 @@ fn blmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
             return Err(super::error::SYNTAX);
         }
     }
-    timeout(args[5])?;
+    check_timeout(ctx, args[5])?;
     lmove(ctx, &args[..5], reply)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 fn brpoplpush(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    timeout(args[3])?;
+    check_timeout(ctx, args[3])?;
     rpoplpush(ctx, &args[..3], reply)
 }
 
 /// `BLMPOP timeout numkeys key … LEFT|RIGHT [COUNT count]`; the time-out is checked last.
 fn blmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     parse_lmpop(args, 2)?;
-    timeout(args[1])?;
+    check_timeout(ctx, args[1])?;
     lmpop(ctx, &args[1..], reply)
 }
 
 /// `BZMPOP timeout numkeys key … MIN|MAX [COUNT count]`; the time-out is checked last.
 fn bzmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     parse_zmpop(args, 2)?;
-    timeout(args[1])?;
+    check_timeout(ctx, args[1])?;
     zmpop(ctx, &args[1..], reply)
 }
 

@@ -8,8 +8,12 @@ use crate::types::number::parse_i64;
 /// A shard runs a command with [`Flags::SCRIPT`] itself. The handler only says whether it goes through the log.
 const NO_HANDLER: CommandError = CommandError::Static("ERR a script cannot run here");
 
-const CALLS: Flags =
-    Flags::SCRIPT.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MANDATORY_KEYS).or(Flags::MOVABLEKEYS);
+const CALLS: Flags = Flags::SCRIPT
+    .or(Flags::NOSCRIPT)
+    .or(Flags::STALE)
+    .or(Flags::SKIP_MONITOR)
+    .or(Flags::NO_MANDATORY_KEYS)
+    .or(Flags::MOVABLEKEYS);
 
 const CALL: CommandSpec = CommandSpec {
     since: "7.0.0",
@@ -78,6 +82,8 @@ const HELP: Subcommand = subcommand("HELP", 2, Flags::LOADING.or(Flags::STALE), 
 const MODE: &[Arg] = &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")]).optional()];
 const POLICIES: &[Arg] = &[Arg::word("flush", "FLUSH"), Arg::word("append", "APPEND"), Arg::word("replace", "REPLACE")];
 const ANY_NODE: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
+const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
+const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 const CONTAINER: CommandSpec = CommandSpec {
     // Clients pile up behind a script that has to be killed.
@@ -98,10 +104,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         subcommands: &[
             Subcommand {
                 args: &[Arg::string("library-name")],
+                tips: ALL_SHARDS,
                 ..subcommand("DELETE", 3, REMOVES, "Deletes a library.")
             },
             subcommand("DUMP", 2, PLAIN, "Returns all libraries as a serialized payload."),
-            Subcommand { args: MODE, ..subcommand("FLUSH", -2, REMOVES, "Deletes all libraries.") },
+            Subcommand { args: MODE, tips: ALL_SHARDS, ..subcommand("FLUSH", -2, REMOVES, "Deletes all libraries.") },
             HELP,
             Subcommand {
                 tips: ANY_NODE,
@@ -112,22 +119,28 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                     Arg::string("library-name-pattern").after("LIBRARYNAME").optional(),
                     Arg::word("withcode", "WITHCODE").optional(),
                 ],
+                tips: &["nondeterministic_output_order"],
                 ..subcommand("LIST", -2, PLAIN, "Lists the libraries and their functions.")
             },
             Subcommand {
                 args: &[Arg::word("replace", "REPLACE").optional(), Arg::string("function-code")],
+                tips: ALL_SHARDS,
                 ..subcommand("LOAD", -3, ADDS, "Adds a library on all nodes.")
             },
             Subcommand {
                 args: &[Arg::string("serialized-value"), Arg::one_of("policy", POLICIES).optional()],
+                tips: ALL_SHARDS,
                 ..subcommand("RESTORE", -3, ADDS, "Restores libraries from a FUNCTION DUMP payload.")
             },
-            subcommand(
-                "STATS",
-                2,
-                WHEN_BUSY,
-                "Returns the long-running function, if any, and the number of libraries.",
-            ),
+            Subcommand {
+                tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+                ..subcommand(
+                    "STATS",
+                    2,
+                    WHEN_BUSY,
+                    "Returns the long-running function, if any, and the number of libraries.",
+                )
+            },
         ],
         handler: Handler::Server(ServerCommand::Function),
         ..CONTAINER
@@ -145,11 +158,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Subcommand {
                 since: "2.6.0",
                 args: &[Arg::string("sha1").multiple()],
+                tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
                 ..subcommand("EXISTS", -3, PLAIN, "Checks whether scripts are in the cache.")
             },
             Subcommand {
                 since: "2.6.0",
                 args: MODE,
+                tips: ALL_NODES,
                 ..subcommand("FLUSH", -2, PLAIN, "Empties the cache on all nodes.")
             },
             Subcommand { since: "5.0.0", ..HELP },
@@ -161,6 +176,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Subcommand {
                 since: "2.6.0",
                 args: &[Arg::string("script")],
+                tips: ALL_NODES,
                 ..subcommand("LOAD", 3, PLAIN.or(Flags::STALE), "Loads a script into the cache on all nodes.")
             },
         ],

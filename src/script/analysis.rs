@@ -37,7 +37,7 @@ fn split_name(text: &[u8]) -> (&[u8], &[u8]) {
 
 /// Judges what stands behind `redis`.
 fn is_read(text: &[u8]) -> Option<bool> {
-    use ServerCommand::{Echo, Ping, Select, Time};
+    use ServerCommand::{Echo, Info, Memory, Ping, Pubsub, Select, Time};
     let (field, rest) = split_name(text.strip_prefix(b".")?);
     if !matches!(field, b"call" | b"pcall") {
         return Some(!field.is_empty());
@@ -49,7 +49,13 @@ fn is_read(text: &[u8]) -> Option<bool> {
     let is_whole = matches!(rest.strip_prefix(&[*quote])?.trim_ascii_start(), [b',' | b')', ..]);
     // A script that only reads may not call PFCOUNT, which writes in Redis.
     let spec = find(name).filter(|spec| !spec.flags.has(Flags::MAY_REPLICATE))?;
-    Some(is_whole && matches!(spec.handler, Handler::Read(_) | Handler::Server(Echo | Ping | Select | Time)))
+    Some(
+        is_whole
+            && matches!(
+                spec.handler,
+                Handler::Read(_) | Handler::Server(Echo | Info | Memory | Ping | Pubsub | Select | Time)
+            ),
+    )
 }
 
 #[cfg(test)]

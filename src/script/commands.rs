@@ -6,11 +6,14 @@ use std::time::Duration;
 use super::host::{Abort, Environment, Event, Host};
 use super::invocation::Invocation;
 use super::memory::Claim;
+use super::server_commands;
 use crate::acl::Permissions;
 use crate::command::error::{CommandResult, NOT_INTEGER, OUT_OF_MEMORY, arity_error};
+use crate::command::renames::Renames;
+use crate::command::streams::asks_to_wait;
 use crate::command::{
-    Access, CommandError, CommandOutcome, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, database, find,
-    find_subcommand, keys_of,
+    Access, CommandError, CommandOutcome, CommandSpec, Flags, Group, Growth, Handler, ServerCommand, Subcommand,
+    Waiting, database, find_subcommand, keys_of,
 };
 use crate::level::Level;
 use crate::limits::{SCRIPT_SLEEP_MAX, SCRIPT_UNCLAIMED_REPLY_BYTES};
@@ -31,6 +34,11 @@ const NO_SLOT: CommandError = CommandError::Static(
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
 
+/// Below level 5 these are not allowed at all, and other commands not when they would block.
+const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN"];
+/// Subcommands that are unknown below level 5.
+const NEW_SUBCOMMANDS: &[(&str, &str)] = &[("CLIENT", "CAPA")];
+
 /// The commands of one call.
 pub(super) struct Commands<'c> {
     pub(super) host: &'c mut dyn Host,
@@ -39,6 +47,7 @@ pub(super) struct Commands<'c> {
     invocation: Invocation<'c>,
     environment: Environment<'c>,
     permissions: Option<Arc<Permissions>>,
+    renames: Renames,
     /// The slot of the keys, if the shard has not all of them.
     slot: Option<Slot>,
     pub(super) has_written: bool,
@@ -59,12 +68,43 @@ impl<'c> Commands<'c> {
         let slot = keys.first().filter(|_| !invocation.may_cross_slots).map(|key| slot_of(key));
         let (protocol, has_written, last_error, spare) = (Protocol::Resp2, false, None, Vec::new());
         let is_bounded = invocation.obeys_keyspace_limits && !environment.full_keyspaces.is_empty();
-        Self { host, protocol, invocation, environment, permissions, slot, has_written, is_bounded, last_error, spare }
+        let renames = invocation.renames.map(Renames::decode).unwrap_or_default();
+        Self {
+            host,
+            protocol,
+            invocation,
+            environment,
+            permissions,
+            renames,
+            slot,
+            has_written,
+            is_bounded,
+            last_error,
+            spare,
+        }
     }
 
-    /// The command with a name. One of a later feature level is unknown, and costs what it costs in a build that lacks it.
-    pub(super) fn find(&self, name: &[u8]) -> Option<&'static CommandSpec> {
-        find(name).filter(|spec| spec.level <= self.environment.level)
+    /// The command of a request. One of a later feature level is unknown, and costs what it costs in a build that lacks it.
+    fn find(&self, args: &[&[u8]]) -> Option<&'static CommandSpec> {
+        let spec = self.renames.find(args[0]).filter(|spec| spec.level <= self.environment.level)?;
+        Some(match self.invocation.is_read_only {
+            _ if !self.is_redis_8() => spec,
+            true => spec.for_shard(args),
+            false => spec.for_all_replicas(args),
+        })
+    }
+
+    /// The same, and the first argument becomes the declared name: handlers and the log know no other.
+    pub(super) fn resolve(&self, args: &mut [&[u8]]) -> Option<&'static CommandSpec> {
+        let spec = self.find(args)?;
+        if !self.renames.is_empty() && !args[0].eq_ignore_ascii_case(spec.name.as_bytes()) {
+            args[0] = spec.name.as_bytes();
+        }
+        Some(spec)
+    }
+
+    fn is_redis_8(&self) -> bool {
+        self.environment.level >= Level::REDIS_8
     }
 
     /// The price of a command. Each byte that it may store is a step.
@@ -76,7 +116,12 @@ impl<'c> Commands<'c> {
             Growth::Copy => 10_000,
             offset @ Growth::Offset(_) => offset.bytes(args).min(1 << 29) as usize / 1024,
         };
-        300 + of_command + args.iter().map(|arg| 32 + arg.len()).sum::<usize>()
+        let prepared = match spec.map(|spec| spec.handler) {
+            Some(Handler::Server(ServerCommand::Info)) => self.invocation.info,
+            Some(Handler::Server(ServerCommand::Pubsub)) => self.invocation.subscriptions,
+            _ => None,
+        };
+        300 + of_command + prepared.map_or(0, <[u8]>::len) + args.iter().map(|arg| 32 + arg.len()).sum::<usize>()
     }
 
     /// Executes a command, or refuses it. Answers the reply.
@@ -128,8 +173,17 @@ impl<'c> Commands<'c> {
 
     /// `redis.acl_check_cmd`
     pub(super) fn is_allowed(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
-        let spec = self.find(args[0]).ok_or("Invalid command passed to redis.acl_check_cmd()")?;
-        flags_of(spec, args).or(Err("Wrong number of args for redis.acl_check_cmd()"))?;
+        let is_known = |spec: &&CommandSpec| {
+            !self.is_redis_8()
+                || spec.subcommands.is_empty()
+                || args.len() < 2
+                || find_subcommand(spec, args[1]).is_some()
+        };
+        let spec = self.find(args).filter(is_known).ok_or("Invalid command passed to redis.acl_check_cmd()")?;
+        flags_of(spec, args, self.environment.level).or(Err("Wrong number of args for redis.acl_check_cmd()"))?;
+        // Below level 5, WAIT and WAITAOF are not in the category @blocking.
+        let older = CommandSpec { flags: Flags::CONNECTION, ..*spec };
+        let spec = if !self.is_redis_8() && matches!(spec.name, "WAIT" | "WAITAOF") { &older } else { spec };
         Ok(self
             .permissions
             .as_ref()
@@ -137,11 +191,13 @@ impl<'c> Commands<'c> {
     }
 
     fn check(&mut self, spec: &CommandSpec, args: &[&[u8]]) -> CommandResult {
-        use ServerCommand::{Debug, Echo, Ping, Publish, Select, Spublish, Time};
-        let flags = flags_of(spec, args)?;
+        use ServerCommand::{Debug, Echo, Info, Ping, Publish, Pubsub, Select, Spublish, Time, Wait, Waitaof};
+        let flags = flags_of(spec, args, self.environment.level)?;
         let is_allowed = match spec.handler {
             Handler::Server(Debug) => self.invocation.may_debug,
+            Handler::Server(Info | Pubsub | Wait | Waitaof) => self.is_redis_8(),
             Handler::Server(command) => matches!(command, Echo | Ping | Publish | Select | Spublish | Time),
+            Handler::Write(_) if !self.is_redis_8() && BLOCKING_POPS.contains(&spec.name) => false,
             Handler::Read(_) | Handler::Write(_) => !flags.has(Flags::NOSCRIPT),
         };
         if !is_allowed {
@@ -157,13 +213,15 @@ impl<'c> Commands<'c> {
         if self.invocation.is_read_only && (spec.is_write() || flags.has(Flags::MAY_REPLICATE)) {
             return Err(READ_ONLY);
         }
-        if self.invocation.is_over_memory && !self.has_written && flags.has(Flags::DENYOOM) {
+        if self.invocation.is_over_memory && !self.has_written && flags.denies_oom_at(self.environment.level) {
             return Err(CommandError::Static(OUT_OF_MEMORY));
         }
         if self.is_bounded && self.environment.full_keyspaces.refuses((spec, self.environment.db, args)) {
             return Err(CommandError::Static(OUT_OF_MEMORY));
         }
-        if Waiting::of(spec, args).is_some() {
+        // From level 5 on it tries once, as in a transaction.
+        let would_wait = |_: Waiting| spec.group != Group::Stream || asks_to_wait(args, Level::SLOTS);
+        if !self.is_redis_8() && Waiting::of(spec, args).is_some_and(would_wait) {
             let name = spec.name.to_ascii_lowercase();
             return Err(CommandError::Text(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
@@ -223,6 +281,9 @@ impl<'c> Commands<'c> {
                 reply.bulk_display(now.0 / 1000);
                 reply.bulk_display(now.0 % 1000 * 1000);
             }
+            (ServerCommand::Info, names) => server_commands::info(self.invocation.info, names, reply)?,
+            (ServerCommand::Pubsub, _) => server_commands::pubsub(self.invocation.subscriptions, args, reply)?,
+            (ServerCommand::Wait | ServerCommand::Waitaof, _) => server_commands::wait(*now, args, reply)?,
             (ServerCommand::Select, [number]) => {
                 *db = database(parse_i64(number).ok_or(NOT_INTEGER)?, shared.databases)?;
                 reply.ok();
@@ -243,10 +304,15 @@ impl<'c> Commands<'c> {
 }
 
 /// The flags of a request's command or subcommand, if it has as many arguments as it must.
-fn flags_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<Flags, CommandError> {
+fn flags_of(spec: &CommandSpec, args: &[&[u8]], level: Level) -> Result<Flags, CommandError> {
     let (arity, flags) = match args.get(1).filter(|_| !spec.subcommands.is_empty()) {
         Some(name) => {
-            find_subcommand(spec, name).map(|subcommand| (subcommand.arity, subcommand.flags)).ok_or(UNKNOWN)?
+            let is_known =
+                |it: &&Subcommand| level >= Level::REDIS_8 || !NEW_SUBCOMMANDS.contains(&(spec.name, it.name));
+            find_subcommand(spec, name)
+                .filter(is_known)
+                .map(|subcommand| (subcommand.arity, subcommand.flags))
+                .ok_or(UNKNOWN)?
         }
         None => (spec.arity, spec.flags),
     };

@@ -2,6 +2,8 @@
 
 use std::cell::{Cell, RefCell};
 
+use smallvec::{SmallVec, smallvec};
+
 use super::commands::Commands;
 use super::header::Declaration;
 use super::host::{Abort, IsLate};
@@ -19,7 +21,8 @@ pub(crate) struct Context<'c> {
     pub(super) is_late: IsLate<'c>,
     /// The state of `math.random`.
     pub(super) random_state: Cell<u64>,
-    pub(super) json: JsonOptions,
+    /// The settings of `cjson`, then those of each instance that `cjson.new` has made.
+    pub(super) json: RefCell<SmallVec<[JsonOptions; 1]>>,
     /// The budget of memory.
     pub(super) memory_bytes: usize,
     /// The call's share of the memory of all scripts.
@@ -30,31 +33,40 @@ pub(crate) struct Context<'c> {
 }
 
 /// The settings of `cjson`.
+#[derive(Clone, Copy)]
 pub(super) struct JsonOptions {
-    pub(super) encode_depth: Cell<usize>,
-    pub(super) decode_depth: Cell<usize>,
-    pub(super) precision: Cell<usize>,
-    pub(super) encodes_invalid: Cell<bool>,
-    pub(super) invalid_is_null: Cell<bool>,
-    pub(super) decodes_invalid: Cell<bool>,
-    pub(super) converts_sparse: Cell<bool>,
-    pub(super) sparse_ratio: Cell<usize>,
-    pub(super) sparse_safe: Cell<usize>,
+    pub(super) encode_depth: usize,
+    pub(super) decode_depth: usize,
+    pub(super) precision: usize,
+    pub(super) encodes_invalid: bool,
+    pub(super) invalid_is_null: bool,
+    pub(super) decodes_invalid: bool,
+    pub(super) keeps_buffer: bool,
+    pub(super) marks_arrays: bool,
+    pub(super) converts_sparse: bool,
+    pub(super) sparse_ratio: usize,
+    pub(super) sparse_safe: usize,
+}
+
+impl JsonOptions {
+    pub(super) const DEFAULT: Self = Self {
+        encode_depth: JSON_DEPTH_MAX,
+        decode_depth: JSON_DEPTH_MAX,
+        precision: 14,
+        encodes_invalid: false,
+        invalid_is_null: false,
+        decodes_invalid: true,
+        keeps_buffer: true,
+        marks_arrays: false,
+        converts_sparse: false,
+        sparse_ratio: 2,
+        sparse_safe: 10,
+    };
 }
 
 impl<'c> Context<'c> {
     pub(super) fn new(commands: Option<Commands<'c>>, seed: u64, memory_bytes: usize, claim: Claim) -> Self {
-        let json = JsonOptions {
-            encode_depth: JSON_DEPTH_MAX.into(),
-            decode_depth: JSON_DEPTH_MAX.into(),
-            precision: 14.into(),
-            encodes_invalid: false.into(),
-            invalid_is_null: false.into(),
-            decodes_invalid: true.into(),
-            converts_sparse: false.into(),
-            sparse_ratio: 2.into(),
-            sparse_safe: 10.into(),
-        };
+        let json = RefCell::new(smallvec![JsonOptions::DEFAULT]);
         let (commands, random_state) = (commands.map(RefCell::new), seed.into());
         let (declared, error_position, buffered_bytes) = Default::default();
         Self {

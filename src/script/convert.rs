@@ -1,6 +1,7 @@
 //! Replies as values of Lua, and values as replies.
 
 use super::vm::{Lua, Raise, Type};
+use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::types::number::{parse_f64, parse_i64};
 
@@ -82,7 +83,20 @@ pub(super) fn push_reply<'r>(lua: Lua<'_>, rest: &mut &'r [u8]) -> Result<(), Ra
 /// The text of a value that stands for an error.
 pub(super) fn error_of(lua: Lua<'_>, at: i32) -> Option<String> {
     let is_error = lua.type_of(at) == Type::Table && has(lua, at, "err", Type::String);
-    is_error.then(|| top_line(lua))
+    is_error.then(|| {
+        if lua.is_redis_8() {
+            lua.push_bytes(without_line_breaks(lua.c_string(lua.bytes(-1).unwrap_or_default()), false));
+            lua.replace(-2);
+        }
+        top_line(lua)
+    })
+}
+
+/// A text without line breaks at its end, and perhaps at its start.
+pub(super) fn without_line_breaks(text: &[u8], at_start: bool) -> &[u8] {
+    let is_break = |byte: &&u8| matches!(byte, b'\r' | b'\n');
+    let text = &text[..text.len() - text.iter().rev().take_while(is_break).count()];
+    &text[text.iter().take_while(|byte| at_start && is_break(byte)).count()..]
 }
 
 /// Pushes a field if it has a type.
@@ -121,7 +135,7 @@ impl Writer<'_, '_> {
                 lua.charge(text.len());
                 reply.bulk(text);
             }
-            Type::Number => reply.integer(lua.number_argument(at)? as i64),
+            Type::Number => reply.integer(lua.integer_of(lua.number_argument(at)?)),
             Type::Boolean if self.chosen == Protocol::Resp3 => reply.boolean(lua.is_true(at)),
             Type::Boolean if lua.is_true(at) => reply.integer(1),
             Type::Table if depth > DEPTH_MAX || lua.reserve(8).is_err() => reply.error("ERR reached lua stack limit"),
@@ -147,7 +161,10 @@ impl Writer<'_, '_> {
         } else if has(lua, table, "ok", Type::String) {
             reply.simple(&top_line(lua));
         } else if has(lua, table, "double", Type::Number) {
-            reply.double(lua.number(-1).unwrap_or_default());
+            reply.double_at(
+                lua.number(-1).unwrap_or_default(),
+                if lua.is_redis_8() { Level::REDIS_8 } else { Level::FIRST },
+            );
         } else if has(lua, table, "big_number", Type::String) {
             reply.big_number(&top_line(lua));
         } else if has(lua, table, "verbatim_string", Type::Table)

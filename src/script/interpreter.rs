@@ -14,7 +14,7 @@ use super::invocation::{Budget, Invocation};
 use super::libraries;
 use super::memory::Claim;
 use super::source::{Source, SourceId};
-use super::vm::{Edition, Image, Lua, Raise, Returned, Vm};
+use super::vm::{Edition, Image, Lua, Raise, Returned, Type, Vm};
 use crate::acl::Permissions;
 use crate::command::error::CommandResult;
 use crate::command::{CommandError, split_keys};
@@ -102,7 +102,7 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
         let commands = Commands::new(host, (invocation, environment), interpreter.permissions(invocation.rules)?, keys);
         let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes, claim);
         let result = interpreter.vm.run(&interpreter.images[&key], &context, invocation.budget, |lua| {
-            call(lua, &invocation, keys, values).map_err(|_| describe(lua, request[1]))?;
+            call(lua, &invocation, request[1], (keys, values)).map_err(|_| describe(lua, request[1]))?;
             answer(lua, reply)
         });
         let mut commands = context.commands.expect("it was given above").into_inner();
@@ -202,9 +202,17 @@ fn load_library(lua: Lua<'_>, code: &[u8]) -> Result<(), String> {
 }
 
 /// Leaves the result or the error on the stack.
-fn call(lua: Lua<'_>, invocation: &Invocation<'_>, keys: &[&[u8]], values: &[&[u8]]) -> Result<(), Raise> {
+fn call(
+    lua: Lua<'_>,
+    invocation: &Invocation<'_>,
+    name: &[u8],
+    (keys, values): (&[&[u8]], &[&[u8]]),
+) -> Result<(), Raise> {
     let is_function = invocation.kind.is_function();
-    if is_function {
+    if is_function && lua.is_redis_8() {
+        // The numbers are those of the first edition, and what a library registers may depend on the version.
+        lua.field(CODE, &String::from_utf8_lossy(name).to_ascii_lowercase());
+    } else if is_function {
         lua.element(CODE, invocation.function);
     }
     for (name, strings) in [("KEYS", keys), ("ARGV", values)] {
@@ -238,6 +246,11 @@ fn locate(lua: Lua<'_>) -> Returned {
 
 /// The reply for the error on the stack.
 fn describe(lua: Lua<'_>, name: &[u8]) -> String {
-    let text = error_of(lua, lua.top()).unwrap_or_else(|| format!("ERR {}", top_text(lua)));
+    let text = error_of(lua, lua.top()).unwrap_or_else(|| match lua.type_of(-1) {
+        Type::Nil if lua.is_redis_8() => "ERR nil".to_owned(),
+        Type::Boolean if lua.is_redis_8() => format!("ERR {}", lua.is_true(-1)),
+        Type::Table if lua.is_redis_8() && lua.field(-1, "err") == Type::Number => top_text(lua),
+        _ => format!("ERR {}", top_text(lua)),
+    });
     format!("{text} script: {}{}", String::from_utf8_lossy(name), lua.context().error_position.take())
 }

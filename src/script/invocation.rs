@@ -5,11 +5,13 @@
 //!
 //! ```text
 //! invocation = kind u8 | flags u8 | source: 32 bytes | function | steps | memory_bytes | user | rules | refusal
+//!              | [info] | [subscriptions] | [renames]
 //! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO
 //! flags      = 1 read-only | 2 over maxmemory | 4 DEBUG is allowed | 8 keys of any slot
-//!            | 16 full keyspaces refuse writes; since level 5
+//!            | 16 full keyspaces refuse writes | 32 it has info | 64 it has subscriptions | 128 it has renames;
+//!              these four since level 5
 //! function, steps, memory_bytes = varint
-//! user, rules, refusal = length varint | bytes
+//! user, rules, refusal, info, subscriptions, renames = length varint | bytes
 //! ```
 
 use super::source::SourceId;
@@ -86,6 +88,12 @@ pub struct Invocation<'a> {
     pub rules: &'a [u8],
     /// If not empty, nothing runs and this error is the reply. A transaction needs a reply for each command.
     pub refusal: &'a [u8],
+    /// The sections of INFO that it may ask for, from the client's node.
+    pub info: Option<&'a [u8]>,
+    /// That node's encoded [`Subscriptions`](super::Subscriptions), if it may call PUBSUB.
+    pub subscriptions: Option<&'a [u8]>,
+    /// That node's encoded [`Renames`](crate::command::renames::Renames), if it has any.
+    pub renames: Option<&'a [u8]>,
 }
 
 impl<'a> Invocation<'a> {
@@ -95,14 +103,18 @@ impl<'a> Invocation<'a> {
             | u8::from(self.is_over_memory) << 1
             | u8::from(self.may_debug) << 2
             | u8::from(self.may_cross_slots) << 3
-            | u8::from(self.obeys_keyspace_limits) << 4;
+            | u8::from(self.obeys_keyspace_limits) << 4
+            | u8::from(self.info.is_some()) << 5
+            | u8::from(self.subscriptions.is_some()) << 6
+            | u8::from(self.renames.is_some()) << 7;
         let mut out = Vec::with_capacity(64);
         out.extend([self.kind.0, flags]);
         out.extend(self.source);
         for number in [self.function as u64, self.budget.steps, self.budget.memory_bytes as u64] {
             push_varint(&mut out, number);
         }
-        for text in [self.user, self.rules, self.refusal] {
+        let optional = [self.info, self.subscriptions, self.renames].into_iter().flatten();
+        for text in [self.user, self.rules, self.refusal].into_iter().chain(optional) {
             push_sized(&mut out, text);
         }
         out
@@ -132,6 +144,9 @@ impl<'a> Invocation<'a> {
             user: reader.sized()?,
             rules: reader.sized()?,
             refusal: reader.sized()?,
+            info: (flags & 32 != 0).then(|| reader.sized()).transpose()?,
+            subscriptions: (flags & 64 != 0).then(|| reader.sized()).transpose()?,
+            renames: (flags & 128 != 0).then(|| reader.sized()).transpose()?,
         })
     }
 }

@@ -19,7 +19,9 @@ mod interpreter;
 mod invocation;
 mod libraries;
 mod memory;
+mod server_commands;
 mod source;
+mod usage;
 mod vm;
 
 pub use catalog::{Catalog, Libraries, Library, Program};
@@ -27,4 +29,6 @@ pub use header::{Declaration, ScriptFlags};
 pub use host::{Abort, Environment, Event, Fault, Host, IsLate};
 pub use interpreter::run;
 pub use invocation::{Budget, Invocation, Kind, as_sent};
+pub use server_commands::{Channels, Subscriptions};
 pub use source::{Sha1, Source, SourceId};
+pub use usage::Usage;

@@ -4,11 +4,13 @@
 //! would run different code.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::RwLock;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use sha2::{Digest, Sha256};
+
+use super::usage::Usage;
 
 /// The SHA-256 of a text.
 pub type SourceId = [u8; 32];
@@ -25,6 +27,7 @@ pub struct Source {
     pub id: SourceId,
     /// The text.
     pub text: Arc<[u8]>,
+    usage: OnceLock<Usage>,
 }
 
 impl Source {
@@ -34,7 +37,7 @@ impl Source {
         let mut sources = SOURCES.write();
         let known = sources.entry(id).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let source = Arc::new(Self { id, text: text.into() });
+            let source = Arc::new(Self { id, text: text.into(), usage: OnceLock::new() });
             *known = Arc::downgrade(&source);
             source
         })
@@ -43,6 +46,11 @@ impl Source {
     /// The text with a digest, if somebody holds it.
     pub fn find(id: &SourceId) -> Option<Arc<Self>> {
         SOURCES.read().get(id)?.upgrade()
+    }
+
+    /// What it may need of the server.
+    pub fn usage(&self) -> &Usage {
+        self.usage.get_or_init(|| Usage::of(&self.text))
     }
 
     /// The memory that it takes, with its places in tables.

@@ -1,5 +1,7 @@
 //! Declarations of the commands that help to find out what is wrong.
 
+mod memory_usage;
+
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand,
 };
@@ -92,75 +94,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         handler: Handler::Server(ServerCommand::Latency),
         ..CommandSpec::BASE
     },
-    CommandSpec {
-        name: "MEMORY",
-        since: "4.0.0",
-        group: Group::Server,
-        arity: Arity::at_least(2),
-        flags: Flags::BEYOND_MAXCLIENTS,
-        summary: "Inspects memory usage.",
-        complexity: "O(1)",
-        subcommands: &[
-            Subcommand {
-                name: "DOCTOR",
-                since: "4.0.0",
-                arity: Arity::exactly(2),
-                summary: "Returns a human-readable report of memory problems.",
-                complexity: "O(1)",
-                tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-                ..Subcommand::BASE
-            },
-            Subcommand {
-                name: "HELP",
-                since: "4.0.0",
-                arity: Arity::exactly(2),
-                flags: Flags::LOADING.or(Flags::STALE),
-                summary: "Describes the subcommands.",
-                complexity: "O(1)",
-                ..Subcommand::BASE
-            },
-            Subcommand {
-                name: "MALLOC-STATS",
-                since: "4.0.0",
-                arity: Arity::exactly(2),
-                summary: "Returns the statistics of the allocator.",
-                complexity: "O(1)",
-                tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-                ..Subcommand::BASE
-            },
-            Subcommand {
-                name: "PURGE",
-                since: "4.0.0",
-                arity: Arity::exactly(2),
-                summary: "Asks the allocator to release unused memory.",
-                complexity: "O(1)",
-                tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-                ..Subcommand::BASE
-            },
-            Subcommand {
-                name: "STATS",
-                since: "4.0.0",
-                arity: Arity::exactly(2),
-                summary: "Returns details of memory usage.",
-                complexity: "O(1)",
-                tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-                ..Subcommand::BASE
-            },
-            Subcommand {
-                name: "USAGE",
-                since: "4.0.0",
-                arity: Arity::at_least(3),
-                flags: Flags::READONLY,
-                keys: &[KeySpec::one(2, Access::ReadMeta)],
-                summary: "Estimates the memory usage of a key.",
-                complexity: "O(N)",
-                args: &[Arg::key("key"), Arg::integer("count").after("SAMPLES").optional()],
-                ..Subcommand::BASE
-            },
-        ],
-        handler: Handler::Server(ServerCommand::Memory),
-        ..CommandSpec::BASE
-    },
+    MEMORY,
     CommandSpec {
         name: "MONITOR",
         since: "1.0.0",
@@ -242,3 +176,73 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         ..CommandSpec::BASE
     },
 ];
+
+const MEMORY: CommandSpec = CommandSpec {
+    name: "MEMORY",
+    since: "4.0.0",
+    group: Group::Server,
+    arity: Arity::at_least(2),
+    flags: Flags::BEYOND_MAXCLIENTS,
+    summary: "Inspects memory usage.",
+    complexity: "O(1)",
+    subcommands: &[
+        Subcommand {
+            name: "DOCTOR",
+            since: "4.0.0",
+            arity: Arity::exactly(2),
+            summary: "Returns a human-readable report of memory problems.",
+            complexity: "O(1)",
+            tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "HELP",
+            since: "4.0.0",
+            arity: Arity::exactly(2),
+            flags: Flags::LOADING.or(Flags::STALE),
+            summary: "Describes the subcommands.",
+            complexity: "O(1)",
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "MALLOC-STATS",
+            since: "4.0.0",
+            arity: Arity::exactly(2),
+            summary: "Returns the statistics of the allocator.",
+            complexity: "O(1)",
+            tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "PURGE",
+            since: "4.0.0",
+            arity: Arity::exactly(2),
+            summary: "Asks the allocator to release unused memory.",
+            complexity: "O(1)",
+            tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "STATS",
+            since: "4.0.0",
+            arity: Arity::exactly(2),
+            summary: "Returns details of memory usage.",
+            complexity: "O(1)",
+            tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "USAGE",
+            since: "4.0.0",
+            arity: Arity::at_least(3),
+            flags: Flags::READONLY,
+            keys: &[KeySpec::one(2, Access::ReadMeta)],
+            summary: "Estimates the memory usage of a key.",
+            complexity: "O(N)",
+            args: &[Arg::key("key"), Arg::integer("count").after("SAMPLES").optional()],
+            ..Subcommand::BASE
+        },
+    ],
+    handler: Handler::Server(ServerCommand::Memory),
+    ..CommandSpec::BASE
+};

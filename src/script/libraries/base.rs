@@ -18,6 +18,39 @@ pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
     lua.define(globals, &[("pcall", pcall), ("loadstring", loadstring), ("load", load), ("collectgarbage", collect)]);
     lua.guard(globals, &[("tostring", tostring), ("unpack", unpack), ("getmetatable", getmetatable)]);
     lua.guard(globals, &[("setmetatable", refuse_views), ("rawset", refuse_views)]);
+    if lua.is_redis_8() {
+        lua.guard(globals, &[("rawget", rawget)]);
+        lua.field(globals, "next");
+        lua.push_closure(pairs, 1);
+        lua.set_field(globals, "pairs");
+    }
+}
+
+/// Replaces a read-only view by its table. Any other value stays.
+pub(super) fn look_behind_view(lua: Lua<'_>, at: i32) {
+    let top = lua.top();
+    if lua.type_of(at) == Type::Table && lua.metatable(at) && lua.field(-1, MARK) != Type::Nil {
+        lua.field(top + 1, "__index");
+        lua.replace(at);
+    }
+    lua.truncate(top);
+}
+
+fn rawget(lua: Lua<'_>) -> Returned {
+    look_behind_view(lua, 1);
+    ORIGINAL
+}
+
+/// Lua's `next` is bound to it.
+fn pairs(lua: Lua<'_>) -> Returned {
+    if lua.type_of(1) != Type::Table {
+        return Err(lua.expected(1, "table"));
+    }
+    look_behind_view(lua, 1);
+    lua.push_copy(upvalue(1));
+    lua.push_copy(1);
+    lua.push_nil();
+    Ok(3)
 }
 
 pub(super) fn open_table(lua: Lua<'_>) {
@@ -72,7 +105,13 @@ pub(super) fn protect(lua: Lua<'_>) {
 /// Makes it an error to read a field that a table lacks.
 pub(super) fn refuse_missing(lua: Lua<'_>, table: i32) {
     fn missing(lua: Lua<'_>) -> Returned {
-        let name = lua.line(2).ok_or_else(|| lua.bad_argument(2, "string expected"))?;
+        let name = match lua.line(2) {
+            Some(name) => name,
+            None if lua.is_redis_8() => {
+                return Err("Second argument to luaProtectedTableError must be a string or number".into());
+            }
+            None => return Err(lua.bad_argument(2, "string expected")),
+        };
         Err(format!("Script attempted to access nonexistent global variable '{name}'").into())
     }
     lua.define(lua.push_table(0, 1), &[("__index", missing)]);
@@ -88,14 +127,28 @@ fn has_metafield(lua: Lua<'_>, name: &str) -> bool {
 }
 
 fn refuse_views(lua: Lua<'_>) -> Returned {
-    if has_metafield(lua, MARK) { Err(READ_ONLY.into()) } else { ORIGINAL }
+    if !has_metafield(lua, MARK) {
+        return ORIGINAL;
+    }
+    if !lua.is_redis_8() {
+        return Err(READ_ONLY.into());
+    }
+    // Redis names no line here.
+    lua.push_bytes(READ_ONLY.as_bytes());
+    Err(Raise::Top)
 }
 
 fn getmetatable(lua: Lua<'_>) -> Returned {
     if lua.type_of(1) != Type::String && !has_metafield(lua, MARK) {
         return ORIGINAL;
     }
-    lua.push_table(0, 0);
+    let shown = lua.push_table(0, 0);
+    if lua.is_redis_8() && lua.type_of(1) == Type::String && lua.metatable(1) {
+        lua.field(-1, "__index");
+        protect(lua);
+        lua.set_field(shown, "__index");
+        lua.pop();
+    }
     protect(lua);
     Ok(1)
 }
@@ -106,6 +159,9 @@ fn tostring(lua: Lua<'_>) -> Returned {
     if !is_object || has_metafield(lua, "__tostring") {
         lua.charge(40);
         return ORIGINAL;
+    }
+    if lua.is_redis_8() && lua.type_of(1) == Type::Null {
+        return lua.return_bytes(b"userdata: (nil)");
     }
     lua.return_bytes(format!("{}: 0x{:08x}", lua.type_name(1), lua.offset(1)).as_bytes())
 }
@@ -120,7 +176,8 @@ fn pcall(lua: Lua<'_>) -> Returned {
     if lua.call(lua.top() - 2, None, None).is_ok() {
         return Ok(lua.top());
     }
-    if lua.type_of(2) == Type::Table && lua.field(2, "err") == Type::String {
+    let is_text = |found| found == Type::String || (found == Type::Number && lua.is_redis_8());
+    if lua.type_of(2) == Type::Table && is_text(lua.field(2, "err")) {
         lua.replace(2);
     }
     lua.truncate(2);
@@ -136,6 +193,9 @@ fn loadstring(lua: Lua<'_>) -> Returned {
 
 /// The reader runs before the parser does.
 fn load(lua: Lua<'_>) -> Returned {
+    if lua.is_redis_8() && lua.type_of(1) != Type::Function {
+        return Err(lua.expected(1, "function"));
+    }
     lua.truncate(2);
     let mut text = lua.context().buffer();
     loop {
@@ -169,9 +229,15 @@ fn collect(lua: Lua<'_>) -> Returned {
         }
         b"collect" => lua.collect_garbage(),
         b"stop" | b"restart" | b"setpause" | b"setstepmul" => {}
+        _ if lua.is_redis_8() => return Err(invalid_option(lua, 1)),
         _ => return Err(lua.bad_argument(1, "invalid option")),
     }
     lua.return_number(0)
+}
+
+/// The error about an argument that is none of the known words.
+pub(super) fn invalid_option(lua: Lua<'_>, at: i32) -> Raise {
+    lua.bad_argument(at, &format!("invalid option '{}'", lua.line(at).unwrap_or_default()))
 }
 
 fn length(lua: Lua<'_>) -> i64 {

@@ -23,7 +23,11 @@ pub(super) fn open(lua: Lua<'_>) {
 }
 
 fn bits(lua: Lua<'_>, at: i32) -> Result<i32, Raise> {
-    Ok(lua.number_argument(at)?.round_ties_even() as i64 as i32)
+    /// In a sum with 2^52 + 2^51, the low bits of the significand are those of the rounded number, if that is below 2^51.
+    const BIAS: f64 = 6_755_399_441_055_744.0;
+    let number = lua.number_argument(at)?;
+    let is_biased = lua.is_redis_8() && !number.is_nan();
+    Ok(if is_biased { (number + BIAS).to_bits() as i32 } else { number.round_ties_even() as i64 as i32 })
 }
 
 fn fold(lua: Lua<'_>, operation: fn(i32, i32) -> i32) -> Returned {

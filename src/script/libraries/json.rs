@@ -1,57 +1,65 @@
 //! `cjson`. Its strings are bytes and need not be UTF-8, which Rust's libraries for JSON refuse.
 
-use std::cell::Cell;
+mod decode;
+mod decode_first_edition;
+mod options;
 
-use crate::script::context::JSON_DEPTH_MAX;
-use crate::script::vm::{Lua, Raise, Returned, Type, format_number};
+use super::base::look_behind_view;
+use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
+use crate::script::vm::{Lua, Native, Raise, Returned, Type, format_number};
+use options::{depth, invalid_numbers, precision, sparse_array, switch};
+
+/// The field of a metatable that makes its table an array, even an empty one.
+const ARRAY_MARK: &str = "__is_cjson_array";
+
+const FUNCTIONS: &[(&str, Native)] = &[
+    ("encode", encode),
+    ("decode", decode),
+    ("encode_max_depth", |lua| depth(lua, |it| &mut it.encode_depth)),
+    ("decode_max_depth", |lua| depth(lua, |it| &mut it.decode_depth)),
+    ("encode_number_precision", precision),
+    ("encode_invalid_numbers", invalid_numbers),
+    ("decode_invalid_numbers", |lua| switch(lua, |it| &mut it.decodes_invalid)),
+    ("encode_keep_buffer", options::keep_buffer),
+    ("encode_sparse_array", sparse_array),
+];
+const FUNCTIONS_SINCE_LEVEL_5: &[(&str, Native)] =
+    &[("decode_array_with_array_mt", |lua| switch(lua, |it| &mut it.marks_arrays)), ("new", new)];
 
 pub(super) fn open(lua: Lua<'_>) {
     let json = lua.push_table(0, 10);
-    lua.define(
-        json,
-        &[
-            ("encode", encode),
-            ("decode", decode),
-            ("encode_max_depth", |lua| number_option(lua, 1, 1, &lua.context().json.encode_depth)),
-            ("decode_max_depth", |lua| number_option(lua, 1, 1, &lua.context().json.decode_depth)),
-            ("encode_number_precision", |lua| number_option(lua, 1, 1, &lua.context().json.precision)),
-            ("encode_invalid_numbers", encode_invalid_numbers),
-            ("decode_invalid_numbers", |lua| switch(lua, &lua.context().json.decodes_invalid)),
-            ("encode_keep_buffer", |lua| switch(lua, &Cell::new(true))),
-            ("encode_sparse_array", encode_sparse_array),
-        ],
-    );
+    lua.define(json, FUNCTIONS);
+    if lua.is_redis_8() {
+        lua.define(json, FUNCTIONS_SINCE_LEVEL_5);
+    }
+    add_constants(lua, json);
+}
+
+fn add_constants(lua: Lua<'_>, json: i32) {
     lua.push_null();
     lua.set_field(json, "null");
-}
-
-fn number_option(lua: Lua<'_>, at: i32, least: usize, option: &Cell<usize>) -> Returned {
-    let value = usize::try_from(lua.optional_integer(at, option.get() as i64)?).ok().filter(|&value| value >= least);
-    option.set(value.ok_or_else(|| lua.bad_argument(at, &format!("expected an integer of at least {least}")))?);
-    lua.return_number(option.get() as f64)
-}
-
-fn switch(lua: Lua<'_>, option: &Cell<bool>) -> Returned {
-    if lua.type_of(1) != Type::Nil {
-        option.set(lua.is_true(1) && lua.bytes(1) != Some(b"off"));
+    if lua.is_redis_8() {
+        super::add_name(lua, json, "cjson", "2.1.0");
     }
-    lua.return_bool(option.get())
 }
 
-fn encode_invalid_numbers(lua: Lua<'_>) -> Returned {
-    if lua.type_of(1) != Type::Nil {
-        lua.context().json.invalid_is_null.set(lua.bytes(1) == Some(b"null"));
+/// `cjson.new`: the same functions, bound to settings of their own.
+fn new(lua: Lua<'_>) -> Returned {
+    let (instance, json) = (options::add_instance(lua), lua.push_table(0, 16));
+    for &(name, native) in FUNCTIONS.iter().chain(FUNCTIONS_SINCE_LEVEL_5) {
+        lua.push_number(instance as f64);
+        lua.push_closure(native, 1);
+        lua.set_field(json, name);
     }
-    switch(lua, &lua.context().json.encodes_invalid)
+    add_constants(lua, json);
+    Ok(1)
 }
 
-fn encode_sparse_array(lua: Lua<'_>) -> Returned {
-    let options = &lua.context().json;
-    lua.truncate(3);
-    switch(lua, &options.converts_sparse)?;
-    number_option(lua, 2, 0, &options.sparse_ratio)?;
-    number_option(lua, 3, 0, &options.sparse_safe)?;
-    Ok(3)
+fn decode(lua: Lua<'_>) -> Returned {
+    one_argument(lua)?;
+    let (text, options) = (lua.bytes_argument(1)?, options::current(lua));
+    lua.charge(text.len() * 2);
+    if lua.is_redis_8() { decode::decode(lua, text, options) } else { decode_first_edition::decode(lua, text, options) }
 }
 
 fn one_argument(lua: Lua<'_>) -> Result<(), Raise> {
@@ -61,7 +69,7 @@ fn one_argument(lua: Lua<'_>) -> Result<(), Raise> {
 fn encode(lua: Lua<'_>) -> Returned {
     one_argument(lua)?;
     let mut out = Vec::new();
-    write_value(lua, 1, 1, &mut out)?;
+    write_value(lua, &options::current(lua), 1, 1, &mut out)?;
     lua.return_bytes(&out)
 }
 
@@ -69,30 +77,30 @@ fn unfit(lua: Lua<'_>, at: i32, why: &str) -> Raise {
     format!("Cannot serialise {}: {why}", lua.type_name(at)).into()
 }
 
-fn write_value(lua: Lua<'_>, at: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), Raise> {
+fn write_value(lua: Lua<'_>, options: &JsonOptions, at: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), Raise> {
     lua.charge(8);
     lua.check_size(out.len());
     match lua.type_of(at) {
         Type::Nil | Type::Null => out.extend(b"null"),
         Type::Boolean => out.extend(if lua.is_true(at) { "true" } else { "false" }.bytes()),
-        Type::Number => write_number(lua, at, out)?,
+        Type::Number => write_number(lua, options, at, out)?,
         Type::String => write_string(lua, at, out),
-        Type::Table => write_table(lua, at, depth, out)?,
+        Type::Table => write_table(lua, options, at, depth, out)?,
         Type::Function | Type::Thread => return Err(unfit(lua, at, "type not supported")),
     }
     Ok(())
 }
 
-fn write_number(lua: Lua<'_>, at: i32, out: &mut Vec<u8>) -> Result<(), Raise> {
-    let (number, options) = (lua.number_argument(at)?, &lua.context().json);
+fn write_number(lua: Lua<'_>, options: &JsonOptions, at: i32, out: &mut Vec<u8>) -> Result<(), Raise> {
+    let number = lua.number_argument(at)?;
     lua.charge(40);
-    if !number.is_finite() && !options.encodes_invalid.get() {
+    if !number.is_finite() && !options.encodes_invalid {
         return Err(unfit(lua, at, "must not be NaN or Inf"));
     }
     match number {
-        _ if !number.is_finite() && options.invalid_is_null.get() => out.extend(b"null"),
+        _ if !number.is_finite() && options.invalid_is_null => out.extend(b"null"),
         _ if number.is_nan() => out.extend(b"nan"),
-        _ => format_number(number, options.precision.get().min(17) as u8, out),
+        _ => format_number(number, options.precision.min(17) as u8, out),
     }
     Ok(())
 }
@@ -136,26 +144,21 @@ pub(super) fn shape(lua: Lua<'_>, table: i32) -> Result<(usize, Option<usize>), 
     Ok((count, highest))
 }
 
-fn write_table(lua: Lua<'_>, table: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), Raise> {
-    let options = &lua.context().json;
-    if depth > options.encode_depth.get().min(JSON_DEPTH_MAX) || lua.reserve(4).is_err() {
+fn write_table(lua: Lua<'_>, options: &JsonOptions, table: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), Raise> {
+    if depth > options.encode_depth.min(JSON_DEPTH_MAX) || lua.reserve(4).is_err() {
         return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
     }
+    if lua.is_redis_8() && is_marked_as_array(lua, table) {
+        return write_array(lua, options, (table, lua.length(table)), depth, out);
+    }
     let (count, highest) = shape(lua, table)?;
-    let (length, ratio) = (highest.unwrap_or(0), options.sparse_ratio.get());
-    let is_sparse = ratio > 0 && length > count.saturating_mul(ratio).max(options.sparse_safe.get());
-    if is_sparse && !options.converts_sparse.get() {
+    let (length, ratio) = (highest.unwrap_or(0), options.sparse_ratio);
+    let is_sparse = ratio > 0 && length > count.saturating_mul(ratio).max(options.sparse_safe);
+    if is_sparse && !options.converts_sparse {
         return Err(unfit(lua, table, "excessively sparse array"));
     }
     if length > 0 && !is_sparse {
-        for index in 1..=length {
-            out.push(if index == 1 { b'[' } else { b',' });
-            lua.element(table, index);
-            write_value(lua, lua.top(), depth + 1, out)?;
-            lua.pop();
-        }
-        out.push(b']');
-        return Ok(());
+        return write_array(lua, options, (table, length), depth, out);
     }
     out.push(b'{');
     lua.each_pair(table, |key, value| {
@@ -163,13 +166,13 @@ fn write_table(lua: Lua<'_>, table: i32, depth: usize, out: &mut Vec<u8>) -> Res
             Type::String => write_string(lua, key, out),
             Type::Number => {
                 out.push(b'"');
-                write_number(lua, key, out)?;
+                write_number(lua, options, key, out)?;
                 out.push(b'"');
             }
             _ => return Err(unfit(lua, key, "table key must be a number or string")),
         }
         out.push(b':');
-        write_value(lua, value, depth + 1, out)?;
+        write_value(lua, options, value, depth + 1, out)?;
         out.push(b',');
         Ok(())
     })?;
@@ -178,116 +181,30 @@ fn write_table(lua: Lua<'_>, table: i32, depth: usize, out: &mut Vec<u8>) -> Res
     Ok(())
 }
 
-fn decode(lua: Lua<'_>) -> Returned {
-    one_argument(lua)?;
-    let mut parser = Parser { lua, text: lua.bytes_argument(1)?, at: 0, string: Vec::new() };
-    lua.charge(parser.text.len() * 2);
-    parser.value(1)?;
-    if parser.peek().is_some() { Err(parser.expected("the end")) } else { Ok(1) }
+fn is_marked_as_array(lua: Lua<'_>, table: i32) -> bool {
+    let top = lua.top();
+    let is_marked = lua.metatable(table) && lua.reserve(4).is_ok() && {
+        look_behind_view(lua, top + 1);
+        lua.type_of(-1) == Type::Table && lua.field(-1, ARRAY_MARK) != Type::Nil && lua.is_true(-1)
+    };
+    lua.truncate(top);
+    is_marked
 }
 
-/// Pushes the values that it reads.
-struct Parser<'l> {
-    lua: Lua<'l>,
-    text: &'l [u8],
-    at: usize,
-    string: Vec<u8>,
-}
-
-impl Parser<'_> {
-    /// The next byte that is no space.
-    fn peek(&mut self) -> Option<u8> {
-        self.at += self.text[self.at..].iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
-        self.text.get(self.at).copied()
+fn write_array(
+    lua: Lua<'_>,
+    options: &JsonOptions,
+    (table, length): (i32, usize),
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), Raise> {
+    out.push(b'[');
+    for index in 1..=length {
+        out.extend((index > 1).then_some(b','));
+        lua.element(table, index);
+        write_value(lua, options, lua.top(), depth + 1, out)?;
+        lua.pop();
     }
-
-    fn takes(&mut self, byte: u8) -> bool {
-        let is_next = self.peek() == Some(byte);
-        self.at += usize::from(is_next);
-        is_next
-    }
-
-    fn expected(&self, what: &str) -> Raise {
-        let found = if self.at >= self.text.len() { "T_END" } else { "invalid token" };
-        format!("Expected {what} but found {found} at character {}", self.at + 1).into()
-    }
-
-    fn value(&mut self, depth: usize) -> Result<(), Raise> {
-        let close = match self.peek() {
-            Some(b'"') => return self.string().ok_or_else(|| self.expected("value")),
-            Some(b'[') => b']',
-            Some(b'{') => b'}',
-            _ => return self.word().ok_or_else(|| self.expected("value")),
-        };
-        self.at += 1;
-        if depth > self.lua.context().json.decode_depth.get().min(JSON_DEPTH_MAX) || self.lua.reserve(3).is_err() {
-            return Err(format!("Found too many nested data structures ({depth}) at character {}", self.at).into());
-        }
-        let (table, mut count) = (self.lua.push_table(0, 0), 0);
-        while !self.takes(close) {
-            if count > 0 && !self.takes(b',') {
-                return Err(self.expected(if close == b']' { "comma or array end" } else { "comma or object end" }));
-            }
-            count += 1;
-            if close == b']' {
-                self.lua.push_number(f64::from(count));
-            } else if self.string().is_none() {
-                return Err(self.expected("object key string"));
-            } else if !self.takes(b':') {
-                return Err(self.expected("colon"));
-            }
-            self.value(depth + 1)?;
-            self.lua.set(table)?;
-        }
-        Ok(())
-    }
-
-    fn word(&mut self) -> Option<()> {
-        let mut words = self.text[self.at..].split(|byte| !byte.is_ascii_alphanumeric() && !b"+-.".contains(byte));
-        let word = words.next()?;
-        match word {
-            b"true" | b"false" => self.lua.push_bool(word == b"true"),
-            b"null" => self.lua.push_null(),
-            _ => {
-                let digits = word.strip_prefix(b"-").unwrap_or(word);
-                let is_valid = matches!(digits, [b'1'..=b'9', ..] | [b'0'] | [b'0', b'.' | b'e' | b'E', ..]);
-                let number = std::str::from_utf8(word).ok()?.parse().ok();
-                let number = number.or_else(|| crate::types::number::parse_f64(word));
-                self.lua.push_number(number.filter(|_| is_valid || self.lua.context().json.decodes_invalid.get())?);
-            }
-        }
-        self.at += word.len();
-        Some(())
-    }
-
-    fn string(&mut self) -> Option<()> {
-        self.takes(b'"').then_some(())?;
-        self.string.clear();
-        loop {
-            let rest = &self.text[self.at..];
-            let plain = memchr::memchr2(b'"', b'\\', rest)?;
-            self.string.extend(&rest[..plain]);
-            self.at += plain;
-            match rest[plain..] {
-                [b'"', ..] => break,
-                [_, b'u', ..] => {
-                    let character = char::decode_utf16(std::iter::from_fn(|| self.code_unit())).next()?.ok()?;
-                    self.string.extend(character.encode_utf8(&mut [0; 4]).bytes());
-                }
-                _ => {
-                    self.string.push(translate(*rest.get(plain + 1)?, LETTERS, ESCAPED)?);
-                    self.at += 2;
-                }
-            }
-        }
-        self.at += 1;
-        self.lua.push_bytes(&self.string);
-        Some(())
-    }
-
-    fn code_unit(&mut self) -> Option<u16> {
-        let digits = self.text[self.at..].strip_prefix(b"\\u")?.get(..4)?;
-        self.at += 6;
-        digits.iter().try_fold(0, |unit, &digit| Some(unit << 4 | char::from(digit).to_digit(16)? as u16))
-    }
+    out.push(b']');
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! `math`, with chance from the call's seed and with functions that do not depend on the machine's C library.
 
 use super::base::charge_strings;
-use crate::script::vm::{Lua, Returned, Standard};
+use crate::script::vm::{Lua, Raise, Returned, Standard};
 
 pub(super) fn open(lua: Lua<'_>) {
     let math = lua.open(Standard::Math);
@@ -23,12 +23,18 @@ fn next_random(lua: Lua<'_>) -> i32 {
     (state.get() >> 17) as i32
 }
 
+/// Redis takes a bound as a C `int`.
+fn bound(lua: Lua<'_>, at: i32) -> Result<f64, Raise> {
+    let number = lua.number_argument(at)?;
+    Ok(if lua.is_redis_8() { f64::from(lua.integer_of(number) as i32) } else { number.trunc() })
+}
+
 fn random(lua: Lua<'_>) -> Returned {
     let fraction = f64::from(next_random(lua) % i32::MAX) / f64::from(i32::MAX);
     let (low, high) = match lua.top() {
         0 => return lua.return_number(fraction),
-        1 => (1.0, lua.number_argument(1)?.trunc()),
-        2 => (lua.number_argument(1)?.trunc(), lua.number_argument(2)?.trunc()),
+        1 => (1.0, bound(lua, 1)?),
+        2 => (bound(lua, 1)?, bound(lua, 2)?),
         _ => return Err("wrong number of arguments".into()),
     };
     if low > high {

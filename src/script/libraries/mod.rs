@@ -1,6 +1,6 @@
 //! The globals of a script.
 //!
-//! A script gets no files, no clock, no debugger, no bytecode and no finalisers. A function whose work depends on its
+//! A script gets no files, no real clock, no debugger, no bytecode and no finalisers. A function whose work depends on its
 //! arguments takes that work from the budget.
 
 mod base;
@@ -44,6 +44,9 @@ pub(super) fn open(lua: Lua<'_>, text: &[u8]) {
     add("string", strings::open);
     add("redis", redis::open);
     OPTIONAL.iter().filter(|(name, _)| may_name(text, name)).for_each(|&(name, open)| add(name, open));
+    if lua.is_redis_8() && may_name(text, "os") {
+        add("os", open_os);
+    }
     add_alias(lua, globals);
     base::refuse_missing(lua, globals);
     lua.push_copy(globals);
@@ -51,6 +54,20 @@ pub(super) fn open(lua: Lua<'_>, text: &[u8]) {
     lua.push_copy(-1);
     lua.set_field(globals, "_G");
     lua.replace(GLOBALS);
+}
+
+/// `os.clock` counts steps, because processor time would differ between replicas.
+fn open_os(lua: Lua<'_>) {
+    const STEPS_PER_SECOND: f64 = 1e8;
+    lua.define(lua.push_table(0, 1), &[("clock", |lua| lua.return_number(lua.steps() as f64 / STEPS_PER_SECOND))]);
+}
+
+/// Gives a library the fields by which scripts recognise it.
+fn add_name(lua: Lua<'_>, library: i32, name: &str, version: &str) {
+    for (field, text) in [("_NAME", name), ("_VERSION", version)] {
+        lua.push_bytes(text.as_bytes());
+        lua.set_field(library, field);
+    }
 }
 
 /// Pushes the globals of a library while it is loaded. The functions that it registers go into a table.

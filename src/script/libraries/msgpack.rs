@@ -11,8 +11,9 @@ const UNPACK_DEPTH_MAX: usize = 500;
 const MISSING: &str = "Missing bytes in input.";
 
 pub(super) fn open(lua: Lua<'_>) {
+    let library = lua.push_table(0, 4);
     lua.define(
-        lua.push_table(0, 4),
+        library,
         &[
             ("pack", pack),
             ("unpack", |lua| Ok(unpack(lua, i64::MAX, 0)? - 1)),
@@ -20,6 +21,9 @@ pub(super) fn open(lua: Lua<'_>) {
             ("unpack_limit", |lua| unpack(lua, lua.number_argument(2)? as i64, lua.optional_integer(3, 0)?)),
         ],
     );
+    if lua.is_redis_8() {
+        super::add_name(lua, library, "cmsgpack", "lua-cmsgpack 0.4.0");
+    }
 }
 
 fn pack(lua: Lua<'_>) -> Returned {
@@ -78,7 +82,12 @@ fn write(lua: Lua<'_>, at: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), R
 fn unpack(lua: Lua<'_>, limit: i64, offset: i64) -> Returned {
     let all = lua.bytes_argument(1)?;
     if limit < 0 || offset < 0 {
+        // Redis shows the length in the place of the limit.
+        let limit = if lua.is_redis_8() { all.len() as i64 } else { limit };
         return Err(format!("Invalid request to unpack with offset of {offset} and limit of {limit}.").into());
+    }
+    if lua.is_redis_8() && limit == 0 && offset == 0 {
+        return Ok(unpack(lua, i64::MAX, 0)? - 1);
     }
     let beyond = || format!("Start offset {offset} greater than input length {}.", all.len());
     let mut rest = all.get(offset as usize..).ok_or_else(beyond)?;
@@ -123,6 +132,7 @@ fn read_scalar(lua: Lua<'_>, marker: Marker, rest: &mut &[u8]) -> Result<(), &'s
         Marker::True | Marker::False => lua.push_bool(decode::read_bool(rest).or(Err(MISSING))?),
         F32 => lua.push_number(decode::read_f32(rest).or(Err(MISSING))?.into()),
         F64 => lua.push_number(decode::read_f64(rest).or(Err(MISSING))?),
+        U64 if lua.is_redis_8() => lua.push_number(decode::read_u64(rest).or(Err(MISSING))?.cast_signed() as f64),
         FixPos(_) | FixNeg(_) | U8 | U16 | U32 | U64 | I8 | I16 | I32 | I64 => {
             lua.push_number(decode::read_int(rest).or(Err(MISSING))?);
         }

@@ -27,7 +27,10 @@ struct Field {
 }
 
 struct Format<'l> {
+    lua: Lua<'l>,
     rest: &'l [u8],
+    /// Unknown letters and digits are no error.
+    is_lenient: bool,
     is_big_endian: bool,
     alignment: usize,
 }
@@ -36,7 +39,7 @@ impl<'l> Format<'l> {
     fn new(lua: Lua<'l>) -> Result<Self, Raise> {
         let rest = lua.bytes_argument(1)?;
         lua.charge(rest.len() * 8);
-        Ok(Self { rest, is_big_endian: false, alignment: 1 })
+        Ok(Self { lua, rest: lua.c_string(rest), is_lenient: false, is_big_endian: false, alignment: 1 })
     }
 
     fn number(&mut self, default: usize) -> Result<usize, Raise> {
@@ -86,7 +89,11 @@ impl<'l> Format<'l> {
                 alignment if alignment.is_power_of_two() => self.alignment = alignment,
                 alignment => return Err(format!("alignment {alignment} is not a power of 2").into()),
             },
-            _ => return Err(format!("invalid format option '{}'", char::from(letter)).into()),
+            _ if self.is_lenient && letter.is_ascii_alphanumeric() => {}
+            _ => {
+                let why = format!("invalid format option '{}'", char::from(letter));
+                return Err(if self.lua.is_redis_8() { self.lua.bad_argument(1, &why) } else { why.into() });
+            }
         }
         Ok(())
     }
@@ -94,6 +101,10 @@ impl<'l> Format<'l> {
 
 fn pack(lua: Lua<'_>) -> Returned {
     let (mut format, mut out, mut at) = (Format::new(lua)?, Vec::new(), 1);
+    if lua.is_redis_8() {
+        // Redis's errors call the first missing argument nil.
+        lua.push_nil();
+    }
     while let Some(Field { kind, offset, size }) = format.next(out.len())? {
         lua.check_size(offset);
         out.resize(offset, 0);
@@ -103,7 +114,9 @@ fn pack(lua: Lua<'_>) -> Returned {
             Kind::Bytes | Kind::Terminated => {
                 let text = lua.bytes_argument(at)?;
                 let taken = if size == 0 { Some(text) } else { text.get(..size) };
-                out.extend(taken.ok_or_else(|| lua.bad_argument(at, "string too short"))?);
+                out.extend(
+                    taken.ok_or_else(|| lua.bad_argument(at + i32::from(lua.is_redis_8()), "string too short"))?,
+                );
                 out.extend((kind == Kind::Terminated).then_some(0));
             }
             Kind::Signed | Kind::Unsigned | Kind::Float => {
@@ -136,7 +149,8 @@ fn unpack(lua: Lua<'_>) -> Returned {
         if kind == Kind::Terminated {
             size = memchr::memchr(0, rest).ok_or("unfinished string in data")?;
         } else if kind == Kind::Bytes && size == 0 {
-            let before = lua.number(-1).filter(|_| lua.type_of(-1) == Type::Number);
+            let before =
+                lua.number(-1).filter(|_| lua.type_of(-1) == Type::Number || (lua.is_redis_8() && lua.top() > 2));
             size = before.ok_or("format 'c0' needs a previous size")? as usize;
             lua.pop();
         }
@@ -162,10 +176,15 @@ fn unpack(lua: Lua<'_>) -> Returned {
 }
 
 fn size(lua: Lua<'_>) -> Returned {
-    let (mut format, mut total) = (Format::new(lua)?, 0);
+    let (mut format, mut total) = (Format { is_lenient: lua.is_redis_8(), ..Format::new(lua)? }, 0);
     while let Some(Field { kind, offset, size }) = format.next(total)? {
         if size == 0 && matches!(kind, Kind::Bytes | Kind::Terminated) {
-            return Err(lua.bad_argument(1, "options 'c0' - 's' have undefined sizes"));
+            let why = match kind {
+                _ if !lua.is_redis_8() => "options 'c0' - 's' have undefined sizes",
+                Kind::Bytes => "option 'c0' has no fixed size",
+                _ => "option 's' has no fixed size",
+            };
+            return Err(lua.bad_argument(1, why));
         }
         total = offset + size;
     }

@@ -7,13 +7,16 @@ use smallvec::SmallVec;
 use crate::limits::SCRIPT_LOG_LINE_MAX_BYTES;
 use crate::resp::Protocol;
 use crate::script::commands::Commands;
-use crate::script::convert::{push_reply, push_wrapped};
+use crate::script::convert::{push_reply, push_wrapped, without_line_breaks};
 use crate::script::source::sha1_hex;
 use crate::script::vm::{Lua, Raise, Returned, Type, abort};
-use crate::types::number::format_f64;
+use crate::types::number::{format_f64, format_f64_17_digits};
 
 /// A script may store the version, so it changes only with a feature level.
-const VERSION: (&str, u32) = ("7.2.0", 0x07_02_00);
+const VERSION: (&str, u32) = ("7.4.0", 0x07_04_00);
+const VERSION_BELOW_LEVEL_5: (&str, u32) = ("7.2.0", 0x07_02_00);
+/// Redis writes a larger number with the fewest digits that identify it.
+const INTEGER_ARGUMENT_MAX: f64 = (1u64 << 62) as f64;
 const LOG_STEPS: usize = 10_000;
 
 pub(super) fn open(lua: Lua<'_>) {
@@ -42,8 +45,9 @@ pub(super) fn open(lua: Lua<'_>) {
 pub(super) fn add_basics(lua: Lua<'_>, api: i32) {
     lua.define(api, &[("log", log)]);
     constants(lua, api, &[("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)]);
-    constants(lua, api, &[("REDIS_VERSION_NUM", VERSION.1)]);
-    lua.push_bytes(VERSION.0.as_bytes());
+    let (version, number) = if lua.is_redis_8() { VERSION } else { VERSION_BELOW_LEVEL_5 };
+    constants(lua, api, &[("REDIS_VERSION_NUM", number)]);
+    lua.push_bytes(version.as_bytes());
     lua.set_field(api, "REDIS_VERSION");
 }
 
@@ -74,10 +78,13 @@ fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
         if lua.type_of(at) == Type::Number {
             // Lua would keep 14 digits.
             let number = lua.number_argument(at)?;
-            if number as i64 as f64 == number && number < i64::MAX as f64 {
+            let is_integer = number as i64 as f64 == number && number < i64::MAX as f64;
+            if is_integer && (!lua.is_redis_8() || number.abs() <= INTEGER_ARGUMENT_MAX) {
                 lua.push_bytes(itoa::Buffer::new().format(number as i64).as_bytes());
-            } else {
+            } else if lua.is_redis_8() {
                 lua.push_bytes(format_f64(number).as_bytes());
+            } else {
+                lua.push_bytes(format_f64_17_digits(number).as_bytes());
             }
             lua.replace(at);
         }
@@ -88,8 +95,8 @@ fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
 }
 
 fn call(lua: Lua<'_>) -> Returned {
-    let args = request(lua)?;
-    let spec = commands(lua)?.find(args[0]);
+    let mut args = request(lua)?;
+    let spec = commands(lua)?.resolve(&mut args);
     let steps = commands(lua)?.steps(spec, &args);
     lua.charge(steps);
     let reply = commands(lua)?.call(spec, &args, &lua.context().claim).unwrap_or_else(|why| abort(why));
@@ -97,6 +104,10 @@ fn call(lua: Lua<'_>) -> Returned {
     push_reply(lua, &mut &reply[..])?;
     let is_error = reply.starts_with(b"-");
     commands(lua)?.recycle(reply);
+    if is_error && lua.is_redis_8() {
+        lua.push_bool(true);
+        lua.set_field(1, "ignore_error_stats_update");
+    }
     if is_error { Err(Raise::Top) } else { Ok(1) }
 }
 
@@ -128,7 +139,12 @@ fn reply_text(lua: Lua<'_>) -> Option<&[u8]> {
 
 fn error_reply(lua: Lua<'_>) -> Returned {
     if let Some(text) = reply_text(lua) {
-        let text = text.strip_prefix(b"-").unwrap_or(text);
+        let text = lua.c_string(text.strip_prefix(b"-").unwrap_or(text));
+        if lua.is_redis_8() {
+            let (code, rest) = memchr::memchr(b' ', text).map_or((&b"ERR "[..], text), |at| text.split_at(at + 1));
+            push_wrapped(lua, "err", &[code, without_line_breaks(rest, true)].concat());
+            return Ok(1);
+        }
         let code = if text.contains(&b' ') { "" } else { "ERR " };
         push_wrapped(lua, "err", [code.as_bytes(), text].concat().trim_ascii_end());
     }
@@ -142,8 +158,14 @@ fn status_reply(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
+/// The first argument as a number. Redis drops the fraction, and takes anything else as 0.
+fn option_number(lua: Lua<'_>) -> Option<f64> {
+    let number = lua.number(1);
+    if lua.is_redis_8() { Some(number.map_or(0.0, f64::trunc)) } else { number }
+}
+
 fn setresp(lua: Lua<'_>) -> Returned {
-    commands(lua)?.protocol = match (lua.top(), lua.number(1)) {
+    commands(lua)?.protocol = match (lua.top(), option_number(lua)) {
         (1, Some(2.0)) => Protocol::Resp2,
         (1, Some(3.0)) => Protocol::Resp3,
         (1, _) => return Err(error(lua, "RESP version must be 2 or 3.")),
@@ -154,7 +176,7 @@ fn setresp(lua: Lua<'_>) -> Returned {
 
 /// All writes reach all replicas, whatever the script asks for.
 fn set_repl(lua: Lua<'_>) -> Returned {
-    match (lua.top(), lua.number(1)) {
+    match (lua.top(), option_number(lua)) {
         (1, Some(0.0..=3.0)) => Ok(0),
         (1, _) => Err(error(lua, "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")),
         _ => Err(error(lua, "redis.set_repl() requires one argument.")),
@@ -175,6 +197,7 @@ fn log(lua: Lua<'_>) -> Returned {
         1 => tracing::debug!("script: {line}"),
         2 => tracing::info!("script: {line}"),
         3 => tracing::warn!("script: {line}"),
+        _ if lua.is_redis_8() => return Err(error(lua, "Invalid log level.")),
         _ => return Err(error(lua, "Invalid debug level.")),
     }
     Ok(0)

@@ -52,9 +52,13 @@ fn register(lua: Lua<'_>) -> Result<(), &'static str> {
     if declared.len() == LIBRARY_FUNCTIONS_MAX {
         return Err("too many functions in the library");
     }
-    declared.push(Declaration { name, description: description.map(<[u8]>::to_vec), flags });
     lua.push_copy(CALLBACK);
-    lua.set_element(upvalue(1), declared.len());
+    if lua.is_redis_8() {
+        lua.set_field(upvalue(1), &name.to_ascii_lowercase());
+    } else {
+        lua.set_element(upvalue(1), declared.len() + 1);
+    }
+    declared.push(Declaration { name, description: description.map(<[u8]>::to_vec), flags });
     Ok(())
 }
 

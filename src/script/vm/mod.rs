@@ -29,7 +29,7 @@ use super::invocation::Budget;
 use crate::level::Level;
 use heap::{Heap, Saved};
 use layout::{Global, global_of};
-pub(super) use stack::{GLOBALS, Lua, ORIGINAL, Raise, Returned, Standard, Type, format_number, upvalue};
+pub(super) use stack::{GLOBALS, Lua, Native, ORIGINAL, Raise, Returned, Standard, Type, format_number, upvalue};
 
 /// Instructions that are counted at once.
 const INSTRUCTIONS_PER_HOOK: i32 = 100;
@@ -49,6 +49,7 @@ pub(super) enum Edition {
     #[default]
     First,
     /// From level 5 on: all bytes of a string are hashed, collections run to their end, and freed memory serves any size.
+    /// The libraries behave as those of Redis 8.
     Second,
 }
 

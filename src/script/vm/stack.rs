@@ -8,7 +8,7 @@ use std::ffi::{CStr, c_char, c_void};
 
 use mlua_sys as ffi;
 
-use super::Core;
+use super::{Core, Edition};
 use crate::script::context::Context;
 
 /// The index of the globals that compiled code gets.
@@ -140,6 +140,21 @@ impl<'l> Lua<'l> {
         self.core.context()
     }
 
+    /// Whether the libraries behave as those of Redis 8. Otherwise each allocation and each step has to stay as it was released.
+    pub(crate) fn is_redis_8(self) -> bool {
+        self.core.edition.get() == Edition::Second
+    }
+
+    /// The steps that the call has used.
+    pub(crate) fn steps(self) -> u64 {
+        self.core.steps.get()
+    }
+
+    /// A number as an integer. Redis gets the smallest one on x86-64 for any that does not fit.
+    pub(crate) fn integer_of(self, number: f64) -> i64 {
+        if self.is_redis_8() && (number.is_nan() || number >= i64::MAX as f64) { i64::MIN } else { number as i64 }
+    }
+
     /// Takes steps from the budget. It aborts the call when none are left.
     #[inline]
     pub(crate) fn charge(self, steps: usize) {
@@ -225,7 +240,12 @@ impl<'l> Lua<'l> {
         let bytes = self.bytes(at)?;
         self.check_size(bytes.len() * BYTES_PER_BYTE);
         self.charge(bytes.len() * 4);
-        Some(String::from_utf8_lossy(bytes).replace(['\r', '\n'], " "))
+        Some(String::from_utf8_lossy(self.c_string(bytes)).replace(['\r', '\n'], " "))
+    }
+
+    /// The part of a string that Redis's C code sees.
+    pub(crate) fn c_string(self, bytes: &[u8]) -> &[u8] {
+        memchr::memchr(0, bytes).filter(|_| self.is_redis_8()).map_or(bytes, |end| &bytes[..end])
     }
 
     /// A string. A number becomes one in its place.
@@ -478,10 +498,16 @@ impl<'l> Lua<'l> {
     pub(crate) fn bad_argument(self, at: i32, why: &str) -> Raise {
         let name = self.frame(0).map(|frame| frame.name).filter(|name| !name.is_null());
         let name = name.map_or(c"?", |name| unsafe { CStr::from_ptr(name) }).to_string_lossy();
-        format!("bad argument #{at} to '{name}' ({why})").into()
+        let kind = self.frame(0).map(|frame| frame.namewhat).filter(|kind| !kind.is_null());
+        let is_method = self.is_redis_8() && kind.is_some_and(|kind| unsafe { CStr::from_ptr(kind) } == c"method");
+        match at - i32::from(is_method) {
+            0 if is_method => format!("calling '{name}' on bad self ({why})").into(),
+            at => format!("bad argument #{at} to '{name}' ({why})").into(),
+        }
     }
 
-    fn expected(self, at: i32, wanted: &str) -> Raise {
+    /// The error about an argument of the wrong type.
+    pub(crate) fn expected(self, at: i32, wanted: &str) -> Raise {
         self.bad_argument(at, &format!("{wanted} expected, got {}", self.type_name(at)))
     }
 

@@ -6,7 +6,7 @@ use super::call::{CANNOT_READ, Call, DONE, Executed, late_error};
 use super::memory_report::{MemoryReport, human};
 use crate::cluster::node::ask;
 use crate::cluster::node::errors::NO_LEADER;
-use crate::command::error::SYNTAX;
+use crate::command::CommandSpec;
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::server::memory as process_memory;
@@ -17,8 +17,6 @@ use crate::types::ShardId;
 const JUDGED_BYTES_MIN: u64 = 5 << 20;
 /// Bytes by which memory must be in excess to be worth a word.
 const EXCESS_BYTES_MIN: i64 = 10 << 20;
-/// Elements of a collection that MEMORY USAGE judges by, as in Redis.
-const SAMPLES_DEFAULT: usize = 5;
 /// Bytes per client, on average, that are unusual.
 const CLIENT_BYTES_MAX: u64 = 200 * 1024;
 
@@ -42,19 +40,7 @@ pub(super) fn memory(call: &mut Call<'_>) -> Executed {
 }
 
 fn usage(call: &mut Call<'_>) -> Executed {
-    let mut options = &call.args[3..];
-    let mut samples = SAMPLES_DEFAULT;
-    while let [option, _count, rest @ ..] = options {
-        if !option.eq_ignore_ascii_case(b"samples") {
-            return Err(SYNTAX);
-        }
-        let count = call.integer_at(call.args.len() - options.len() + 1)?;
-        samples = usize::try_from(count).map_err(|_negative| SYNTAX)?;
-        options = rest;
-    }
-    if !options.is_empty() {
-        return Err(SYNTAX);
-    }
+    let samples = CommandSpec::memory_samples(call.args)?;
     let (db, key, protocol) = (call.session.db, call.args[2], call.session.protocol);
     let (server, router) = (Arc::clone(call.server), call.server.router());
     if router.is_empty() {

@@ -65,7 +65,8 @@ pub(super) fn function(call: &mut Call<'_>) -> Executed {
     }
 }
 
-fn is_mode(args: &[&[u8]]) -> bool {
+/// Whether the arguments of a flush are valid.
+pub(in crate::server) fn is_mode(args: &[&[u8]]) -> bool {
     args.len() <= 1 && args.iter().all(|mode| mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async"))
 }
 

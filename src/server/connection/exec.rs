@@ -136,6 +136,10 @@ impl Connection {
                     out.close_large();
                 });
             }
+            if let Some(source) = &queued.script {
+                // It has compiled before, and only the cache depends on this.
+                let _ = self.server.script_with_text(&source.text, false);
+            }
             if self.is_turn_over(turn_began) {
                 self.give_turn(audience).await;
                 turn_began = clock::instant();
@@ -148,6 +152,9 @@ impl Connection {
     async fn execute_block(&mut self, block: Block, audience: &mut Audience) -> Replies {
         let Block { shard, mut batch, policy } = block;
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
+        if let Some(node) = server.cluster.as_deref() {
+            self.batches.last_publisher.before_batch(node, &batch).await;
+        }
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
         let executing = Box::pin(async move {
@@ -161,6 +168,9 @@ impl Connection {
     /// Executes a command about the session or the process.
     async fn serve_queued(&mut self, queued: &Queued, command: ServerCommand, audience: &mut Audience) {
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
+        if let (ServerCommand::Publish | ServerCommand::Spublish, Some(node)) = (command, server.cluster.as_deref()) {
+            self.batches.last_publisher.before_publish(node).await;
+        }
         let mut replies = ReplyBuffer::default();
         replies.limit(server.limits.replies_max_bytes.load(Ordering::Relaxed));
         let outcome = {

@@ -168,6 +168,36 @@ enum Item {
     Merged { how: crate::cluster::node::merge::Merge, keys: usize },
 }
 
+/// Keeps the messages of a connection in order. PUBLISH sends from the client's node, a script from its shard's leader. So when
+/// a client changes between the two, its earlier messages have to arrive first.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum LastPublisher {
+    /// No message is in flight.
+    #[default]
+    Nobody,
+    /// PUBLISH or SPUBLISH.
+    Client,
+    /// A script that may have published.
+    Script,
+}
+
+impl LastPublisher {
+    /// Waits until the scripts of a batch may publish.
+    pub async fn before_batch(&mut self, node: &ClusterNode, batch: &CommandBatch) {
+        if batch.may_publish() && std::mem::replace(self, Self::Script) == Self::Client {
+            Box::pin(node.flush_messages()).await;
+        }
+    }
+
+    /// Waits until the client may publish.
+    pub async fn before_publish(&mut self, node: &ClusterNode) {
+        if std::mem::replace(self, Self::Client) == Self::Script {
+            Box::pin(node.flush_messages_of_peers()).await;
+            Box::pin(node.flush_messages()).await;
+        }
+    }
+}
+
 /// The batches of one connection.
 #[derive(Default)]
 pub struct PendingBatches {
@@ -186,6 +216,8 @@ pub struct PendingBatches {
     commands: usize,
     /// Bytes that the commands may add to the data beyond their own.
     growth_bytes: u64,
+    /// Who has sent the connection's last messages.
+    pub last_publisher: LastPublisher,
 }
 
 impl PendingBatches {
@@ -356,8 +388,16 @@ impl PendingBatches {
     }
 
     /// Submits all batches and appends their replies, in the order of the requests, to `out`. The client's mailbox then
-    /// has the work of the batch that took longest.
+    /// has the work of the batch that took longest. Without any batch, it waits for the messages of earlier scripts.
     pub async fn execute(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
+        if let Some(node) = how.cluster {
+            if self.is_empty() {
+                return self.last_publisher.before_publish(node).await;
+            }
+            for part in &self.parts[..self.active] {
+                self.last_publisher.before_batch(node, &part.batch).await;
+            }
+        }
         let ordered = !self.order.is_empty();
         let parts = &mut self.parts[..self.active];
         for (index, part) in parts.iter_mut().enumerate() {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::dispatcher::{Dispatcher, Outcome, Timed, full};
 use super::gather::{MultiShardRead, Parts, execute_batch};
-use super::pending::{PendingBatches, Routed};
+use super::pending::{LastPublisher, PendingBatches, Routed};
 use super::request::Request;
 use crate::clock;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Split};
@@ -65,10 +65,20 @@ impl Dispatcher<'_> {
     /// Routes a command about the transaction, the session or the process.
     #[inline]
     fn route_to_server(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
-        use ServerCommand::{Discard, Exec, Multi, Unwatch, Watch};
+        use ServerCommand::{Discard, Exec, Multi, Publish, Spublish, Unwatch, Watch};
         match command {
             Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
+            // An extra flush would use up CLIENT REPLY SKIP.
+            Publish | Spublish
+                if request.batches.last_publisher == LastPublisher::Script && !request.session.skips_next() =>
+            {
+                Outcome::FlushFirst
+            }
+            Publish | Spublish => {
+                request.batches.last_publisher = LastPublisher::Client;
+                self.serve(request, command)
+            }
             _ => self.serve(request, command),
         }
     }
@@ -240,7 +250,7 @@ impl Dispatcher<'_> {
         let Request { spec, args, .. } = *request;
         let target = self.router.target(position);
         let shard = target.serving();
-        if let Some(error) = self.server.write_refusal(spec, Some(target)) {
+        if let Some(error) = self.server.write_refusal(spec.judged_as(args), Some(target)) {
             return self.reject_write(request, &error);
         }
         if self.server.spans_engines(spec, request.session.db, args) {

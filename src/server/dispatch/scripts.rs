@@ -1,5 +1,8 @@
 //! Turns a request for a script into one that any replica can execute, and holds up clients while a script runs long.
 
+mod observed;
+mod staged;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -19,6 +22,11 @@ use crate::server::connection::session::Session;
 use crate::server::replies::busy_error;
 use crate::settings::Setting;
 use crate::types::number::parse_i64;
+use observed::Observed;
+use staged::Staged;
+
+const NO_FUNCTION: CommandError = CommandError::Static("ERR Function not found");
+const NO_SCRIPT: CommandError = CommandError::Static("NOSCRIPT No matching script. Please use EVAL.");
 
 /// A call that is ready for its shard.
 pub(super) struct Prepared {
@@ -58,7 +66,14 @@ impl Dispatcher<'_> {
         }
         // Compiling may take long.
         self.release();
-        match self.server.prepare_script((self.router, request.session), spec, args) {
+        let program = self.server.program(Kind::of(spec), args[1]);
+        if !request.batches.is_empty() && program.as_ref().is_ok_and(|program| Observed::is_needed(program, args)) {
+            // INFO shows the connection's earlier writes.
+            return Outcome::FlushFirst;
+        }
+        match program
+            .and_then(|program| self.server.prepare_script(self.router, request.session, program, (spec, args)))
+        {
             Ok(prepared) => {
                 let outcome = self.route(&mut Request {
                     session: request.session,
@@ -100,9 +115,9 @@ impl Server {
         if kind.has_text() {
             self.script_with_text(name, false).map_err(CommandError::Text)
         } else if kind.is_function() {
-            self.known_scripts().libraries.function(name).cloned().ok_or(CommandError::Static("ERR Function not found"))
+            self.known_scripts().libraries.function(name).cloned().ok_or(NO_FUNCTION)
         } else {
-            self.script_named(name).ok_or(CommandError::Static("NOSCRIPT No matching script. Please use EVAL."))
+            self.script_named(name).ok_or(NO_SCRIPT)
         }
     }
 
@@ -115,15 +130,15 @@ impl Server {
         self.pause_concerns(spec) && !(spec.flags.has(Flags::SCRIPT) && is_exempt(Kind::of(spec)))
     }
 
-    /// Finds the script of a request, and decides what it may do.
+    /// Decides what the script of a request may do.
     fn prepare_script(
-        &self,
-        (router, session): (&Router, &Session),
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
+        self: &Arc<Self>,
+        router: &Router,
+        session: &mut Session,
+        program: Arc<Program>,
+        (spec, args): (&'static CommandSpec, &[&[u8]]),
     ) -> Result<Prepared, CommandError> {
         let kind = Kind::of(spec);
-        let program = self.program(kind, args[1])?;
         if kind.is_function() && parse_i64(args[2]).is_none() {
             return Err(CommandError::Static("ERR Bad number of keys provided"));
         }
@@ -136,11 +151,20 @@ impl Server {
         if declares_writes && !spec.is_write() {
             return Err(CommandError::Static("ERR Can not execute a script with write flag using *_ro command."));
         }
-        let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || program.only_reads;
+        let renames = super::renames::of_node();
+        if renames.is_some() && !Level::REDIS_8.is_in_force() {
+            return Err(CommandError::Static(
+                "ERR scripts cannot run with rename-command until all nodes are upgraded",
+            ));
+        }
+        let only_reads = program.only_reads && !renames.is_some_and(|it| it.reuses_names());
+        let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
+        let renames = renames.map(|it| it.encode());
         let is_over_memory = !has(ScriptFlags::ALLOW_OOM) && self.lacks_memory_for(router, session, keys);
         if is_over_memory && declares_writes {
             return Err(CommandError::Static(OUT_OF_MEMORY));
         }
+        let observed = Observed::of(self, session, &program, args);
         let user = Some(&session.user).filter(|user| !user.permissions().is_unrestricted());
         let invocation = Invocation {
             kind,
@@ -156,9 +180,26 @@ impl Server {
             user: user.map_or(b"", |user| user.name()),
             rules: user.map_or(b"", |user| user.permissions().rules_at(Level::in_force())),
             refusal: b"",
+            info: observed.info.as_deref(),
+            subscriptions: observed.subscriptions.as_deref(),
+            renames: renames.as_deref(),
         };
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
         Ok(Prepared { spec, invocation: invocation.encode(), program })
+    }
+
+    /// Whether a script that declares writes, or a FUNCTION that adds libraries, is refused in a transaction for lack of memory.
+    pub(super) fn lacks_memory_in_transaction(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        let is_full = || self.counters.budget.is_full();
+        if spec.flags.has(Flags::SCRIPT) && spec.is_write() && is_full() {
+            return self.program(Kind::of(spec), args[1]).is_ok_and(|program| {
+                let has = |flag| program.flags.has(flag);
+                has(ScriptFlags::DECLARED) && !has(ScriptFlags::NO_WRITES) && !has(ScriptFlags::ALLOW_OOM)
+            });
+        }
+        matches!(spec.handler, Handler::Server(ServerCommand::Function))
+            && is_full()
+            && find_subcommand(spec, args[1]).is_some_and(|subcommand| subcommand.flags.has(Flags::DENYOOM))
     }
 
     /// Whether a SET of one of the keys would be refused for lack of memory.
@@ -173,35 +214,47 @@ impl Server {
     }
 
     /// Prepares the scripts of a transaction. Their texts are known while the result is kept.
-    pub(super) fn prepare_scripts(&self, whose: (&Router, &Session), transaction: &mut Transaction) -> Vec<Prepared> {
+    pub(super) fn prepare_scripts(
+        self: &Arc<Self>,
+        router: &Router,
+        session: &mut Session,
+        transaction: &mut Transaction,
+    ) -> Vec<Prepared> {
         let mut all = Vec::new();
-        for queued in &mut transaction.commands {
-            if let Handler::Server(ServerCommand::Script) = queued.spec.handler
-                && let [_, name, text] = queued.borrowed()[..]
-                && name.eq_ignore_ascii_case(b"load")
-            {
-                // An EVALSHA behind it needs it now. The command answers in its turn.
-                let _ = self.script_with_text(text, true);
-            }
-            if !queued.spec.flags.has(Flags::SCRIPT) {
+        let Some(last) = transaction.commands.iter().rposition(|queued| queued.spec.flags.has(Flags::SCRIPT)) else {
+            return all;
+        };
+        let mut staged = Staged::of(self, &transaction.commands);
+        for queued in &mut transaction.commands[..=last] {
+            let (sent, spec) = (queued.borrowed(), queued.spec);
+            if !spec.flags.has(Flags::SCRIPT) {
+                staged.iter_mut().for_each(|staged| staged.note(spec, &sent));
                 continue;
             }
-            let sent = queued.borrowed();
-            let invoked = match self.prepare_script(whose, queued.spec, &sent) {
-                Ok(prepared) => {
-                    // The transaction is planned already.
-                    let prepared = Prepared { spec: queued.spec, ..prepared };
-                    let invoked = Queued::new(queued.spec, &prepared.request(&sent));
-                    all.push(prepared);
-                    invoked
-                }
-                Err(error) => {
-                    let (kind, text) = (Kind::of(queued.spec), error.to_string());
-                    let refusal = Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode();
-                    Queued::new(queued.spec, &[&sent[..], &[&refusal]].concat())
-                }
+            let kind = Kind::of(spec);
+            let program = match &mut staged {
+                Some(staged) => staged.program(kind, sent[1]),
+                None => self.program(kind, sent[1]),
             };
+            let uncached = program.as_ref().ok().filter(|_| staged.is_some() && kind.has_text());
+            let script = uncached.map(|program| Arc::clone(&program.source));
+            let mut invoked =
+                match program.and_then(|program| self.prepare_script(router, session, program, (spec, &sent))) {
+                    Ok(prepared) => {
+                        // The transaction is planned already.
+                        let prepared = Prepared { spec: queued.spec, ..prepared };
+                        let invoked = Queued::new(queued.spec, &prepared.request(&sent));
+                        all.push(prepared);
+                        invoked
+                    }
+                    Err(error) => {
+                        let text = error.to_string();
+                        let refusal = Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode();
+                        Queued::new(queued.spec, &[&sent[..], &[&refusal]].concat())
+                    }
+                };
             drop(sent);
+            invoked.script = script;
             *queued = invoked;
         }
         all

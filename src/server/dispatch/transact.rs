@@ -9,6 +9,7 @@
 //! before the first read or write of the transaction before the block, all others after it. When keys are watched the
 //! block is first, for it decides whether anything is executed. It is also first if only SELECT, PING and ECHO are before it.
 //! PUBLISH and SPUBLISH always come after the block, and only if it was executed.
+//! MEMORY USAGE is one of the reads. Scripts and functions are looked up as if SCRIPT and FUNCTION had run in their turn.
 //! SELECT decides the database of what follows it, as if all were executed in order.
 //!
 //! All keys of a transaction, watched ones included, are in one slot, unless the server has one shard only. The commands
@@ -141,10 +142,13 @@ impl Dispatcher<'_> {
         if subcommand.map_or(spec.flags, |subcommand| subcommand.flags).has(Flags::NO_MULTI) {
             return Some(NO_MULTI);
         }
+        if self.server.lacks_memory_in_transaction(spec, args) {
+            return Some(CommandError::Static(OUT_OF_MEMORY));
+        }
         if matches!(spec.handler, Handler::Server(_)) {
             return None;
         }
-        if let Some(error) = self.server.write_refusal(spec, None) {
+        if let Some(error) = self.server.write_refusal(spec.judged_as(args), None) {
             return Some(error);
         }
         if self.server.limits.redirects.load(Ordering::Relaxed)
@@ -325,12 +329,17 @@ impl Dispatcher<'_> {
         let writes = transaction.commands.iter().filter(|queued| matches!(queued.spec.handler, Handler::Write(_)));
         let target = self.router.targets().get(plan.position);
         for queued in writes {
-            if let Some(error) = self.server.write_refusal(queued.spec, target) {
+            if let Some(error) = self.server.write_refusal(queued.spec.judged_as(&queued.borrowed()), target) {
                 return Some(abort_because(&error));
             }
         }
         let commands = transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
         let budget = &self.server.counters.budget;
+        if budget.is_full()
+            && transaction.commands.iter().any(|it| self.server.lacks_memory_in_transaction(it.spec, &it.borrowed()))
+        {
+            return Some(abort_because(&CommandError::Static(OUT_OF_MEMORY)));
+        }
         if budget.has_full_keyspace()
             && commands.clone().zip(&plan.databases).any(|(it, &db)| budget.refuses(it.spec, db, &it.borrowed()))
         {
@@ -349,6 +358,9 @@ impl Dispatcher<'_> {
     /// `EXEC`
     fn exec(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
+        if let Some(transaction) = &mut request.session.transaction {
+            transaction.include_memory_usage(self.router.is_undivided());
+        }
         let Some(transaction) = &request.session.transaction else { return Outcome::Done };
         let mut concerned = transaction.commands.iter().filter(|queued| self.server.pause_concerns(queued.spec));
         if concerned.any(|queued| self.server.pause_concerns_request(queued.spec, &queued.borrowed())) {
@@ -377,7 +389,7 @@ impl Dispatcher<'_> {
         let started = clock::instant();
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
-        let _scripts = self.server.prepare_scripts((self.router, request.session), &mut transaction);
+        let _scripts = self.server.prepare_scripts(self.router, request.session, &mut transaction);
         if joins {
             let mut databases = plan.databases.iter();
             let commands: Vec<_> = transaction

@@ -8,10 +8,13 @@ use smallvec::SmallVec;
 
 use crate::cluster::node::ask;
 use crate::cluster::node::router::Args;
-use crate::command::{CommandSpec, database};
+use crate::command::{CommandSpec, Handler, ServerCommand, database, keys_of};
+use crate::level::Level;
+use crate::script::Source;
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::shard::{CommandBatch, WatchId};
+use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, ShardId, Slot};
 
 /// A command that waits for EXEC.
@@ -20,11 +23,13 @@ pub(in crate::server) struct Queued {
     /// Its arguments, one after the other.
     bytes: Vec<u8>,
     lengths: SmallVec<[usize; 4]>,
+    /// The text of an EVAL, if it is to enter the cache only in its turn.
+    pub(in crate::server) script: Option<Arc<Source>>,
 }
 
 impl Queued {
     pub(super) fn new(spec: &'static CommandSpec, args: &[&[u8]]) -> Self {
-        Self { spec, bytes: args.concat(), lengths: args.iter().map(|arg| arg.len()).collect() }
+        Self { spec, bytes: args.concat(), lengths: args.iter().map(|arg| arg.len()).collect(), script: None }
     }
 
     /// Bytes that it takes to keep a command and to borrow its arguments.
@@ -47,6 +52,28 @@ pub struct Transaction {
     pub(super) aborted: bool,
     /// The database of the next command, if a SELECT is queued.
     pub(super) selected: Option<Db>,
+}
+
+impl Transaction {
+    /// Makes MEMORY USAGE one of the reads, where the block can have its key. Otherwise the block cannot change that key either.
+    pub(super) fn include_memory_usage(&mut self, is_undivided: bool) {
+        let is_memory = |queued: &Queued| matches!(queued.spec.handler, Handler::Server(ServerCommand::Memory));
+        if !self.commands.iter().any(is_memory) || !Level::REDIS_8.is_in_force() {
+            return;
+        }
+        let first_slot = |queued: &Queued| {
+            let args = queued.borrowed();
+            keys_of(queued.spec, &args).ok()?.first().map(|&(at, _)| slot_of(args[at]))
+        };
+        let mut block = self.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
+        let (has_all_keys, slot) = (is_undivided && block.clone().next().is_some(), block.find_map(first_slot));
+        for queued in &mut self.commands {
+            if is_memory(queued) && (has_all_keys || first_slot(queued) == slot) {
+                let spec = queued.spec.for_shard(&queued.borrowed());
+                queued.spec = spec;
+            }
+        }
+    }
 }
 
 /// The reads and writes of a transaction, which a shard executes at one moment.

@@ -114,6 +114,11 @@ impl CommandBatch {
         })
     }
 
+    /// Whether one of its scripts may publish a message.
+    pub fn may_publish(&self) -> bool {
+        !self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish)
+    }
+
     /// Whether a command may need more memory: such are refused when there is too little.
     pub fn takes_memory(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::DENYOOM)))
@@ -286,7 +291,7 @@ impl CommandBatch {
                 let (Some(Record::Command { .. }), Some(name)) = (record, args.first()) else {
                     return Err(reader.error("fewer commands than announced"));
                 };
-                let spec = find(name).ok_or_else(|| reader.error("an unknown command"))?;
+                let spec = find(name).ok_or_else(|| reader.error("an unknown command"))?.for_shard(&args);
                 if !spec.arity.accepts(args.len()) {
                     return Err(reader.error("a command with a wrong number of arguments"));
                 }
@@ -667,6 +672,8 @@ pub(crate) struct Submitted {
     pub(crate) sources: Vec<Arc<Source>>,
     /// A guard stands before its commands in the entry.
     pub(crate) is_guarded: bool,
+    /// See [`CommandBatch::be_part`].
+    pub(crate) is_part: bool,
     /// Number of its replies.
     replies: usize,
     is_answered: Cell<bool>,
@@ -682,6 +689,7 @@ impl Submitted {
             ops: batch.ops.len(),
             sources: batch.sources.values().cloned().collect(),
             is_guarded: false,
+            is_part: batch.is_part,
             replies: batch.len(),
             is_answered: Cell::new(false),
         }
@@ -691,6 +699,15 @@ impl Submitted {
     pub(crate) fn deliver(&self, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
         self.is_answered.set(true);
         self.mailbox.deliver(replies, outcome)
+    }
+
+    pub(crate) fn is_answered(&self) -> bool {
+        self.is_answered.get()
+    }
+
+    /// Drops it without an answer: its client goes on waiting.
+    pub(crate) fn dismiss(self) {
+        self.is_answered.set(true);
     }
 
     /// Says that the batch was not executed here and never will be.

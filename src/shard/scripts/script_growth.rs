@@ -55,8 +55,8 @@ pub(in crate::shard) struct ScriptGrowth<'s> {
 }
 
 fn copies(spec: &CommandSpec) -> bool {
-    // The two that are named unpack a value.
-    spec.growth == Growth::Copy || matches!(spec.name, "RESTORE" | "PFMERGE")
+    // Those that are named unpack a value.
+    spec.growth == Growth::Copy || matches!(spec.name, "RESTORE" | "RESTORE-ASKING" | "PFMERGE")
 }
 
 fn written_keys<'c>((spec, db, args): Command<'c>, databases: u16) -> impl Iterator<Item = (Db, &'c [u8])> {

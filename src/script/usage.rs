@@ -1,0 +1,127 @@
+//! Which commands about the server a text may call, as far as its string literals tell.
+//!
+//! The client's node prepares the replies of those before the script runs. A wrong guess costs time or gives the script an
+//! error, but never makes replicas differ.
+
+use std::collections::BTreeSet;
+
+use memchr::memmem;
+
+/// Stands for all sections of INFO.
+const EVERYTHING: &[u8] = b"everything";
+/// A text that names more sections gets all.
+const SECTIONS_MAX: usize = 32;
+
+/// What a text may need of the server.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The sections of INFO that it names.
+    sections: BTreeSet<Vec<u8>>,
+    names_pubsub: bool,
+    /// It calls commands whose names are not literals.
+    has_variable_commands: bool,
+    /// It may call PUBLISH or SPUBLISH.
+    pub may_publish: bool,
+}
+
+impl Usage {
+    pub(super) fn of(text: &[u8]) -> Self {
+        let text = text.to_ascii_lowercase();
+        let has_variable_commands = memmem::find_iter(&text, "call").any(|at| {
+            let arguments = text[at + "call".len()..].trim_ascii_start().strip_prefix(b"(");
+            arguments.is_some_and(|it| literal(it).is_none() && !it.trim_ascii_start().starts_with(b"function"))
+        });
+        let mut sections = BTreeSet::new();
+        for (before, behind) in uses(&text, "info") {
+            match before.strip_suffix(b"(").map(|callee| (callee.trim_ascii_end(), literal_arguments(behind))) {
+                Some((_, Some(names))) if names.is_empty() => sections.extend([b"default".to_vec()]),
+                Some((_, Some(names))) => sections.extend(names.into_iter().map(<[u8]>::to_vec)),
+                // Probably a log level.
+                Some((callee, None)) if !callee.ends_with(b"call") => {}
+                Some((_, None)) => sections.extend([EVERYTHING.to_vec()]),
+                None if has_variable_commands && may_become_command(before) => sections.extend([EVERYTHING.to_vec()]),
+                None => {}
+            }
+        }
+        if sections.len() > SECTIONS_MAX {
+            sections = BTreeSet::from([EVERYTHING.to_vec()]);
+        }
+        let names_pubsub =
+            uses(&text, "pubsub").any(|(before, _)| before.ends_with(b"(") || may_become_command(before));
+        let may_publish = has_variable_commands || memmem::find(&text, b"publish").is_some();
+        Self { sections, names_pubsub, has_variable_commands, may_publish }
+    }
+
+    /// The sections of INFO that a call with these keys and arguments may ask for.
+    pub fn info_sections(&self, values: &[&[u8]]) -> Vec<&[u8]> {
+        if self.is_passed(values, b"info") {
+            vec![EVERYTHING]
+        } else {
+            self.sections.iter().map(Vec::as_slice).collect()
+        }
+    }
+
+    /// Whether a call with these keys and arguments may call PUBSUB.
+    pub fn may_call_pubsub(&self, values: &[&[u8]]) -> bool {
+        self.names_pubsub || self.is_passed(values, b"pubsub")
+    }
+
+    fn is_passed(&self, values: &[&[u8]], command: &[u8]) -> bool {
+        self.has_variable_commands && values.iter().any(|value| value.eq_ignore_ascii_case(command))
+    }
+}
+
+/// The text before and behind each string literal that is a word.
+fn uses<'t>(text: &'t [u8], word: &'t str) -> impl Iterator<Item = (&'t [u8], &'t [u8])> {
+    memmem::find_iter(text, word).filter_map(move |at| {
+        let start = at.checked_sub(1)?;
+        let quote = Some(text[start]).filter(|quote| matches!(quote, b'"' | b'\''))?;
+        Some((text[..start].trim_ascii_end(), text[at + word.len()..].strip_prefix(&[quote])?))
+    })
+}
+
+/// Whether a literal behind this text is assigned, begins a table, or is passed on by `pcall`.
+fn may_become_command(before: &[u8]) -> bool {
+    before.ends_with(b"{") || before.ends_with(b"call,") || (before.ends_with(b"=") && !before.ends_with(b"=="))
+}
+
+/// Splits off a string literal that is one word.
+fn literal(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let [quote @ (b'"' | b'\''), rest @ ..] = text.trim_ascii_start() else { return None };
+    let (word, rest) =
+        rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count());
+    Some((word, rest.strip_prefix(&[*quote])?))
+}
+
+/// The remaining arguments of a call, if they are a few such literals.
+fn literal_arguments(mut rest: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut words = Vec::new();
+    while !rest.trim_ascii_start().starts_with(b")") {
+        let (word, behind) =
+            literal(rest.trim_ascii_start().strip_prefix(b",")?).filter(|_| words.len() < SECTIONS_MAX)?;
+        words.push(word);
+        rest = behind;
+    }
+    Some(words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn info_is_prepared_only_where_it_may_be_called() {
+        for (text, wanted) in [
+            ("redis.call('INFO')", "default"),
+            ("rcall( \"info\", 'Server' , 'memory' )", "memory server"),
+            ("redis.call('info', ARGV[1])", "everything"),
+            ("pcall(redis.call, 'info')", "everything"),
+            ("redis.call('hget', KEYS[1], 'info')", ""),
+            ("log('info', message) local info = 'info'", ""),
+        ] {
+            assert_eq!(Usage::of(text.as_bytes()).info_sections(&[]).join(&b' '), wanted.as_bytes(), "{text}");
+        }
+        assert_eq!(Usage::of(b"redis.call(unpack(ARGV))").info_sections(&[b"Info"]), [EVERYTHING]);
+        assert!(Usage::of(b"redis.call('set', 'level', ARGV[1])").info_sections(&[b"info"]).is_empty());
+    }
+}

@@ -1,0 +1,74 @@
+//! What a script may ask about the server. The client's node looks before the script runs, and the log carries the result.
+
+use std::sync::Arc;
+
+use crate::command::ServerCommand;
+use crate::level::Level;
+use crate::pubsub::{PubSub, Selection, Subscription};
+use crate::resp::{ReplyBuffer, ReplyReader};
+use crate::script::{Channels, Program, Subscriptions};
+use crate::server::connection::session::Session;
+use crate::server::{Server, commands};
+
+/// The most channels of one kind, and bytes of their names, that a call carries.
+const CHANNELS_MAX: usize = 1024;
+const CHANNELS_MAX_BYTES: usize = 64 * 1024;
+
+/// The parts of an invocation from which a script's INFO and PUBSUB are answered.
+#[derive(Default)]
+pub(super) struct Observed {
+    pub(super) info: Option<Vec<u8>>,
+    pub(super) subscriptions: Option<Vec<u8>>,
+}
+
+impl Observed {
+    /// Whether the script of a request may call INFO.
+    pub(super) fn is_needed(program: &Program, request: &[&[u8]]) -> bool {
+        !program.source.usage().info_sections(&request[3..]).is_empty()
+    }
+
+    pub(super) fn of(server: &Arc<Server>, session: &mut Session, program: &Program, request: &[&[u8]]) -> Self {
+        if !Level::REDIS_8.is_in_force() {
+            return Self::default();
+        }
+        let (usage, values) = (program.source.usage(), &request[3..]);
+        let sections = usage.info_sections(values);
+        let subscriptions = usage.may_call_pubsub(values).then(|| Subscriptions {
+            patterns: server.pubsub.count(Subscription::Pattern),
+            channels: [Subscription::Channel, Subscription::ShardChannel]
+                .map(|kind| channels(&server.pubsub, kind, values)),
+        });
+        Self {
+            info: if sections.is_empty() { None } else { info(server, session, &sections) },
+            subscriptions: subscriptions.map(|subscriptions| subscriptions.encode()),
+        }
+    }
+}
+
+fn info(server: &Arc<Server>, session: &mut Session, sections: &[&[u8]]) -> Option<Vec<u8>> {
+    let (mut reply, request) = (ReplyBuffer::default(), [&[&b"INFO"[..]], sections].concat());
+    let Ok(None) = commands::execute(server, session, ServerCommand::Info, &request, &mut reply) else { return None };
+    let reply = reply.into_vec();
+    let text = ReplyReader::new(&reply).bulk();
+    Some(if reply.starts_with(b"=") { &text["txt:".len()..] } else { text }.to_vec())
+}
+
+/// All channels if they are few, and otherwise those among the script's keys and arguments.
+fn channels(pubsub: &PubSub, kind: Subscription, values: &[&[u8]]) -> Channels {
+    if pubsub.count(kind) <= CHANNELS_MAX {
+        let subscribers = pubsub.subscribers(kind, &Selection::Matching(b"*".to_vec()));
+        if subscribers.keys().map(Vec::len).sum::<usize>() <= CHANNELS_MAX_BYTES {
+            return Channels { is_complete: true, subscribers };
+        }
+    }
+    let mut bytes = 0;
+    let fits = |name: &&&[u8]| {
+        let fits = bytes + name.len() <= CHANNELS_MAX_BYTES;
+        bytes += if fits { name.len() } else { 0 };
+        fits
+    };
+    let names: Vec<_> = values.iter().filter(fits).take(CHANNELS_MAX).map(|name| name.to_vec()).collect();
+    let found = pubsub.subscribers(kind, &Selection::Named(names.clone()));
+    let subscribers = names.into_iter().map(|name| (found.get(&name).copied().unwrap_or(0), name));
+    Channels { is_complete: false, subscribers: subscribers.map(|(count, name)| (name, count)).collect() }
+}
