@@ -50,6 +50,8 @@ pub const PLANTED_PANIC: &[u8] = b"planted-panic";
 pub const SCRIPT_TEXT: &[u8] = b"script";
 /// Not a setting: the keyspaces that the entry's scripts may not add to, since level 5. See [`FullKeyspaces`](crate::command::FullKeyspaces).
 pub const FULL_KEYSPACES: &[u8] = b"full-keyspaces";
+/// Not a setting: the blocked clients that the entry may serve, since level 5. See [`encode_waiters`].
+pub const WAITERS: &[u8] = b"waiters";
 /// What errors call the bytes that are read here.
 const ENTRY: &str = "log entry";
 /// Bytes before the first record.
@@ -243,6 +245,30 @@ pub fn insert_settings<'t>(entry: &mut Vec<u8>, name: &[u8], values: impl Iterat
     let records = entry.split_off(HEADER_BYTES + fence_of(entry).map_or(0, |term| 1 + size_of_val(&term)));
     values.for_each(|value| Encoder(entry).setting(name, value));
     entry.extend(records);
+}
+
+/// The value of [`WAITERS`]. A point is the number of a command in the entry, from 1, behind which the clients are looked at.
+/// Their commands follow in the order of their arrival.
+///
+/// ```text
+/// waiters = count varint | count × point varint | command record*
+/// ```
+pub fn encode_waiters(points: &[u64], commands: &[u8]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(2 * points.len() + commands.len() + 1);
+    push_varint(&mut value, points.len() as u64);
+    points.iter().for_each(|&point| push_varint(&mut value, point));
+    value.extend_from_slice(commands);
+    value
+}
+
+/// Reads what [`encode_waiters`] wrote.
+///
+/// # Errors
+/// When the bytes are something else.
+pub fn decode_waiters(value: &[u8]) -> StorageResult<(Vec<u64>, Records<'_>)> {
+    let mut reader = Reader::new(value, ENTRY);
+    let points = (0..reader.varint()?).map(|_| reader.varint()).collect::<Result<_, _>>()?;
+    Ok((points, Records { reader }))
 }
 
 /// Takes the guards out of an entry that this process has encoded.

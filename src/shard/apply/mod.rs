@@ -5,6 +5,7 @@ pub(super) mod guard;
 pub(super) mod outcome;
 mod records;
 mod skipping;
+mod waiters;
 
 use std::io;
 use std::ops::Range;
@@ -56,6 +57,7 @@ use crate::types::rng::Rng;
 use crate::types::{Db, LogIndex, SlotSet};
 use commands::Commands;
 use outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail, stopped_by};
+use waiters::Waiters;
 
 /// What is kept of a reply that nobody reads.
 const UNREAD_REPLY_MAX_BYTES: usize = 64 * 1024;
@@ -153,6 +155,9 @@ fn apply(
     let mut done = Vec::new();
     if let Some(mut proposal) = proposal {
         done = std::mem::take(&mut proposal.done);
+        if result.is_ok() {
+            shard.take_back_offers(std::mem::take(&mut proposal.offers));
+        }
         proposer::refuse(proposal, result.as_ref().err().map_or(STOPPED_UNKNOWN, stopped_by));
     }
     if let Some(node) = settings.rows_of {
@@ -217,8 +222,10 @@ fn execute(
         begun: clock::instant(),
         tally,
         effects: shard.events.feeds().any().then(Effects::default),
+        waiters: None,
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
+        execution.waiters = Waiters::decode(&settings.waiters)?;
         let result = match proposal {
             Some(proposal) => execution.run_proposal(proposal, wakers),
             None => execution.replay(),
@@ -338,12 +345,14 @@ pub(super) struct Execution<'a, 'p> {
     tally: Tally,
     /// The effects that Redis replicas get together next; `None` without such a replica.
     effects: Option<Effects>,
+    /// The blocked clients that it may serve.
+    waiters: Option<Box<Waiters<'p>>>,
 }
 
 impl<'p> Execution<'_, 'p> {
     /// Executes an entry whose clients wait on this node.
     fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
-        let Proposal { batches, ops, local, answers, notifications, messages, step, .. } = proposal;
+        let Proposal { batches, ops, local, answers, notifications, messages, step, offers, .. } = proposal;
         let mut local = Commands::new(Records::over(local));
         let (mut args, mut local_args) = (Vec::new(), Vec::new());
         let mut ops = ops.iter();
@@ -393,6 +402,7 @@ impl<'p> Execution<'_, 'p> {
                     outcome = fail(CommandError::Static(stopped_by(error)), &mut replies.reply(batch.protocol), start);
                 } else {
                     self.send_effects();
+                    failure = self.serve_behind(batch, offers, wakers).err();
                 }
                 if batch.wants_ends {
                     ends.push(replies.len());
@@ -504,6 +514,7 @@ impl<'p> Execution<'_, 'p> {
                     // The leader's client was cut off at its limit; here nobody would be.
                     replies.limit(UNREAD_REPLY_MAX_BYTES);
                     self.write(spec, db, &args, &mut replies.reply(Protocol::Resp2))?;
+                    self.serve_waiters(&[], &mut Vec::new())?;
                 }
                 Record::Guard(guard) => _ = self.pass(guard, &mut args)?,
                 other => self.internal(other)?,
@@ -532,6 +543,9 @@ impl<'p> Execution<'_, 'p> {
         reply: &mut Reply<'_>,
     ) -> StorageResult<CommandOutcome> {
         self.ordinal += 1;
+        if let Some(waiters) = &mut self.waiters {
+            waiters.begin_write(self.ordinal);
+        }
         let part = Part::Command(self.ordinal);
         let start = reply.len();
         if self.shard.recovery.panics().leave_out(self.index, part) {
@@ -617,6 +631,9 @@ impl<'p> Execution<'_, 'p> {
         }
         self.shard.events.invalidations().note_write(spec);
         let changed = || changed_keys(spec, db, self.shared.databases, args);
+        if let Some(waiters) = &mut self.waiters {
+            waiters.note_change(changed());
+        }
         let before = self.shard.before_write(self.store, self.header.now, changed);
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
         (context.first_argument, context.scope) = (self.commands.first_argument(), self.scope.as_ref());

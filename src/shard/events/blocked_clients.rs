@@ -8,18 +8,11 @@
 //! The clients of a key are served in the order in which they came, whichever of its keys a client is served from. A
 //! client that is being served has its write in the shard's queue; for each key there are never more of these than the
 //! key has elements. If another client took the element meanwhile the write answers nil, and the client waits on *in its
-//! place*. Keys that become ready within one log entry, by a transaction for instance, are looked at after it.
+//! place*.
 //!
-//! As in Redis, who pushes finds what waiting clients took gone from the moment on in which he has his answer: when a
-//! command of lists or sorted sets goes into the queue that adds to keys which clients wait for, the writes of as many
-//! clients as may get something go in right behind it, and so do those of clients that wait for where these move it.
-//! Whether there will be anything is seen when they are executed; if not, they wait on in their places.
-//!
-//! # Where this differs from Redis
-//! Redis serves a waiting client right behind the command that made the key ready, so that no other command can come
-//! between. Here others can: those that were sent in one pipeline with it, those of other connections that come into the
-//! queue in the same moment; and, behind commands such as RENAME and SORT that make a key ready without adding to it, all
-//! that are in the queue already, and reads. Each of them is executed whole, so nothing is lost or given out twice.
+//! Redis serves a waiting client right behind the request that made its key ready. For that, a log entry carries the commands
+//! of the clients that its writes may serve (`offers`), and the state machine answers readers of streams in between
+//! (`readers`). Whoever is left is looked at after the entry.
 //!
 //! # Slots that migrate
 //! When the shard gives a slot away, the clients that wait for its keys are sent on with their places in the order. At the
@@ -30,7 +23,10 @@
 //! change under the write lock. A change that happens while a client is being served is seen when the client goes back to
 //! waiting: then its keys are looked at once more.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod offers;
+mod readers;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
@@ -46,7 +42,7 @@ use crate::command::{CommandOutcome, Flags, Handler, ReadContext, Waiting};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::raft::{Leadership, Role};
 use crate::resp::ReplyBuffer;
-use crate::shard::queue::command_batch::{CommandBatch, Mailbox, Push, Step};
+use crate::shard::queue::command_batch::{CommandBatch, Mailbox, Step};
 use crate::shard::{ExecuteOptions, Executed, SentTo, Shard, wait_done};
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, Kind};
@@ -142,6 +138,8 @@ struct BlockedClient {
     again: bool,
     /// It is being served although nobody knows yet whether there is something for it.
     is_speculative: bool,
+    /// It has stopped waiting while it was being served.
+    is_leaving: bool,
     /// Clients with the same name cannot be served at the same time: they read a stream in the same group.
     group: Option<Vec<u8>>,
 }
@@ -159,6 +157,26 @@ struct State {
     last_order: u64,
     /// How many of the clients read streams.
     readers: usize,
+    /// Those that time alone can serve: pending entries become idle enough for XREADGROUP with CLAIM.
+    claimers: BTreeSet<u64>,
+    /// Changed keys whose readers the state machine has not looked at yet.
+    fresh: BTreeSet<(Db, Vec<u8>)>,
+    /// Keys of which it has answered all readers in this entry.
+    drained: BTreeSet<(Db, Vec<u8>)>,
+}
+
+impl State {
+    fn note_change(&mut self, db: Db, key: &[u8]) {
+        if self.keys.get(db, key).is_none() {
+            return;
+        }
+        if self.readers > 0 {
+            self.fresh.insert((db, key.to_vec()));
+        }
+        if self.seen.insert((db, key.to_vec())) {
+            self.changed.push((db, key.to_vec()));
+        }
+    }
 }
 
 /// The waiting clients of a shard.
@@ -175,10 +193,7 @@ pub(in crate::shard) struct BlockedClients {
 impl BlockedClients {
     /// A key was changed; see [`Shard::serve_changed`].
     fn note_change(&self, db: Db, key: &[u8]) {
-        let mut state = self.state.lock();
-        if state.keys.get(db, key).is_some() && state.seen.insert((db, key.to_vec())) {
-            state.changed.push((db, key.to_vec()));
-        }
+        self.state.lock().note_change(db, key);
     }
 
     /// Tells the clients that wait for keys in slots to go on elsewhere.
@@ -194,6 +209,8 @@ impl BlockedClients {
     fn take_changed(&self) -> Vec<(Db, Vec<u8>)> {
         let mut state = self.state.lock();
         state.seen.clear();
+        state.fresh.clear();
+        state.drained.clear();
         std::mem::take(&mut state.changed)
     }
 
@@ -211,6 +228,10 @@ impl BlockedClients {
             state.busy.insert(order);
         }
         state.readers += usize::from(client.reads.is_some());
+        state.drained.clear();
+        if client.reads.as_ref().is_some_and(|step| step.args.iter().any(|arg| arg.eq_ignore_ascii_case(b"CLAIM"))) {
+            state.claimers.insert(order);
+        }
         state.clients.insert(order, client);
         self.count.store(state.clients.len(), Ordering::Relaxed);
         order
@@ -223,16 +244,18 @@ impl BlockedClients {
     /// A client leaves unless it is being served: what is popped for it would be nobody's. Answers whether it has left.
     fn leave_at_rest(&self, order: u64) -> bool {
         let mut state = self.state.lock();
-        let may_leave = state.clients.get(&order).is_none_or(|client| client.stage != Stage::Served);
-        if may_leave {
-            self.remove(&mut state, order);
+        if let Some(client) = state.clients.get_mut(&order).filter(|client| client.stage == Stage::Served) {
+            client.is_leaving = true;
+            return false;
         }
-        may_leave
+        self.remove(&mut state, order);
+        true
     }
 
     fn remove(&self, state: &mut State, order: u64) -> Option<BlockedClient> {
         let client = state.clients.remove(&order)?;
         state.busy.remove(&order);
+        state.claimers.remove(&order);
         state.readers -= usize::from(client.reads.is_some());
         self.count.store(state.clients.len(), Ordering::Relaxed);
         for (db, key) in &client.keys {
@@ -337,10 +360,12 @@ impl Shard {
         }
     }
 
-    /// Serves who could not be served for lack of room in the queue.
+    /// Serves who could not be served for lack of room in the queue, and who may claim an idle entry by now.
     pub(in crate::shard) fn serve_again(self: &Arc<Self>) {
         if self.events.blocked.any() && self.events.blocked.retry.swap(false, Ordering::Relaxed) {
             self.serve_keys(&self.events.blocked.keys_of(&|_| true), None);
+        } else if self.events.blocked.any() {
+            self.serve_keys(&self.events.blocked.claimed_keys(), None);
         }
     }
 
@@ -421,38 +446,6 @@ impl Shard {
             }
         }
         true
-    }
-
-    /// Serves who waits for keys that a batch, which has just gone into the queue, pushes to.
-    pub(in crate::shard) fn serve_behind(&self, batch: &CommandBatch) {
-        let mut pushes: VecDeque<Push> = batch.pushes().into();
-        if pushes.is_empty() || self.counters.import.is_held() {
-            return;
-        }
-        let mut state = self.events.blocked.state.lock();
-        let State { clients, keys, busy, .. } = &mut *state;
-        while let Some(push) = pushes.pop_front() {
-            let Some(orders) = keys.get(push.db, &push.key) else { continue };
-            let mut left = push.elements_max;
-            for order in orders {
-                if left == 0 {
-                    break;
-                }
-                let Some(client) = clients.get_mut(order) else { continue };
-                if client.stage != Stage::Idle || client.kind != push.kind || self.has_own_task(client) {
-                    continue;
-                }
-                if !self.serve(client) {
-                    self.events.blocked.retry.store(true, Ordering::Relaxed);
-                    return;
-                }
-                busy.insert(*order);
-                client.is_speculative = true;
-                left -= 1;
-                // Every client is served once at the most, so circles end.
-                pushes.extend(client.batch.pushes());
-            }
-        }
     }
 
     /// Lets a client's command run; answers whether there was room for it.
@@ -632,6 +625,7 @@ impl Shard {
             is_read,
             again: false,
             is_speculative: false,
+            is_leaving: false,
             group,
         };
         let order = *order.insert(self.events.blocked.enter(client, *order));

@@ -49,6 +49,8 @@ pub(crate) struct Proposal {
     pub(crate) moments: Moments,
     pub(crate) batches: Vec<Submitted>,
     pub(crate) ops: Vec<Op>,
+    /// The blocked clients that it may serve, in the order in which the entry has them.
+    pub(crate) offers: Vec<Offer>,
     /// Encoded reads that ride along.
     pub(crate) local: Vec<u8>,
     /// Replies that are known already, to be given when the entry is applied.
@@ -61,6 +63,13 @@ pub(crate) struct Proposal {
     pub(crate) step: Option<oneshot::Sender<Answer>>,
     /// Called after the entry was applied or failed.
     pub(crate) done: Vec<Done>,
+}
+
+/// A blocked client whose command is in an entry.
+pub(crate) struct Offer {
+    /// Its place among those who wait.
+    pub(crate) order: u64,
+    pub(crate) submitted: Submitted,
 }
 
 /// A transaction on a condition.
@@ -83,7 +92,8 @@ impl Proposal {
     /// Everybody who waits for a reply.
     pub(crate) fn clients(&mut self) -> impl Iterator<Item = Submitted> {
         let answers = std::mem::take(&mut self.answers).into_iter().map(|(submitted, _)| submitted);
-        std::mem::take(&mut self.batches).into_iter().chain(answers)
+        let offers = std::mem::take(&mut self.offers).into_iter().map(|offer| offer.submitted);
+        std::mem::take(&mut self.batches).into_iter().chain(answers).chain(offers)
     }
 }
 
@@ -499,6 +509,11 @@ impl Queue {
         if let Some(proposal) = self.under_way.lock().back_mut() {
             (proposal.notifications, proposal.messages) = (notifications, messages);
         }
+    }
+
+    /// Changes the proposal of an entry that is closed and not proposed yet.
+    pub(crate) fn with_proposal<T>(&self, sequence: u64, change: impl FnOnce(&mut Proposal) -> T) -> Option<T> {
+        self.under_way.lock().back_mut().filter(|proposal| proposal.sequence == sequence).map(change)
     }
 
     fn close(&self, entry: Waiting, (sequence, now, seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {

@@ -7,7 +7,7 @@ use crate::limits::{BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT};
 use crate::script::Source;
 use crate::shard::PlantedPanic;
 use crate::shard::log_entry::{
-    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, settings_of,
+    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, WAITERS, settings_of,
 };
 use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::NodeId;
@@ -28,6 +28,8 @@ pub(crate) struct Settings {
     pub(crate) sources: Vec<Arc<Source>>,
     /// The keyspaces that are at their limit on the leader. Only entries with scripts carry them.
     pub(crate) full_keyspaces: FullKeyspaces,
+    /// The blocked clients that the entry may serve, encoded.
+    pub(crate) waiters: Vec<u8>,
     /// A defect that tests plant.
     pub(crate) planted: Option<PlantedPanic>,
 }
@@ -41,6 +43,7 @@ impl Default for Settings {
             rows_of: None,
             sources: Vec::new(),
             full_keyspaces: FullKeyspaces::default(),
+            waiters: Vec::new(),
             planted: None,
         }
     }
@@ -59,6 +62,8 @@ impl Settings {
                 settings.sources.push(Source::of(value));
             } else if name == FULL_KEYSPACES {
                 full_keyspaces = FullKeyspaces::decode(value);
+            } else if name == WAITERS {
+                settings.waiters = value.to_vec();
             } else if name == PLANTED_PANIC {
                 settings.planted = PlantedPanic::decode(value);
             } else if name == DATABASES {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::events::key_events::KeySubscriber;
 use super::{CommandBatch, Mailbox, Refusal, Shard, log_entry};
+use crate::level::Level;
 use crate::resp::Protocol;
 use crate::types::UnixMs;
 
@@ -36,7 +37,7 @@ impl Shard {
             return submitted;
         }
         self.queue.submit(batch, mailbox, protocol, touch)?;
-        if self.events.blocked().any() && !batch.is_part {
+        if self.events.blocked().any() && !batch.is_part && !Level::REDIS_8.is_in_force() {
             self.serve_behind(batch);
         }
         Ok(())

@@ -33,6 +33,8 @@ pub(in crate::shard) async fn propose_forever(shard: Arc<Shard>) {
     let mut expected = 0;
     // Of the kinds that are decided with nothing under way, each has its turn.
     let mut turn = 0;
+    // The last entry has blocked clients that it may not serve, and the next may need them.
+    let mut holds_clients = false;
     let mut leadership = shard.leadership();
     let begun = clock::instant();
     loop {
@@ -87,8 +89,9 @@ pub(in crate::shard) async fn propose_forever(shard: Arc<Shard>) {
                 }
                 turn += 1;
                 let now = choose(sequence, last_now);
-                if let Some(payload) = shard.decide((sequence, now, clock_seed(now, sequence)), turn) {
+                if let Some(mut payload) = shard.decide((sequence, now, clock_seed(now, sequence)), turn) {
                     last_now = now;
+                    holds_clients = shard.offer_blocked_clients(&mut payload, true);
                     propose(&shard, sequence, payload).await;
                 } else {
                     shard.time.entries().forget(sequence);
@@ -96,13 +99,17 @@ pub(in crate::shard) async fn propose_forever(shard: Arc<Shard>) {
                 // Those that have to wait must not hold up all others.
                 sequence += 1;
             }
+            if holds_clients && shard.queue.in_flight() > 0 {
+                break;
+            }
             expected = shard.queue.next_batches();
             // Not before the commands are taken: none is executed at a time before it was sent.
             let header = || {
                 last_now = choose(sequence, last_now);
                 (sequence, last_now, clock_seed(last_now, sequence))
             };
-            let Some(payload) = shard.queue.take(header, term) else { break };
+            let Some(mut payload) = shard.queue.take(header, term) else { break };
+            holds_clients = shard.offer_blocked_clients(&mut payload, false);
             propose(&shard, sequence, payload).await;
         }
     }

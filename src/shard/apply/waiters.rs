@@ -1,0 +1,247 @@
+//! The state machine serves blocked clients right behind the request that has made their key ready.
+//!
+//! From level 5 on, an entry carries the commands of the clients that it may serve, and the writes behind which to look at them.
+//! Who is served depends on the entry and the store alone. A key counts as changed by the declaration of a write, not by its
+//! result: in a replay, an engine that is ahead gives other results.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::Waker;
+
+use super::{Execution, UNREAD_REPLY_MAX_BYTES};
+use crate::clock;
+use crate::command::streams::has_news;
+use crate::command::{CommandError, CommandOutcome, CommandSpec, ReadContext, Waiting, find};
+use crate::resp::{Protocol, ReplyBuffer};
+use crate::shard::events::key_events::{ChangedKeys, KeySubscriber};
+use crate::shard::log_entry::{Record, decode_waiters};
+use crate::shard::owns_keys;
+use crate::shard::queue::Offer;
+use crate::shard::queue::command_batch::Submitted;
+use crate::shard::write::cross_engine::may_span_engines;
+use crate::storage::hash::IgnoredAccesses;
+use crate::storage::{Address, Kind, StorageError, StorageResult};
+use crate::types::Db;
+
+/// The command of a blocked client.
+#[derive(Clone)]
+struct Waiter<'p> {
+    spec: &'static CommandSpec,
+    args: Vec<&'p [u8]>,
+    kind: Kind,
+    /// Its consumer group, if it reads streams.
+    group: Option<&'p [u8]>,
+}
+
+/// A key with the positions of its waiters.
+struct Awaited<'p> {
+    db: Db,
+    key: &'p [u8],
+    waiters: VecDeque<usize>,
+    is_changed: bool,
+}
+
+/// The blocked clients of an entry.
+#[derive(Default)]
+pub(super) struct Waiters<'p> {
+    /// The numbers of the writes behind which they are looked at, ascending.
+    points: Vec<u64>,
+    /// In the order of their arrival; `None` once served.
+    all: Vec<Option<Waiter<'p>>>,
+    keys: Vec<Awaited<'p>>,
+    positions: BTreeMap<(Db, &'p [u8]), usize>,
+    /// The positions of the changed keys, in the order of their first changes.
+    changed: VecDeque<usize>,
+    /// The last write was one of the points.
+    is_due: bool,
+}
+
+impl<'p> Waiters<'p> {
+    /// Reads an entry's setting. Most entries have none.
+    pub(super) fn decode(setting: &'p [u8]) -> StorageResult<Option<Box<Self>>> {
+        if setting.is_empty() {
+            return Ok(None);
+        }
+        let (points, mut records) = decode_waiters(setting)?;
+        let (mut waiters, mut args) = (Self { points, ..Self::default() }, Vec::new());
+        while let Some(record) = records.next(&mut args)? {
+            let spec = args.first().and_then(|name| find(name)).filter(|spec| spec.arity.accepts(args.len()));
+            let (Record::Command { db }, Some(spec), Some(waiting)) =
+                (record, spec, spec.and_then(|spec| Waiting::of(spec, &args)))
+            else {
+                let detail = "a blocked client has no blocking command".to_owned();
+                return Err(StorageError::Corrupt { what: "log entry", detail });
+            };
+            for key in waiting.keys(spec, &args) {
+                let position = *waiters.positions.entry((db, key)).or_insert(waiters.keys.len());
+                if position == waiters.keys.len() {
+                    waiters.keys.push(Awaited { db, key, waiters: VecDeque::new(), is_changed: false });
+                }
+                waiters.keys[position].waiters.push_back(waiters.all.len());
+            }
+            let group = args.iter().skip_while(|arg| !arg.eq_ignore_ascii_case(b"group")).nth(1).copied();
+            waiters.all.push(Some(Waiter { spec, args: args.clone(), kind: waiting.kind, group }));
+        }
+        Ok(Some(Box::new(waiters)))
+    }
+
+    /// The write with this number begins.
+    pub(super) fn begin_write(&mut self, ordinal: u64) {
+        self.is_due = self.points.binary_search(&ordinal).is_ok();
+    }
+
+    /// Notes the keys that a command may change.
+    pub(super) fn note_change(&mut self, changed: ChangedKeys<'_>) {
+        let positions: Vec<usize> = match changed {
+            ChangedKeys::Keys(keys) => keys.iter().filter_map(|key| self.positions.get(key).copied()).collect(),
+            ChangedKeys::Databases(_) | ChangedKeys::All => (0..self.keys.len()).collect(),
+        };
+        for position in positions {
+            if !std::mem::replace(&mut self.keys[position].is_changed, true) {
+                self.changed.push_back(position);
+            }
+        }
+    }
+
+    /// Takes the next changed key, with those who still wait for it.
+    fn next_changed(&mut self) -> Option<(Address<'p>, Vec<usize>)> {
+        let awaited = &mut self.keys[self.changed.pop_front()?];
+        awaited.is_changed = false;
+        awaited.waiters.retain(|&position| self.all[position].is_some());
+        Some((Address::new(awaited.db, awaited.key), awaited.waiters.iter().copied().collect()))
+    }
+}
+
+impl<'p> Execution<'_, 'p> {
+    /// On the leader, serves whoever the last request of a batch has something for.
+    #[inline]
+    pub(super) fn serve_behind(
+        &mut self,
+        batch: &Submitted,
+        offers: &[Offer],
+        wakers: &mut Vec<Waker>,
+    ) -> StorageResult<()> {
+        if self.waiters.is_none() && !self.shard.events.blocked().any() {
+            return Ok(());
+        }
+        self.shard.events.invalidations().report(batch.mailbox.tracker());
+        self.serve_waiters(offers, wakers)?;
+        if batch.is_part { Ok(()) } else { self.serve_readers(wakers) }
+    }
+
+    /// Executes the commands of the entry's waiters whose keys are ready. Only the leader has `offers`, to answer them.
+    #[inline]
+    pub(super) fn serve_waiters(&mut self, offers: &[Offer], wakers: &mut Vec<Waker>) -> StorageResult<()> {
+        if self.waiters.as_mut().is_some_and(|waiters| std::mem::take(&mut waiters.is_due)) {
+            while let Some((at, positions)) = self.waiters.as_mut().and_then(|waiters| waiters.next_changed()) {
+                self.serve_key(at, &positions, offers, wakers)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn serve_key(
+        &mut self,
+        at: Address<'p>,
+        positions: &[usize],
+        offers: &[Offer],
+        wakers: &mut Vec<Waker>,
+    ) -> StorageResult<()> {
+        let (mut kind, mut drained_groups) = (self.kind_of(at)?, BTreeSet::new());
+        for &position in positions {
+            let may_be_ready = |waiter: &&Waiter<'_>| match waiter.kind {
+                Kind::Stream => !drained_groups.contains(&waiter.group.map(<[u8]>::to_vec)),
+                wanted => kind == Some(wanted),
+            };
+            let waiter = self.waiters.as_ref().and_then(|waiters| waiters.all[position].as_ref());
+            let Some(waiter) = waiter.filter(may_be_ready).cloned() else { continue };
+            let Waiter { spec, args, .. } = &waiter;
+            if !owns_keys(self.store, spec, args, true)
+                || (may_span_engines(spec) && self.spans_engines(spec, at.db, args))
+            {
+                continue;
+            }
+            if waiter.kind == Kind::Stream && !self.has_news(at.db, args)? {
+                drained_groups.insert(waiter.group.map(<[u8]>::to_vec));
+                continue;
+            }
+            if self.execute_waiter(&waiter, at.db, offers.get(position).map(|offer| &offer.submitted), wakers)?
+                && let Some(waiters) = &mut self.waiters
+            {
+                waiters.all[position] = None;
+            }
+            kind = self.kind_of(at)?;
+        }
+        Ok(())
+    }
+
+    fn kind_of(&self, at: Address<'_>) -> StorageResult<Option<Kind>> {
+        Ok(self.store.engine(at.db, at.key).meta(at, self.header.now)?.map(|meta| meta.kind))
+    }
+
+    fn context(&self, db: Db) -> ReadContext<'_> {
+        let (now, level) = (self.header.now, self.header.level);
+        ReadContext { now, level, ..self.shard.read_context(self.store, &self.shared, db, now) }
+    }
+
+    fn has_news(&self, db: Db, args: &[&[u8]]) -> StorageResult<bool> {
+        match has_news(&self.context(db), args) {
+            Err(CommandError::Storage(error)) => Err(error),
+            other => Ok(other.unwrap_or(true)),
+        }
+    }
+
+    /// Answers whether the client was served.
+    fn execute_waiter(
+        &mut self,
+        Waiter { spec, args, .. }: &Waiter<'_>,
+        db: Db,
+        client: Option<&Submitted>,
+        wakers: &mut Vec<Waker>,
+    ) -> StorageResult<bool> {
+        let mut replies = client.map(|client| client.mailbox.take_buffer()).unwrap_or_default();
+        if client.is_none() {
+            replies.limit(UNREAD_REPLY_MAX_BYTES);
+        }
+        let _ignored = client.is_some_and(|client| !client.touch).then(IgnoredAccesses::begin);
+        let protocol = client.map_or(Protocol::Resp2, |client| client.protocol);
+        let seed = self.header.seed.wrapping_add(self.ordinal);
+        let outcome = self.change(spec, db, args, seed, &mut replies.reply(protocol))?;
+        let is_served = !matches!(outcome, CommandOutcome::Nothing);
+        if let Some(client) = client {
+            self.send_effects();
+            self.shard.events.invalidations().report(client.mailbox.tracker());
+            if is_served {
+                wakers.extend(self.answer_blocked(client, (spec, args), replies, outcome));
+            }
+        }
+        Ok(is_served)
+    }
+
+    fn serve_readers(&mut self, wakers: &mut Vec<Waker>) -> StorageResult<()> {
+        let readers = self.shard.events.blocked().take_ready_readers(|db| self.context(db));
+        for (step, client) in readers {
+            let (args, mut replies) = (step.borrowed(), client.mailbox.take_buffer());
+            let outcome = self.read(step.spec, step.db, &args, client.touch, &mut replies.reply(client.protocol))?;
+            wakers.extend(self.answer_blocked(&client, (step.spec, &args), replies, outcome));
+        }
+        Ok(())
+    }
+
+    /// Counts the command of a blocked client, and delivers its reply.
+    fn answer_blocked(
+        &mut self,
+        client: &Submitted,
+        (spec, args): (&'static CommandSpec, &[&[u8]]),
+        replies: ReplyBuffer,
+        outcome: CommandOutcome,
+    ) -> Option<Waker> {
+        let (counters, ended) = (&self.shard.counters, clock::instant());
+        let nanos = ended.duration_since(std::mem::replace(&mut self.begun, ended)).as_nanos() as u64;
+        self.tally.note(counters, (spec, args), nanos, &outcome, || client.mailbox.origin());
+        counters.load.observe(spec, args, nanos, || true);
+        if counters.traffic.is_watched() {
+            counters.traffic.note(spec, args, nanos, replies.len(), || client.mailbox.origin());
+        }
+        client.deliver(replies, outcome)
+    }
+}

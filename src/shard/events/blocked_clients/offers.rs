@@ -1,0 +1,260 @@
+//! The leader offers a log entry the commands of the blocked clients that its writes may serve.
+//!
+//! The state machine of every replica executes them as soon as a request has made their key ready (`apply::waiters`). An
+//! offered client counts as being served until the entry is applied. If it got nothing, it waits on in its place.
+//!
+//! A client is offered to one entry at a time. So unless an entry will almost certainly serve all its clients, the next entry is
+//! closed only when that one is applied.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+use super::{Stage, State};
+use crate::command::{Access, CommandOutcome, CommandSpec, Databases, Flags, Group, keys_of};
+use crate::level::Level;
+use crate::limits::ENTRY_TARGET_BYTES;
+use crate::resp::ReplyBuffer;
+use crate::shard::Shard;
+use crate::shard::events::key_events::{ChangedKeys, KeySubscriber, changed_keys};
+use crate::shard::log_entry::{Header, Record, Records, WAITERS, encode_waiters, insert_settings};
+use crate::shard::queue::command_batch::{CommandBatch, Op, Push, Submitted};
+use crate::shard::queue::{Offer, Proposal};
+use crate::types::Db;
+
+/// Clients that are offered for a write whose arguments do not tell how much it adds, or where.
+const GUESSED_CLIENTS: usize = 16;
+
+/// How many clients of a key some writes may serve; of a stream, so many of each group.
+#[derive(Clone, Copy, Default)]
+struct Supply {
+    clients: usize,
+    is_guess: bool,
+}
+
+impl Supply {
+    const UNKNOWN: Self = Self { clients: GUESSED_CLIENTS, is_guess: true };
+
+    /// Of a write to a key with so many arguments behind it.
+    fn of(spec: &CommandSpec, access: Access, behind: usize) -> Option<Self> {
+        let (clients, is_guess) = match (spec.name, spec.group, access) {
+            (_, _, Access::Take | Access::Remove | Access::Read | Access::ReadMeta) => return None,
+            ("LPUSH" | "RPUSH", ..) => (behind, false),
+            ("ZADD", ..) => (behind / 2, false),
+            ("XADD", ..) => (1, false),
+            ("XGROUP", ..) => return Some(Self::UNKNOWN),
+            // Such as XACK and EXPIRE.
+            (_, Group::Stream, _) | (_, Group::Generic, Access::Update) => return None,
+            (_, Group::List, _) if spec.flags.has(Flags::PUSHES) => (behind, true),
+            (_, Group::List, _) => (1, true),
+            _ => return Some(Self::UNKNOWN),
+        };
+        Some(Self { clients, is_guess })
+    }
+}
+
+/// Whether a write can end a wait at all.
+fn may_serve(spec: &CommandSpec) -> bool {
+    !matches!(spec.group, Group::String | Group::Hash | Group::Set | Group::Bitmap | Group::Hyperloglog)
+}
+
+/// What the writes of an entry may add to keys that clients wait for.
+#[derive(Default)]
+struct Supplies {
+    by_key: BTreeMap<(Db, Vec<u8>), Supply>,
+    /// The number of the last write of each request that may add something.
+    points: Vec<u64>,
+}
+
+impl Supplies {
+    fn of(state: &State, proposal: &Proposal, mut records: Records<'_>, databases: u16) -> Self {
+        let (mut supplies, mut ops, mut args, mut ordinal) = (Self::default(), proposal.ops.iter(), Vec::new(), 0);
+        for batch in &proposal.batches {
+            let (mut left_in_transaction, mut supplies_any) = (0, false);
+            for (op, number) in ops.by_ref().take(batch.ops).zip(1usize..) {
+                match *op {
+                    Op::Transaction { commands } => left_in_transaction = commands + 1,
+                    Op::Write { spec } => {
+                        let db = next_command(&mut records, &mut args);
+                        ordinal += 1;
+                        supplies_any |= may_serve(spec)
+                            && !batch.is_part
+                            && supplies.add_write(state, (spec, db, &args), databases, number < batch.ops);
+                    }
+                    Op::Read { .. } => {}
+                }
+                left_in_transaction = left_in_transaction.saturating_sub(1);
+                if left_in_transaction == 0 && std::mem::take(&mut supplies_any) {
+                    supplies.points.push(ordinal);
+                }
+            }
+        }
+        supplies
+    }
+
+    /// Answers whether the write may serve anybody. `is_followed` says that its batch goes on.
+    fn add_write(
+        &mut self,
+        state: &State,
+        (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
+        databases: u16,
+        is_followed: bool,
+    ) -> bool {
+        let keys = keys_of(spec, args).unwrap_or_default();
+        // A script may also use keys that it does not name.
+        let uses_any_key = keys.is_empty() || (is_followed && spec.flags.has(Flags::SCRIPT));
+        let mut supplies_any = false;
+        if uses_any_key && state.keys.len() <= GUESSED_CLIENTS {
+            for (db, key) in state.keys.keys_of(&|_| true) {
+                supplies_any |= self.add(state, (db, &key), Supply::UNKNOWN);
+            }
+        } else if let Databases::Destination(_) = spec.databases
+            && let ChangedKeys::Keys(changed) = changed_keys(spec, db, databases, args)
+        {
+            changed.into_iter().for_each(|key| supplies_any |= self.add(state, key, Supply::UNKNOWN));
+        } else {
+            for (at, access) in keys {
+                let supply = Supply::of(spec, access, args.len() - at - 1);
+                supplies_any |= supply.is_some_and(|supply| self.add(state, (db, args[at]), supply));
+            }
+        }
+        supplies_any
+    }
+
+    fn add(&mut self, state: &State, (db, key): (Db, &[u8]), supply: Supply) -> bool {
+        let is_awaited = state.keys.get(db, key).is_some();
+        if is_awaited {
+            let sum = self.by_key.entry((db, key.to_vec())).or_default();
+            *sum = Supply { clients: sum.clients + supply.clients, is_guess: sum.is_guess || supply.is_guess };
+        }
+        is_awaited
+    }
+}
+
+fn next_command<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Db {
+    loop {
+        if let Record::Command { db } = records.next(args).ok().flatten().expect("an entry has its proposal's writes") {
+            return db;
+        }
+    }
+}
+
+impl Shard {
+    /// Adds blocked clients to the entry that was closed last. Answers whether the next entry has to wait for this one.
+    ///
+    /// In an entry that `is_decided`, they come behind all transactions: they might change keys that a later one watches.
+    pub(in crate::shard) fn offer_blocked_clients(&self, payload: &mut Vec<u8>, is_decided: bool) -> bool {
+        if !self.events.blocked.any() || self.counters.import.is_held() {
+            return false;
+        }
+        let Some((header, records)) = Header::read(payload).ok().filter(|it| it.0.level >= Level::REDIS_8) else {
+            return false;
+        };
+        let (databases, mut state) = (self.shared().databases, self.events.blocked.state.lock());
+        let offered = self.queue.with_proposal(header.sequence, |proposal| {
+            if !proposal.ops.iter().any(|op| matches!(op, Op::Write { spec } if may_serve(spec))) {
+                return None;
+            }
+            let Supplies { by_key, mut points } = Supplies::of(&state, proposal, records, databases);
+            if is_decided {
+                points = vec![proposal.ops.iter().filter(|op| matches!(op, Op::Write { .. })).count() as u64];
+            }
+            let (mut orders, is_guess) = self.choose(&mut state, by_key.into_iter().collect());
+            orders.sort_unstable();
+            let mut commands = Vec::new();
+            for order in orders {
+                let client = &state.clients[&order];
+                commands.extend_from_slice(&client.batch.log);
+                let submitted =
+                    Submitted::new(&client.batch, &client.mailbox, client.options.protocol, client.options.touch);
+                proposal.offers.push(Offer { order, submitted });
+            }
+            (!commands.is_empty()).then(|| (encode_waiters(&points, &commands), is_guess))
+        });
+        drop(state);
+        let Some((waiters, is_guess)) = offered.flatten() else { return false };
+        insert_settings(payload, WAITERS, [&waiters[..]].into_iter());
+        is_guess
+    }
+
+    /// Marks the first idle clients of each key as being served. Answers them, and whether any of them is a guess.
+    fn choose(&self, state: &mut State, mut supplies: VecDeque<((Db, Vec<u8>), Supply)>) -> (Vec<u64>, bool) {
+        let State { clients, keys, busy, .. } = state;
+        let (mut chosen, mut bytes, mut is_guess) = (Vec::new(), 0, false);
+        while let Some(((db, key), supply)) = supplies.pop_front() {
+            let mut by_group: BTreeMap<Option<Vec<u8>>, usize> = BTreeMap::new();
+            for order in keys.get(db, &key).into_iter().flatten() {
+                let Some(client) = clients.get_mut(order) else { continue };
+                if client.stage != Stage::Idle || self.has_own_task(client) {
+                    continue;
+                }
+                let count = by_group.entry(client.group.clone()).or_default();
+                if *count == supply.clients && client.group.is_some() {
+                    continue;
+                }
+                if *count == supply.clients || (supply.is_guess && bytes + client.batch.bytes() > ENTRY_TARGET_BYTES) {
+                    break;
+                }
+                (*count, bytes, is_guess) = (*count + 1, bytes + client.batch.bytes(), is_guess || supply.is_guess);
+                client.stage = Stage::Served;
+                busy.insert(*order);
+                chosen.push(*order);
+                // Every client is chosen once at most, so circles end.
+                let moved = Supply { clients: 1, ..supply };
+                supplies.extend(client.batch.pushes().into_iter().map(|push| ((push.db, push.key), moved)));
+            }
+        }
+        (chosen, is_guess)
+    }
+
+    /// Lets the clients that an applied entry has not served wait on.
+    pub(in crate::shard) fn take_back_offers(&self, offers: Vec<Offer>) {
+        for Offer { order, submitted } in offers.into_iter().filter(|offer| !offer.submitted.is_answered()) {
+            let mut state = self.events.blocked.state.lock();
+            let client = state.clients.get_mut(&order).filter(|it| Arc::ptr_eq(&it.mailbox, &submitted.mailbox));
+            let Some(client) = client.filter(|client| !client.is_leaving) else {
+                drop(state);
+                submitted.deliver(ReplyBuffer::default(), CommandOutcome::Nothing).into_iter().for_each(Waker::wake);
+                continue;
+            };
+            client.stage = Stage::Idle;
+            let changed = if std::mem::take(&mut client.again) { client.keys.clone() } else { Vec::new() };
+            changed.iter().for_each(|(db, key)| state.note_change(*db, key));
+            state.busy.remove(&order);
+            submitted.dismiss();
+        }
+    }
+
+    /// Below level 5: queues the commands of those who wait for keys that a batch pushes to, right behind the batch.
+    pub(in crate::shard) fn serve_behind(&self, batch: &CommandBatch) {
+        let mut pushes: VecDeque<Push> = batch.pushes().into();
+        if pushes.is_empty() || self.counters.import.is_held() {
+            return;
+        }
+        let mut state = self.events.blocked.state.lock();
+        let State { clients, keys, busy, .. } = &mut *state;
+        while let Some(push) = pushes.pop_front() {
+            let Some(orders) = keys.get(push.db, &push.key) else { continue };
+            let mut left = push.elements_max;
+            for order in orders {
+                if left == 0 {
+                    break;
+                }
+                let Some(client) = clients.get_mut(order) else { continue };
+                if client.stage != Stage::Idle || client.kind != push.kind || self.has_own_task(client) {
+                    continue;
+                }
+                if !self.serve(client) {
+                    self.events.blocked.retry.store(true, Ordering::Relaxed);
+                    return;
+                }
+                busy.insert(*order);
+                client.is_speculative = true;
+                left -= 1;
+                // Every client is served once at the most, so circles end.
+                pushes.extend(client.batch.pushes());
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Blocked readers of streams. XREAD is not logged, so only the leader answers it, between the requests of an entry.
+
+use std::collections::BTreeSet;
+
+use super::{BlockedClients, Stage, State};
+use crate::command::ReadContext;
+use crate::command::streams::has_news;
+use crate::shard::Shard;
+use crate::shard::queue::command_batch::{Step, Submitted};
+use crate::storage::Kind;
+use crate::types::Db;
+
+impl BlockedClients {
+    /// Marks the readers for whom the changes since the last call have something as being served, and answers them.
+    pub(in crate::shard) fn take_ready_readers<'c>(
+        &self,
+        context_of: impl Fn(Db) -> ReadContext<'c>,
+    ) -> Vec<(Step, Submitted)> {
+        let mut state = self.state.lock();
+        let State { clients, keys, busy, fresh, drained, .. } = &mut *state;
+        let mut ready = Vec::new();
+        for changed in std::mem::take(fresh) {
+            let Some(orders) = keys.get(changed.0, &changed.1).filter(|_| !drained.contains(&changed)) else {
+                continue;
+            };
+            let (context, mut is_drained) = (context_of(changed.0), true);
+            if !matches!(context.meta(&changed.1), Ok(Some(meta)) if meta.kind == Kind::Stream) {
+                continue;
+            }
+            for order in orders {
+                let Some(client) = clients.get_mut(order).filter(|it| it.is_read && it.stage == Stage::Idle) else {
+                    continue;
+                };
+                let Some(step) =
+                    client.batch.single().filter(|it| matches!(has_news(&context, &it.borrowed()), Ok(true)))
+                else {
+                    is_drained = false;
+                    continue;
+                };
+                client.stage = Stage::Served;
+                busy.insert(*order);
+                let options = client.options;
+                ready.push((step, Submitted::new(&client.batch, &client.mailbox, options.protocol, options.touch)));
+            }
+            if is_drained {
+                drained.insert(changed);
+            }
+        }
+        ready
+    }
+
+    /// The keys of the clients that time alone can serve, each once.
+    pub(super) fn claimed_keys(&self) -> Vec<(Db, Vec<u8>)> {
+        let state = self.state.lock();
+        let clients = state.claimers.iter().filter_map(|order| state.clients.get(order));
+        clients.flat_map(|client| &client.keys).collect::<BTreeSet<_>>().into_iter().cloned().collect()
+    }
+}
+
+impl Shard {
+    /// Number of keys whose deletion would end a wait: those that consumer groups read.
+    pub fn keys_waited_by_groups(&self) -> usize {
+        let state = self.events.blocked.state.lock();
+        let clients = state.clients.values().filter(|client| client.group.is_some());
+        clients.flat_map(|client| &client.keys).collect::<BTreeSet<_>>().len()
+    }
+}
