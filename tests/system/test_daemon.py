@@ -9,20 +9,22 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from harness import info, wait_until
+from harness import info, kvorum_binary, wait_until
+from test_restored import grown_from_one, restore, write
 
 DAEMON = {"daemonize": "yes", "pidfile": "k.pid"}
 
 
 @pytest.fixture
 def start():
-    """`start(node)` runs the command that starts a daemon, which is killed when the test ends."""
+    """`start(node, configuration=None)` runs the command that starts a daemon, which is killed when the test ends."""
     pidfiles = []
 
-    def run(node):
+    def run(node, configuration=None):
         pidfiles.append(node.directory / "k.pid")
+        command = [kvorum_binary(), "server", "-"] if configuration else node.command()
         # This returns only if the daemon has let go of the pipes.
-        return subprocess.run(node.command(), capture_output=True, text=True, timeout=60, check=False)
+        return subprocess.run(command, input=configuration, capture_output=True, text=True, timeout=60, check=False)
 
     yield run
     for pidfile in set(pidfiles):
@@ -81,3 +83,24 @@ def test_other_files_are_not_taken_for_the_pidfile(server, tmp_path):
     assert int(pidfile.read_text()) == node.process.pid
     pidfile.write_text("12345678\n")
     assert node.stop() == 0 and pidfile.exists()
+
+
+@pytest.mark.slow
+def test_a_daemon_restarts_itself_with_its_pid_and_its_standard_input(cluster, start, tmp_path):
+    """A node restarts itself when it learns that its directory is an old copy."""
+    made, backup = grown_from_one(cluster, "files")
+    first, *others = made.nodes
+    for node in others:
+        node.kill()
+    restore(first, backup)
+    log, pidfile = tmp_path / "log", first.directory / "k.pid"
+    own = {"bind": first.host, "port": first.port, "dir": first.directory, "appendonly": "yes", "logfile": log}
+    lines = [f'{name} "{value}"\n' for name, value in {**first.settings, **own, **DAEMON}.items()]
+    assert start(first, "".join(lines)).returncode == 0
+    pid = pidfile.read_text()
+    write(first, "fork")
+    for node in others:
+        node.start()
+    wait_until("the node has restarted", lambda: log.read_text().count("Ready to accept connections") == 2)
+    with first.client() as client:
+        assert pidfile.read_text() == pid == info(client, "server")["process_id"] + "\n"

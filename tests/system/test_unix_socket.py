@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from harness import Client, free_port, info, wait_until
+from harness import Client, free_port, info, kvorum_binary, wait_until
 
 
 class UnixClient(Client):
@@ -71,6 +71,14 @@ def test_port_0_opens_no_tcp_port_and_clients_are_local(server, path):
         assert client.call("DEBUG", "SLEEP", 0) == "OK"
     clustered = {"unixsocket": f"{path}2", "port": 0, "cluster-enabled": "yes", "cluster-port": free_port()}
     assert "needs a TCP port" in refusal(server(clustered, start=False))
+
+
+@pytest.mark.parametrize("lines", ["port 0", 'bind ""'])
+def test_a_redis_file_can_leave_nothing_to_listen_on(tmp_path, lines):
+    (tmp_path / "redis.conf").write_text(f"bind 127.0.0.1\nport {free_port()}\n{lines}\n")
+    command = [kvorum_binary(), "server", "redis.conf"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=30, check=False)
+    assert done.returncode == 1 and "listen nowhere" in done.stderr, done
 
 
 def test_permissions_and_group(server, path):

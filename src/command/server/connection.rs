@@ -86,7 +86,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 name: "CAPA",
                 since: "8.0.0",
                 arity: Arity::at_least(3),
-                flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
+                flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY).or(Flags::CONNECTION),
                 summary: "Declares the capabilities of the client.",
                 complexity: "O(1)",
                 args: &[Arg::string("capability").multiple()],
