@@ -68,6 +68,11 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
+    if matches!(invocation, Invocation::Server { only_checks: true, .. }) {
+        let checked = kvorum::server::configuration::check(settings).map(print);
+        let checked = checked.map_err(|error| print_error(format_args!("kvorum: {error:#}\n")));
+        return ExitCode::from(if checked.is_ok() { EXIT_OK } else { EXIT_ERROR });
+    }
     let input = settings.standard_input().map(<[u8]>::to_vec);
     match kvorum::server::serve(settings) {
         Ok(()) => ExitCode::from(EXIT_OK),

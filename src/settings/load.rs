@@ -58,18 +58,22 @@ impl<'t> Text<'t> {
     /// Tells the format by the content. One with nothing but comments is Redis's if it `is_meant_for_redis`.
     fn recognize(path: &'t Path, text: &'t [u8], is_meant_for_redis: bool) -> Result<Self, LoadError> {
         let is_named_toml = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"));
-        match TomlFile::parse(path, text) {
-            Ok(file) if is_named_toml || !file.is_empty() || !is_meant_for_redis => Ok(Self::Toml(Box::new(file))),
-            Err(error) if is_named_toml || begins_like_toml(text) => Err(error),
+        let first = syntax::lines(text).map(<[u8]>::trim_ascii).find(|it| !it.is_empty() && !it.starts_with(b"#"));
+        let toml = || TomlFile::parse(path, text).map(|file| Self::Toml(Box::new(file)));
+        match first {
+            _ if is_named_toml => toml(),
+            Some(line) if is_toml(line) => toml(),
+            // `port =1` is TOML, but `requirepass =a` is not.
+            Some(line) if line.contains(&b'=') => Ok(toml().unwrap_or(Self::Redis(path, text))),
+            None if !is_meant_for_redis => Ok(toml().unwrap_or(Self::Redis(path, text))),
             _ => Ok(Self::Redis(path, text)),
         }
     }
 }
 
-/// Whether the first line that is no comment is a TOML section or assignment.
-fn begins_like_toml(text: &[u8]) -> bool {
-    let line = syntax::lines(text).map(<[u8]>::trim_ascii).find(|line| !line.is_empty() && !line.starts_with(b"#"));
-    let mut words = line.unwrap_or_default().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+/// Whether a line can only be meant as a TOML section or assignment.
+fn is_toml(line: &[u8]) -> bool {
+    let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     words.next().is_some_and(|first| first.starts_with(b"[") || first.contains(&b'='))
         || words.next().is_some_and(|second| second == b"=")
 }

@@ -191,6 +191,7 @@ impl Settings {
         if !self.is_redis_format {
             names.extend(self.without_effect(SETTINGS.iter().map(|spec| spec.setting)));
         }
+        names.extend((self.word(Setting::Supervised) == "upstart").then_some("supervised upstart"));
         names
     }
 

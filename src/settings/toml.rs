@@ -20,27 +20,25 @@ const KEYSPACE: &str = "keyspace";
 pub(super) struct TomlFile {
     path: Arc<Path>,
     document: Document<String>,
+    /// The offset of each line feed.
+    line_ends: Vec<usize>,
 }
 
 impl TomlFile {
     pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Self, LoadError> {
         let path: Arc<Path> = path.into();
-        let invalid = |offset, message| LoadError::Syntax { place: place_of(&path, text, offset), message };
+        let line_ends: Vec<usize> = memchr::memchr_iter(b'\n', text).collect();
+        let invalid = |offset, message| LoadError::Syntax { place: place_of(&path, &line_ends, offset), message };
         let source = str::from_utf8(text)
             .map_err(|error| invalid(error.valid_up_to(), "a TOML file must be valid UTF-8".to_owned()))?;
         let document = Document::parse(source.to_owned()).map_err(|error| {
             invalid(error.span().map_or(0, |span| span.start), error.message().trim().replace('\n', ", "))
         })?;
-        Ok(Self { path, document })
-    }
-
-    /// Whether it has nothing but comments.
-    pub(super) fn is_empty(&self) -> bool {
-        self.document.is_empty()
+        Ok(Self { path, document, line_ends })
     }
 
     fn place(&self, span: Option<Range<usize>>) -> Place {
-        place_of(&self.path, self.document.raw().as_bytes(), span.map_or(0, |span| span.start))
+        place_of(&self.path, &self.line_ends, span.map_or(0, |span| span.start))
     }
 
     pub(super) fn load_settings(&self, loader: &mut Loader) -> Result<(), LoadError> {
@@ -134,7 +132,6 @@ fn scalar(value: &TomlValue, spec: &SettingSpec, source: &str) -> Result<String,
     Ok(text)
 }
 
-fn place_of(path: &Arc<Path>, text: &[u8], offset: usize) -> Place {
-    let line = 1 + memchr::memchr_iter(b'\n', &text[..offset.min(text.len())]).count();
-    Place::File { path: Arc::clone(path), line }
+fn place_of(path: &Arc<Path>, line_ends: &[usize], offset: usize) -> Place {
+    Place::File { path: Arc::clone(path), line: 1 + line_ends.partition_point(|&end| end < offset) }
 }

@@ -94,7 +94,8 @@ def test_the_cli_hides_its_password_and_escapes_errors(line, tmp_path):
     "args",
     [
         ["server", "--requirepass", "two", "hidden"],
-        ["server", "--requirepass hidden"],
+        ["server", "--requirepass two hidden"],
+        ["server", "--requirepass 'hidden"],
         ["server", "--cluster-secret", "hidden"],
         ["cluster", "status", "--password", "--hidden"],
     ],
