@@ -6,6 +6,7 @@ from harness import Server
 ANNOUNCED = (7, 4)
 # What differs on purpose, by command and field.
 KNOWN = {
+    ("cluster|shards", "arity"): "it takes RAFT",
     ("delex", "key specs"): "it always needs the permission to read",
     ("delifeq", "key specs"): "it reveals the value, so it needs the permission to read",
     ("pfcount", "key specs"): "it does not write a cached count",
