@@ -23,7 +23,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent.parent / "scripts"))
-from harness import Client, Cluster, info, machine  # noqa: E402
+from harness import Client, Cluster, info, leader_ports, machine, raft_shards  # noqa: E402
 
 SHARDS = 8
 KEYS = 100_000
@@ -80,7 +80,7 @@ class Load(threading.Thread):
     def leaders(self) -> list:
         """By slot, the port of its leader."""
         ports = [next(iter(self.clients))] * 16384
-        for first, last, (_, port, *_), *_ in self.clients[ports[0]].call("CLUSTER", "SLOTS"):
+        for first, last, port in leader_ports(self.clients[ports[0]]):
             ports[first : last + 1] = [port] * (last + 1 - first)
         return ports
 
@@ -125,8 +125,8 @@ class Look:
         self.replicas = [[replica["node"] for replica in shard["replicas"]] for shard in status["shards"]]
         self.is_settled = status["settled"] and all(it["leader"] == it["replicas"][0]["node"] for it in status["shards"])
         self.owners = {}
-        for number, shard in enumerate(map(fields, cluster.nodes[0].call("CLUSTER", "SHARDS"))):
-            ranges = zip(shard[b"slots"][::2], shard[b"slots"][1::2])
+        for number, shard in enumerate(raft_shards(cluster.nodes[0])):
+            ranges = shard["ranges"]
             self.owners |= {slot: number for first, last in ranges for slot in range(first, last + 1)}
 
 

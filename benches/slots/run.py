@@ -26,7 +26,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE.parent.parent / part) for part in ("benches", "scripts", "tests/cluster")]
 from changing import VALUE_BYTES  # noqa: E402
-from harness import ENGINES, Client, info, machine, require, start_process, wait_until  # noqa: E402
+from harness import ENGINES, Client, info, leader_ports, machine, require, start_process, wait_until  # noqa: E402
 from membership.run import CONNECTIONS, MB, SteadyLoad, running, table, write_section  # noqa: E402
 from ownership import SLOTS, Owners, migration_figures, slot_of  # noqa: E402
 
@@ -241,10 +241,10 @@ def cpu_seconds(cluster) -> float:
 def own_tags(cluster) -> list:
     """For each node, a hash tag of a slot that it leads."""
     cluster.wait_leaders_at_home()
-    ranges = cluster.nodes[0].call("CLUSTER", "SLOTS")
+    ranges = leader_ports(cluster.nodes[0])
     tags = {
-        leader[1]: f"{{{tag}}}"
-        for tag in range(1000) for first, last, leader, *_ in ranges if first <= slot_of(str(tag)) <= last
+        port: f"{{{tag}}}"
+        for tag in range(1000) for first, last, port in ranges if first <= slot_of(str(tag)) <= last
     }  # fmt: skip
     return [tags[node.port] for node in cluster.nodes]
 

@@ -83,6 +83,23 @@ impl PubSub {
         self.state.lock().publish(true, channel, message)
     }
 
+    /// The other nodes that may have subscribers of a shard channel.
+    pub fn peers_wanting(&self, channel: &[u8]) -> Vec<NodeId> {
+        let (slot, now) = (slot_of(channel), Instant::now());
+        self.state
+            .lock()
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.slot_lease.may_want(slot, now))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Publishes a message to some of this node's subscribers. `is_for` gets each one's ID, and whether it has a pattern.
+    pub fn publish_here(&self, channel: &[u8], message: &[u8], is_for: impl Fn(u64, bool) -> bool) {
+        self.state.lock().deliver_to(false, channel, message, is_for);
+    }
+
     /// Delivers the messages that another node has published.
     ///
     /// # Errors
@@ -198,13 +215,24 @@ impl State {
     }
 
     fn deliver(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
+        self.deliver_to(is_sharded, channel, message, |_, _| true)
+    }
+
+    fn deliver_to(
+        &mut self,
+        is_sharded: bool,
+        channel: &[u8],
+        message: &[u8],
+        is_for: impl Fn(u64, bool) -> bool,
+    ) -> usize {
         let Self { topics: [channels, patterns, shard_channels], limit_bytes, encoded, .. } = self;
         let max_bytes = if *limit_bytes == 0 { INBOX_MAX_BYTES } else { *limit_bytes };
         let mut send = |topic: &Topic, parts: &[&[u8]]| {
             let mut reply = Reply::new(encoded, Protocol::Resp2);
             reply.array(parts.len());
             parts.iter().for_each(|part| reply.bulk(part));
-            topic.subscribers.values().for_each(|inbox| inbox.push_encoded(encoded, max_bytes));
+            let receivers = topic.subscribers.values().filter(|inbox| is_for(inbox.id, topic.pattern.is_some()));
+            receivers.for_each(|inbox| inbox.push_encoded(encoded, max_bytes));
             encoded.clear();
             encoded.shrink_to(POOLED_BUFFER_MAX_BYTES);
             topic.subscribers.len()

@@ -6,6 +6,7 @@
 //! executed, and [`commands`] has those that concern the session or the process.
 
 pub mod banner;
+mod client_kind;
 pub mod commands;
 pub mod configuration;
 pub mod connection;
@@ -21,6 +22,7 @@ pub mod keyspaces;
 mod listeners;
 mod loading;
 pub mod logging;
+mod member_ports;
 pub mod memory;
 mod pause;
 mod ports;
@@ -36,11 +38,13 @@ pub mod run;
 pub mod runtime_files;
 pub mod save;
 mod scripts;
+mod sentinel;
 mod signals;
 mod snapshot_flags;
 mod supervisor;
 mod threads;
 pub mod tls;
+mod topology;
 mod unix_socket;
 mod users;
 pub mod version;

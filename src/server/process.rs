@@ -126,6 +126,10 @@ pub struct Server {
     pub monitors: Monitors,
     /// Clients that are sent pushes.
     pub pubsub: Arc<PubSub>,
+    /// A client has sent SENTINEL.
+    pub(super) has_sentinel_clients: AtomicBool,
+    /// The number of the node that Sentinel clients were last sent to, or 0.
+    pub(super) last_master: AtomicU64,
     /// Counters.
     pub stats: Stats,
     /// 40 hex digits that change with every start.
@@ -179,6 +183,8 @@ impl Server {
             clients: Clients::default(),
             monitors: Monitors::default(),
             pubsub,
+            has_sentinel_clients: AtomicBool::new(false),
+            last_master: AtomicU64::new(0),
             stats: Stats::default(),
             run_id,
             started_ms: clock::now().0,

@@ -67,6 +67,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     descriptors::hold_maxclients(&settings);
     let listeners = Listeners::open(&settings)?;
     let addresses = listeners.addresses()?;
+    super::member_ports::check(&settings)?;
     let port = addresses.first().map_or(0, SocketAddr::port);
     let access = Access::load(&settings)?;
     let users = super::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
@@ -123,6 +124,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     };
     logging::print(&banner(&server.settings, &facts));
     tokio::spawn(keep_house(Arc::clone(&server)));
+    tokio::spawn(super::member_ports::serve(Arc::clone(&server), entrance.clone()));
+    tokio::spawn(super::sentinel::watch(Arc::clone(&server)));
     let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
     let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
     tokio::spawn(evictor.run(Arc::downgrade(&subscriber)));

@@ -1,6 +1,7 @@
 //! A log of the latest commands that were at or above a threshold of time or of bytes.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
@@ -8,11 +9,14 @@ use parking_lot::Mutex;
 
 use super::waits::Waited;
 use crate::clock;
+use crate::codec::{Decode, Encode};
 
 /// Most arguments of a command that an entry keeps (Redis's SLOWLOG_ENTRY_MAX_ARGC).
 const ENTRY_ARGS_MAX: usize = 32;
 /// Most bytes of an argument that an entry keeps (Redis's SLOWLOG_ENTRY_MAX_STRING).
 const ENTRY_ARG_BYTES_MAX: usize = 128;
+/// Most entries that go back to another node with one batch.
+const RELAYED_MAX: usize = 1024;
 
 /// Who sent a command.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +25,31 @@ pub struct Origin {
     pub address: String,
     /// The client's name.
     pub name: String,
+    /// Collects the entries of a forwarded batch, which belong in the logs of the client's node.
+    pub relay: Option<Relay>,
+}
+
+/// Entries for another node, the oldest first.
+pub type Relay = Arc<Mutex<VecDeque<Relayed>>>;
+
+/// The logs of executed commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum LogKind {
+    /// The slow log.
+    Slow,
+    /// Large requests.
+    LargeRequest,
+    /// Large replies.
+    LargeReply,
+}
+
+/// An entry on its way to the client's node.
+#[derive(Debug, Encode, Decode)]
+pub struct Relayed {
+    /// Its log.
+    pub kind: LogKind,
+    amount: u64,
+    args: Vec<Vec<u8>>,
 }
 
 /// One logged command.
@@ -65,9 +94,30 @@ impl CommandLog {
         u64::try_from(self.threshold.load(Relaxed)).is_ok_and(|threshold| amount >= threshold)
     }
 
+    /// Logs an executed command, here or on its client's node.
+    #[cold]
+    pub(super) fn note(&self, kind: LogKind, amount: u64, args: &[&[u8]], origin: Origin) {
+        let entry = Relayed { kind, amount, args: shorten(args) };
+        let Some(relay) = &origin.relay else { return self.adopt(entry, origin) };
+        let mut entries = relay.lock();
+        entries.push_back(entry);
+        if entries.len() > RELAYED_MAX.min(usize::try_from(self.length_max.load(Relaxed)).unwrap_or(usize::MAX)) {
+            entries.pop_front();
+        }
+    }
+
+    /// Logs a command of this node's client, wherever it was executed.
+    pub fn adopt(&self, entry: Relayed, origin: Origin) {
+        self.insert(entry.amount, entry.args, origin, None);
+    }
+
     #[cold]
     pub(super) fn push(&self, amount: u64, args: &[&[u8]], origin: Origin, waited: Option<Box<Waited>>) {
-        let (args, unix_seconds) = (shorten(args), clock::now().0 / 1000);
+        self.insert(amount, shorten(args), Origin { relay: None, ..origin }, waited);
+    }
+
+    fn insert(&self, amount: u64, args: Vec<Vec<u8>>, origin: Origin, waited: Option<Box<Waited>>) {
+        let unix_seconds = clock::now().0 / 1000;
         let (next_id, entries) = &mut *self.entries.lock();
         entries.push_front(LoggedCommand { id: *next_id, unix_seconds, amount, args, origin, waited });
         entries.truncate(usize::try_from(self.length_max.load(Relaxed)).unwrap_or(usize::MAX));

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::command_log::CommandLog;
 pub use super::command_log::Origin;
+use super::command_log::{CommandLog, LogKind};
 use super::latency::LatencyMonitor;
 use crate::clock;
 use crate::command::{CommandSpec, Flags};
@@ -57,7 +57,7 @@ impl SlowLog {
     fn note(&self, spec: &CommandSpec, nanos: u64, args: &[&[u8]], origin: Origin) {
         self.monitor(if spec.flags.has(Flags::FAST) { "fast-command" } else { "command" }, nanos);
         if self.executions.takes(nanos / 1000) && !spec.flags.has(Flags::SKIP_SLOWLOG) {
-            self.executions.push(nanos / 1000, args, origin, None);
+            self.executions.note(LogKind::Slow, nanos / 1000, args, origin);
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use parking_lot::Mutex;
 
-use super::command_log::{CommandLog, Origin};
+use super::command_log::{CommandLog, LogKind, Origin};
 use super::hot_keys::HotKeys;
 use crate::command::{CommandSpec, Flags, keys_of};
 use crate::types::slot::slot_of;
@@ -63,9 +63,12 @@ impl Traffic {
         origin: impl Fn() -> Origin,
     ) {
         let (watchers, bytes_in, bytes_out) = (self.watchers.load(Relaxed), request_bytes(args), reply_bytes as u64);
-        for (log, bytes) in [(&self.large_requests, bytes_in), (&self.large_replies, bytes_out)] {
+        for (log, kind, bytes) in [
+            (&self.large_requests, LogKind::LargeRequest, bytes_in),
+            (&self.large_replies, LogKind::LargeReply, bytes_out),
+        ] {
             if log.takes(bytes) && !spec.flags.has(Flags::SKIP_SLOWLOG) {
-                log.push(bytes, args, origin(), None);
+                log.note(kind, bytes, args, origin());
             }
         }
         if watchers & (SLOTS | HOT_KEYS) == 0 {

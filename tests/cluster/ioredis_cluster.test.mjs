@@ -5,6 +5,7 @@ import { createRequire } from "node:module";
 
 const { Cluster } = createRequire(process.env.KVORUM_NODE_MODULES + "/")("ioredis");
 const ports = JSON.parse(process.env.KVORUM_PORTS);
+const listedPorts = JSON.parse(process.env.KVORUM_LISTED_PORTS);
 const cluster = new Cluster(ports.map((port) => ({ host: "127.0.0.1", port })));
 
 // Until it is ready it knows no nodes but those it was given.
@@ -16,7 +17,7 @@ after(() => cluster.disconnect());
 
 test("finds all nodes", async () => {
   assert.equal(await cluster.ping(), "PONG");
-  assert.deepEqual(new Set(cluster.nodes("master").map((node) => node.options.port)), new Set(ports));
+  assert.deepEqual(new Set(cluster.nodes("master").map((node) => node.options.port)), new Set(listedPorts));
 });
 
 test("keys in all slots", async () => {
@@ -42,10 +43,7 @@ test("hashes and errors", async () => {
 });
 
 test("reads from replicas", async (context) => {
-  // It asks for a replica's answer (READONLY) only where it has met a node as a replica first, and every node here
-  // leads something: a node that redirects would send it round until it gives up. README.md says so.
-  const scaleReads = process.env.KVORUM_ROUTING === "proxy" ? "all" : "master";
-  const replicas = new Cluster([{ host: "127.0.0.1", port: ports[0] }], { scaleReads });
+  const replicas = new Cluster([{ host: "127.0.0.1", port: ports[0] }], { scaleReads: "all" });
   // Also after a failure: a client that stays connected keeps the process alive.
   context.after(() => replicas.disconnect());
   for (let n = 0; n < 100; n++) {

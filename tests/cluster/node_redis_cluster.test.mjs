@@ -5,6 +5,7 @@ import { createRequire } from "node:module";
 
 const { createCluster } = createRequire(process.env.KVORUM_NODE_MODULES + "/")("redis");
 const ports = JSON.parse(process.env.KVORUM_PORTS);
+const listedPorts = JSON.parse(process.env.KVORUM_LISTED_PORTS);
 const cluster = createCluster({ rootNodes: ports.map((port) => ({ url: `redis://127.0.0.1:${port}` })) });
 cluster.on("error", (error) => console.error(error));
 
@@ -12,7 +13,7 @@ before(() => cluster.connect());
 after(() => cluster.close());
 
 test("finds all nodes", () => {
-  assert.deepEqual(new Set(cluster.masters.map((node) => node.port)), new Set(ports));
+  assert.deepEqual(new Set(cluster.masters.map((node) => node.port)), new Set(listedPorts));
 });
 
 test("keys in all slots", async () => {
@@ -33,9 +34,7 @@ test("hashes and errors", async () => {
 });
 
 test("reads from replicas", async (context) => {
-  // As with ioredis: it would not say READONLY to a node that it has met as a leader.
-  const useReplicas = process.env.KVORUM_ROUTING === "proxy";
-  const replicas = createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${ports[0]}` }], useReplicas });
+  const replicas = createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${ports[0]}` }], useReplicas: true });
   context.after(() => replicas.destroy());
   await replicas.connect();
   for (let n = 0; n < 100; n++) {

@@ -8,6 +8,7 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import ResponseError
 
 PORTS = json.loads(os.environ["KVORUM_PORTS"])
+LISTED_PORTS = json.loads(os.environ["KVORUM_LISTED_PORTS"])
 
 
 class ClusterClient(unittest.TestCase):
@@ -21,7 +22,7 @@ class ClusterClient(unittest.TestCase):
         self.r.close()
 
     def test_finds_all_nodes_and_slots(self):
-        self.assertEqual({node.port for node in self.r.get_primaries()}, set(PORTS))
+        self.assertEqual({node.port for node in self.r.get_primaries()}, set(LISTED_PORTS))
         self.assertEqual(len(self.r.nodes_manager.slots_cache), 16384)
         self.assertTrue(self.r.ping(target_nodes=RedisCluster.ALL_NODES))
 
@@ -55,8 +56,7 @@ class ClusterClient(unittest.TestCase):
     def test_scan(self):
         for number in range(300):
             self.r.set(f"s:{number}", number)
-        # Each node is walked; a proxy shows the whole keyspace at each.
-        self.assertEqual(len(set(self.r.scan_iter("s:*"))), 300)
+        self.assertEqual(len(list(self.r.scan_iter("s:*"))), 300)
 
     def test_hashes_and_errors(self):
         self.assertEqual(self.r.hset("h", mapping={"a": 1, "b": 2}), 2)

@@ -6,7 +6,7 @@ import json
 import threading
 import time
 
-from harness import Disconnected, ReplyError
+from harness import Disconnected, ReplyError, raft_shards
 
 # A write that takes longer counts as failed.
 PATIENCE_S = 1.0
@@ -15,9 +15,8 @@ PAUSE_S = 0.2
 
 def key_of_each_shard(node):
     keys = []
-    for shard in node.call("CLUSTER", "SHARDS"):
-        bounds = shard[shard.index(b"slots") + 1]
-        slots = {slot for first, last in zip(bounds[::2], bounds[1::2], strict=True) for slot in range(first, last + 1)}
+    for shard in raft_shards(node):
+        slots = {slot for first, last in shard["ranges"] for slot in range(first, last + 1)}
         candidates = (f"probe:{number}" for number in itertools.count())
         keys.append(next(key for key in candidates if binascii.crc_hqx(key.encode(), 0) % 16384 in slots))
     return keys

@@ -7,7 +7,7 @@ import threading
 import zlib
 
 import pytest
-from harness import Disconnected, ReplyError, info, wait_until
+from harness import Disconnected, ReplyError, info, leader_ports, wait_until
 
 FAST = {"node-timeout": 2000, "scrub-bytes-per-second": "1gb"}
 UNSCRUBBED = {**FAST, "scrub-interval": 0}
@@ -107,7 +107,7 @@ def read_all(node, data=DATA):
 def lead(node):
     def leads():
         node.call("CLUSTER", "FAILOVER")
-        return {leader[1] for _, _, leader, *_ in node.call("CLUSTER", "SLOTS")} == {node.port}
+        return {port for *_, port in leader_ports(node)} == {node.port}
 
     wait_until("the node leads", leads)
 
@@ -205,7 +205,7 @@ def test_write_does_not_spread_a_damaged_row(cluster):
 def test_copy_does_not_spread_a_damaged_row(cluster):
     small_log = {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
     made = filled_cluster(cluster, "btree", UNSCRUBBED | small_log)
-    port = made.wait_leaders_at_home() and made.nodes[0].call("CLUSTER", "SLOTS")[0][2][1]
+    port = made.wait_leaders_at_home() and leader_ports(made.nodes[0])[0][2]
     leader, other, emptied = sorted(made.nodes, key=lambda node: node.port != port)
     emptied.stop()
     # The log no longer reaches back to its start, so the emptied replica needs a copy.

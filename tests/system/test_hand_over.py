@@ -7,7 +7,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from harness import wait_until
+from harness import leader_ports, wait_until
 from network import Network, make
 
 SETTINGS = {"cluster-balance": "off", "enable-debug-command": "yes"}
@@ -56,10 +56,7 @@ def keys_of_neighbouring_slots(node, shard):
 
 def wait_claimed(node, slot, owner):
     def is_claimed():
-        return any(
-            first <= slot <= last and leader[1] == owner.port
-            for first, last, leader, *_ in node.call("CLUSTER", "SLOTS")
-        )
+        return any(first <= slot <= last and port == owner.port for first, last, port in leader_ports(node))
 
     wait_until(f"slot {slot} is at {owner.address}", is_claimed)
 

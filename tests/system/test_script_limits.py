@@ -5,7 +5,7 @@ import resource
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import ReplyError, wait_until
+from harness import ReplyError, leader_ports, wait_until
 
 MIB = 1 << 20
 STEPS, MEMORY = "ended at script-max-steps", "ended at script-max-memory"
@@ -26,7 +26,7 @@ def repeat(client, times, *commands):
 def not_the_leader(cluster):
     """A node that does not lead the cluster's only shard."""
     cluster.wait_leaders_at_home()
-    [[_, _, [_, port, *_], *_]] = cluster.nodes[0].call("CLUSTER", "SLOTS")
+    [(_, _, port)] = leader_ports(cluster.nodes[0])
     assert port in [node.port for node in cluster.nodes]
     return next(node for node in cluster.nodes if node.port != port)
 
@@ -132,7 +132,7 @@ PROBE_SETTINGS = {"script-max-steps": 1_000_000, "script-max-memory": "2mb"}
 # Changing one of these makes replicas of two builds differ. Level 4 has the results of the released build.
 PROBE_RESULTS = {
     4: [b"f6d7eb02485581931b5a4f194ffa39f302140c53table: 0x00009df0", b"82table: 0x0000a8b8 257", b"736", b"49"],
-    5: [b"4827353e7aeede9f0f8eb6951a050984f9343725table: 0x000064b0", b"114table: 0x00004ab0 295", b"1150", b"639"],
+    5: [b"dfb2489f92c9c036ef46bc6ab17d70d519059aadtable: 0x00006490", b"114table: 0x00004c20 295", b"1150", b"639"],
 }
 
 

@@ -13,7 +13,7 @@ from clusters import (
     wait_for_problem,
     wait_healthy,
 )
-from harness import ReplyError, free_port, wait_until
+from harness import ReplyError, free_port, leader_ports, wait_until
 
 SETTINGS = {"node-timeout": 1000, "enable-debug-command": "yes", "cluster-balance": "plan"}
 
@@ -39,7 +39,7 @@ def test_slots_that_were_given_and_not_taken(cluster, request):
     source, target = (by_id.pop(shard["leader"]) for shard in status(cluster.nodes[0])["shards"])
     (third,) = by_id.values()
     source.call("DEBUG", "FAIL", "give-applied", "STOP")
-    first = next(first for first, _, leader, *_ in third.call("CLUSTER", "SLOTS") if leader[1] == source.port)
+    first = next(first for first, _, port in leader_ports(third) if port == source.port)
     third.call("DEBUG", "RING", first, first, 2)
     stat = Path(f"/proc/{source.process.pid}/stat")
     wait_until("the source stops", lambda: stat.read_text().rsplit(")", 1)[1].split()[0] == "T")

@@ -178,6 +178,7 @@ impl ClusterNode {
             layout = with_shards(shards)?;
             layout.set_shard_count(ShardCount::Automatic);
         }
+        layout.began_with_member_ports = self.common_level(&layout, deadline).await >= Some(Level::REDIS_8);
         let metadata = self.metadata().ok_or(JoinError::MetadataNotOpen)?;
         // This node is one of the first voters, and the others come in the order in which they were named.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);
@@ -198,6 +199,22 @@ impl ClusterNode {
         let state = self.wait_for_state(deadline).await?;
         same_cluster(&state, &layout, plan.shards)?;
         self.wait_for_leaders().await
+    }
+
+    /// The newest feature level that all nodes of a layout know; `None` if one of them does not answer in time.
+    async fn common_level(&self, layout: &ClusterState, deadline: Instant) -> Option<Level> {
+        let mut common = Level::newest();
+        for &node in layout.nodes.keys() {
+            // The greeting of any connection tells it.
+            while self.newest_level_of(node).is_none() && Instant::now() < deadline {
+                let (peer, empty) = (Target::Node(node), crate::bus::Body::default());
+                if self.bus.call(&peer, Class::Raft, services::PRESENCE, 0, empty, CALL_TIMEOUT).await.is_err() {
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+            common = common.min(self.newest_level_of(node)?);
+        }
+        Some(common)
     }
 
     /// The number of shards that suits the nodes of a layout; `None` if one of them runs a build that cannot change it.

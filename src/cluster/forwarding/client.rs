@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::reroute::{Hints, Rerouting};
-use super::wire::{Answered, read_answer, request, request_with_texts};
+use super::wire::{Answered, read_logged_answer, request, request_with_texts};
 use crate::bus::{Body, Bus, BusError, Class, Urgency};
 use crate::cluster::node::errors::{LOST_READ, NO_LEADER, PANICKED, REPLIES_OVER_LIMIT, TOO_LARGE, UNKNOWN};
 use crate::cluster::node::router::Target;
@@ -22,6 +22,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::command::CommandOutcome;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Replies, Shard};
+use crate::stats::command_log::{LogKind, Relayed};
 use crate::types::{NodeId, ShardId};
 
 /// How long the leader of before may be silent, once another is known, until its answer is given up.
@@ -133,7 +134,7 @@ pub async fn execute_at(
             node.forwarding.count_forwarded();
             let sent = Instant::now();
             match call(&node.bus, target, leader, payload, only_reads).await {
-                Ok(bytes) => match read_answer(&bytes, commands) {
+                Ok(bytes) => match read_logged_answer(&bytes, commands, |entry| log_here(node, entry, mailbox)) {
                     Ok(Answered::Done(replies, work)) => {
                         mailbox.note_work(work);
                         target.heard().note(leader);
@@ -202,6 +203,17 @@ pub async fn execute_at(
             return Err(Moved { shard: target.id(), slots: Vec::new() });
         }
     }
+}
+
+/// Logs a slow or large command that another node has executed for a client of this one.
+fn log_here(node: &ClusterNode, entry: Relayed, mailbox: &Mailbox) {
+    let counters = &node.factory.counters;
+    let log = match entry.kind {
+        LogKind::Slow => &counters.slowlog.executions,
+        LogKind::LargeRequest => &counters.traffic.large_requests,
+        LogKind::LargeReply => &counters.traffic.large_replies,
+    };
+    log.adopt(entry, mailbox.origin());
 }
 
 /// Whether the metadata have a shard no more, or give a slot of a batch to another.

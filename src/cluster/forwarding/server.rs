@@ -7,6 +7,7 @@ use crate::bus::Answer;
 use crate::cluster::node::errors::{OUT_OF_MEMORY, REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
 use crate::cluster::node::{ClusterNode, services};
 use crate::shard::{CommandBatch, Executed, Mailbox, Shard};
+use crate::stats::command_log::{Origin, Relay};
 use crate::types::ShardId;
 
 /// Most bytes of commands that are read where the connections between nodes are served.
@@ -42,12 +43,15 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             mailbox.set_tracker(batch.tracker);
             mailbox.limit_replies(node.forwarding.replies_max_bytes());
             let wants_work = wire::wants_work(&incoming.payload);
+            let relay: Option<Relay> = wire::wants_logs(&incoming.payload).then(Arc::default);
+            mailbox.set_origin(Origin { relay: relay.clone(), ..Origin::default() });
             let executing = async move {
                 let executed = match shard.execute(&mut batch, &mailbox, options).await {
                     Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
                     executed => executed,
                 };
-                Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }))
+                let logged = relay.map(|relay| std::mem::take(&mut *relay.lock())).unwrap_or_default();
+                Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))
             };
             if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }
         }),

@@ -4,7 +4,8 @@
 //! endian, varints as `codec::reader` has them; the frame's group is the shard:
 //!
 //! ```text
-//! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood
+//! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood,
+//!          8, since level 5, code 6 is understood
 //!          read policy u8 | with flag 64, texts of scripts: count varint | for each: length varint, bytes
 //!          commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
 //!          length varint, records of the writes | length varint, records of the reads
@@ -17,6 +18,7 @@
 //!          code 3 took long   nanoseconds of work: varint | then as code 0
 //!          code 4 send it again with the texts of its scripts; nothing was executed
 //!          code 5 moved       for each slot that the shard lacks: slot u16 | the shard that got it u32, 0 if unknown
+//!          code 6 logged      length varint, entries for the sender's slow log and command logs | then another answer
 //! ```
 //!
 //! A build ignores flags that it does not know, so code 3 needs no feature level. No client has a tracker before level 3.
@@ -30,11 +32,13 @@ use bytes::Bytes;
 use crate::bus::Body;
 use crate::cluster::node::errors::REPLY_TOO_LONG;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
+use crate::level::Level;
 use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES};
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::script::Source;
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Replies};
+use crate::stats::command_log::Relayed;
 use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
 
 const VERSION: u8 = 1;
@@ -44,11 +48,13 @@ const REFUSED: u8 = 2;
 const TOOK_LONG: u8 = 3;
 const LACKS_TEXT: u8 = 4;
 const MOVED: u8 = 5;
+const LOGGED: u8 = 6;
 /// Where a request has its flags.
 const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
 const FLAG_WORK: u8 = 4;
+const FLAG_LOGS: u8 = 8;
 const FLAG_SCOPE: u8 = 32;
 const FLAG_TEXTS: u8 = 64;
 /// Where it has the texts.
@@ -59,7 +65,10 @@ const FLAG_TRACKER: u8 = 128;
 pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
     let protocol = if options.protocol == Protocol::Resp3 { 3 } else { 2 };
     let flag = |is_set, flag| if is_set { flag } else { 0 };
-    let flags = flag(options.touch, FLAG_TOUCH) | flag(options.count, FLAG_COUNT) | FLAG_WORK;
+    let flags = flag(options.touch, FLAG_TOUCH)
+        | flag(options.count, FLAG_COUNT)
+        | FLAG_WORK
+        | flag(Level::REDIS_8.is_in_force(), FLAG_LOGS);
     let mut out = Vec::with_capacity(batch.bytes() + batch.len() * 4 + 32);
     out.extend_from_slice(&[VERSION, protocol, flags, options.policy as u8]);
     batch.encode(&mut out);
@@ -123,21 +132,31 @@ pub(super) fn wants_work(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_WORK != 0
 }
 
+/// Whether it logs its slow and large commands itself.
+pub(super) fn wants_logs(request: &[u8]) -> bool {
+    request[FLAGS_AT] & FLAG_LOGS != 0
+}
+
 /// The answer that asks for the request again, with the texts of its scripts.
 pub(super) fn answer_lacks_text() -> Body {
     vec![VERSION, LACKS_TEXT].into()
 }
 
 pub(super) fn answer(executed: Executed) -> Body {
-    answer_with_work(executed, 0)
+    answer_with_work(executed, 0, &VecDeque::new())
 }
 
 /// A connection that hears of much work makes its next batches shorter.
-pub(super) fn answer_with_work(executed: Executed, work_ns: u64) -> Body {
+pub(super) fn answer_with_work(executed: Executed, work_ns: u64, logged: &VecDeque<Relayed>) -> Body {
     let mut head = vec![VERSION];
+    if !logged.is_empty() {
+        head.push(LOGGED);
+        push_sized(&mut head, &crate::codec::encode(logged).expect("entries can be encoded"));
+        head.push(VERSION);
+    }
     match executed {
         Executed::Done(Replies { bytes, ends, .. }) => {
-            let (replies, ends) = fit(bytes, ends, BUS_FRAME_MAX_BYTES - VARINT_MAX_BYTES);
+            let (replies, ends) = fit(bytes, ends, BUS_FRAME_MAX_BYTES - VARINT_MAX_BYTES - head.len());
             if work_ns < BATCH_WORK_MAX_NS {
                 head.push(DONE);
             } else {
@@ -220,6 +239,20 @@ pub(super) enum Answered {
     Refused(String),
     LacksText,
     Moved(Vec<(Slot, Option<ShardId>)>),
+}
+
+/// Takes the entries for the command logs off the front of an answer, and reads the rest.
+pub(super) fn read_logged_answer(
+    bytes: &Bytes,
+    commands: usize,
+    log: impl FnMut(Relayed),
+) -> Result<Answered, DecodeError> {
+    let [VERSION, LOGGED, rest @ ..] = &bytes[..] else { return read_answer(bytes, commands) };
+    let mut reader = Reader::new(rest, "logged commands of a forwarded batch");
+    let entries: VecDeque<Relayed> =
+        crate::codec::decode(reader.sized()?).map_err(|_| reader.error("invalid entries"))?;
+    entries.into_iter().for_each(log);
+    read_answer(&bytes.slice(bytes.len() - reader.remaining()..), commands)
 }
 
 pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, DecodeError> {

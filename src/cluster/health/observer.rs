@@ -125,10 +125,11 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
 /// Whether a node answers, and what. A refusal is an answer too.
 async fn is_there(node: &ClusterNode, number: NodeId) -> Result<Bytes, BusError> {
     let peer = Target::Node(number);
-    match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), ROUND).await {
+    let answer = match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), ROUND).await {
         Err(BusError::Refused(_)) => Ok(Bytes::new()),
         answered => answered,
-    }
+    };
+    answer.inspect(|_| node.peers.note_heard(number))
 }
 
 enum Change {

@@ -1,5 +1,5 @@
-//! Each node probes every other several times a second, and both exchange their conditions. The results go into
-//! `reachability`. Since feature level 5.
+//! Each node probes every other several times a second, and both exchange their conditions and listings. The results go
+//! into `reachability` and `listings`. Since feature level 5.
 //!
 //! Probes run on the bus's threads, so a long command makes no node look unreachable.
 
@@ -11,11 +11,13 @@ use tokio::task::JoinHandle;
 
 use crate::bus::{Body, BusError, Class};
 use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::node::listings::Listing;
 use crate::cluster::node::reports::Disk;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::reachability::{Condition, Gossip, Timing};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::raft::Screen;
 use crate::settings::Setting;
 use crate::types::NodeId;
 use crate::{clock, codec};
@@ -26,22 +28,39 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const LOW_DISK_BYTES: u64 = 16 << 20;
 const LOW_DISK_DIVISOR: u64 = 64;
 
-/// A probe. Its answer is a [`Gossip`].
+/// A probe, or its answer.
 #[derive(Encode, Decode)]
 struct Probe {
     /// The sender's port for clients.
     port: u16,
     gossip: Gossip,
+    /// `None` until the sender has opened its member ports.
+    listing: Option<Listing>,
+}
+
+impl Probe {
+    fn encode_for(node: &ClusterNode, peer: NodeId) -> std::io::Result<Vec<u8>> {
+        let gossip = node.reachability.lock().gossip_for(peer, clock::instant());
+        codec::encode(&Self { port: node.port, gossip, listing: node.listings.of(node.number) })
+    }
+
+    fn note(self, node: &ClusterNode, sender: NodeId) {
+        node.reachability.lock().note_gossip(sender, self.gossip, clock::instant());
+        node.peers.note_heard(sender);
+        // A clone must not draw the node's clients to itself.
+        if let Some(listing) = self.listing.filter(|_| sender != node.number && Screen::of(&node.bus).admits(sender)) {
+            node.listings.note(sender, listing);
+        }
+    }
 }
 
 /// Answers probes, and sends them until the node ends.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
-        let Probe { port, gossip } = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-        let (mut reachability, now) = (node.reachability.lock(), clock::instant());
-        reachability.note_process(incoming.node, incoming.address.ip(), port, now);
-        reachability.note_gossip(incoming.node, gossip, now);
-        codec::encode(&reachability.gossip_for(incoming.node, now)).map(Body::from).map_err(|error| error.to_string())
+        let probe: Probe = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+        node.reachability.lock().note_process(incoming.node, incoming.address.ip(), probe.port, clock::instant());
+        probe.note(&node, incoming.node);
+        Probe::encode_for(&node, incoming.node).map(Body::from).map_err(|error| error.to_string())
     });
     node.bus.serve(services::PROBE, handler);
     node.bus.runtime().spawn(probe_forever(Arc::downgrade(node)));
@@ -76,13 +95,12 @@ fn condition(node: &ClusterNode) -> Condition {
 }
 
 async fn probe(node: Arc<ClusterNode>, peer: NodeId) {
-    let gossip = node.reachability.lock().gossip_for(peer, clock::instant());
-    let Ok(payload) = codec::encode(&Probe { port: node.port, gossip }) else { return };
+    let Ok(payload) = Probe::encode_for(&node, peer) else { return };
     let answer = node.bus.call(&peer.into(), Class::Raft, services::PROBE, 0, payload, TIMEOUT).await;
-    let (mut reachability, now) = (node.reachability.lock(), clock::instant());
     // A node that is starting accepts connections before it has its services.
-    reachability.note_probe(peer, matches!(answer, Ok(_) | Err(BusError::Unserved(_) | BusError::Refused(_))), now);
-    if let Some(gossip) = answer.ok().and_then(|bytes| codec::decode(&bytes).ok()) {
-        reachability.note_gossip(peer, gossip, now);
+    let has_succeeded = matches!(answer, Ok(_) | Err(BusError::Unserved(_) | BusError::Refused(_)));
+    node.reachability.lock().note_probe(peer, has_succeeded, clock::instant());
+    if let Some(answer) = answer.ok().and_then(|bytes| codec::decode::<Probe>(&bytes).ok()) {
+        answer.note(&node, peer);
     }
 }

@@ -13,6 +13,7 @@
 //! | `cluster/id` | the cluster's number, 16 bytes |
 //! | `cluster/import` | an [`ImportRecord`], during a live import |
 //! | `cluster/level` | the feature level in force, one byte; [`Level::FIRST`] when it is not there |
+//! | `cluster/member-ports` | nothing: all nodes knew level 5 when the cluster was created |
 //! | `cluster/paused` | nothing: no moves begin |
 //! | `cluster/replicas` | the replication factor; without it, the most replicas that a shard has |
 //! | `cluster/ring` | the ring, see `ring` |
@@ -55,6 +56,7 @@ const FIRST_RING: &str = "cluster/first-ring";
 const ID: &str = "cluster/id";
 pub(in crate::cluster) const IMPORT: &str = "cluster/import";
 const LEVEL: &str = "cluster/level";
+const MEMBER_PORTS: &str = "cluster/member-ports";
 const PAUSED: &str = "cluster/paused";
 const REPLICAS: &str = "cluster/replicas";
 const RING: &str = "cluster/ring";
@@ -77,6 +79,8 @@ pub struct ClusterState {
     pub epoch: u64,
     /// The feature level in force: the builds of all nodes know it.
     pub level: Level,
+    /// The cluster has had member ports from its creation, so its firewalls are expected to allow them.
+    pub began_with_member_ports: bool,
     /// All nodes.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The coordinator's knowledge of them; [`ClusterState::details`] has a default.
@@ -149,6 +153,7 @@ impl ClusterState {
         state.removed = prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<_>>()?;
         state.import = map.get(IMPORT).map(|value| crate::codec::decode(value)).transpose()?;
         state.sharding = map.get(SHARDING).map(|value| crate::codec::decode(value)).transpose()?.unwrap_or_default();
+        state.began_with_member_ports = map.contains_key(MEMBER_PORTS);
         state.is_paused = map.contains_key(PAUSED);
         state.replication_factor = match map.get(REPLICAS) {
             Some(value) => crate::codec::decode(value)?,
@@ -171,6 +176,7 @@ impl ClusterState {
         let id = self.id.ok_or_else(|| io::Error::other("the cluster has no ID"))?;
         let mut changes = self.changes_since(&Self::default())?;
         changes.push((ID.to_owned(), Some(id.to_le_bytes().to_vec())));
+        changes.extend(self.began_with_member_ports.then(|| (MEMBER_PORTS.to_owned(), Some(Vec::new()))));
         Ok(changes)
     }
 

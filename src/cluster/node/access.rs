@@ -1,7 +1,6 @@
 //! What a node shows to other nodes, and demands of them, before they talk.
 
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
 
 use anyhow::Context as _;
 
@@ -82,7 +81,8 @@ pub fn bus_host(settings: &Settings) -> String {
 }
 
 fn load_secrets(settings: &Settings) -> anyhow::Result<Secrets> {
-    let (text, mut path) = (settings.string(Setting::ClusterSecret), settings.string(Setting::ClusterSecretFile));
+    let text = settings.string(Setting::ClusterSecret);
+    let mut path = settings.path(Setting::ClusterSecretFile).to_string_lossy().into_owned();
     let usual = settings.dir().join(SECRET_FILE);
     if text.is_empty() && path.is_empty() && usual.exists() {
         path = usual.to_string_lossy().into();
@@ -106,7 +106,7 @@ pub(crate) fn load_tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
     let file = |setting, name: &str| {
         let path = settings.string(setting);
         anyhow::ensure!(!path.is_empty(), "'tls-cluster yes' requires the setting {name}");
-        Ok(PathBuf::from(&*path))
+        Ok(settings.path(setting))
     };
     let certificate = file(Setting::TlsCertFile, "tls-cert-file")?;
     let key = file(Setting::TlsKeyFile, "tls-key-file")?;

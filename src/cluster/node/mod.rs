@@ -10,10 +10,12 @@ pub mod ask;
 pub(super) mod closed;
 pub mod errors;
 mod lifecycle;
+pub mod listings;
 pub mod merge;
 mod open;
 mod peers;
 pub(super) mod reports;
+pub mod roles;
 pub mod router;
 pub(super) mod services;
 pub mod shard_factory;
@@ -28,6 +30,7 @@ use tokio::sync::Notify;
 use self::closed::Closed;
 use self::errors::NodeError;
 use self::lifecycle::Lifecycle;
+use self::listings::Listings;
 use self::open::OpenReplicas;
 use self::peers::Peers;
 use self::router::{Heard, Target};
@@ -48,6 +51,9 @@ use crate::level::Level;
 use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId, Slot};
+
+/// A node whose connections are still open is down when it has been silent for this long.
+const DOWN_AFTER_MS: i64 = 3000;
 
 /// What a node needs to be one of a cluster.
 pub struct ClusterNode {
@@ -78,6 +84,8 @@ pub struct ClusterNode {
     /// The replicas that it should have open and has not.
     pub(super) closed: Closed,
     pub(super) peers: Peers,
+    /// The host names and member ports of all nodes.
+    pub listings: Listings,
     pub(super) reachability: Mutex<Reachability>,
     /// Its reply limit and counters for forwarded batches.
     pub forwarding: ForwardingState,
@@ -134,6 +142,7 @@ impl ClusterNode {
             shards: OpenReplicas::default(),
             closed: Closed::default(),
             peers: Peers::default(),
+            listings: Listings::default(),
             reachability: Mutex::default(),
             forwarding: ForwardingState::default(),
             shared: SharedState::default(),
@@ -261,6 +270,17 @@ impl ClusterNode {
     /// Whether there is a connection to a node, or it is this one.
     pub fn is_connected(&self, node: NodeId) -> bool {
         node == self.number || self.bus.is_connected(node)
+    }
+
+    /// Whether clients are told that a node has failed.
+    pub fn is_down(&self, node: NodeId) -> bool {
+        let is_silent = || self.last_heard_ms(node).is_none_or(|at| crate::clock::now().0 - at >= DOWN_AFTER_MS);
+        node != self.number && self.peers.is_away(node) && (is_silent() || !self.bus.is_connected(node))
+    }
+
+    /// When another node last answered or called, in ms since the Unix epoch.
+    pub fn last_heard_ms(&self, node: NodeId) -> Option<i64> {
+        self.peers.last_heard_ms(node)
     }
 
     /// Tells the bus the recorded addresses that have changed.

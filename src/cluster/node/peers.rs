@@ -14,6 +14,7 @@ pub(in crate::cluster) struct Peers {
     saved: Mutex<Vec<(NodeId, String)>>,
     recorded: Mutex<BTreeMap<NodeId, String>>,
     away: Mutex<BTreeSet<NodeId>>,
+    heard_ms: Mutex<BTreeMap<NodeId, i64>>,
     leaders: Mutex<BTreeMap<ShardId, Arc<Heard>>>,
 }
 
@@ -44,6 +45,19 @@ impl Peers {
 
     pub(in crate::cluster) fn set_away(&self, nodes: BTreeSet<NodeId>) {
         *self.away.lock() = nodes;
+    }
+
+    pub(in crate::cluster) fn is_away(&self, node: NodeId) -> bool {
+        self.away.lock().contains(&node)
+    }
+
+    /// Notes a sign of life.
+    pub(in crate::cluster) fn note_heard(&self, node: NodeId) {
+        self.heard_ms.lock().insert(node, crate::clock::now().0);
+    }
+
+    pub(super) fn last_heard_ms(&self, node: NodeId) -> Option<i64> {
+        self.heard_ms.lock().get(&node).copied()
     }
 
     /// What other nodes say about the leader of a shard.

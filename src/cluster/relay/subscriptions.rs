@@ -2,16 +2,20 @@
 //! (`pubsub::slot_leases`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
 use crate::limits::PUBSUB_QUESTIONS_IN_FLIGHT_MAX;
 use crate::pubsub::{Selection, SlotBits, SubscriberCounts, Subscription};
 use crate::types::NodeId;
+
+/// How long SPUBLISH waits for a node's number of subscribers.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers the questions of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
@@ -44,6 +48,25 @@ impl ClusterNode {
             }
         }
         counts
+    }
+
+    /// Counts the subscribers of a shard channel on the other nodes; `None` if none that answers can have any.
+    pub fn count_remote_subscribers(self: &Arc<Self>, channel: &[u8]) -> Option<impl Future<Output = usize> + use<>> {
+        let mut peers = self.factory.pubsub.peers_wanting(channel);
+        peers.retain(|peer| !self.is_down(*peer));
+        if peers.is_empty() || !Level::PROGRAMS.is_in_force() {
+            return None;
+        }
+        let (node, question) =
+            (Arc::clone(self), (Subscription::ShardChannel, Selection::Named(vec![channel.to_vec()])));
+        Some(async move {
+            let mut asking = Vec::new();
+            for peer in peers {
+                let counts = node.call::<_, SubscriberCounts>(peer, services::COUNT_SUBSCRIBERS, &question);
+                asking.push(timeout(COUNT_TIMEOUT, counts));
+            }
+            join_all(asking).await.into_iter().flatten().flatten().flat_map(SubscriberCounts::into_values).sum()
+        })
     }
 
     /// Asks a peer for the slots in which it has subscribers.

@@ -27,6 +27,9 @@ const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPol
 /// The settings that need [`Level::SLOTS`].
 const WITH_SLOTS: [Setting; 3] =
     [Setting::ClusterBalance, Setting::ClusterBalanceHalfLife, Setting::ClusterBalanceMinLoad];
+/// The settings that need [`Level::REDIS_8`].
+const WITH_REDIS_8: [Setting; 3] =
+    [Setting::ClusterPreferredEndpointType, Setting::ClusterUseMemberPorts, Setting::SentinelMasterName];
 
 impl ClusterNode {
     /// Checks that all nodes can share a setting.
@@ -34,6 +37,9 @@ impl ClusterNode {
     /// # Errors
     /// When the feature level is too low.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
+        if self.state().is_none_or(|state| state.level < Level::REDIS_8) && WITH_REDIS_8.contains(&setting) {
+            return Err(SharedError::SettingNeedsLevel(Level::REDIS_8));
+        }
         if self.state().is_none_or(|state| state.level < Level::SLOTS) && WITH_SLOTS.contains(&setting) {
             return Err(SharedError::SettingNeedsLevel(Level::SLOTS));
         }

@@ -246,6 +246,9 @@ impl SharedUsers {
                 Ok(answer) => answer,
                 Err(error) => return Ok(Err(error)),
             };
+            if !self.node.state().is_some_and(|state| users.are_readable_at(state.level)) {
+                return Err(SharedError::UsersNeedLevel(Level::REDIS_8));
+            }
             list.text = users.text();
             if list.text.len() > ACL_USERS_MAX_BYTES {
                 return Err(SharedError::UsersTooLarge);

@@ -27,6 +27,20 @@ const fn change(name: &'static str, since: &'static str, summary: &'static str, 
     Subcommand { name, since, arity, flags: CHANGE, summary, complexity: "O(N)", args, ..Subcommand::BASE }
 }
 
+/// The same subcommand with Redis's number of arguments.
+const fn with_arity(arity: i16, subcommand: Subcommand) -> Subcommand {
+    Subcommand { arity: Arity(arity), ..subcommand }
+}
+
+const fn with_flags(flags: Flags, subcommand: Subcommand) -> Subcommand {
+    Subcommand { flags, ..subcommand }
+}
+
+/// The same subcommand with the hint that its reply varies.
+const fn varying(subcommand: Subcommand) -> Subcommand {
+    Subcommand { tips: &["nondeterministic_output"], ..subcommand }
+}
+
 /// A text that all nodes are asked for.
 const fn report(name: &'static str, summary: &'static str) -> Subcommand {
     const JSON: &[Arg] = &[Arg::word("json", "JSON").optional()];
@@ -87,15 +101,24 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "Adds nodes. Sent by `kvorum cluster add-node`.",
                 &[DRY_RUN_WITH_ZONES, NEWCOMER.multiple()],
             ),
-            change(
-                "ADDSLOTS",
-                "3.0.0",
-                "Not supported: the cluster assigns slots automatically.",
-                &[Arg::integer("slot").multiple()],
+            with_arity(
+                -3,
+                change(
+                    "ADDSLOTS",
+                    "3.0.0",
+                    "Not supported: the cluster assigns slots automatically.",
+                    &[Arg::integer("slot").multiple()],
+                ),
             ),
-            change("ADDSLOTSRANGE", "7.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+            with_arity(
+                -4,
+                change("ADDSLOTSRANGE", "7.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+            ),
             change("BALANCE", "7.0.0", "Shows the load of the nodes and balances it.", &[DRY_RUN]),
-            change("BUMPEPOCH", "3.0.0", "Not supported: the cluster manages epochs automatically.", &[]),
+            with_arity(
+                2,
+                varying(change("BUMPEPOCH", "3.0.0", "Not supported: the cluster manages epochs automatically.", &[])),
+            ),
             change("CANCEL", "7.0.0", "Cancels a job.", &[Arg::integer("job")]),
             change(
                 "CONVERT",
@@ -103,26 +126,40 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "Converts a standalone server to a cluster. Sent by `kvorum cluster create`.",
                 &[],
             ),
-            admin_look(
+            varying(admin_look(
                 "COUNT-FAILURE-REPORTS",
                 "3.0.0",
                 "Always returns 0: kvorum does not gossip failure reports.",
                 &[Arg::string("node-id")],
+            )),
+            with_flags(
+                Flags::STALE,
+                look(
+                    "COUNTKEYSINSLOT",
+                    "3.0.0",
+                    "Returns the number of keys in a slot that this node leads.",
+                    &[Arg::integer("slot")],
+                ),
             ),
-            look("COUNTKEYSINSLOT", "3.0.0", "Returns the number of keys in a slot.", &[Arg::integer("slot")]),
             change(
                 "CREATE",
                 "7.0.0",
                 "Creates a cluster. Sent by `kvorum cluster create`.",
                 &[SHARD_COUNT, Arg::integer("replicas"), NEWCOMER.multiple()],
             ),
-            change(
-                "DELSLOTS",
-                "3.0.0",
-                "Not supported: the cluster assigns slots automatically.",
-                &[Arg::integer("slot").multiple()],
+            with_arity(
+                -3,
+                change(
+                    "DELSLOTS",
+                    "3.0.0",
+                    "Not supported: the cluster assigns slots automatically.",
+                    &[Arg::integer("slot").multiple()],
+                ),
             ),
-            change("DELSLOTSRANGE", "7.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+            with_arity(
+                -4,
+                change("DELSLOTSRANGE", "7.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+            ),
             look("DESCRIBE", "7.0.0", "Describes this node. Sent by `kvorum cluster create`.", &[]),
             change("DRAIN", "7.0.0", "Keeps leaders off a node until it restarts.", &[DRY_RUN, MEMBER]),
             change(
@@ -131,9 +168,28 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "Makes this node the leader of every shard that it has a replica of. TAKEOVER can lose writes.",
                 &[Arg::one_of("options", &[Arg::word("force", "FORCE"), Arg::word("takeover", "TAKEOVER")]).optional()],
             ),
-            change("FLUSHSLOTS", "3.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
-            change("FORGET", "3.0.0", "Not supported: use `kvorum cluster remove-node`.", &[Arg::string("node-id")]),
-            look("GETKEYSINSLOT", "3.0.0", "Returns keys of a slot.", &[Arg::integer("slot"), Arg::integer("count")]),
+            with_arity(
+                2,
+                change("FLUSHSLOTS", "3.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+            ),
+            with_arity(
+                3,
+                change(
+                    "FORGET",
+                    "3.0.0",
+                    "Not supported: use `kvorum cluster remove-node`.",
+                    &[Arg::string("node-id")],
+                ),
+            ),
+            with_flags(
+                Flags::STALE,
+                varying(look(
+                    "GETKEYSINSLOT",
+                    "3.0.0",
+                    "Returns keys of a slot that this node leads.",
+                    &[Arg::integer("slot"), Arg::integer("count")],
+                )),
+            ),
             Subcommand {
                 name: "HELP",
                 since: "5.0.0",
@@ -143,14 +199,14 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 complexity: "O(1)",
                 ..Subcommand::BASE
             },
-            look("INFO", "3.0.0", "Returns the state of the cluster.", &[]),
+            varying(look("INFO", "3.0.0", "Returns the state of the cluster.", &[])),
             report("JOBS", "Returns the jobs and their progress, as text or JSON."),
             look("KEYSLOT", "3.0.0", "Returns the slot of a key.", &[Arg::string("key")]),
-            look("LINKS", "7.0.0", "Returns the connections between this node and others.", &[]),
-            change("MEET", "3.0.0", "Not supported: use `kvorum cluster add-node`.", &[]),
+            varying(look("LINKS", "7.0.0", "Returns the connections between this node and others.", &[])),
+            with_arity(-4, change("MEET", "3.0.0", "Not supported: use `kvorum cluster add-node`.", &[])),
             look("MYID", "3.0.0", "Returns the name of this node.", &[]),
-            look("MYSHARDID", "7.2.0", "Returns the name of the first shard that this node leads.", &[]),
-            look("NODES", "3.0.0", "Returns all nodes with the slots that they lead.", &[]),
+            varying(look("MYSHARDID", "7.2.0", "Returns the name of the first shard that this node leads.", &[])),
+            varying(look("NODES", "3.0.0", "Returns all nodes with the slots that they lead.", &[])),
             change("PAUSE", "7.0.0", "Stops new replica moves from starting, including repairs.", &[]),
             change(
                 "REMOVE-NODE",
@@ -169,36 +225,56 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "Moves all replicas of a node to a new node.",
                 &[DRY_RUN_WITH_ZONES, MEMBER, NEWCOMER],
             ),
-            admin_look(
+            varying(admin_look(
                 "REPLICAS",
                 "5.0.0",
-                "Returns an empty list: replicas belong to shards, not to nodes.",
+                "Returns the nodes that are listed as replicas of a node.",
                 &[Arg::string("node-id")],
+            )),
+            with_arity(
+                3,
+                change(
+                    "REPLICATE",
+                    "3.0.0",
+                    "Not supported: the cluster places replicas automatically.",
+                    &[Arg::string("node-id")],
+                ),
             ),
-            change(
-                "REPLICATE",
-                "3.0.0",
-                "Not supported: the cluster places replicas automatically.",
-                &[Arg::string("node-id")],
+            with_flags(
+                Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
+                change("RESET", "3.0.0", "Not supported: restart the node with an empty data directory.", &[]),
             ),
-            change("RESET", "3.0.0", "Not supported: restart the node with an empty data directory.", &[]),
             change("RESHARD", "7.0.0", "Pins the number of shards, or makes it automatic.", &[DRY_RUN, SHARD_COUNT]),
             change("RESUME", "7.0.0", "Resumes replica moves after CLUSTER PAUSE.", &[]),
-            change("SAVECONFIG", "3.0.0", "Does nothing: the cluster's metadata is always saved to disk.", &[]),
-            change(
-                "SET-CONFIG-EPOCH",
-                "3.0.0",
-                "Not supported: the cluster manages epochs automatically.",
-                &[Arg::integer("epoch")],
+            with_arity(
+                2,
+                change("SAVECONFIG", "3.0.0", "Does nothing: the cluster's metadata is always saved to disk.", &[]),
             ),
-            change("SETSLOT", "3.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
-            look("SHARDS", "7.0.0", "Returns all shards with their slots and replicas.", &[]),
-            admin_look(
+            with_arity(
+                3,
+                change(
+                    "SET-CONFIG-EPOCH",
+                    "3.0.0",
+                    "Not supported: the cluster manages epochs automatically.",
+                    &[Arg::integer("epoch")],
+                ),
+            ),
+            with_arity(-4, change("SETSLOT", "3.0.0", "Not supported: the cluster assigns slots automatically.", &[])),
+            with_arity(
+                -2,
+                varying(look(
+                    "SHARDS",
+                    "7.0.0",
+                    "Returns each primary with its slots and replicas, or with RAFT each Raft group.",
+                    &[Arg::word("raft", "RAFT").optional()],
+                )),
+            ),
+            varying(admin_look(
                 "SLAVES",
                 "3.0.0",
-                "Returns an empty list: replicas belong to shards, not to nodes.",
+                "Returns the nodes that are listed as replicas of a node.",
                 &[Arg::string("node-id")],
-            ),
+            )),
             Subcommand {
                 arity: Arity::at_least(4),
                 tips: &["nondeterministic_output", "request_policy:all_shards"],
@@ -209,7 +285,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                     &[SLOT_FILTER],
                 )
             },
-            look("SLOTS", "3.0.0", "Returns the mapping of slots to nodes.", &[]),
+            varying(look("SLOTS", "3.0.0", "Returns the mapping of slots to nodes.", &[])),
             report("STATUS", "Returns the health of the cluster, its nodes and its shards, as text or JSON."),
         ],
         handler: Handler::Server(ServerCommand::Cluster),
@@ -237,4 +313,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         handler: Handler::Server(ServerCommand::Readwrite),
         ..CommandSpec::BASE
     },
+    super::sentinel::FAILOVER,
+    super::sentinel::SENTINEL,
 ];

@@ -7,6 +7,7 @@ mod connection;
 mod diagnosis;
 mod process;
 mod pubsub;
+mod sentinel;
 mod tools;
 mod traffic;
 mod transactions;

@@ -18,6 +18,7 @@ mod client_list;
 mod client_tracking;
 mod cluster;
 mod cluster_orders;
+mod cluster_topology;
 mod config;
 mod connection;
 mod debug;
@@ -34,11 +35,13 @@ mod pubsub;
 mod replication;
 pub(super) mod scripts;
 mod scrub;
+mod sentinel;
 mod slot_stats;
 mod slowlog;
 mod transaction;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::Server;
 use super::connection::session::Session;
@@ -60,6 +63,12 @@ pub fn execute(
     out: &mut ReplyBuffer,
 ) -> Executed {
     note_subcommand(session, args);
+    let number = session.client.commands.load(Relaxed);
+    match command {
+        ServerCommand::Auth => session.kind.note_auth(number),
+        ServerCommand::Info if args.len() == 1 => session.kind.note_info(number),
+        _ => {}
+    }
     let call = &mut Call { server, session, args, out };
     match command {
         ServerCommand::Acl => acl::acl(call),
@@ -74,6 +83,7 @@ pub fn execute(
         ServerCommand::Config => config::config(call),
         ServerCommand::Debug => debug::debug(call),
         ServerCommand::Echo => connection::echo(call),
+        ServerCommand::Failover => replication::failover(call),
         ServerCommand::Function => scripts::function(call),
         ServerCommand::Hello => connection::hello(call),
         ServerCommand::Hotkeys => hot_keys::hotkeys(call),
@@ -104,6 +114,7 @@ pub fn execute(
         ServerCommand::Script => scripts::script(call),
         ServerCommand::Scrub => scrub::scrub(call),
         ServerCommand::Select => connection::select(call),
+        ServerCommand::Sentinel => sentinel::sentinel(call),
         ServerCommand::Shutdown => persistence::shutdown(call),
         ServerCommand::Slowlog => slowlog::slowlog(call),
         ServerCommand::Spublish => pubsub::spublish(call),

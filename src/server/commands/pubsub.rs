@@ -1,12 +1,12 @@
 //! The commands that subscribe and publish, and `PUBSUB`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::call::{Call, DONE, Executed};
 use crate::pubsub::Subscription::{self, Channel, Pattern, ShardChannel};
 use crate::pubsub::{Selection, SubscriberCounts};
 use crate::resp::Reply;
+use crate::server::connection::session::ReplyMode;
 
 /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
 pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
@@ -68,9 +68,19 @@ pub(super) fn publish(call: &mut Call<'_>) -> Executed {
     call.integer(call.server.pubsub.publish(call.args[1], call.args[2]) as i64)
 }
 
-/// `SPUBLISH shardchannel message`
+/// `SPUBLISH shardchannel message` counts the subscribers of all nodes: in Redis Cluster they would all be on this one.
 pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
-    call.integer(call.server.pubsub.publish_sharded(call.args[1], call.args[2]) as i64)
+    let (server, channel, protocol) = (call.server, call.args[1], call.session.protocol);
+    let here = server.pubsub.publish_sharded(channel, call.args[2]);
+    let node = server.cluster.as_ref().filter(|_| call.session.reply_mode == ReplyMode::On);
+    let Some(counting) = node.and_then(|node| node.count_remote_subscribers(channel)) else {
+        return call.integer(here as i64);
+    };
+    Ok(Some(Box::pin(async move {
+        let (elsewhere, mut bytes) = (counting.await, Vec::new());
+        Reply::new(&mut bytes, protocol).integer((here + elsewhere) as i64);
+        bytes.into()
+    })))
 }
 
 /// `PUBSUB subcommand …`
@@ -118,7 +128,7 @@ fn with_subscribers(
     answer: impl FnOnce(&mut Reply<'_>, &SubscriberCounts) + Send + 'static,
 ) -> Executed {
     let (server, protocol) = (call.server, call.session.protocol);
-    let Some(node) = server.cluster.clone().filter(|_| !server.limits.redirects.load(Relaxed)) else {
+    let Some(node) = server.cluster.clone().filter(|_| !server.redirects(call.session)) else {
         answer(&mut call.reply(), &server.pubsub.subscribers(kind, &selection));
         return DONE;
     };

@@ -17,6 +17,7 @@ use crate::server::connection::waiter::Waiter;
 use crate::server::dispatch::blocking::{CALLED_OFF, Shown};
 use crate::server::import::status::Phase;
 use crate::server::replies::lossy;
+use crate::settings::Setting;
 
 /// The first and the longest pause between two counts of replicas.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -35,6 +36,11 @@ pub(super) fn replicaof(call: &mut Call<'_>) -> Executed {
     let host = lossy(call.args[1]).into_owned();
     let port = (!ends).then(|| lossy(call.args[2]).parse::<u16>()).transpose();
     let port = port.map_err(|_| CommandError::Static("ERR Invalid master port"))?;
+    if !ends && call.server.settings.bool(Setting::TlsReplication) {
+        return Err(CommandError::Static(
+            "ERR a live import cannot use TLS; use a TLS tunnel and set 'tls-replication no'",
+        ));
+    }
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
         let done = match port {
@@ -59,7 +65,8 @@ pub(super) fn replconf(call: &mut Call<'_>) -> Executed {
             "listening-port" => wishes.port = call.integer_at(at)?.try_into().or(Err(NOT_INTEGER))?,
             "rdb-only" => wishes.only_copy = call.integer_at(at)? != 0,
             "rdb-filter-only" if call.is_word(at, "functions") => wishes.only_functions = true,
-            "capa" | "ip-address" | "version" => {}
+            "capa" | "ip-address" => {}
+            "version" => wishes.is_valkey = true,
             other => return Err(CommandError::Text(format!("ERR Unrecognized REPLCONF option: {other}"))),
         }
     }
@@ -81,9 +88,47 @@ pub(super) fn sync(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
+/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]` fails as in Redis, and also where Redis would begin one:
+/// this server cannot continue the stream of its Redis replica.
+pub(super) fn failover(call: &mut Call<'_>) -> Executed {
+    let refuse = |text| Err(CommandError::Static(text));
+    if call.server.cluster.is_some() {
+        return refuse("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.");
+    }
+    if call.args.len() == 2 && call.is_word(1, "ABORT") {
+        return refuse("ERR No failover in progress.");
+    }
+    let (mut at, mut has_timeout, mut has_target, mut is_forced) = (1, false, false, false);
+    while let left @ 1.. = call.args.len() - at {
+        if call.is_word(at, "TIMEOUT") && left > 1 && !has_timeout {
+            if call.integer_at(at + 1)? <= 0 {
+                return refuse("ERR FAILOVER timeout must be greater than 0");
+            }
+            (has_timeout, at) = (true, at + 2);
+        } else if call.is_word(at, "TO") && left > 2 && !has_target {
+            call.integer_at(at + 2)?;
+            (has_target, at) = (true, at + 3);
+        } else if call.is_word(at, "FORCE") && !is_forced {
+            (is_forced, at) = (true, at + 1);
+        } else {
+            return Err(SYNTAX);
+        }
+    }
+    refuse(if call.server.import_status().is_some() {
+        "ERR FAILOVER is not valid when server is a replica."
+    } else if call.server.clients.all().iter().all(|client| client.replica.get().is_none()) {
+        "ERR FAILOVER requires connected replicas."
+    } else if is_forced && !(has_timeout && has_target) {
+        "ERR FAILOVER with force option requires both a timeout and target HOST and IP."
+    } else {
+        "ERR FAILOVER to a Redis replica is not supported; run CLIENT PAUSE with WRITE here, wait until the replica \
+         has caught up, and run REPLICAOF NO ONE there"
+    })
+}
+
 /// `ROLE`: the replicas of a node are the followers of the shards that it leads. Offsets count log entries.
 pub(super) fn role(call: &mut Call<'_>) -> Executed {
-    let is_tls = call.server.tls.serves(call.session.client.local);
+    let is_tls = call.server.is_tls_client(&call.session.client);
     let (server, mut reply) = (call.server, call.reply());
     if let Some(status) = server.import_status() {
         reply.array(5);

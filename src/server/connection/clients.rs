@@ -131,7 +131,7 @@ impl Client {
     ) -> Arc<Self> {
         let peer = peer.into();
         let mailbox = Mailbox::new();
-        mailbox.set_origin(crate::stats::slowlog::Origin { address: peer.to_string(), name: String::new() });
+        mailbox.set_origin(crate::stats::slowlog::Origin { address: peer.to_string(), ..Default::default() });
         let woken = Arc::clone(&mailbox);
         Arc::new(Self {
             id,
@@ -242,7 +242,8 @@ impl Client {
     /// Changes the client's name.
     pub fn set_name(&self, name: &str) {
         self.labels.lock().name = name.to_owned();
-        let origin = crate::stats::slowlog::Origin { address: self.peer.to_string(), name: name.to_owned() };
+        let origin =
+            crate::stats::slowlog::Origin { address: self.peer.to_string(), name: name.to_owned(), relay: None };
         self.mailbox.set_origin(origin);
     }
 

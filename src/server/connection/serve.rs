@@ -75,9 +75,11 @@ pub(super) struct Connection {
 /// Serves a connection until it ends.
 pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
     let authenticated = client.authenticated.load(Ordering::Relaxed);
+    let mut session = Session::new(Arc::clone(&client), authenticated);
+    session.kind = server.kind_of(&client);
     let mut connection = Connection {
         socket: Socket::new(&server, &client, stream),
-        session: Session::new(client, authenticated),
+        session,
         parser: RequestParser::new(),
         input: Vec::new(),
         router: server.router(),

@@ -9,6 +9,7 @@ use crate::acl::{Channels, DEFAULT_USER, User};
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
 use crate::pubsub::Tracker;
 use crate::resp::Protocol;
+use crate::server::client_kind::ClientKind;
 use crate::server::dispatch::transaction::{Transaction, Watches};
 use crate::shard::ExecuteOptions;
 use crate::types::{Db, ReadPolicy};
@@ -63,6 +64,8 @@ pub struct Session {
     /// What was queued since MULTI, if a transaction is open.
     pub transaction: Option<Box<Transaction>>,
     pub(in crate::server) watches: Watches,
+    /// Whether it is a cluster client.
+    pub(in crate::server) kind: ClientKind,
     /// Its choices as a Redis replica.
     pub wishes: Wishes,
     /// What others see of it.
@@ -89,6 +92,7 @@ impl Session {
             has_opted: false,
             transaction: None,
             watches: Watches::default(),
+            kind: ClientKind::default(),
             wishes: Wishes::default(),
             client,
         }

@@ -1,19 +1,22 @@
-//! `cluster-routing redirect`: clients are told where to go, as by Redis Cluster.
+//! On a member port, and with `cluster-routing redirect`, clients are told where to go, as by Redis Cluster.
 //!
 //! A slot is never half migrated, so there is no ASK. Nodes hear of a hand-over at different times. So a node keeps a command
 //! if either its table or its own holdings say that it leads the slot, and forwards it if need be. Otherwise the source's
 //! node and the target's could send a client to and fro.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::dispatcher::Dispatcher;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
 use crate::command::{CommandError, CommandSpec, keys_of};
 use crate::server::connection::session::Session;
+use crate::server::topology::Topology;
 use crate::types::ReadPolicy;
 use crate::types::slot::slot_of;
 
 impl Dispatcher<'_> {
-    /// With `cluster-routing redirect`: where the client has to go instead, as Redis Cluster puts it.
-    #[cold]
+    /// Where a client that is redirected has to go instead, as Redis Cluster puts it.
+    #[inline(never)]
     pub(super) fn redirection(
         &self,
         session: &Session,
@@ -40,13 +43,16 @@ impl Dispatcher<'_> {
             return None;
         }
         let node = self.server.cluster.as_ref().filter(|node| node.leads_owner_of(slot).is_none())?;
-        let is_tls = self.server.tls.serves(session.client.local);
-        let address = target
-            .leader(node.number, None)
-            .and_then(|leader| node.state()?.record_for(leader, is_tls).map(|record| record.client_address()));
-        Some(match address {
-            Some(address) => CommandError::Text(format!("MOVED {} {address}", slot.0)),
-            None => CommandError::Static("CLUSTERDOWN The cluster is down"),
-        })
+        let leader = target.leader(node.number, None);
+        if !self.server.limits.redirects.load(Relaxed) && leader.is_none_or(|leader| node.is_down(leader)) {
+            // Clients give up after a few errors. On a member port the command waits for the election instead.
+            return None;
+        }
+        let moved = leader.and_then(|leader| {
+            let topology = Topology::of(self.server, self.server.is_tls_client(&session.client))?;
+            let address = topology.address(leader)?;
+            Some(format!("MOVED {} {}:{}", slot.0, topology.endpoint(&address).unwrap_or(""), address.port))
+        });
+        Some(moved.map_or(CommandError::Static("CLUSTERDOWN The cluster is down"), CommandError::Text))
     }
 }

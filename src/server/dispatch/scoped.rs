@@ -1,13 +1,12 @@
 //! The dispatcher's way into [`all_keys`](super::all_keys).
 
-use std::sync::atomic::Ordering;
-
 use super::all_keys::AllKeys;
 use super::dispatcher::{Dispatcher, Outcome, Timed};
 use super::request::Request;
 use crate::clock;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Shards};
+use crate::server::connection::session::Session;
 use crate::server::replies::LateReply;
 use crate::shard::ExecuteOptions;
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
@@ -37,7 +36,7 @@ impl Dispatcher<'_> {
         let timed = Timed { spec, started: clock::instant(), server: self.server, client: &request.session.client };
         let options = ExecuteOptions { policy: self.policy(request), ..request.session.options() };
         let command = AllKeys::new(self.server, request.session.client.mailbox.sibling(), request.session.db, options);
-        let slots = self.slots_concerned(spec);
+        let slots = self.slots_concerned(request.session, spec);
         let kept: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
         let executing = Box::pin(async move {
             let args: Args<'_> = kept.iter().map(Vec::as_slice).collect();
@@ -57,13 +56,13 @@ impl Dispatcher<'_> {
         }))
     }
 
-    /// All slots; for a read of a client that asks every node, those that this node leads.
-    fn slots_concerned(&self, spec: &CommandSpec) -> SlotSet {
-        if spec.is_write() || !self.server.limits.redirects.load(Ordering::Relaxed) {
+    /// All slots; for a read of a client that asks every node, those of this node.
+    fn slots_concerned(&self, session: &Session, spec: &CommandSpec) -> SlotSet {
+        if spec.is_write() || !self.server.redirects(session) {
             return SlotSet::all();
         }
-        let targets = self.router.targets().iter();
-        let leads: Vec<bool> = targets.map(|target| target.local().is_some_and(|shard| shard.is_leader())).collect();
+        let (targets, own) = (self.router.targets().iter(), self.server.own_shards(session));
+        let leads: Vec<bool> = targets.map(|target| own.binary_search(&target.id()).is_ok()).collect();
         (0..SLOT_COUNT).map(Slot).filter(|&slot| leads[self.router.position_of(slot)]).collect()
     }
 }

@@ -118,7 +118,8 @@ fn import(out: &mut Writer, status: &Status) {
 pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     out.title("Keyspace");
     for db in server.databases() {
-        let KeyCount { keys, expires } = server.count_keys(db).unwrap_or_default();
+        let KeyCount { keys, expires } =
+            if out.is_for_member { server.count_led_keys(db) } else { server.count_keys(db).unwrap_or_default() };
         if keys > 0 {
             out.field(format_args!("db{}", db.0), format_args!("keys={keys},expires={expires},avg_ttl=0"));
         }

@@ -54,6 +54,8 @@ const SECTIONS: &[Section] = &[
 #[derive(Default)]
 struct Writer {
     text: String,
+    /// The client adds up the keys of all nodes.
+    is_for_member: bool,
 }
 
 impl Writer {
@@ -82,7 +84,7 @@ impl Writer {
 /// `INFO [section …]`
 pub(super) fn info(call: &mut Call<'_>) -> Executed {
     let wanted = Wanted::parse(&call.args[1..]);
-    let mut writer = Writer::default();
+    let mut writer = Writer { is_for_member: call.session.kind.is_member(), ..Writer::default() };
     for section in SECTIONS.iter().filter(|section| wanted.includes(section)) {
         (section.write)(&mut writer, call.server);
     }

@@ -1,0 +1,100 @@
+//! The roles in which Redis Cluster clients see the nodes.
+//!
+//! A node leads some shards and follows others, but clients give each address one role. So a node is the *primary* of the
+//! shards that it leads, and nothing else. A node that leads none is the *replica* of one primary, if it has all that
+//! primary's shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ClusterNode;
+use crate::cluster::metadata::state::ClusterState;
+use crate::types::{NodeId, ShardId};
+
+/// One shard, as this node knows it.
+pub struct Placement {
+    /// Its leader, unless that is unknown or down.
+    pub leader: Option<NodeId>,
+    /// The nodes that have it. The first is its primary: the leader, or else one that can wait for the next.
+    pub replicas: Vec<NodeId>,
+}
+
+/// The roles of all nodes.
+pub struct Roles {
+    /// The shards that own slots.
+    pub shards: BTreeMap<ShardId, Placement>,
+    /// By primary, the other nodes that have all its shards.
+    pub copies: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// By replica, its primary.
+    pub follows: BTreeMap<NodeId, NodeId>,
+}
+
+impl Roles {
+    fn new(shards: BTreeMap<ShardId, Placement>) -> Self {
+        let mut copies: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        for (primary, others) in shards.values().filter_map(|shard| shard.replicas.split_first()) {
+            let common = copies.entry(*primary).or_insert_with(|| others.iter().copied().collect());
+            common.retain(|node| others.contains(node));
+        }
+        let idle: BTreeSet<NodeId> = copies.values().flatten().copied().filter(|it| !copies.contains_key(it)).collect();
+        let (mut follows, mut counts) = (BTreeMap::new(), BTreeMap::<NodeId, usize>::new());
+        for node in idle {
+            let possible = copies.iter().filter(|(_, others)| others.contains(&node)).map(|(primary, _)| *primary);
+            if let Some(primary) = possible.min_by_key(|primary| counts.get(primary).copied()) {
+                *counts.entry(primary).or_default() += 1;
+                follows.insert(node, primary);
+            }
+        }
+        Self { shards, copies, follows }
+    }
+
+    /// The primary of a shard.
+    pub fn primary(&self, shard: ShardId) -> Option<NodeId> {
+        self.shards.get(&shard)?.replicas.first().copied()
+    }
+
+    /// The replicas of a primary.
+    pub fn replicas(&self, primary: NodeId) -> impl Iterator<Item = NodeId> {
+        self.follows.iter().filter(move |(_, followed)| **followed == primary).map(|(node, _)| *node)
+    }
+}
+
+impl ClusterNode {
+    /// The roles that follow from the leaders of the shards that own slots.
+    pub fn roles(&self, state: &ClusterState, shards: impl Iterator<Item = ShardId>) -> Roles {
+        let down: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|node| self.is_down(*node)).collect();
+        let place = |shard: ShardId| {
+            let record = state.shards.get(&shard)?;
+            let leader = self.target(state, shard).known_leader().filter(|leader| !down.contains(leader));
+            let mut replicas = match state.moves.get(&shard) {
+                Some(under_way) if leader.is_some() && under_way.planned.to == leader => {
+                    under_way.planned.applied_to(&record.replicas)
+                }
+                _ => record.replicas.clone(),
+            };
+            replicas.retain(|node| state.nodes.contains_key(node));
+            replicas.sort_by_key(|node| (Some(*node) != leader, down.contains(node)));
+            Some((shard, Placement { leader, replicas }))
+        };
+        Roles::new(shards.filter_map(place).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pairs of a replica and its primary, for shards whose first node leads.
+    fn follows(shards: &[&[u64]]) -> Vec<(u64, u64)> {
+        let place = |nodes: &&[u64]| Placement { leader: None, replicas: nodes.iter().copied().map(NodeId).collect() };
+        let roles = Roles::new((1..).map(ShardId).zip(shards.iter().map(place)).collect());
+        roles.follows.iter().map(|(replica, primary)| (replica.0, primary.0)).collect()
+    }
+
+    #[test]
+    fn only_a_node_that_leads_nothing_is_a_replica() {
+        assert!(follows(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]).is_empty());
+        assert_eq!(follows(&[&[2, 1, 3]]), [(1, 2), (3, 2)]);
+        assert_eq!(follows(&[&[1, 3, 4], &[2, 3, 4]]), [(3, 1), (4, 2)], "replicas are spread");
+        assert_eq!(follows(&[&[1, 2, 3], &[1, 2, 4]]), [(2, 1)], "a replica has all shards of its primary");
+    }
+}
