@@ -1,5 +1,6 @@
 //! The comparison of a round's replies and keyspace events.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -116,10 +117,10 @@ impl<'a> Unit<'a> {
         if self.has_events {
             connection.receive();
             events = server.events();
-            // Only the peers tell the misses of a command that fails; and they are sent PFCOUNT's key twice.
+            // Only the peers tell the misses of a command that fails; and they look some keys up twice.
             let has_failed = replies.iter().any(|reply| reply[0] == b'-');
-            events.retain(|event| !(has_failed && event.starts_with("keymiss")));
-            events.dedup_by(|a, b| a == b && a.starts_with("keymiss"));
+            let mut missed = HashSet::new();
+            events.retain(|event| !event.starts_with("keymiss") || (!has_failed && missed.insert(event.clone())));
         }
         let mut replies = replies.into_iter();
         Answer { replies: self.exchanges.iter().map(|it| replies.by_ref().take(it.len()).collect()).collect(), events }

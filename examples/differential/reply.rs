@@ -19,7 +19,7 @@ pub(crate) enum How {
     Near,
     /// A description of a stream, whose times and idle times the clocks may move.
     Timed,
-    /// The same, but ours may have more fields.
+    /// The same for Valkey: ours may have more fields, and a group's progress is estimated as in Redis.
     Wider,
     /// Anything but an error.
     Any,
@@ -99,7 +99,13 @@ fn describe_alike(theirs: &Value, ours: &Value, is_wider: bool) -> bool {
         (first.contains(&b'-') && at + 2 == theirs.len())
             || (at > 0 && theirs[at - 1].bytes().is_some_and(|name| TIMES.contains(&name)))
     };
-    let is_alike = |(at, (a, b))| (is_time(at) && is_near(a, b)) || describe_alike(a, b, is_wider);
+    let is_estimate =
+        |at: usize| is_wider && at > 0 && matches!(theirs[at - 1].bytes(), Some(b"lag" | b"entries-read"));
+    // Redis sometimes keeps a node that trims have emptied.
+    let is_layout = |at: usize| at > 0 && theirs[at - 1].bytes().is_some_and(|name| name.starts_with(b"radix-tree-"));
+    let is_alike = |(at, (a, b))| {
+        is_estimate(at) || is_layout(at) || (is_time(at) && is_near(a, b)) || describe_alike(a, b, is_wider)
+    };
     theirs.len() == ours.len() && theirs.iter().zip(ours).enumerate().all(is_alike)
 }
 
