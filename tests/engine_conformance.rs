@@ -7,6 +7,8 @@
 
 #[path = "engine_conformance/model.rs"]
 mod model;
+#[path = "engine_conformance/stream_formats.rs"]
+mod stream_formats;
 #[path = "engine_conformance/streams.rs"]
 mod streams;
 #[path = "engine_conformance/zsets.rs"]

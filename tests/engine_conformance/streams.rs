@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use kvorum::storage::hash::HashEngine;
 use kvorum::storage::streams::{
-    GroupId, IdRange, Owner, Pending, StreamEdit, StreamEntry, StreamNode, StreamObject, StreamView, Threshold, Trim,
+    GroupId, Holder, IdRange, Owner, Pending, StreamEdit, StreamEntry, StreamNode, StreamObject, StreamView, Threshold,
+    Trim,
 };
 use kvorum::storage::{EncodingSettings, Engine, Object, StorageResult};
 use kvorum::types::rng::Rng;
@@ -32,6 +33,8 @@ struct ModelGroup {
     consumers: BTreeMap<Vec<u8>, ModelConsumer>,
     /// Consumer, time and number of deliveries of each pending entry.
     pending: BTreeMap<StreamId, (Vec<u8>, UnixMs, u64)>,
+    /// The pending entries that have no consumer, in order. Their time is 0.
+    released: Vec<StreamId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -57,6 +60,8 @@ enum Op {
     RemoveConsumer(Vec<u8>, Vec<u8>),
     PutPending(Vec<u8>, Vec<StreamId>, Vec<u8>, UnixMs, u64),
     RemovePending(Vec<u8>, Vec<StreamId>),
+    Release(Vec<u8>, Vec<StreamId>),
+    IndexPending(Vec<u8>),
 }
 
 fn flat(fields: &Fields) -> Vec<&[u8]> {
@@ -113,6 +118,16 @@ fn apply(stream: &mut dyn StreamEdit, op: &Op) -> StorageResult<u64> {
             for id in ids {
                 count += u64::from(stream.remove_pending(group, *id)?);
             }
+        }
+        Op::Release(name, ids) => {
+            let (group, head) = stream.group(name)?.expect("the model has it");
+            for (id, turn) in ids.iter().zip(head.next_turn..) {
+                stream.put_pending(group, *id, Pending { holder: Holder::Nobody { turn }, deliveries: 2 })?;
+            }
+        }
+        Op::IndexPending(name) => {
+            let group = group_of(stream, name)?;
+            stream.index_pending(group)?;
         }
     }
     Ok(count)
@@ -192,11 +207,22 @@ impl ModelStream {
                 for id in ids {
                     group.pending.insert(*id, (consumer.clone(), *delivered_at, *deliveries));
                 }
+                group.released.retain(|id| !ids.contains(id));
             }
             Op::RemovePending(name, ids) => {
                 let group = self.groups.get_mut(name).expect("it is there");
                 count = ids.iter().filter(|id| group.pending.remove(id).is_some()).count() as u64;
+                group.released.retain(|id| !ids.contains(id));
             }
+            Op::Release(name, ids) => {
+                let group = self.groups.get_mut(name).expect("it is there");
+                for id in ids {
+                    group.pending.insert(*id, (b"nobody".to_vec(), UnixMs(0), 2));
+                    group.released.retain(|other| other != id);
+                    group.released.push(*id);
+                }
+            }
+            Op::IndexPending(_) => {}
         }
         count
     }
@@ -251,6 +277,7 @@ impl ModelStream {
             assert_eq!((head.last, head.entries_read), (group.last, group.entries_read));
             assert_eq!(head.pending, group.pending.len() as u64);
             assert_eq!(head.consumers, group.consumers.len() as u64);
+            assert_eq!(head.released, group.released.len() as u64);
             group.check(view, id, rng);
         }
         assert_eq!(view.group(b"no such group").unwrap(), None);
@@ -259,6 +286,15 @@ impl ModelStream {
 
 impl ModelGroup {
     fn check(&self, view: &dyn StreamView, group: GroupId, rng: &mut Rng) {
+        let mut delivered: Vec<_> = self.pending.keys().copied().filter(|id| !self.released.contains(id)).collect();
+        delivered.sort_by_key(|id| self.pending[id].1);
+        let mut ranked = Vec::new();
+        view.pending_by_rank(group, &mut |id, _| {
+            ranked.push(id);
+            true
+        })
+        .unwrap();
+        assert_eq!(ranked, [self.released.clone(), delivered].concat());
         let first = self.pending.keys().next().copied();
         assert_eq!(view.pending_bounds(group).unwrap(), first.zip(self.pending.keys().next_back().copied()));
         let range = IdRange { start: random_id(rng), end: random_id(rng) };
@@ -353,6 +389,16 @@ fn random_op(model: &ModelStream, rng: &mut Rng) -> Option<Op> {
     Some(op)
 }
 
+/// An operation that came with feature level 5.
+fn random_claim_op(model: &ModelStream, rng: &mut Rng) -> Option<Op> {
+    let group = Some(name(rng, &["a", "b", "long"])).filter(|group| model.groups.contains_key(group))?;
+    match rng.below(8) {
+        0 => Some(Op::IndexPending(group)),
+        1..=3 => Some(Op::Release(group, (0..1 + rng.below(6)).map(|_| random_id(rng)).collect())),
+        _ => None,
+    }
+}
+
 fn object_of(engine: &dyn Engine, key: &[u8]) -> Option<StreamObject> {
     match engine.object(at(key), NOW).unwrap() {
         None => None,
@@ -376,7 +422,7 @@ fn through_snapshot(engine: &mut HashEngine) -> HashEngine {
 }
 
 fn run(seed: u64) {
-    let mut rng = Rng::new(seed);
+    let (mut rng, mut claim_rng) = (Rng::new(seed), Rng::new(!seed));
     let dirs: Vec<_> = fixtures().iter().map(|_| tempfile::tempdir().unwrap()).collect();
     let open = || {
         let mut engines: Vec<Box<dyn Engine>> = Vec::new();
@@ -408,6 +454,7 @@ fn run(seed: u64) {
                 break;
             }
         }
+        batch.extend(random_claim_op(&planned, &mut claim_rng));
         let mut answers: Vec<Vec<u64>> = Vec::new();
         let all = engines.iter_mut().map(|engine| &mut **engine).chain([&mut snapshotted as &mut dyn Engine]);
         for engine in all {

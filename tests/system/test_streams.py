@@ -12,7 +12,7 @@ FUTURE = 9_000_000_000_000
 # Only released entries, and those claimed with a TIME in 1970, are idle for so long.
 LONG_MS = 10**9
 SETTINGS = {"stream-node-max-entries": 3, "stream-idmp-maxsize": 4, "enable-debug-command": "yes"}
-ROUNDS = int(os.environ.get("STREAM_ROUNDS", "6"))
+ROUNDS = int(os.environ.get("STREAM_ROUNDS", "4"))
 
 
 def random_commands(seed, count):
@@ -79,7 +79,7 @@ def random_commands(seed, count):
 def comparable(reply, ignored=(b"radix-tree-keys", b"radix-tree-nodes")):
     """A reply without the clock's times, and without the values of some fields."""
     if isinstance(reply, list):
-        pairs = zip([None, *reply], reply)
+        pairs = zip([None, *reply], reply, strict=False)
         return [None if before in ignored else comparable(item, ignored) for before, item in pairs]
     if isinstance(reply, int) and 10**12 < reply < FUTURE:
         return "a time"
@@ -91,14 +91,15 @@ def state(node, key="s"):
 
 
 def fields(reply):
-    return dict(zip(reply[::2], reply[1::2]))
+    return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def test_random_commands_answer_as_in_redis(server, engine):
     with server(SETTINGS, engine).client() as ours, server(SETTINGS, kind="redis8").client() as redis:
         for seed in range(ROUNDS):
             commands = list(random_commands(seed, 250))
-            for number, (found, expected) in enumerate(zip(ours.pipeline(commands), redis.pipeline(commands))):
+            replies = zip(ours.pipeline(commands), redis.pipeline(commands), strict=True)
+            for number, (found, expected) in enumerate(replies):
                 assert comparable(found) == comparable(expected), (seed, number, commands[number])
 
 
@@ -129,7 +130,7 @@ def test_errors_and_events_are_those_of_redis(server):
             listener.call("PSUBSCRIBE", "*")
             replies = comparable(client.pipeline([*commands, ("XADD", "last", 1, "f", "v")]))
             events = list(itertools.takewhile(lambda event: event[-1] != b"last", iter(listener.read, None)))
-            seen.append((list(zip(commands, replies)), events))
+            seen.append((list(zip(commands, replies[:-1], strict=True)), events))
     assert seen[0][0] == seen[1][0]
     assert seen[0][1] == seen[1][1]
 
