@@ -43,7 +43,7 @@ impl Release {
                 [] => break,
                 [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"IDS") => {
                     let count = parse_i64(count).and_then(|count| usize::try_from(count).ok());
-                    let count = count.filter(|&count| count > 0).ok_or(NO_COUNT)?;
+                    let count = count.filter(|count| (1..=i32::MAX as usize).contains(count)).ok_or(NO_COUNT)?;
                     let (named, rest) = rest.split_at_checked(count).ok_or(TOO_FEW)?;
                     ids = Some(named);
                     rest
