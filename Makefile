@@ -236,7 +236,7 @@ docs: setup-build ## regenerate docs/commands.md and docs/settings.md from the t
 	UPDATE_DOCS=1 scripts/cargo-tests nextest run --release --locked --test docs
 
 .PHONY: differential
-differential: setup build ## ten million random commands against redis-server and every engine (COMMANDS=)
+differential: setup build ## ten million random commands, half against Redis 8 and half against Valkey 9, on every engine (COMMANDS=)
 	scripts/cargo-tests build --release --locked --example differential
 	tests/differential/run --commands $(COMMANDS) $(ARGS)
 

@@ -26,6 +26,12 @@
 //! - Nodes compare their histories to detect a restored directory, probe each other, and report memory, disk and problems.
 //! - Migrations reserve room, are relayed around a cut link, capture flushes and carry access clocks. The step `Reclaim`; a
 //!   hand-over raises a slot's generation by two.
+//! - Commands answer as in Redis 8: the text of doubles, encodings, cursors, options and errors. RESTORE takes the payloads of
+//!   Redis 8 and Valkey 9, and ACL rules take their names. SENTINEL, FAILOVER, RESTORE-ASKING.
+//! - Streams store released entries, an index for `CLAIM`, and idempotent producers.
+//! - Scripts have Redis 8's libraries, and may call blocking commands, WAIT, INFO, PUBSUB and MEMORY USAGE. An invocation carries
+//!   INFO, subscriptions and renamed commands. Entries carry the blocked clients that they may serve.
+//! - Member ports in the metadata and the probes. Forwarded batches return their slow log entries. The service `FLUSH_MESSAGES`.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
