@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use sha2::{Digest, Sha256};
+use twox_hash::XxHash3_128;
 
 use super::args::{edit, strict_id};
 use crate::command::context::WriteContext;
@@ -48,16 +48,11 @@ impl<'a> Origin<'a> {
     }
 }
 
-fn hash_128(bytes: &[u8]) -> u128 {
-    let hash = Sha256::digest(bytes);
-    u128::from_le_bytes(std::array::from_fn(|at| hash[at]))
-}
-
 /// The idempotent ID of `IDMPAUTO`. The order of the pairs does not count. Streams store it, so a change needs a feature level.
 fn content_key(fields: &[&[u8]]) -> Vec<u8> {
     let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
     for pair in fields.chunks_exact(2) {
-        let hash = hash_128(&[pair[0], &(pair[0].len() as u64).to_le_bytes(), pair[1]].concat());
+        let hash = XxHash3_128::oneshot(&[pair[0], &(pair[0].len() as u64).to_le_bytes(), pair[1]].concat());
         let halves = [hash as u64, (hash >> 64) as u64];
         sums = [0, 1].map(|at| sums[at].wrapping_add(halves[at]));
         xors = [0, 1].map(|at| xors[at] ^ halves[at]);
@@ -157,4 +152,12 @@ pub(super) fn xidmprecord(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mu
     ctx.dirty += u64::from(changed.ok_or(NO_SUCH_KEY)?);
     reply.ok();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_automatic_id_is_that_of_redis() {
+        assert_eq!(super::content_key(&[b"f", b"v"]), b"n\x95r\x9e\xe7'\xf0\x81J\xed\xff\xbaUs\x00y");
+    }
 }
