@@ -80,11 +80,14 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
     let like = find(like).expect("it is in the table");
     server.write_refusal(like, None).map_or(Ok(()), Err)?;
     let change = LibraryChange::parse(&server, call.args).map_err(CommandError::Text)?;
+    // A cluster client sends the change to every primary, and the first makes it for all.
+    let is_repeated = call.session.kind.is_member();
     Ok(Some(Box::pin(async move {
         while server.pause_concerns(like) {
             server.wait_unpaused().await;
         }
-        match (server.change_libraries(|libraries| change.apply(libraries)).await, &change) {
+        let edit = |all: &mut Libraries| if is_repeated && change.is_made(all) { Ok(()) } else { change.apply(all) };
+        match (server.change_libraries(edit).await, &change) {
             (Ok(()), LibraryChange::Load { library, .. }) => late_bulk(&library.name),
             (Ok(()), _) => late_ok(),
             (Err(text), _) => late_error(&server, protocol, &text),
@@ -133,6 +136,15 @@ impl LibraryChange {
                 Ok(Self::Restore { libraries, replaces, flushes })
             }
             _ => Err("ERR syntax error".to_owned()),
+        }
+    }
+
+    fn is_made(&self, all: &Libraries) -> bool {
+        let is_there = |new: &Arc<Library>| all.get(&new.name).is_some_and(|old| old.source.id == new.source.id);
+        match self {
+            Self::Delete(name) => all.get(name).is_none(),
+            Self::Load { library, .. } => is_there(library),
+            Self::Restore { libraries, flushes, .. } => !flushes && libraries.iter().all(is_there),
         }
     }
 

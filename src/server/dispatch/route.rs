@@ -29,7 +29,7 @@ impl Dispatcher<'_> {
         }
         let writes = matches!(spec.handler, Handler::Write(_));
         let policy = if writes { ReadPolicy::Lease } else { self.policy(request) };
-        let redirects = self.server.limits.redirects.load(Ordering::Relaxed);
+        let redirects = self.server.redirects(request.session);
         if redirects && let Some(error) = self.redirection(request.session, policy, spec, args) {
             return self.refuse_in_turn(request, &error);
         }
@@ -210,9 +210,9 @@ impl Dispatcher<'_> {
 
     /// The shards that a read of all keys concerns: all, or, for clients that ask every node, those that this node
     /// leads.
-    fn positions(&self) -> Vec<usize> {
+    fn positions(&self, session: &Session) -> Vec<usize> {
         let all = 0..self.router.len();
-        if self.server.limits.redirects.load(Ordering::Relaxed) {
+        if self.server.redirects(session) {
             all.filter(|&position| self.router.target(position).local().is_some_and(|shard| shard.is_leader()))
                 .collect()
         } else {
@@ -234,7 +234,7 @@ impl Dispatcher<'_> {
         let read = MultiShardRead {
             server: Arc::clone(self.server),
             router: Arc::clone(self.router),
-            positions: self.positions(),
+            positions: self.positions(request.session),
             mailbox: request.session.client.mailbox.sibling(),
             spec,
             args: args.iter().map(|arg| arg.to_vec()).collect(),

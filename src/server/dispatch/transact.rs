@@ -151,7 +151,7 @@ impl Dispatcher<'_> {
         if let Some(error) = self.server.write_refusal(spec.judged_as(args), None) {
             return Some(error);
         }
-        if self.server.limits.redirects.load(Ordering::Relaxed)
+        if self.server.redirects(request.session)
             && let Some(error) = self.redirection(request.session, self.policy(request), spec, args)
         {
             return Some(error);
@@ -209,7 +209,7 @@ impl Dispatcher<'_> {
             Some(CommandError::Static(NO_SHARDS))
         } else if !self.router.is_undivided() && args[2..].iter().any(|key| slot_of(key) != slot) {
             Some(CommandError::Static(CROSS_SLOT))
-        } else if self.server.limits.redirects.load(Ordering::Relaxed) {
+        } else if self.server.redirects(request.session) {
             // Only the leader knows what changes a key.
             self.redirection(request.session, ReadPolicy::Lease, spec, args)
         } else {
@@ -345,7 +345,7 @@ impl Dispatcher<'_> {
         {
             return Some(abort_because(&CommandError::Static(OUT_OF_MEMORY)));
         }
-        if self.server.limits.redirects.load(Ordering::Relaxed) {
+        if self.server.redirects(session) {
             let mut keyed = commands.zip(&plan.databases).filter(|(queued, _)| !queued.spec.keys.is_empty());
             return keyed.find_map(|(queued, &db)| {
                 let args = queued.borrowed();
