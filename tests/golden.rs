@@ -246,7 +246,8 @@ golden!(
     increx,
     bitop_operators,
     geo_polygons,
-    streams_references
+    streams_references,
+    streams_redis8
 );
 
 #[test]
