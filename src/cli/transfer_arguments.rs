@@ -16,8 +16,8 @@ Examples:
   kvorum import /var/lib/redis/appendonlydir          append-only files
   redis-cli -h other --rdb - | kvorum import -        from standard input
 
-Reads RDB and append-only files from Redis up to 8.8 and from Valkey 9. Of a directory, it reads the append-only files if there
-are any, and otherwise the RDB file. Append-only files are replayed in memory first.
+Reads RDB and append-only files from Redis up to 8.8 and from Valkey 9. Of a directory, it reads the append-only files or the RDB
+file; if it has both, name one. Append-only files are replayed in memory first.
 Expired keys and auxiliary module data are skipped.
 Any other key or command that is not imported is listed with the reason.
 Exit codes: 0 if every key was imported, 1 if not or if the file is only one of several append-only files, 2 on a usage error.";
@@ -56,6 +56,12 @@ fn common(command: Command, file_help: &'static str) -> Command {
 /// `kvorum import`
 pub(super) fn import_command() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
+    let rename = Arg::new("rename-command")
+        .long("rename-command")
+        .num_args(2)
+        .value_names(["NAME", "NEW"])
+        .action(ArgAction::Append)
+        .help("A rename-command line of the Redis server that wrote the append-only files; repeatable");
     let command = Command::new("import").about("Imports an RDB file or append-only files into a server or a cluster");
     common(
         command.after_help(IMPORT_AFTER),
@@ -64,6 +70,7 @@ pub(super) fn import_command() -> Command {
     .args([
         flag("replace", "Overwrite existing keys"),
         flag("check", "Validate the file and all its values without connecting to a server"),
+        rename,
     ])
 }
 
@@ -93,7 +100,9 @@ fn node(matches: &ArgMatches) -> Node {
 
 /// What an `import` asks for.
 pub(super) fn import_invocation(matches: &ArgMatches) -> Invocation {
+    let names: Vec<&String> = matches.get_many::<String>("rename-command").into_iter().flatten().collect();
     Invocation::Import(ImportOptions {
+        renames: names.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
         file: file(matches),
         node: node(matches),
         db: matches.get_one::<u16>("db").copied(),

@@ -78,6 +78,22 @@ fn is_toml(line: &[u8]) -> bool {
         || words.next().is_some_and(|second| second == b"=")
 }
 
+/// Makes one flag of the repeated flags of each setting that takes several words. `save` adds up by its own rules.
+fn join_lists(flags: &[Flag]) -> Vec<Flag> {
+    let mut joined: Vec<Flag> = Vec::new();
+    for flag in flags {
+        let mut values = Vec::new();
+        if let Some(list) = Setting::named(&flag.name).filter(|&it| it != Setting::Save && it.spec().takes_several())
+            && let Some(at) = joined.iter().position(|earlier| Setting::named(&earlier.name) == Some(list))
+        {
+            values = joined.remove(at).values;
+        }
+        values.extend_from_slice(&flag.values);
+        joined.push(Flag { name: flag.name.clone(), values });
+    }
+    joined
+}
+
 fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
     File::open(path).and_then(read_bounded).map_err(unreadable(path))
 }
@@ -104,9 +120,7 @@ impl Settings {
         let input = input.transpose().map_err(unreadable(input_name))?;
         let mut texts = Vec::new();
         if let Some((path, text)) = sources.file.as_deref().zip(file.as_deref()) {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let is_meant_for_redis = sources.is_positional || name.contains("redis") || name.contains("valkey");
-            texts.push(Text::recognize(path, text, is_meant_for_redis)?);
+            texts.push(Text::recognize(path, text, sources.is_positional)?);
             loader.settings.config_file = Some(std::path::absolute(path).map_err(unreadable(path))?);
         }
         if let Some(text) = &input {
@@ -126,7 +140,8 @@ impl Settings {
         {
             check_data_are_found(path, &usual, &loader.settings.dir())?;
         }
-        for flag in &sources.flags {
+        let flags = if loader.settings.is_redis_format { sources.flags.clone() } else { join_lists(&sources.flags) };
+        for flag in &flags {
             loader.directive(&flag.name, &flag.values, Place::CommandLine)?;
         }
         loader.finish();

@@ -45,6 +45,8 @@ pub struct Settings {
     was_one_shard: AtomicBool,
     /// The configuration names `appendfsync`.
     pub(super) is_fsync_configured: AtomicBool,
+    /// The configuration names `appendonly`.
+    pub(super) is_appendonly_configured: bool,
     /// The configuration had save points at the start.
     pub(super) had_save_points: bool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
@@ -73,6 +75,7 @@ impl Default for Settings {
             generation: AtomicU64::new(0),
             was_one_shard: AtomicBool::new(false),
             is_fsync_configured: AtomicBool::new(false),
+            is_appendonly_configured: false,
             had_save_points: false,
             keyspaces: Vec::new(),
             config_file: None,
@@ -225,6 +228,11 @@ impl Settings {
     /// Whether the configuration came in Redis's format, from a file or standard input. Redis's defaults apply then.
     pub fn is_redis_format(&self) -> bool {
         self.is_redis_format
+    }
+
+    /// Whether a file or a flag names `appendonly`, so that its value is more than a default.
+    pub fn is_appendonly_configured(&self) -> bool {
+        self.is_appendonly_configured
     }
 
     /// The configuration that was read from standard input, for a restart in place.

@@ -90,6 +90,27 @@ fn lines_and_flags_add_up_as_in_redis() {
 }
 
 #[test]
+fn repeated_lists_add_up_without_a_redis_file() {
+    let settings = from_arguments(&["--bind", "127.0.0.1", "--hz", "1", "--bind", "127.0.0.2", "::1"]).expect("valid");
+    assert_eq!(settings.get(Setting::Bind), "127.0.0.1 127.0.0.2 ::1");
+}
+
+#[test]
+fn comments_after_the_config_flag_are_toml_under_any_name() {
+    let files = Files::new("# nothing\n");
+    let settings = from_arguments(&["--config", &format!("{}/redis.conf", files.name())]).expect("valid");
+    assert_eq!(settings.dir(), Settings::default().dir());
+    assert!(files.load().is_redis_format());
+}
+
+#[test]
+fn event_classes_that_publish_nothing_are_named() {
+    let settings = Files::new("notify-keyspace-events KEAoc").load();
+    assert_eq!(settings.get(Setting::NotifyKeyspaceEvents), "AKE");
+    assert_eq!(settings.ignored_at_start(), ["'oc' in notify-keyspace-events (publishes nothing)"]);
+}
+
+#[test]
 fn refusals_name_the_line_and_the_alternative() {
     for (line, expected) in [
         ("requirepass \"s3cret", "unbalanced quotes"),

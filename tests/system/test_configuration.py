@@ -76,6 +76,36 @@ def test_data_survives_with_the_defaults_of_redis(start):
     assert node.start().call("GET", "key") == b"value"
 
 
+def test_without_persistence_every_start_loads_the_last_save(start):
+    redis = start('save ""\n', kind="redis8")
+    redis.call("SET", "count", 0)
+    redis.call("SAVE")
+    redis.kill()
+    node = start('save ""\n')
+    node.kill()
+    (node.directory / "dump.rdb").write_bytes((redis.directory / "dump.rdb").read_bytes())
+    for count in range(3):
+        assert node.start().call("GET", "count") == b"%d" % count
+        node.call("INCR", "count")
+        node.call("SAVE")
+        node.call("INCR", "count")
+        node.kill()
+    saved = node.directory / "kvorum-dump.rdb"
+    saved.write_bytes(saved.read_bytes()[:-12])
+    with pytest.raises(RuntimeError, match="cannot load"):
+        node.start()
+
+
+def test_a_refused_start_without_persistence_keeps_the_log(start):
+    node = start("appendonly yes\n")
+    node.call("SAVE")
+    node.call("SET", "unsaved", 1)
+    node.kill()
+    with pytest.raises(RuntimeError, match="ended with 1"):
+        start('save ""\n')
+    assert start("appendonly yes\n").call("GET", "unsaved") == b"1"
+
+
 @pytest.mark.parametrize("kind", ["redis8", "valkey"])
 def test_every_setting_of_a_peer_is_known(server, start, kind):
     theirs = settings(server(kind=kind), "*")

@@ -152,6 +152,8 @@ MANIFEST, INCR = "appendonlydir/appendonly.aof.manifest", "appendonlydir/appendo
         ({"appendonly.aof": SET + aof("JSON.SET doc $ 1")}, {}, ["JSON.SET doc in database 0"]),
         ({"appendonly.aof": aof("SELECT 20") + SET}, {}, ["'databases' to at least 21"]),
         ({"appendonly.aof": SET}, {"cluster-enabled": "yes"}, ["appendonly.aof", "kvorum import"]),
+        ({"dump.rdb": rdb(), "appendonly.aof": SET}, {}, ["dump.rdb", "appendonly.aof", "--appendonly no"]),
+        ({MANIFEST: listing("i"), INCR: SET}, {"appendonly": "no"}, ["would start empty", "--appendonly yes"]),
         ({"dump.rdb": rdb(aux(b"aof-base", b"1"))}, {}, ["base of an append-only file"]),
         ({"dump.rdb": rdb(string(b"a"), string(b"b"))[:-12]}, {}, ["dump.rdb", "damaged"]),
         ({"dump.rdb": rdb(select(20), string(b"a"))}, {}, ["'databases' to at least 21"]),
@@ -296,6 +298,22 @@ def test_renamed_commands_are_replayed(beside):
     command = [*node.command(), "--rename-command", "INCR", "hidden"]
     node.command = lambda: command
     assert node.start().call("GET", "a") == b"3"
+
+
+def test_import_replays_renamed_commands(tmp_path):
+    file = tmp_path / "appendonly.aof"
+    file.write_bytes(aof("hidden a", "put b 1"))
+    code, output = kvorum("import", "--check", file)
+    assert code == 1 and "--rename-command NAME NEW" in output, output
+    code, output = kvorum("import", "--check", "--rename-command", "INCR", "hidden", "--rename-command", "set", "put", file)
+    assert code == 0 and "2 keys" in output, output
+
+
+def test_import_does_not_guess_between_a_dump_and_a_log(beside):
+    directory = beside({"dump.rdb": rdb(string(b"dump")), MANIFEST: listing("i"), INCR: SET}).directory
+    code, output = kvorum("import", "--check", directory)
+    assert code == 1 and "dump.rdb" in output and MANIFEST in output, output
+    assert kvorum("import", "--check", directory / "appendonlydir")[0] == 0
 
 
 def test_a_killed_replay_shows_progress_and_starts_over(beside):

@@ -57,8 +57,18 @@ fn choose(dir: &Path) -> io::Result<Vec<PathBuf>> {
     if manifests.is_empty() && fs::read_dir(dir.join("appendonlydir")).is_ok_and(|mut it| it.next().is_some()) {
         return Err(io::Error::other("appendonlydir has no manifest; name the file to import"));
     }
-    let candidates = [manifests, named(dir, "", ".aof")?, named(dir, "", ".rdb")?];
-    match candidates.into_iter().find(|found| !found.is_empty()) {
+    let logs = if manifests.is_empty() { named(dir, "", ".aof")? } else { manifests };
+    let dumps = named(dir, "", ".rdb")?;
+    // Their ages do not tell: a Redis that uses both writes the RDB file last, when it shuts down.
+    if let ([log, ..], [dump, ..]) = (&logs[..], &dumps[..]) {
+        return Err(io::Error::other(format!(
+            "it holds both {} and {}, and either may be outdated; name the first if Redis ran with 'appendonly yes', and \
+             otherwise the second",
+            log.display(),
+            dump.display()
+        )));
+    }
+    match [logs, dumps].into_iter().find(|found| !found.is_empty()) {
         Some(found) if found.len() == 1 => Ok(found),
         Some(found) => {
             let names: Vec<_> = found.iter().take(5).map(|path| path.display().to_string()).collect();

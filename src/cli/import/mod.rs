@@ -11,6 +11,8 @@ use self::sender::Sender;
 use self::tally::Tally;
 use super::pipeline::Pipeline;
 use super::{AdminError, Node};
+use crate::command::renames::Renames;
+use crate::server::dispatch;
 use crate::storage::rdb;
 use crate::storage::rdb::file::{Entry, FileError, Record};
 
@@ -29,6 +31,8 @@ pub struct ImportOptions {
     pub replace: bool,
     /// Only look at the file: every value is read, and no server is asked.
     pub check: bool,
+    /// Redis's `rename-command` lines: each a command, and its name in append-only files.
+    pub renames: Vec<(String, String)>,
 }
 
 /// Imports a file or a directory.
@@ -36,6 +40,14 @@ pub struct ImportOptions {
 /// # Errors
 /// When a file or the server fails. The answer is what to print, and whether everything was stored.
 pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
+    let mut renames = Renames::default();
+    for (from, to) in &options.renames {
+        renames.rename(from.as_bytes(), to.as_bytes()).map_err(|error| AdminError::File {
+            path: options.file.clone(),
+            message: format!("--rename-command {from}: {error}"),
+        })?;
+    }
+    dispatch::renames::enforce(renames);
     let (mut tally, mut format) = (Tally::new(), String::new());
     for path in input::files(&options.file)? {
         let in_file = |message| AdminError::File { path: path.clone(), message };

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | is used for the first time | with `appendonly yes` the append-only files, if there are any; otherwise `dbfilename`. A cluster node refuses to start |
 //! | was a cache, and is durable now | `dbfilename` |
-//! | has a log, or stays a cache | nothing |
+//! | is a cache's, with a configuration in Redis's format | `dbfilename`, at every start |
+//! | has a log, or stays a cache otherwise | nothing |
 //!
 //! The marker `RDB-LOADING` exists from before the first loaded key until the last one is on disk. A start that finds it
 //! discards the partial data and counts as a first start.
@@ -41,6 +42,19 @@ pub(in crate::server) enum StartError {
     )]
     Ambiguous { path: PathBuf, name: String },
     #[error(
+        "both {} and {} exist, and either may be outdated. If Redis ran with 'appendonly yes', pass --appendonly yes to \
+         load the first; otherwise pass --appendonly no --save \"3600 1\" to load the second",
+        aof.display(),
+        rdb.display()
+    )]
+    Undecided { aof: PathBuf, rdb: PathBuf },
+    #[error(
+        "the server would start empty beside {}, because 'appendonly' is no. Pass --appendonly yes to load it; to start \
+         without it, move it away or choose another 'dir'",
+        .0.display()
+    )]
+    AofIgnored(PathBuf),
+    #[error(
         "cannot load {}: {cause}. The file is unchanged. To start without it, move it away or choose another 'dir'; \
          'kvorum import' then loads what it can and lists the rest",
         path.display()
@@ -56,6 +70,8 @@ pub(in crate::server) enum StartError {
 pub(in crate::server) struct InitialLoad {
     source: Option<Source>,
     is_after_interruption: bool,
+    /// [`LOADING_MARKER`] exists.
+    is_marked: bool,
 }
 
 enum Source {
@@ -82,19 +98,25 @@ impl InitialLoad {
         let (has_data, was_cache) = (DATA_PATHS.into_iter().any(has), dir.join("CACHE").is_file());
         let is_new = !has_data && !was_cache && !has("BOOT");
         let is_first = is_new || is_after_interruption;
-        let mut source = if is_first { choose_append_only(settings, dir)?.map(Source::Aof) } else { None };
+        let reloads = settings.is_redis_format() && !settings.is_durable();
+        let mut source = if is_first { choose_append_only(settings, &files, &name)?.map(Source::Aof) } else { None };
         if is_new {
             set_marker(dir, IDS_MARKER, true)?;
         }
-        if source.is_none() && (is_first || (settings.is_durable() && (was_cache || !has_data))) {
+        if source.is_none() && (is_first || reloads || (settings.is_durable() && (was_cache || !has_data))) {
             let has_own = [&*name, &fallback_name(&name)].iter().any(|name| files.writer(name) == Writer::ThisServer);
             match choose(settings, &files, &name) {
                 Ok(chosen) => source = chosen.map(Source::Rdb),
-                Err(error) if is_first || (has_own && !settings.bool(Setting::ClusterEnabled)) => return Err(error),
+                Err(error) if is_first || reloads || (has_own && !settings.bool(Setting::ClusterEnabled)) => {
+                    return Err(error);
+                }
                 Err(error) => tracing::warn!("{error}"),
             }
         }
-        if source.is_some() {
+        // A cache's data is deleted at the next start anyway. And the start may yet be refused because the directory has durable
+        // data, which the marker would have the next start discard.
+        let needs_marker = source.is_some() && (is_first || !reloads);
+        if needs_marker {
             // Older builds would take a partial load for the whole data.
             datadir::require_level(dir, Level::newest())?;
             set_marker(dir, LOADING_MARKER, true)?;
@@ -113,7 +135,7 @@ impl InitialLoad {
                 fallback_name(&name)
             );
         }
-        Ok(Self { source, is_after_interruption })
+        Ok(Self { source, is_after_interruption, is_marked: needs_marker || is_after_interruption })
     }
 
     /// Loads the files. No client may be served before this returns.
@@ -132,6 +154,9 @@ impl InitialLoad {
             Some(Source::Rdb(file)) => load::load_rdb(server, &file).await.map_err(failed)?,
             Some(Source::Aof(files)) => load::load_aof(server, files).await.map_err(failed)?,
             None => {}
+        }
+        if !self.is_marked {
+            return Ok(());
         }
         crate::runtime::block_in_place(|| {
             server.log.sync().map_err(|error| failed(LoadError::Store(error.to_string())))?;
@@ -160,12 +185,18 @@ fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<Pa
     }
 }
 
-/// The append-only files that Redis would load with these settings.
-fn choose_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>, StartError> {
+/// The append-only files that Redis would load with these settings. `name` is `dbfilename`.
+fn choose_append_only(settings: &Settings, rdb_files: &RdbFiles, name: &str) -> Result<Option<AofFiles>, StartError> {
+    let dir = rdb_files.dir.as_path();
+    let has_rdb = rdb_files.writer(name) != Writer::Nobody;
     let found =
         AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename));
     if !settings.bool(Setting::Appendonly) {
         if let Ok(Some(AofFiles { path, .. })) | Err((path, _)) = found {
+            // No later start would load them.
+            if !has_rdb && !settings.bool(Setting::ClusterEnabled) {
+                return Err(StartError::AofIgnored(path));
+            }
             tracing::warn!(
                 "{} is not loaded, because 'appendonly' is no. If it has the newest data, use 'kvorum import'",
                 path.display()
@@ -176,6 +207,10 @@ fn choose_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles
     match found.map_err(|(path, cause)| StartError::Load { path, cause: cause.into() })? {
         Some(files) if settings.bool(Setting::ClusterEnabled) && files.bytes > 0 => {
             Err(StartError::Clustered(files.path))
+        }
+        // Their ages do not tell: a Redis that uses both writes the RDB file last, when it shuts down.
+        Some(files) if has_rdb && !settings.is_appendonly_configured() && !settings.bool(Setting::ClusterEnabled) => {
+            Err(StartError::Undecided { aof: files.path, rdb: dir.join(name) })
         }
         files => Ok(files.filter(|_| !settings.bool(Setting::ClusterEnabled))),
     }

@@ -23,6 +23,8 @@ const BUNDLED_MODULES: [&str; 5] =
     ["redisbloom.so", "redisearch.so", "rejson.so", "redistimeseries.so", "libvalkeylua.so"];
 /// How the settings of those modules begin.
 const MODULE_PREFIXES: [&str; 4] = ["search-", "ts-", "bf-", "cf-"];
+/// The letters of Redis 8.8's `notify-keyspace-events` for which kvorum publishes nothing.
+const SILENT_EVENT_CLASSES: &str = "aocSTIV";
 
 /// A `rename-command` line.
 #[derive(Clone, Debug)]
@@ -129,6 +131,13 @@ impl Loader {
         }
         if setting == Setting::Dir && self.settings.is_redis_format && !text.is_empty() {
             text = self.change_directory(&text, &place)?;
+        }
+        if setting == Setting::NotifyKeyspaceEvents && self.settings.is_redis_format {
+            let silent: String = SILENT_EVENT_CLASSES.chars().filter(|&class| text.contains(class)).collect();
+            if !silent.is_empty() {
+                text.retain(|class| !silent.contains(class));
+                self.settings.ignored.insert(format!("'{silent}' in {name} (publishes nothing)"));
+            }
         }
         self.configure(name, &text, place)?;
         if setting == Setting::Save {

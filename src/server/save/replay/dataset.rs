@@ -93,7 +93,8 @@ impl Dataset {
     /// Executes a command of a file.
     pub(super) fn apply(&mut self, args: &[&[u8]]) -> Result<(), Failure> {
         let lost = |why: &str| Failure::Lost(why.to_owned());
-        let spec = find(args[0]).ok_or_else(|| lost("kvorum does not have this command"))?;
+        let unknown = "kvorum does not have this command; if Redis renamed it, pass --rename-command NAME NEW";
+        let spec = find(args[0]).ok_or_else(|| lost(unknown))?;
         if !spec.arity.accepts(args.len()) {
             return Err(lost("wrong number of arguments"));
         }
