@@ -11,7 +11,6 @@ use self::sender::Sender;
 use self::tally::Tally;
 use super::pipeline::Pipeline;
 use super::{AdminError, Node};
-use crate::command::renames::Renames;
 use crate::server::dispatch;
 use crate::storage::rdb;
 use crate::storage::rdb::file::{Entry, FileError, Record};
@@ -40,14 +39,10 @@ pub struct ImportOptions {
 /// # Errors
 /// When a file or the server fails. The answer is what to print, and whether everything was stored.
 pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
-    let mut renames = Renames::default();
-    for (from, to) in &options.renames {
-        renames.rename(from.as_bytes(), to.as_bytes()).map_err(|error| AdminError::File {
-            path: options.file.clone(),
-            message: format!("--rename-command {from}: {error}"),
-        })?;
-    }
-    dispatch::renames::enforce(renames);
+    dispatch::renames::enforce_pairs(&options.renames).map_err(|(name, error)| AdminError::File {
+        path: options.file.clone(),
+        message: format!("--rename-command {name}: {error}"),
+    })?;
     let (mut tally, mut format) = (Tally::new(), String::new());
     for path in input::files(&options.file)? {
         let in_file = |message| AdminError::File { path: path.clone(), message };

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use crate::command::CommandSpec;
-use crate::command::renames::Renames;
+use crate::command::renames::{RenameError, Renames};
 
 static RENAMES: OnceLock<Renames> = OnceLock::new();
 
@@ -12,6 +12,19 @@ pub fn enforce(renames: Renames) {
     if !renames.is_empty() {
         RENAMES.get_or_init(|| renames);
     }
+}
+
+/// The same for pairs of a command and its new name.
+///
+/// # Errors
+/// With the command that cannot be renamed, and the reason.
+pub fn enforce_pairs(pairs: &[(String, String)]) -> Result<(), (&str, RenameError)> {
+    let mut renames = Renames::default();
+    for (from, to) in pairs {
+        renames.rename(from.as_bytes(), to.as_bytes()).map_err(|error| (from.as_str(), error))?;
+    }
+    enforce(renames);
+    Ok(())
 }
 
 /// The renames, if there are any.
