@@ -300,3 +300,11 @@ def test_the_client_of_a_script_that_is_cut_off_hears_why(cluster):
     script = "redis.call('incr', KEYS[1]) local s = ('x'):rep(3e7) while s <= s do end"
     error = str(attempt(node.client(300), "EVAL", script, 1, "runs"))
     assert "outcome unknown" in error and "CPU time" in error and "storage" not in error
+
+
+def test_pairs_keeps_a_table_read_only(server):
+    with server().client() as client:
+        for name in ("_G", "redis", "string"):
+            reply = attempt(client, "EVAL", f"local _, t = pairs({name}) t.zz = 1 return 1", 0)
+            assert "readonly table" in str(reply), name
+        assert client.call("EVAL", "for name in pairs(string) do if name == 'rep' then return 1 end end", 0) == 1

@@ -19,7 +19,7 @@ pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
     lua.guard(globals, &[("tostring", tostring), ("unpack", unpack), ("getmetatable", getmetatable)]);
     lua.guard(globals, &[("setmetatable", refuse_views), ("rawset", refuse_views)]);
     if lua.is_redis_8() {
-        lua.guard(globals, &[("rawget", rawget)]);
+        lua.guard(globals, &[("rawget", read_behind_view)]);
         lua.field(globals, "next");
         lua.push_closure(pairs, 1);
         lua.set_field(globals, "pairs");
@@ -36,18 +36,21 @@ pub(super) fn look_behind_view(lua: Lua<'_>, at: i32) {
     lua.truncate(top);
 }
 
-fn rawget(lua: Lua<'_>) -> Returned {
+/// Guards a function that only reads its first argument.
+fn read_behind_view(lua: Lua<'_>) -> Returned {
     look_behind_view(lua, 1);
     ORIGINAL
 }
 
-/// Lua's `next` is bound to it.
+/// Lua's `next` is bound to it. The table behind a view can be written, so only the iterator gets it.
 fn pairs(lua: Lua<'_>) -> Returned {
     if lua.type_of(1) != Type::Table {
         return Err(lua.expected(1, "table"));
     }
-    look_behind_view(lua, 1);
     lua.push_copy(upvalue(1));
+    if has_metafield(lua, MARK) {
+        lua.push_closure(read_behind_view, 1);
+    }
     lua.push_copy(1);
     lua.push_nil();
     Ok(3)
