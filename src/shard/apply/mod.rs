@@ -561,7 +561,7 @@ impl<'p> Execution<'_, 'p> {
             let result = ran.map_err(|_| self.shard.note_panic(self.index, part, Some(spec), &args[..2]))?;
             return conclude(result, false, reply, start);
         }
-        self.change(spec, db, args, seed, reply)
+        self.change(part, spec, db, args, seed, reply)
     }
 
     /// Runs a script. Whatever it is answered is the same on all replicas.
@@ -579,7 +579,7 @@ impl<'p> Execution<'_, 'p> {
         };
         let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
-        let place = (self.index, self.ordinal);
+        let (place, part) = ((self.index, self.ordinal), Part::Command(self.ordinal));
         shard.run_logged_script((place, args), (environment, occasion), reply, &mut |spec, db, args, reply| {
             if let Handler::Server(_) = spec.handler {
                 if is_own {
@@ -602,7 +602,7 @@ impl<'p> Execution<'_, 'p> {
             }
             if spec.is_write() {
                 growth.before(self.store, (spec, db, args))?;
-                let outcome = self.change(spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage)?;
+                let outcome = self.change(part, spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage)?;
                 return growth.after(self.store, (spec, db, args), &outcome).map(|()| outcome);
             }
             let rng = Rng::new(rng.next_u64()).into();
@@ -611,10 +611,11 @@ impl<'p> Execution<'_, 'p> {
         })
     }
 
-    /// Calls the handler of a write.
+    /// Calls the handler of a write. A panic is blamed on `part`.
     #[inline]
     fn change(
         &mut self,
+        part: Part,
         spec: &'static CommandSpec,
         db: Db,
         args: &[&[u8]],
@@ -625,7 +626,7 @@ impl<'p> Execution<'_, 'p> {
             let detail = format!("{} is not a write", spec.name);
             return Err(StorageError::Corrupt { what: "log entry", detail });
         };
-        let (mut rng, part, start) = (Rng::new(seed), Part::Command(self.ordinal), reply.len());
+        let (mut rng, start) = (Rng::new(seed), reply.len());
         if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
             self.before_change_of_all_keys(spec);
         }

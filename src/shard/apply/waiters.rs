@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Waker;
 
+use super::outcome::{LEFT_OUT, fail};
 use super::{Execution, UNREAD_REPLY_MAX_BYTES};
 use crate::clock;
 use crate::command::streams::has_news;
@@ -17,6 +18,7 @@ use crate::shard::log_entry::{Record, decode_waiters};
 use crate::shard::owns_keys;
 use crate::shard::queue::Offer;
 use crate::shard::queue::command_batch::Submitted;
+use crate::shard::recovery::panics::Part;
 use crate::shard::write::cross_engine::may_span_engines;
 use crate::storage::hash::IgnoredAccesses;
 use crate::storage::{Address, Kind, StorageError, StorageResult};
@@ -164,7 +166,8 @@ impl<'p> Execution<'_, 'p> {
                 drained_groups.insert(waiter.group.map(<[u8]>::to_vec));
                 continue;
             }
-            if self.execute_waiter(&waiter, at.db, offers.get(position).map(|offer| &offer.submitted), wakers)?
+            let client = offers.get(position).map(|offer| &offer.submitted);
+            if self.execute_waiter(Part::Waiter(position), &waiter, at.db, client, wakers)?
                 && let Some(waiters) = &mut self.waiters
             {
                 waiters.all[position] = None;
@@ -193,6 +196,7 @@ impl<'p> Execution<'_, 'p> {
     /// Answers whether the client was served.
     fn execute_waiter(
         &mut self,
+        part: Part,
         Waiter { spec, args, .. }: &Waiter<'_>,
         db: Db,
         client: Option<&Submitted>,
@@ -205,7 +209,13 @@ impl<'p> Execution<'_, 'p> {
         let _ignored = client.is_some_and(|client| !client.touch).then(IgnoredAccesses::begin);
         let protocol = client.map_or(Protocol::Resp2, |client| client.protocol);
         let seed = self.header.seed.wrapping_add(self.ordinal);
-        let outcome = self.change(spec, db, args, seed, &mut replies.reply(protocol))?;
+        let outcome = if self.shard.recovery.panics().leave_out(self.index, part) {
+            self.shard.note_left_out(self.index);
+            let start = replies.len();
+            fail(CommandError::Static(LEFT_OUT), &mut replies.reply(protocol), start)
+        } else {
+            self.change(part, spec, db, args, seed, &mut replies.reply(protocol))?
+        };
         let is_served = !matches!(outcome, CommandOutcome::Nothing);
         if let Some(client) = client {
             self.send_effects();

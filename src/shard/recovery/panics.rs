@@ -33,6 +33,8 @@
 //! line = entry ' ' part ' ' times ' ' name
 //! part = number           a command of the entry, from 1 on
 //!      | 'r' number       the same, and the process before may have executed it
+//!      | 'w' number       the command of a blocked client that the entry carries, from 0 on
+//!      | 'rw' number      the same, and the process before may have executed it
 //!      | 's' number       a sweep
 //!      | '-'              anything else; 0 in old files
 //! ```
@@ -62,6 +64,8 @@ const TIMES_MAX: u32 = 3;
 pub(in crate::shard) enum Part {
     /// A client's command, from 1 on.
     Command(u64),
+    /// A blocked client's command, by its position among the entry's waiters.
+    Waiter(usize),
     /// A sweep of expired keys, from 1 on.
     Sweep(u64),
     /// Anything else.
@@ -170,7 +174,7 @@ impl Panics {
         let until = if self.replicated { " until another replica applies it and is copied" } else { "" };
         match noted[position] {
             ref known if known.may_be_left_out() => String::new(),
-            Known { part: Part::Command(_), .. } => format!(
+            Known { part: Part::Command(_) | Part::Waiter(_), .. } => format!(
                 ". Its client may have been told that it was executed, so it is retried at every start{until}; to \
                  skip it, remove the 'r' from its line in {}",
                 self.path.display()
@@ -205,7 +209,8 @@ impl Shard {
         spec: Option<&CommandSpec>,
         args: &[&[u8]],
     ) -> StorageError {
-        if let (Some(spec), Part::Command(ordinal)) = (spec, part) {
+        if let Some(spec) = spec {
+            let ordinal = if let Part::Command(ordinal) = part { ordinal } else { 0 };
             self.log_panic(index, ordinal, spec, args);
         }
         let fate = self.recovery.panics.note(index, part, spec);
@@ -221,7 +226,7 @@ impl Known {
     /// Whether no client was told that it is done.
     fn may_be_left_out(&self) -> bool {
         match self.part {
-            Part::Command(_) => !self.is_old,
+            Part::Command(_) | Part::Waiter(_) => !self.is_old,
             Part::Sweep(_) => true,
             Part::Other => false,
         }
@@ -230,11 +235,12 @@ impl Known {
     fn read(line: &str) -> Option<Self> {
         let mut words = line.splitn(4, ' ');
         let (index, part) = (words.next()?.parse().ok()?, words.next()?);
-        let (is_old, part) = match (part.strip_prefix('r'), part.strip_prefix('s')) {
-            _ if matches!(part, "-" | "0") => (false, Part::Other),
-            (Some(command), _) => (true, Part::Command(command.parse().ok()?)),
-            (_, Some(sweep)) => (false, Part::Sweep(sweep.parse().ok()?)),
-            _ => (false, Part::Command(part.parse().ok()?)),
+        let (is_old, part) = part.strip_prefix('r').map_or((false, part), |rest| (true, rest));
+        let part = match (part.strip_prefix('w'), part.strip_prefix('s')) {
+            _ if matches!(part, "-" | "0") => Part::Other,
+            (Some(waiter), _) => Part::Waiter(waiter.parse().ok()?),
+            (_, Some(sweep)) => Part::Sweep(sweep.parse().ok()?),
+            _ => Part::Command(part.parse().ok()?),
         };
         Some(Self { index, part, is_old, times: words.next()?.parse().ok()?, name: words.next()?.to_owned() })
     }
@@ -245,6 +251,7 @@ fn write(path: &Path, known: &[Known]) -> io::Result<()> {
     for Known { index, part, is_old, times, name } in known {
         let part = match part {
             Part::Command(number) => format!("{}{number}", if *is_old { "r" } else { "" }),
+            Part::Waiter(position) => format!("{}w{position}", if *is_old { "r" } else { "" }),
             Part::Sweep(number) => format!("s{number}"),
             Part::Other => "-".to_owned(),
         };
