@@ -220,6 +220,9 @@ pub trait StreamEdit: StreamView {
     /// Keeps an index for [`StreamView::pending_by_rank`] from now on; needs feature level 5. It changes no result, and a copy
     /// of the stream may lack it.
     fn index_pending(&mut self, group: GroupId) -> StorageResult<()>;
+    /// Takes a pending entry out of that index, if it is in it, until it is put again. It stays pending, and a copy of the stream
+    /// may visit it by rank, so no result may depend on this.
+    fn unindex_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<()>;
     /// Sets a value of the producers' table, or removes it; needs feature level 5.
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>);
 }

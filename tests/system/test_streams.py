@@ -3,6 +3,7 @@
 import itertools
 import os
 import random
+import time
 
 import pytest
 from harness import Client, ReplyError, info, wait_until
@@ -204,6 +205,47 @@ def test_blocked_readers(server):
         block("XREADGROUP", "GROUP", "g", "b", "BLOCK", 0, "STREAMS", "s", ">")
         client.call("EVAL", "for i = 1, 1500 do redis.call('xadd', KEYS[1], '*', 'f', i) end", 1, "s")
         assert len(waiter.read()[0][1]) == 1500
+
+
+def test_claiming_passes_over_trimmed_entries_once(server, engine):
+    claim = ("XREADGROUP", "GROUP", "g", "b", "COUNT", 1, "CLAIM", 0, "STREAMS", "s", ">")
+
+    def seconds_for_nil(*command):
+        begun = time.monotonic()
+        assert client.call(*command) is None
+        return time.monotonic() - begun
+
+    with server(engine=engine).client() as client:
+        client.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+        client.pipeline([("XADD", "s", n, "f", "v") for n in range(1, 5001)])
+        client.pipeline([("XREADGROUP", "GROUP", "g", "a", "STREAMS", "s", ">"), ("XTRIM", "s", "MAXLEN", 0)])
+        first = seconds_for_nil(*claim)
+        if engine != "hash":
+            plain = seconds_for_nil("GETSET", "other", 1)
+            assert min(seconds_for_nil(*claim) for _ in range(10)) < 2 * plain + first / 5
+        assert client.call("XACK", "s", "g", 1) == 1
+        assert client.call("XPENDING", "s", "g")[0] == 4999
+
+        # A trimmed ID can come back.
+        client.pipeline([("XSETID", "s", 4998), ("XADD", "s", 5000, "f", "again")])
+        [(_, [entry])] = client.call(*claim)
+        assert entry[:2] == [b"5000-0", [b"f", b"again"]]
+        assert client.call("XGROUP", "DELCONSUMER", "s", "g", "a") == 4998
+        assert client.call(*claim)[0][1][0][0] == b"5000-0"
+
+
+def test_a_blocked_claimer_prunes_trimmed_entries_that_become_idle(server):
+    node = server()
+    with node.client() as client, node.client() as waiter:
+        client.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+        client.pipeline([("XADD", "s", n, "f", "v") for n in range(1, 1001)])
+        read = ("XREADGROUP", "GROUP", "g", "b", "CLAIM", 500, "STREAMS", "s", ">")
+        *_, indexed = client.pipeline([read, ("XTRIM", "s", "MAXLEN", 0), ("MEMORY", "USAGE", "s")])
+        waiter.send(Client.encode((*read[:4], "BLOCK", 0, *read[4:])))
+        wait_until("the index is empty", lambda: client.call("MEMORY", "USAGE", "s") < indexed - 20_000, 10)
+        assert client.call("XPENDING", "s", "g")[0] == 1000
+        client.call("XADD", "s", 1001, "f", "v")
+        assert waiter.read() == [[b"s", [[b"1001-0", [b"f", b"v"], 0, 0]]]]
 
 
 def test_a_redis_replica_reaches_the_same_state(server):

@@ -2,6 +2,7 @@
 
 use super::args::{Gathered, edit, reply_entry, reply_fields, reply_id, reply_one};
 use super::claim::one_more;
+use super::claimable::{claimable, forget_gone};
 use super::read::{From, ReadArgs, Streams, no_group};
 use crate::command::context::WriteContext;
 use crate::command::effects::{request, word};
@@ -10,9 +11,7 @@ use crate::command::events::EventClass;
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
-use crate::storage::streams::{
-    ConsumerId, Fields, GroupHead, GroupId, IdRange, Owner, Pending, StreamEdit, StreamView,
-};
+use crate::storage::streams::{ConsumerId, Fields, GroupHead, GroupId, IdRange, Owner, Pending, StreamEdit};
 use crate::types::{StreamId, UnixMs};
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...]
@@ -89,30 +88,6 @@ pub(super) fn consumer_of(
     }
 }
 
-/// Up to `limit` entries that `CLAIM` takes, in its order, each with its idle time and its number of deliveries. A released
-/// entry is idle since 1970. Entries that are gone stay pending.
-pub(super) fn claimable(
-    stream: &dyn StreamView,
-    group: GroupId,
-    min_idle_ms: i64,
-    now: UnixMs,
-    limit: usize,
-) -> StorageResult<Vec<(StreamId, i64, u64)>> {
-    let (mut found, mut is_there) = (Vec::new(), Ok(true));
-    stream.pending_by_rank(group, &mut |id, pending| {
-        let idle_ms = now.0.saturating_sub(pending.delivered_at().0).max(0);
-        if idle_ms < min_idle_ms {
-            return false;
-        }
-        is_there = stream.contains(id);
-        if matches!(is_there, Ok(true)) {
-            found.push((id, idle_ms, pending.deliveries));
-        }
-        is_there.is_ok() && found.len() < limit
-    })?;
-    is_there.map(|_| found)
-}
-
 /// Answers an entry as `CLAIM` has it: with its idle time and the number of its earlier deliveries.
 fn reply_with_history(id: StreamId, fields: &Fields<'_>, (idle_ms, deliveries): (i64, u64), reply: &mut Reply<'_>) {
     reply.array(4);
@@ -146,7 +121,9 @@ impl Delivery {
     fn add_news(&mut self, stream: &mut dyn StreamEdit, read: &ReadArgs<'_>, like: &Reply<'_>) -> CommandResult {
         if let Some(min_idle_ms) = read.claim_ms {
             stream.index_pending(self.group)?;
-            for (id, idle_ms, deliveries) in claimable(&*stream, self.group, min_idle_ms, self.now, read.limit())? {
+            let idle = claimable(&*stream, self.group, min_idle_ms, self.now, read.limit())?;
+            forget_gone(stream, self.group, &idle.gone)?;
+            for (id, idle_ms, deliveries) in idle.found {
                 let mut reply = self.entries.next(like);
                 if !self.is_unread && !reply.check_limit() {
                     stream.entries(IdRange::one(id), false, &mut |id, fields| {

@@ -7,6 +7,7 @@
 mod add;
 mod args;
 mod claim;
+mod claimable;
 mod delete;
 mod group_read;
 mod groups;
@@ -24,4 +25,4 @@ pub(in crate::command) use args::reply_whole;
 pub use read::asks_to_wait;
 pub(in crate::command) use read::block_ms;
 pub(in crate::command) use table::COMMANDS;
-pub use wait::{StreamWait, has_news, stream_wait};
+pub use wait::{StreamWait, has_news, has_work, stream_wait};

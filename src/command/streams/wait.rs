@@ -1,6 +1,6 @@
 //! What a client of XREAD or XREADGROUP with `BLOCK` waits for. The waiting itself is the server's affair.
 
-use super::group_read::claimable;
+use super::claimable::{claimable, has_idle};
 use super::read::{From, ReadArgs, no_group};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandError;
@@ -15,6 +15,15 @@ pub struct StreamWait {
     pub args: Vec<Vec<u8>>,
 }
 
+/// Why streams are looked at.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Look {
+    /// The client does not wait yet.
+    First,
+    ForNews,
+    ForWork,
+}
+
 /// Whether a read of streams is to wait, and how. `None` when it is to be executed at once: because there is something
 /// to read, because it does not want to wait, or because executing it answers an error. Counts no hit and no miss.
 ///
@@ -24,7 +33,7 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
     let Ok(read @ ReadArgs { block_ms: Some(_), .. }) = ReadArgs::parse(args, ctx.now, ctx.level) else {
         return Ok(None);
     };
-    match find_news(ctx, args, false) {
+    match find_news(ctx, args, Look::First) {
         Ok(true) => return Ok(None),
         Err(error) if error.is_deterministic() => return Ok(None),
         found => found?,
@@ -47,13 +56,20 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
 /// # Errors
 /// When an engine cannot be read.
 pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandError> {
-    match find_news(ctx, args, true) {
+    match find_news(ctx, args, Look::ForNews) {
         Err(error) if error.is_deterministic() => Ok(true),
         found => found,
     }
 }
 
-fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], waits: bool) -> Result<bool, CommandError> {
+/// Like [`has_news`], but an idle entry that is gone counts too: executing the read keeps the next look from walking over it.
+/// Replicas may differ in this, so it is only for deciding what to propose. A failure counts as work, which then answers it.
+pub fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
+    find_news(ctx, args, Look::ForWork).unwrap_or(true)
+}
+
+fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], look: Look) -> Result<bool, CommandError> {
+    let waits = look != Look::First;
     let read = ReadArgs::parse(args, ctx.now, ctx.level)?;
     let mut found = false;
     for (position, key) in read.keys.iter().enumerate() {
@@ -84,7 +100,11 @@ fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], waits: bool) -> Result<bool,
                 let Some((name, _)) = group else { continue };
                 let Some((group, head)) = stream.group(name)? else { return Err(no_group(key, name)) };
                 if let Some(min_idle_ms) = read.claim_ms.filter(|_| !found) {
-                    found = !claimable(&*stream, group, min_idle_ms, ctx.now, 1)?.is_empty();
+                    found = if look == Look::ForWork {
+                        has_idle(&*stream, group, min_idle_ms, ctx.now)?
+                    } else {
+                        !claimable(&*stream, group, min_idle_ms, ctx.now, 1)?.found.is_empty()
+                    };
                 }
                 head.last.next()
             }

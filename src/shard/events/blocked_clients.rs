@@ -37,7 +37,7 @@ use tokio::sync::{Notify, watch};
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use crate::clock;
 use crate::command::error::CROSS_SLOT;
-use crate::command::streams::{has_news, stream_wait};
+use crate::command::streams::{has_work, stream_wait};
 use crate::command::{CommandOutcome, Flags, Handler, ReadContext, Waiting};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::raft::{Leadership, Role};
@@ -229,7 +229,7 @@ impl BlockedClients {
         }
         state.readers += usize::from(client.reads.is_some());
         state.drained.clear();
-        if client.reads.as_ref().is_some_and(|step| step.args.iter().any(|arg| arg.eq_ignore_ascii_case(b"CLAIM"))) {
+        if client.reads.as_ref().is_some_and(may_claim) {
             state.claimers.insert(order);
         }
         state.clients.insert(order, client);
@@ -422,9 +422,7 @@ impl Shard {
                     // A reader without a group waits on when the stream has become something else.
                     Some(step) => {
                         (kind == Some(Kind::Stream) || matches!(step.spec.handler, Handler::Write(_)))
-                            && *news
-                                .entry(*order)
-                                .or_insert_with(|| has_news(&context, &step.borrowed()).unwrap_or(true))
+                            && *news.entry(*order).or_insert_with(|| has_work(&context, &step.borrowed()))
                     }
                     None => left > 0 && kind == Some(client.kind),
                 };
@@ -603,10 +601,11 @@ impl Shard {
                 if batch.is_read_only() {
                     *batch = batch_of(step);
                     stage = Stage::Idle;
-                } else if order.is_some() {
+                } else if order.is_some() && !may_claim(step) {
                     (first, stage) = (Some(batch_of(step)), Stage::Idle);
                 } else {
-                    // The consumer is made whether or not there is anything to read, once.
+                    // The consumer is made whether or not there is anything to read, once. So is a claimer's index,
+                    // which this replica may lack.
                     later = Some(batch_of(step));
                 }
             }
@@ -734,6 +733,11 @@ fn batch_of(step: &Step) -> CommandBatch {
     let mut batch = CommandBatch::default();
     batch.push(step.spec, step.db, &step.borrowed());
     batch
+}
+
+/// Whether a read of streams may have the option CLAIM.
+fn may_claim(step: &Step) -> bool {
+    step.args.iter().any(|arg| arg.eq_ignore_ascii_case(b"CLAIM"))
 }
 
 /// The consumer group of a write that waits for a stream.

@@ -190,6 +190,12 @@ impl Group {
         ranks.get_or_insert_with(|| pending.iter().map(|(&id, pending)| Rank::of(id, pending)).collect());
     }
 
+    pub(super) fn unindex_pending(&mut self, id: StreamId) {
+        if let (Some(ranks), Some(pending)) = (&mut self.ranks, self.pending.get(&id)) {
+            ranks.remove(&Rank::of(id, pending));
+        }
+    }
+
     /// Visits what is pending, with all consumers or with one.
     pub(super) fn visit(&self, consumer: Option<ConsumerId>, range: IdRange, visit: &mut VisitPending<'_>) {
         if range.start > range.end {

@@ -302,6 +302,11 @@ impl StreamEdit for MemoryEdit<'_> {
         Ok(())
     }
 
+    fn unindex_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<()> {
+        self.stream.groups.change(group, |group| group.unindex_pending(id));
+        Ok(())
+    }
+
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.stream.set_producer_row(key, value);
     }

@@ -277,6 +277,10 @@ impl StreamEdit for RowStreamEdit<'_> {
         self.build_ranks(group)
     }
 
+    fn unindex_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<()> {
+        self.drop_rank(group, id)
+    }
+
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         let row = producer_row(self.version, &key);
         match value {

@@ -21,7 +21,8 @@
 //!
 //! Feature level 5 brought the last two, and the following. A released entry is pending with the consumer of all ones, and has its
 //! turn in the place of the time. The row of a group that has released an entry or has an index goes on with: released u64, next
-//! turn u64, and with an index the first rank of the released entries and that of the others.
+//! turn u64, and with an index the first rank of the released entries and that of the others. If the index omits pending
+//! entries, their numbers follow in the same order, each a u64.
 //!
 //! The row of the key goes on after the number of elements with: length u64, first id, last id, max deleted id, added
 //! u64, groups u64, nodes u64, next group u64, and the last node: a hash of its fields u64, its id, last id, live u32, total u32, weight
@@ -210,6 +211,8 @@ pub(super) struct GroupRow {
     pub(super) first: StreamId,
     /// With an index: the first rank of each of its queues, or the highest possible if that is empty.
     pub(super) fronts: Option<[Rank; 2]>,
+    /// How many pending entries each queue of the index omits.
+    pub(super) omitted: [u64; 2],
 }
 
 impl GroupRow {
@@ -225,6 +228,9 @@ impl GroupRow {
             value.extend_from_slice(&self.head.next_turn.to_be_bytes());
             self.fronts.iter().flatten().for_each(|rank| value.extend_from_slice(&rank.0));
         }
+        if self.omitted != [0, 0] {
+            value.extend(self.omitted.into_iter().flat_map(u64::to_be_bytes));
+        }
         value
     }
 
@@ -236,9 +242,10 @@ impl GroupRow {
         let first = parts.id()?;
         let (released, next_turn) = if parts.rest.is_empty() { (0, 0) } else { (parts.u64()?, parts.u64()?) };
         let fronts = if parts.rest.is_empty() { None } else { Some([Rank(parts.take()?), Rank(parts.take()?)]) };
+        let omitted = if parts.rest.is_empty() { [0, 0] } else { [parts.u64()?, parts.u64()?] };
         let entries_read = (read != UNKNOWN).then_some(read);
         let head = GroupHead { last, entries_read, pending, consumers, released, next_turn };
-        Ok(Self { head, next_consumer, first, fronts })
+        Ok(Self { head, next_consumer, first, fronts, omitted })
     }
 }
 
@@ -443,7 +450,8 @@ mod tests {
             for (head, fronts) in
                 [(head, None), (head, Some(Rank::ends())), (GroupHead { released: 1, next_turn: 5, ..head }, None)]
             {
-                let group = GroupRow { head, next_consumer: 4, first: StreamId::new(0, 1), fronts };
+                let omitted = [0, u64::from(fronts.is_some())];
+                let group = GroupRow { head, next_consumer: 4, first: StreamId::new(0, 1), fronts, omitted };
                 assert_eq!(GroupRow::decode(&group.encode()).unwrap(), group);
             }
         }

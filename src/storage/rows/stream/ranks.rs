@@ -1,15 +1,16 @@
 //! The index of a group's pending entries in the order of claiming, as rows.
 
 use super::edit::RowStreamEdit;
-use super::format::{rank_of, rank_row, rank_rows};
+use super::format::{GroupRow, rank_of, rank_row, rank_rows};
 use super::view::RowStream;
 use crate::storage::StorageResult;
 use crate::storage::streams::pending::Rank;
-use crate::storage::streams::{GroupHead, GroupId, IdRange, Owner, StreamView};
+use crate::storage::streams::{GroupId, IdRange, Owner, StreamView};
+use crate::types::StreamId;
 
-/// How many entries are released, and how many are with a consumer.
-fn queue_lengths(head: &GroupHead) -> [u64; 2] {
-    [head.released, head.pending - head.released]
+/// How many ranks the index has of released entries, and how many of those with a consumer.
+fn queue_lengths(GroupRow { head, omitted, .. }: &GroupRow) -> [u64; 2] {
+    [head.released - omitted[0], head.pending - head.released - omitted[1]]
 }
 
 impl RowStream<'_> {
@@ -32,6 +33,10 @@ impl RowStream<'_> {
         Ok(goes_on)
     }
 
+    fn has_rank(&self, group: GroupId, rank: Rank) -> StorageResult<bool> {
+        Ok(self.reads.get_with(&rank_row(self.version, group, rank), |_| Ok(()))?.is_some())
+    }
+
     /// Visits the index of a group. Answers false if it has none.
     pub(super) fn walk_ranks(
         &self,
@@ -40,7 +45,7 @@ impl RowStream<'_> {
     ) -> StorageResult<bool> {
         let row = self.group_row(group)?;
         let Some(fronts) = row.fronts else { return Ok(false) };
-        for queue in fronts.into_iter().zip(queue_lengths(&row.head)) {
+        for queue in fronts.into_iter().zip(queue_lengths(&row)) {
             if !self.walk_queue(group, queue, visit)? {
                 break;
             }
@@ -65,8 +70,26 @@ impl RowStreamEdit<'_> {
         ranks.into_iter().try_for_each(|rank| self.move_rank(group, None, Some(rank)))
     }
 
+    /// Takes an entry that stays pending out of the index.
+    pub(super) fn drop_rank(&mut self, group: GroupId, id: StreamId) -> StorageResult<()> {
+        let Some(pending) = self.pending_entry(group, id)? else { return Ok(()) };
+        if self.group_mut(group)?.fronts.is_some() {
+            let rank = Rank::of(id, &pending);
+            self.move_rank(group, Some(rank), None)?;
+            self.group_mut(group)?.omitted[rank.queue()] += 1;
+        }
+        Ok(())
+    }
+
     /// Takes a pending entry from its old rank to its new one, if the group has an index.
     pub(super) fn move_rank(&mut self, group: GroupId, old: Option<Rank>, new: Option<Rank>) -> StorageResult<()> {
+        let omitted = self.group_mut(group)?.omitted;
+        if let Some(old) = old
+            && omitted[old.queue()] > 0
+            && !self.view().has_rank(group, old)?
+        {
+            self.group_mut(group)?.omitted[old.queue()] -= 1;
+        }
         let Some(fronts) = &mut self.group_mut(group)?.fronts else { return Ok(()) };
         let was_front = old.is_some_and(|old| fronts[old.queue()] == old);
         if let Some(new) = new {
@@ -89,7 +112,7 @@ impl RowStreamEdit<'_> {
         let row = *self.group_mut(group)?;
         let Some(bounds) = row.fronts else { return Ok(()) };
         let mut fronts = Rank::ends();
-        for (queue, front) in bounds.into_iter().zip(queue_lengths(&row.head)).zip(&mut fronts) {
+        for (queue, front) in bounds.into_iter().zip(queue_lengths(&row)).zip(&mut fronts) {
             self.view().walk_queue(group, queue, &mut |rank| {
                 *front = rank;
                 Ok(false)
