@@ -27,6 +27,8 @@ const fn change(name: &'static str, since: &'static str, summary: &'static str, 
     Subcommand { name, since, arity, flags: CHANGE, summary, complexity: "O(N)", args, ..Subcommand::BASE }
 }
 
+const SLOT_RANGES: &[Arg] = &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()];
+
 /// The same subcommand with Redis's number of arguments.
 const fn with_arity(arity: i16, subcommand: Subcommand) -> Subcommand {
     Subcommand { arity: Arity(arity), ..subcommand }
@@ -112,7 +114,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             ),
             with_arity(
                 -4,
-                change("ADDSLOTSRANGE", "7.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+                change(
+                    "ADDSLOTSRANGE",
+                    "7.0.0",
+                    "Not supported: the cluster assigns slots automatically.",
+                    SLOT_RANGES,
+                ),
             ),
             change("BALANCE", "7.0.0", "Shows the load of the nodes and balances it.", &[DRY_RUN]),
             with_arity(
@@ -158,7 +165,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             ),
             with_arity(
                 -4,
-                change("DELSLOTSRANGE", "7.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+                change(
+                    "DELSLOTSRANGE",
+                    "7.0.0",
+                    "Not supported: the cluster assigns slots automatically.",
+                    SLOT_RANGES,
+                ),
             ),
             look("DESCRIBE", "7.0.0", "Describes this node. Sent by `kvorum cluster create`.", &[]),
             change("DRAIN", "7.0.0", "Keeps leaders off a node until it restarts.", &[DRY_RUN, MEMBER]),
@@ -203,7 +215,15 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             report("JOBS", "Returns the jobs and their progress, as text or JSON."),
             look("KEYSLOT", "3.0.0", "Returns the slot of a key.", &[Arg::string("key")]),
             varying(look("LINKS", "7.0.0", "Returns the connections between this node and others.", &[])),
-            with_arity(-4, change("MEET", "3.0.0", "Not supported: use `kvorum cluster add-node`.", &[])),
+            with_arity(
+                -4,
+                change(
+                    "MEET",
+                    "3.0.0",
+                    "Not supported: use `kvorum cluster add-node`.",
+                    &[Arg::string("ip"), Arg::integer("port")],
+                ),
+            ),
             look("MYID", "3.0.0", "Returns the name of this node.", &[]),
             varying(look("MYSHARDID", "7.2.0", "Returns the name of the first shard that this node leads.", &[])),
             varying(look("NODES", "3.0.0", "Returns all nodes with the slots that they lead.", &[])),
@@ -259,7 +279,15 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                     &[Arg::integer("epoch")],
                 ),
             ),
-            with_arity(-4, change("SETSLOT", "3.0.0", "Not supported: the cluster assigns slots automatically.", &[])),
+            with_arity(
+                -4,
+                change(
+                    "SETSLOT",
+                    "3.0.0",
+                    "Not supported: the cluster assigns slots automatically.",
+                    &[Arg::integer("slot"), Arg::string("action").multiple()],
+                ),
+            ),
             with_arity(
                 -2,
                 varying(look(
