@@ -246,7 +246,7 @@ with_ignored_settings! {
         /// End RDB files with a checksum.
         Rdbchecksum: "rdbchecksum", Kind::Bool, "yes", START;
         /// Write the write-ahead log to disk. With `no` and no save points, the server is a pure cache and is empty
-        /// after a restart. (Redis's default is `no`.)
+        /// after a restart, unless a configuration in Redis's format makes it load its RDB file. (Redis's default is `no`.)
         Appendonly: "appendonly", Kind::Bool, "yes", START;
         /// When the log is synced to disk. `always` syncs before a write is acknowledged, `everysec` syncs once a
         /// second, and `no` leaves it to the operating system. In a cluster, the default is `always`.
