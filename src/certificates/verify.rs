@@ -3,6 +3,8 @@
 //! `openssl req -x509` marks its certificate as a CA, and rustls refuses a CA's certificate from a peer. Such a certificate is
 //! accepted here if it is self-signed and the CA file has it byte for byte. Its dates, purposes and names are still checked,
 //! and the handshake proves that the peer has its key. That key could sign any certificate, so nobody else gains access.
+//!
+//! A listed certificate that says `CA:FALSE` is accepted in the same way, and its key vouches for no other certificate.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, Der, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{
@@ -19,7 +21,7 @@ use tokio_rustls::rustls::{
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
-use x509_cert::ext::pkix::{ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName};
 
 use super::pem::{self, Entry};
 use super::{FileError, Problem, Source};
@@ -85,7 +87,13 @@ impl Authorities {
         let trusted = self.entries.iter().filter(|entry| entry.is_trusted_for(purpose));
         let certificates: Vec<_> = trusted.map(|entry| entry.der.clone()).collect();
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().cloned());
+        roots.add_parsable_certificates(certificates.iter().filter(|der| is_no_authority(der)).cloned());
+        // rustls lets every root sign, so these lose their keys. Their names stay: clients choose a certificate by them, and
+        // rustls refuses an empty store.
+        for root in &mut roots.roots {
+            root.subject_public_key_info = Der::from_slice(&[]);
+        }
+        roots.add_parsable_certificates(certificates.iter().filter(|der| !is_no_authority(der)).cloned());
         (Arc::new(roots), Listed { certificates, purpose })
     }
 
@@ -129,6 +137,13 @@ impl Listed {
         }
         Ok(certificate)
     }
+}
+
+/// Whether a certificate says `CA:FALSE`.
+fn is_no_authority(der: &CertificateDer<'_>) -> bool {
+    let Ok(certificate) = Certificate::from_der(der) else { return false };
+    let constraints = certificate.tbs_certificate().get_extension::<BasicConstraints>();
+    matches!(constraints, Ok(Some((_, BasicConstraints { ca: false, .. }))))
 }
 
 /// Whether a certificate says nothing of the hosts that it is for.

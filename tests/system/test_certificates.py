@@ -85,6 +85,18 @@ def test_each_cause_of_a_failed_handshake_is_logged_once(server):
     assert admits(node, "self")
 
 
+def test_a_listed_certificate_that_is_no_ca_cannot_issue_others(server):
+    Path("bare.cnf").write_text("[req]\ndistinguished_name=name\n[name]\n")
+    leaf = "-config bare.cnf -addext basicConstraints=critical,CA:FALSE"
+    certify("alice", leaf)
+    certify("admin", f"{leaf} -CA alice.pem -CAkey alice.key")
+    certify("bob", f"{leaf} -CA self.pem -CAkey self.key")
+    Path("both.pem").write_text(Path("alice.pem").read_text() + Path("self.pem").read_text())
+    for ca, expected in ("alice.pem", [True, False, False]), ("both.pem", [True, False, True]):
+        node = server(tls(ca=ca))
+        assert [admits(node, name) for name in ("alice", "admin", "bob")] == expected
+
+
 def test_the_cli_checks_the_names_of_a_self_signed_certificate(server):
     certify("named", "-addext subjectAltName=DNS:db.example")
     certify("twin", "-addext subjectAltName=DNS:db.example", common_name="named")
