@@ -158,6 +158,12 @@ pub const PUBLISH_RETRY_MAX: Duration = Duration::from_secs(10);
 pub const SLOT_LEASE: Duration = Duration::from_secs(2);
 /// Nodes that one PUBSUB asks at a time.
 pub const PUBSUB_QUESTIONS_IN_FLIGHT_MAX: usize = 64;
+/// How long SPUBLISH reuses a channel's number of subscribers on other nodes.
+pub const REMOTE_COUNT_LIFETIME: Duration = Duration::from_millis(100);
+/// Channels for which that number is kept. Beyond them, all are forgotten.
+pub const REMOTE_COUNTS_MAX: usize = 4096;
+/// Bytes of the name of such a channel. For a longer one, every SPUBLISH asks.
+pub const REMOTE_COUNT_CHANNEL_MAX_BYTES: usize = 1024;
 /// Bytes of the keys that a node remembers for client-side caching. Beyond them, random ones are invalidated.
 pub const TRACKED_KEYS_MAX_BYTES: usize = 128 * 1024 * 1024;
 /// How long a node may hear nothing from a shard's leader before it empties the caches of its clients.

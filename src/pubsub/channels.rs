@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
+use super::remote_counts::RemoteCounts;
 use super::slot_leases::{GrantedLeases, HeldLease};
 use super::tracking::Tracking;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized};
@@ -32,6 +33,8 @@ pub struct PubSub {
     pub tracking: Tracking,
     /// The slots of the shard channels, as other nodes know them.
     pub slot_leases: GrantedLeases,
+    /// What other nodes have lately said about their subscribers of shard channels.
+    pub remote_counts: RemoteCounts,
 }
 
 /// Another node as a receiver of messages.

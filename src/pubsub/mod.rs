@@ -12,6 +12,7 @@
 mod channels;
 mod inbox;
 mod peer_queue;
+mod remote_counts;
 mod slot_leases;
 mod tracked_keys;
 mod tracker;
@@ -20,6 +21,7 @@ mod tracking;
 pub use channels::{Peer, PubSub, Selection, SubscriberCounts};
 pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
+pub use remote_counts::RemoteCounts;
 pub use slot_leases::{GrantedLeases, HeldLease, SlotBits};
 pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions};
 pub use tracking::{Tracking, TrackingCounts};

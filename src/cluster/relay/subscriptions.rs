@@ -57,15 +57,18 @@ impl ClusterNode {
         if peers.is_empty() || !Level::PROGRAMS.is_in_force() {
             return None;
         }
-        let (node, question) =
-            (Arc::clone(self), (Subscription::ShardChannel, Selection::Named(vec![channel.to_vec()])));
+        let (node, channel) = (Arc::clone(self), channel.to_vec());
         Some(async move {
+            let question = (Subscription::ShardChannel, Selection::Named(vec![channel.clone()]));
             let mut asking = Vec::new();
             for peer in peers {
                 let counts = node.call::<_, SubscriberCounts>(peer, services::COUNT_SUBSCRIBERS, &question);
                 asking.push(timeout(COUNT_TIMEOUT, counts));
             }
-            join_all(asking).await.into_iter().flatten().flatten().flat_map(SubscriberCounts::into_values).sum()
+            let answers = join_all(asking).await;
+            let count: usize = answers.into_iter().flatten().flatten().flat_map(SubscriberCounts::into_values).sum();
+            node.factory.pubsub.remote_counts.note(channel, count, Instant::now());
+            count
         })
     }
 

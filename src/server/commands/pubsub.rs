@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::call::{Call, DONE, Executed};
 use crate::pubsub::Subscription::{self, Channel, Pattern, ShardChannel};
 use crate::pubsub::{Selection, SubscriberCounts};
@@ -76,6 +78,9 @@ pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
     let Some(counting) = node.and_then(|node| node.count_remote_subscribers(channel)) else {
         return call.integer(here as i64);
     };
+    if let Some(elsewhere) = server.pubsub.remote_counts.get(channel, Instant::now()) {
+        return call.integer((here + elsewhere) as i64);
+    }
     Ok(Some(Box::pin(async move {
         let (elsewhere, mut bytes) = (counting.await, Vec::new());
         Reply::new(&mut bytes, protocol).integer((here + elsewhere) as i64);
