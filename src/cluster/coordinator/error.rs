@@ -46,6 +46,9 @@ pub enum JoinError {
     /// A node has not reported its cores in time.
     #[error("node {0} did not report its core count in time")]
     CoresUnknown(String),
+    /// A node has not reported its feature level in time.
+    #[error("node {0} did not report its feature level in time")]
+    LevelUnknown(String),
     /// The invited node refused, with this text.
     #[error("{0}")]
     Refused(String),

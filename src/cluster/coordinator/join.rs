@@ -178,7 +178,7 @@ impl ClusterNode {
             layout = with_shards(shards)?;
             layout.set_shard_count(ShardCount::Automatic);
         }
-        layout.began_with_member_ports = self.common_level(&layout, deadline).await >= Some(Level::REDIS_8);
+        layout.began_with_member_ports = self.common_level(&layout, deadline).await? >= Level::REDIS_8;
         let metadata = self.metadata().ok_or(JoinError::MetadataNotOpen)?;
         // This node is one of the first voters, and the others come in the order in which they were named.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);
@@ -201,8 +201,8 @@ impl ClusterNode {
         self.wait_for_leaders().await
     }
 
-    /// The newest feature level that all nodes of a layout know; `None` if one of them does not answer in time.
-    async fn common_level(&self, layout: &ClusterState, deadline: Instant) -> Option<Level> {
+    /// The newest feature level that all nodes of a layout know. It fails if one of them does not answer in time.
+    async fn common_level(&self, layout: &ClusterState, deadline: Instant) -> Result<Level, JoinError> {
         let mut common = Level::newest();
         for &node in layout.nodes.keys() {
             // The greeting of any connection tells it.
@@ -212,9 +212,10 @@ impl ClusterNode {
                     tokio::time::sleep(RETRY).await;
                 }
             }
-            common = common.min(self.newest_level_of(node)?);
+            let level = self.newest_level_of(node).ok_or_else(|| JoinError::LevelUnknown(layout.label(node)))?;
+            common = common.min(level);
         }
-        Some(common)
+        Ok(common)
     }
 
     /// The number of shards that suits the nodes of a layout; `None` if one of them runs a build that cannot change it.
