@@ -64,7 +64,8 @@ def test_both_kinds_of_port(cluster):
     assert sum(len(at(port, "KEYS", "*")) for port in ports) == KEYS
     assert sum(int(re.search(rb"keys=(\d+)", at(port, "INFO", "keyspace"))[1]) for port in ports) == KEYS
     slot = first.call("CLUSTER", "KEYSLOT", "key:0")
-    assert sorted(node.call("CLUSTER", "COUNTKEYSINSLOT", slot) for node in made.nodes) == [0, 0, 1]
+    assert sorted(at(port, "CLUSTER", "COUNTKEYSINSLOT", slot) for port in ports) == [0, 0, 1]
+    wait_until("all replicas count", lambda: all(node.call("CLUSTER", "COUNTKEYSINSLOT", slot) for node in made.nodes))
     [owner] = [row[2][1] for row in first.call("CLUSTER", "SLOTS") if row[0] <= slot <= row[1]]
     assert at(owner, "GET", "key:0") == b"1"
     with pytest.raises(ReplyError, match=f"^MOVED {slot} {HOST}:{owner}$"):

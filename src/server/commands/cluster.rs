@@ -146,7 +146,8 @@ fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
     found.ok_or_else(|| CommandError::Text(format!("ERR Unknown node {name}")))
 }
 
-/// Visits keys of a slot, and answers how many. Only its primary has any, and after READONLY every node with a replica.
+/// Visits keys of a slot, and answers how many. Every node with a replica has them, but a client that is redirected
+/// finds them only on the primary, unless it has sent READONLY.
 fn keys_in_slot(
     server: &Server,
     session: &Session,
@@ -163,7 +164,7 @@ fn keys_in_slot(
         let is_expected = target.is_some_and(|target| target.local().is_some() && !target.heard().is_in_transit());
         return if is_expected { Err(CommandError::Static(STILL_MIGRATING)) } else { Ok(0) };
     };
-    let may_follow = session.read_policy.is_some_and(ReadPolicy::any_replica);
+    let may_follow = !server.redirects(session) || session.read_policy.is_some_and(ReadPolicy::any_replica);
     if !may_follow && !shard.is_leader() && !server.own_shards(session).contains(&shard.id()) {
         return Ok(0);
     }
