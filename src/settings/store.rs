@@ -156,7 +156,8 @@ impl Settings {
         // What was found once is not compared again: a request can have hundreds of thousands of patterns.
         let listed = SETTINGS.iter().filter(|spec| !spec.hidden);
         let mut left: Vec<_> = listed.flat_map(|spec| spec.names().map(move |name| (name, spec.setting))).collect();
-        for pattern in patterns.iter().map(AsRef::as_ref) {
+        let mut seen = std::collections::HashSet::new();
+        for pattern in patterns.iter().map(AsRef::as_ref).filter(|pattern| seen.insert(*pattern)) {
             if !pattern.iter().any(|byte| b"*?[".contains(byte)) {
                 let name = str::from_utf8(pattern).unwrap_or_default();
                 if let Some(setting) = Setting::named(name) {
