@@ -1,6 +1,6 @@
 //! The command line: `kvorum server` and its flags, which are the settings.
 //!
-//! The frame and the help are declared here; the flags of `server` come from the settings table, and [`server`] reads them.
+//! The frame and the help are declared here; the flags of `server` come from the settings table, and `server.rs` reads them.
 
 mod server;
 
