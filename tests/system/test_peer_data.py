@@ -153,7 +153,7 @@ def test_data_goes_through_pipes_and_back(server, kind):
     kvorum("import", "-", "--port", node.port, input=run(tool, "-p", peer.port, "--functions-rdb", "-").stdout)
     assert node.call("FCALL", "answer0", 0) == 42
     # Valkey refuses its own client a copy that has expiring fields.
-    peer.call("SAVE")
+    wait_until("the peer has ended its background save", lambda: peer.call("SAVE"))
     copy = run(tool, "-p", peer.port, "--rdb", "-").stdout if kind == "redis8" else (peer.directory / "dump.rdb").read_bytes()
     kvorum("import", "-", "--port", node.port, input=copy)
     assert content(node) == expected
