@@ -37,7 +37,8 @@ LANES = {
     "lane_1": {
         "redis-tests/run-hash": "redis-tests/run",
         "redis-tests/run-disk": f"redis-tests/run --engine disk {STORED_UNITS}",
-        "differential": "make differential COMMANDS=200000",
+        # Seeded, like all quick property tests. `make differential` alone draws a new seed.
+        "differential": "make differential COMMANDS=200000 ARGS=--seed=804910919119",
         "clients/run": "tests/clients/run",
         "clients/programs": "tests/clients/programs",
         "scripts/language": "tests/scripts/language",
