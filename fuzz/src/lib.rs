@@ -1,6 +1,6 @@
 //! The lowest layers of kvorum, for fuzzing.
 //!
-//! `resp`, `bus`, `raft`, `types`, the readers of `codec` and the whole values of `storage` import nothing above themselves, so their
+//! `resp`, `bus`, `raft`, `types`, `codec` and the whole values of `storage` import nothing above themselves, so their
 //! sources are taken as they are. That way a fuzzing build, which instruments everything, has no storage engine to compile.
 //!
 //! ```text
@@ -9,16 +9,20 @@
 
 #[path = "../../src/bus/mod.rs"]
 pub mod bus;
-/// Only the readers: the rest is for control-plane values.
-#[path = "../../src/codec"]
-pub mod codec {
-    mod reader;
-
-    pub use reader::DecodeError;
-    pub(crate) use reader::*;
+#[path = "../../src/certificates/mod.rs"]
+pub mod certificates;
+/// The inline module makes `codec.rs` find its submodule.
+#[path = "../../src"]
+mod sources {
+    pub mod codec;
 }
+pub use sources::codec;
 #[path = "../../src/settings/redis/syntax.rs"]
 pub mod configuration;
+#[path = "../../src/disk/mod.rs"]
+pub mod disk;
+#[path = "../../src/fail_point.rs"]
+pub mod fail_point;
 #[path = "../../src/level.rs"]
 pub mod level;
 #[path = "../../src/limits.rs"]
