@@ -1,4 +1,4 @@
-//! The rows of the settings table that only Redis or Valkey obeys.
+//! The rows of the settings table that have an effect only in Redis or Valkey.
 //!
 //! kvorum checks, stores and reports them, so that files and tools written for Redis 6.2 to 8.8 and Valkey 9 keep working. A setting
 //! that gets an effect moves to `table.rs`.
