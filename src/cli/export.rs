@@ -195,7 +195,7 @@ fn version_note(version: u16) -> String {
     const NOT_VALKEY: &str = "Valkey cannot load it; for Valkey, use --format valkey";
     let (needed, advice) = match version {
         ..=rdb::VERSION => return String::new(),
-        11 => ("Redis 7.2 or Valkey", "For Redis 7.0, use --format redis-7.0"),
+        11 => ("Redis 7.2 or Valkey", "For Redis 7.0, use --format redis"),
         12 => ("Redis 7.4", NOT_VALKEY),
         13 => ("Redis 8.6", NOT_VALKEY),
         rdb::VALKEY_VERSION => ("Valkey 9", "Redis cannot load it"),

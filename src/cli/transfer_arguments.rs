@@ -30,10 +30,11 @@ Examples:
 
 The file gets the oldest RDB version that holds its values; the command says so if Redis 7.0 or Valkey cannot load it.
 Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
+The active times of stream consumers are kept only in the formats redis-7.2 and valkey.
 Each key is read atomically, but the file is not a point-in-time snapshot. For that, use SAVE or BGSAVE.";
 
 const FORMATS: [(&str, Dialect); 3] =
-    [("redis", Dialect::Redis), ("valkey", Dialect::Valkey), ("redis-7.0", Dialect::Redis70)];
+    [("redis", Dialect::Redis70), ("redis-7.2", Dialect::Redis), ("valkey", Dialect::Valkey)];
 
 fn common(command: Command, file_help: &'static str) -> Command {
     let file = Arg::new("file").value_name("FILE").required(true).value_parser(ValueParser::path_buf()).help(file_help);

@@ -27,7 +27,6 @@ use super::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::clock;
 use crate::cluster::node::router::{Router, Target};
 use crate::datadir::UNFINISHED_RDB_PREFIX;
-use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::script::Libraries;
@@ -271,12 +270,8 @@ impl Server {
             }
             images
         };
-        let dialect = match wishes {
-            Wishes { is_valkey: true, .. } => Dialect::Valkey,
-            Wishes { only_copy: true, .. } => Dialect::Redis,
-            // A Redis replica does not tell its version.
-            _ => Dialect::Redis70,
-        };
+        // A Redis replica does not tell its version.
+        let dialect = if wishes.is_valkey { Dialect::Valkey } else { Dialect::Redis70 };
         let server = Arc::clone(self);
         let writing = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -331,7 +326,7 @@ impl Server {
                 let libraries = server.known_scripts().libraries.clone();
                 let file = write_file(
                     File::create(&part)?,
-                    (&files.id, Dialect::Redis),
+                    (&files.id, Dialect::Redis70),
                     &libraries,
                     images,
                     &server.settings,
@@ -357,7 +352,6 @@ fn write_file(
     settings: &Settings,
 ) -> io::Result<File> {
     let compress = settings.bool(Setting::Rdbcompression);
-    let dialect = if dialect == Dialect::Redis && !Level::REDIS_8.is_in_force() { Dialect::Redis70 } else { dialect };
     let mut writer = FileWriter::new(file, settings.bool(Setting::Rdbchecksum))?.with_dialect(dialect);
     writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
     writer.aux(b"redis-bits", b"64")?;

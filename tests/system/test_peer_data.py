@@ -160,7 +160,7 @@ def test_data_goes_through_pipes_and_back(server, kind):
 
     node.call("ACL", "SETUSER", "mover", "on", ">secret", "~*", "+@all", "-@admin")
     login = {"KVORUM_USER": "mover", "KVORUM_PASSWORD": "secret"}
-    exported = kvorum("export", "-", "--port", node.port, "--format", kind.rstrip("8"), env=login).stdout
+    exported = kvorum("export", "-", "--port", node.port, "--format", kind.replace("8", "-7.2"), env=login).stdout
     assert exported[:9] == {"redis8": b"REDIS0014", "valkey": b"VALKEY080"}[kind]
     kvorum("import", "-", "--port", node.port, "--replace", input=exported, env=login)
     back = server(kind=kind, start=False)
@@ -176,13 +176,15 @@ def test_data_goes_through_pipes_and_back(server, kind):
 def test_an_export_loads_in_every_server_that_it_names(server, tmp_path):
     node, file = server(), tmp_path / "out.rdb"
     fill(node, "redis")
-    for options, header, kinds in [([], b"REDIS0011", KINDS), (["--format", "redis-7.0"], b"REDIS0010", ["redis"])]:
+    for options, header, kinds in [(["--format", "redis-7.2"], b"REDIS0011", KINDS), ([], b"REDIS0010", ["redis"])]:
         kvorum("export", file, "--force", "--port", node.port, *options)
         assert file.read_bytes()[:9] == header
         for kind in kinds:
             peer = server(kind=kind, start=False)
             (peer.directory / "dump.rdb").write_bytes(file.read_bytes())
             assert content(peer.start(), kind != "redis") == content(node, kind != "redis")
+    node.call("SAVE")
+    assert (node.directory / "dump.rdb").read_bytes()[:9] == b"REDIS0010"
     node.call("XNACK", "stream0", "group", "FAIL", "IDS", 1, "1-1")
     assert b"--format valkey" in kvorum("export", file, "--force", "--port", node.port).stdout
     valkey = server(kind="valkey", start=False)
