@@ -169,6 +169,8 @@ pub trait Engine:
     fn hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<HashRead<'_>>>;
     /// Sets fields, creating the hash, and clears their expiries; answers how many fields are new. Later duplicates win.
     fn hash_set(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize>;
+    /// Gives the live hash at a key the encoding `hashtable`, however small it is.
+    fn hash_make_table(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<()>;
     /// Removes fields, and the key with the last one; answers how many were there.
     fn hash_remove(&mut self, at: Address<'_>, fields: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
 

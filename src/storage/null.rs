@@ -141,6 +141,10 @@ impl Engine for NullEngine {
         Ok(0)
     }
 
+    fn hash_make_table(&mut self, _: Address<'_>, _: UnixMs) -> StorageResult<()> {
+        Ok(())
+    }
+
     fn hash_remove(&mut self, _: Address<'_>, _: &[&[u8]], _: UnixMs) -> StorageResult<usize> {
         Ok(0)
     }
@@ -230,7 +234,13 @@ impl super::SetEngine for NullEngine {
         Ok(0)
     }
 
-    fn put_set(&mut self, _: Address<'_>, _: Vec<Vec<u8>>, _: Option<UnixMs>) -> StorageResult<()> {
+    fn put_set(
+        &mut self,
+        _: Address<'_>,
+        _: Vec<Vec<u8>>,
+        _: super::sets::SetEncoding,
+        _: Option<UnixMs>,
+    ) -> StorageResult<()> {
         Ok(())
     }
 }

@@ -39,6 +39,23 @@ impl SetEncoding {
         }
     }
 
+    /// The encoding that the result of SINTERSTORE begins with. Redis collects it in a listpack, and makes an intset of it if it can.
+    pub fn of_intersection(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
+        let is_intset = members.len() <= settings.set_max_intset_entries
+            && members.iter().all(|member| parse_i64(member).is_some());
+        if is_intset { Self::Intset } else { Self::Listpack }
+    }
+
+    /// The encoding of an empty intset after these different members have been added in turn.
+    pub fn of_members(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
+        let (mut encoding, mut longest) = (Self::Intset, 0);
+        for (len, member) in members.iter().enumerate() {
+            encoding = encoding.after_adding(member, len, || longest, settings);
+            longest = member.len().max(longest);
+        }
+        encoding
+    }
+
     /// The encoding of a set that is told that `expected` members are about to be added.
     pub(super) fn before_adding(self, expected: usize, settings: &EncodingSettings) -> Self {
         match self {

@@ -189,6 +189,11 @@ pub trait StreamView {
 pub trait StreamEdit: StreamView {
     /// Appends an entry; `fields` are fields and values in turn, and `id` is larger than the last.
     fn append(&mut self, id: StreamId, fields: &[&[u8]]) -> StorageResult<()>;
+    /// After the last node has lost all its entries, lets the next entry go into the node before it, if that has room. The hash
+    /// engine always does so; the engines on disk need this call, which comes with feature level 5.
+    fn reopen_last_node(&mut self) -> StorageResult<()> {
+        Ok(())
+    }
     /// Removes an entry on behalf of XDEL; answers whether it was there.
     fn remove(&mut self, id: StreamId) -> StorageResult<bool>;
     /// Removes entries at the front; answers how many.

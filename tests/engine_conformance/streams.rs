@@ -76,7 +76,10 @@ fn group_of(stream: &dyn StreamEdit, name: &[u8]) -> StorageResult<GroupId> {
 fn apply(stream: &mut dyn StreamEdit, op: &Op) -> StorageResult<u64> {
     let mut count = 0;
     match op {
-        Op::Append(id, fields) => stream.append(*id, &flat(fields))?,
+        Op::Append(id, fields) => {
+            stream.reopen_last_node()?;
+            stream.append(*id, &flat(fields))?;
+        }
         Op::Remove(id) => count = u64::from(stream.remove(*id)?),
         Op::Trim(trim) => count = stream.trim(trim)?,
         Op::SetCounters(last, added, max_deleted) => stream.set_counters(*last, *added, *max_deleted)?,
@@ -556,6 +559,28 @@ fn a_node_may_begin_with_the_lowest_id() {
         let left = object_of(engine, b"s").expect("it is there");
         assert!(left.nodes == stream.nodes[..1], "{}", fixture.name);
     });
+}
+
+/// Random changes seldom come here: a node that was closed has room only for an entry that is shorter than the one that closed it.
+#[test]
+fn an_entry_goes_into_the_node_before_an_emptied_one() {
+    let id = |ms| StreamId::new(ms, 0);
+    let append = |ms, bytes| Op::Append(id(ms), vec![(b"f".to_vec(), vec![b'v'; bytes])]);
+    let mut objects = Vec::new();
+    for fixture in fixtures().iter() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut engine = fixture.open(dir.path());
+        engine.set_encoding(&STREAM_SETTINGS);
+        for (index, op) in (1..).zip([append(1, 1), append(2, 200), Op::Remove(id(2)), append(3, 1)]) {
+            engine.edit_stream(at(b"s"), NOW, true, &mut |stream| apply(stream, &op).map(|_| true)).unwrap();
+            engine.commit(index).unwrap();
+        }
+        let object = object_of(&*engine, b"s").expect("it is there");
+        let nodes: Vec<_> = object.nodes.iter().map(|node| (node.master_id, node.total)).collect();
+        assert_eq!(nodes, [(id(1), 2)], "{}", fixture.name);
+        objects.push(object);
+    }
+    assert!(objects.iter().all(|object| *object == objects[0]));
 }
 
 #[test]

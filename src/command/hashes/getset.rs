@@ -2,6 +2,7 @@
 
 use super::field_args::{FieldExpiry, ValueArgs};
 use super::field_expiry::{NOT_POSITIVE, field_expiry, notify_expiry, parse_fields, set_or_remove};
+use super::write::encode_for_pairs;
 use crate::command::context::WriteContext;
 use crate::command::error::CommandResult;
 use crate::command::events::EventClass;
@@ -94,6 +95,7 @@ pub(super) fn hsetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         None | Some(FieldExpiry::Clear) => ctx.engine_mut(at).hash_set(at, &pairs, now)?,
         Some(FieldExpiry::Keep | FieldExpiry::At(_)) => ctx.engine_mut(at).hash_update(at, &pairs, now)?,
     };
+    encode_for_pairs(ctx, args[1], pairs.len())?;
     ctx.notify(EventClass::Hash, "hset", args[1]);
     if let Some(FieldExpiry::At(time)) = options.expiry {
         for (field, _) in &pairs {

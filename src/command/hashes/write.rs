@@ -7,6 +7,7 @@ use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult};
 use crate::command::events::EventClass;
 use crate::command::text::reply_len;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 
@@ -31,8 +32,18 @@ fn set_pairs(ctx: &mut WriteContext<'_>, args: &[&[u8]], name: &str) -> Result<u
     let pairs: SmallVec<[(&[u8], &[u8]); 8]> = args[2..].chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let (at, now) = (ctx.at(args[1]), ctx.now);
     let added = ctx.engine_mut(at).hash_set(at, &pairs, now)?;
+    encode_for_pairs(ctx, args[1], pairs.len())?;
     ctx.changed(pairs.len() as u64, EventClass::Hash, "hset", args[1]);
     Ok(added)
+}
+
+/// Follows a write of `pairs` pairs. Redis chooses the encoding by their number, even if they repeat fields.
+pub(super) fn encode_for_pairs(ctx: &mut WriteContext<'_>, key: &[u8], pairs: usize) -> StorageResult<()> {
+    if pairs > ctx.store.encoding().hash_max_listpack_entries && ctx.level >= Level::REDIS_8 {
+        let (at, now) = (ctx.at(key), ctx.now);
+        ctx.engine_mut(at).hash_make_table(at, now)?;
+    }
+    Ok(())
 }
 
 /// Sets one field and counts the change.

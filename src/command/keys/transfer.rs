@@ -4,8 +4,9 @@ use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX, not_between};
 use crate::command::events::EventClass;
+use crate::level::Level;
 use crate::resp::Reply;
-use crate::storage::{Address, StorageResult};
+use crate::storage::{Address, Kind, StorageResult};
 use crate::types::Db;
 use crate::types::number::parse_i64;
 
@@ -30,11 +31,21 @@ fn exists(ctx: &WriteContext<'_>, at: Address<'_>) -> StorageResult<bool> {
     Ok(ctx.engine(at).meta(at, ctx.now)?.is_some())
 }
 
+fn is_hash_table(ctx: &WriteContext<'_>, at: Address<'_>) -> StorageResult<bool> {
+    let engine = ctx.engine(at);
+    Ok(engine.meta(at, ctx.now)?.is_some_and(|meta| meta.kind == Kind::Hash)
+        && engine.encoding(at, ctx.now)? == Some("hashtable"))
+}
+
 /// Puts the value at `from` also at `to`, or with `take` there instead; answers whether there was a value.
 fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take: bool) -> StorageResult<bool> {
     let now = ctx.now;
     if ctx.store.in_one_engine(from, to) {
         let transferred = ctx.engine_mut(to).transfer(from, to, take, now)?;
+        // The copy of a hash with expiring fields is made anew, which may give it the small encoding.
+        if transferred && !take && ctx.level >= Level::REDIS_8 && is_hash_table(ctx, from)? {
+            ctx.engine_mut(to).hash_make_table(to, now)?;
+        }
         ctx.dirty += u64::from(transferred);
         return Ok(transferred);
     }

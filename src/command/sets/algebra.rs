@@ -15,6 +15,7 @@ use crate::command::portions::in_portions;
 use crate::command::text::reply_len;
 use crate::level::Level;
 use crate::resp::Reply;
+use crate::storage::sets::SetEncoding;
 use crate::storage::{Kind, SetRead, StorageResult};
 use crate::types::number::parse_i64;
 
@@ -171,11 +172,13 @@ pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>
     Ok(())
 }
 
-/// Puts a set into the place of whatever was at the destination, and replies with its size.
+/// Puts a set into the place of whatever was at the destination, and replies with its size. From level 5 on, it begins in the
+/// encoding `least`.
 fn store(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
     mut members: Vec<Vec<u8>>,
+    least: SetEncoding,
     event: &'static str,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -185,7 +188,8 @@ fn store(
     } else {
         arrange(ctx, key, &mut members)?;
         let at = ctx.at(key);
-        ctx.engine_mut(at).put_set(at, members, None)?;
+        let least = if ctx.level >= Level::REDIS_8 { least } else { SetEncoding::Intset };
+        ctx.engine_mut(at).put_set(at, members, least, None)?;
         ctx.changed(1, EventClass::Set, event, key);
     }
     reply_len(count, reply);
@@ -203,7 +207,8 @@ pub(super) fn sinter(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
 pub(super) fn sinterstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_written(ctx, &args[2..])?;
     let members = intersection(ctx, named, usize::MAX)?;
-    store(ctx, args[1], members, "sinterstore", reply)
+    let least = SetEncoding::of_intersection(&members, ctx.store.encoding());
+    store(ctx, args[1], members, least, "sinterstore", reply)
 }
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
@@ -238,7 +243,7 @@ pub(super) fn sunion(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
 pub(super) fn sunionstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_written(ctx, &args[2..])?;
     let members = union(ctx, &named)?.into_members();
-    store(ctx, args[1], members, "sunionstore", reply)
+    store(ctx, args[1], members, SetEncoding::Intset, "sunionstore", reply)
 }
 
 /// `SDIFF key [key ...]`
@@ -252,5 +257,12 @@ pub(super) fn sdiff(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
 pub(super) fn sdiffstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_written(ctx, &args[2..])?;
     let members = difference(ctx, &named)?;
-    store(ctx, args[1], members, "sdiffstore", reply)
+    // Where Redis takes the other sets out of a copy of the first, the result keeps the encoding of that copy.
+    let lookups = named[0].members.saturating_mul(named.iter().filter(|set| set.members > 0).count()) / 2;
+    let least = if !members.is_empty() && lookups > named.iter().map(|set| set.members).sum::<usize>() {
+        SetEncoding::of_members(&union(ctx, &named[..1])?.into_members(), ctx.store.encoding())
+    } else {
+        SetEncoding::Intset
+    };
+    store(ctx, args[1], members, least, "sdiffstore", reply)
 }

@@ -11,6 +11,7 @@ use crate::command::items::Items;
 use crate::command::random::{Count, distinct, reply_random};
 use crate::resp::Reply;
 use crate::storage::StorageResult;
+use crate::storage::sets::SetEncoding;
 use crate::types::number::parse_i64;
 
 /// When SPOP takes more than this many times what stays, it makes a new set of what stays. As in Redis.
@@ -92,7 +93,7 @@ fn pop_many(ctx: &mut WriteContext<'_>, key: &[u8], count: usize, reply: &mut Re
         let expires_at = ctx.meta(key)?.and_then(|meta| meta.expires_at);
         let mut kept = kept.into_members();
         arrange(ctx, key, &mut kept)?;
-        ctx.engine_mut(at).put_set(at, kept, expires_at)?;
+        ctx.engine_mut(at).put_set(at, kept, SetEncoding::Intset, expires_at)?;
         ctx.removed(count as u64, EventClass::Set, "spop", key);
     } else if count > 0 {
         let mut popped = Vec::with_capacity(count);

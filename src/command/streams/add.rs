@@ -59,6 +59,9 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
             return Err(TOO_LARGE);
         }
         initial_limits.store(stream)?;
+        if level >= Level::REDIS_8 {
+            stream.reopen_last_node()?;
+        }
         stream.append(id, fields)?;
         if let Some((producer, key)) = &message {
             ProducerTable::of(&*stream)?.record(stream, producer, &Message { key: key.clone(), id }, now)?;

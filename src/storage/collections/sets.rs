@@ -2,7 +2,7 @@
 
 use crate::storage::hash::SetMembers;
 use crate::storage::rows::RowSet;
-use crate::storage::sets::VisitMember;
+use crate::storage::sets::{SetEncoding, VisitMember};
 use crate::storage::{Address, Object, ScanCursor, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
@@ -25,8 +25,15 @@ pub trait SetEngine {
         })?;
         Ok(Some(Object::Set(members)))
     }
-    /// Creates or replaces a key with the whole value. Without members the key is gone afterwards.
-    fn put_set(&mut self, at: Address<'_>, members: Vec<Vec<u8>>, expires_at: Option<UnixMs>) -> StorageResult<()>;
+    /// Creates or replaces a key with the whole value. The set begins in the encoding `least` and leaves it as the members
+    /// require. Without members the key is gone afterwards.
+    fn put_set(
+        &mut self,
+        at: Address<'_>,
+        members: Vec<Vec<u8>>,
+        least: SetEncoding,
+        expires_at: Option<UnixMs>,
+    ) -> StorageResult<()>;
 }
 
 impl SetRead<'_> {

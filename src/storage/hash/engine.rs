@@ -18,6 +18,7 @@ use super::{
     small_set,
 };
 use crate::storage::field_expiry::FieldExpiryEngine;
+use crate::storage::sets::SetEncoding;
 use crate::storage::settings::EMBSTR_MAX_BYTES;
 use crate::storage::streams::{StreamEngine, StreamObject};
 use crate::storage::value::EngineUsage;
@@ -413,7 +414,7 @@ impl Engine for HashEngine {
             }
             Object::ExpiringHash(fields) => self.put_expiring_hash(at, &fields, expires_at)?,
             Object::List(elements) => self.put_list(at, elements, expires_at)?,
-            Object::Set(members) => self.put_set(at, members, expires_at)?,
+            Object::Set(members) => self.put_set(at, members, SetEncoding::Intset, expires_at)?,
             Object::Zset(members) => self.put_zset(at, members, expires_at)?,
             Object::Stream(stream) => self.put_stream(at, &stream, expires_at)?,
         }
@@ -533,6 +534,10 @@ impl Engine for HashEngine {
 
     fn hash_set(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize> {
         hashes::set(self, at, hash_of(at.key), pairs, FieldExpiry::Clear, now)
+    }
+
+    fn hash_make_table(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
+        hashes::make_table(self, at, hash_of(at.key), now)
     }
 
     fn hash_remove(&mut self, at: Address<'_>, fields: &[&[u8]], now: UnixMs) -> StorageResult<usize> {

@@ -83,6 +83,13 @@ impl LargeHash {
         self.expiries.get_or_insert_default().small = true;
     }
 
+    /// Makes it report `hashtable`.
+    pub(super) fn make_table(&mut self) {
+        if let Some(expiries) = &mut self.expiries {
+            expiries.small = false;
+        }
+    }
+
     /// Notes that pairs were set: a small hash that breaks a threshold is so no longer.
     pub(super) fn check_small(&mut self, settings: &EncodingSettings, pairs: &[(&[u8], &[u8])]) {
         let len = self.table.len();

@@ -67,6 +67,29 @@ pub(super) fn set(
     Ok(added)
 }
 
+/// Gives a hash the encoding `hashtable`.
+pub(super) fn make_table(engine: &mut HashEngine, at: Address<'_>, hash: u64, now: UnixMs) -> StorageResult<()> {
+    let Some(position) = engine.live_position(at, hash, now) else { return Ok(()) };
+    let database = database_mut(&mut engine.databases, at.db);
+    let clock = database.clock(at.slot, position);
+    let record = database.record(at.slot, position);
+    match record.payload() {
+        Payload::Compact(bytes) => {
+            let expires_at = record.expires_at();
+            let value = NewValue::Large(Large::Hash(Box::new(LargeHash::from_compact(bytes))));
+            database.put((at.slot, hash, at.key), Some(position), expires_at, value, clock);
+        }
+        Payload::Large(index) if is_hash(database, at, index) => {
+            database.change_large_untouched(at.slot, position, index, |large| match large {
+                Large::Hash(hash) => hash.make_table(),
+                _ => unreachable!("it was a hash"),
+            });
+        }
+        _ => return Err(StorageError::WrongType),
+    }
+    Ok(())
+}
+
 /// Removes fields of a hash, and the key with the last; answers how many were there.
 pub(super) fn remove(
     engine: &mut HashEngine,

@@ -113,7 +113,13 @@ impl SetEngine for HashEngine {
         Ok(removed)
     }
 
-    fn put_set(&mut self, at: Address<'_>, members: Vec<Vec<u8>>, expires_at: Option<UnixMs>) -> StorageResult<()> {
+    fn put_set(
+        &mut self,
+        at: Address<'_>,
+        members: Vec<Vec<u8>>,
+        least: SetEncoding,
+        expires_at: Option<UnixMs>,
+    ) -> StorageResult<()> {
         let hash = hash_of(at.key);
         let clock = self.clock;
         let HashEngine { databases, encoding: settings, scratch, .. } = self;
@@ -125,9 +131,9 @@ impl SetEngine for HashEngine {
             }
             return Ok(());
         }
-        small_set::clear(scratch, SetEncoding::Intset);
+        small_set::clear(scratch, least);
         let members: Vec<&[u8]> = members.iter().map(Vec::as_slice).collect();
-        let value = match add_all(scratch, SetEncoding::Intset, &members, settings).1 {
+        let value = match add_all(scratch, least, &members, settings).1 {
             Some(set) => NewValue::Large(Large::Set(Box::new(set))),
             None => NewValue::Inline(Payload::Set(scratch)),
         };

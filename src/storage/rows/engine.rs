@@ -11,6 +11,7 @@ use super::hash_view::RowHash;
 use super::known::Known;
 use super::{RowEngine, SWEEP_ROWS_PER_COMMIT};
 use crate::storage::field_expiry::FieldExpiryEngine;
+use crate::storage::sets::SetEncoding;
 use crate::storage::settings::EMBSTR_MAX_BYTES;
 use crate::storage::streams::{StreamEngine, StreamObject};
 use crate::storage::value::EngineUsage;
@@ -251,7 +252,7 @@ impl Engine for RowEngine {
             }
             Object::ExpiringHash(fields) => self.put_expiring_hash(at, &fields, expires_at),
             Object::List(elements) => self.put_list(at, elements, expires_at),
-            Object::Set(members) => self.put_set(at, members, expires_at),
+            Object::Set(members) => self.put_set(at, members, SetEncoding::Intset, expires_at),
             Object::Zset(members) => self.put_zset(at, members, expires_at),
             Object::Stream(stream) => self.put_stream(at, &stream, expires_at),
         }
@@ -347,6 +348,10 @@ impl Engine for RowEngine {
 
     fn hash_set(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize> {
         self.set_fields(at, pairs, false, now)
+    }
+
+    fn hash_make_table(&mut self, at: Address<'_>, _: UnixMs) -> StorageResult<()> {
+        self.make_big(at)
     }
 
     fn hash_remove(&mut self, at: Address<'_>, fields: &[&[u8]], now: UnixMs) -> StorageResult<usize> {

@@ -71,13 +71,19 @@ impl SetEngine for RowEngine {
         Ok(removed)
     }
 
-    fn put_set(&mut self, at: Address<'_>, members: Vec<Vec<u8>>, expires_at: Option<UnixMs>) -> StorageResult<()> {
+    fn put_set(
+        &mut self,
+        at: Address<'_>,
+        members: Vec<Vec<u8>>,
+        least: SetEncoding,
+        expires_at: Option<UnixMs>,
+    ) -> StorageResult<()> {
         let old = self.known(at)?;
         if members.is_empty() {
             return if old.is_some() { self.replace(at, old, None) } else { Ok(()) };
         }
         let members: Vec<&[u8]> = members.iter().map(Vec::as_slice).collect();
-        self.write_members(at, old, None, &members, SetEncoding::Intset, expires_at).map(|_added| ())
+        self.write_members(at, old, None, &members, least, expires_at).map(|_added| ())
     }
 }
 

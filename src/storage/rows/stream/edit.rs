@@ -195,6 +195,24 @@ impl StreamEdit for RowStreamEdit<'_> {
         Ok(())
     }
 
+    fn reopen_last_node(&mut self) -> StorageResult<()> {
+        if self.state.tail.live > 0 || self.state.head.len == 0 {
+            return Ok(());
+        }
+        let Some(node) = self.view().node_of(self.state.head.last)? else { return Ok(()) };
+        // The row of a node lacks the fields that it began with, so those of its first remaining entry stand in.
+        let mut hash = 0;
+        self.view().entries(IdRange::from(node.master), false, &mut |_, pairs| {
+            let fields: Vec<&[u8]> = pairs.iter().flat_map(|&(field, value)| [field, value]).collect();
+            hash = hash_fields(&fields);
+            false
+        })?;
+        self.engine.overlay.remove(node_row(self.version, node.master));
+        self.state.tail = node;
+        self.state.tail_fields = hash;
+        Ok(())
+    }
+
     fn remove(&mut self, id: StreamId) -> StorageResult<bool> {
         if !self.contains(id)? {
             return Ok(false);

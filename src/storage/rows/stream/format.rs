@@ -6,7 +6,7 @@
 //! ```text
 //! row key, after 'E' version u64                          row value
 //! 0  id                                                   an entry: count varint, then field and value, runs
-//! 1  id                                                   a node that gets no more entries: last id, live u32, total u32, weight u32
+//! 1  id                                                   a node that is not the open one: last id, live u32, total u32, weight u32
 //! 2  part                                                 a group's name: group u64, the full name when digested
 //! 3  group u64  0                                         a group: last id, read u64 (all ones: unknown), pending u64, consumers u64,
 //!                                                         next consumer u64, first pending id
