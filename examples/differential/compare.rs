@@ -193,11 +193,38 @@ fn mismatches(peer: Peer, unit: &Unit<'_>, marks: &Marks, name: &str, answers: [
     mismatches
 }
 
-/// Sends a round to all servers and compares their answers with those of the first; answers how many commands were refused.
-pub(crate) fn compare(servers: &mut [Server], round: &Round, known: &mut Known) -> Result<u64, Box<Difference>> {
+/// How much of a round was compared.
+#[derive(Clone, Copy)]
+pub(crate) struct Compared {
+    pub(crate) commands: usize,
+    /// Those of them that the peer refused.
+    pub(crate) refused: u64,
+}
+
+/// The commands that may write, in lower case and without their subcommands.
+fn writes_of(server: &mut Server) -> HashSet<Vec<u8>> {
+    let Value::Array(names) = server.commands.call(&["COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"]) else {
+        panic!("{} does not list its commands", server.name)
+    };
+    let names = names.iter().filter_map(|name| match name {
+        Value::Bulk(name) => name.split(|&byte| byte == b'|').next(),
+        _ => None,
+    });
+    names.map(<[u8]>::to_vec).collect()
+}
+
+/// Whether one server refused a write that the other executed, so that their data may differ from now on.
+fn diverges(writes: &HashSet<Vec<u8>>, name: &[u8], expected: &Value, found: &Value) -> bool {
+    expected.is_error() != found.is_error() && writes.contains(&name.to_ascii_lowercase())
+}
+
+/// Sends a round to all servers and compares their answers with those of the first. The round ends early at a known difference
+/// after which the data may differ.
+pub(crate) fn compare(servers: &mut [Server], round: &Round, known: &mut Known) -> Result<Compared, Box<Difference>> {
     let (reference, others) = servers.split_first_mut().expect("there is a reference");
     let (mut refused, mut done) = (0, 0);
     let mut marks = Marks::default();
+    let writes = writes_of(reference);
     let units: Vec<&[Command]> = round.commands.chunk_by(|a, b| a.queued && b.queued).collect();
     for batch in units.chunks(BATCH) {
         let units: Vec<Unit<'_>> = batch.iter().map(|commands| Unit::of(commands, round)).collect();
@@ -209,8 +236,15 @@ pub(crate) fn compare(servers: &mut [Server], round: &Round, known: &mut Known) 
         reference.commands.send(&for_reference);
         others.iter_mut().for_each(|server| server.commands.send(&request));
         // All replies of the batch are read, or they would be taken for those of the next round.
-        let mut failure = None;
+        let (mut failure, mut has_diverged) = (None, false);
         for unit in &units {
+            if has_diverged {
+                unit.receive(reference);
+                for other in others.iter_mut() {
+                    unit.receive(other);
+                }
+                continue;
+            }
             unit.commands.iter().for_each(|command| marks.follow(command));
             let expected = unit.receive(reference);
             let own = unit.exchanges.iter().zip(&expected.replies).map(|(exchange, replies)| exchange.own(replies));
@@ -221,7 +255,15 @@ pub(crate) fn compare(servers: &mut [Server], round: &Round, known: &mut Known) 
                 for (index, line, expected, found) in
                     mismatches(round.peer, unit, &marks, &other.name, [&expected, &found])
                 {
-                    if failure.is_none() && !known.covers(&line, &expected, &found) {
+                    if failure.is_some() {
+                        break;
+                    }
+                    if known.covers(&line, &expected, &found) {
+                        if diverges(&writes, &unit.commands[index].args[0], &expected, &found) {
+                            has_diverged = true;
+                            break;
+                        }
+                    } else {
                         let place = if unit.is_transaction() {
                             format!(" (command {} in MULTI)", index + 1)
                         } else {
@@ -241,6 +283,23 @@ pub(crate) fn compare(servers: &mut [Server], round: &Round, known: &mut Known) 
         if let Some(failure) = failure {
             return Err(failure);
         }
+        if has_diverged {
+            break;
+        }
     }
-    Ok(refused)
+    Ok(Compared { commands: done, refused })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_write_that_one_side_refuses_ends_a_round() {
+        let writes = HashSet::from([b"sort".to_vec()]);
+        let (error, one) = (Value::Error(b"ERR".to_vec()), Value::Integer(1));
+        assert!(diverges(&writes, b"SORT", &one, &error) && diverges(&writes, b"sort", &error, &one));
+        assert!(!diverges(&writes, b"SORT", &error, &error) && !diverges(&writes, b"SORT", &one, &Value::Null));
+        assert!(!diverges(&writes, b"BITCOUNT", &one, &error));
+    }
 }

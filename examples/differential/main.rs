@@ -106,15 +106,16 @@ fn main() -> ExitCode {
     let mut known = Known::parse(&read(&options.known), peer);
     println!("{peer_name}: seed {}, {} commands of {} kinds", options.seed, options.commands, grammar.len());
     let started = Instant::now();
-    let (mut done, mut errors, mut rounds) = (0u64, 0u64, 0u64);
+    let (mut done, mut errors, mut rounds, mut cut_short) = (0u64, 0u64, 0u64, 0u64);
     while done < options.commands {
         // Every round can be repeated alone: --seed takes this number too.
         let seed = options.seed + rounds;
         let round = grammar.round(&mut Rng::new(seed), ROUND_COMMANDS);
         match compare::compare(&mut servers, &round, &mut known) {
-            Ok(refused) => {
-                errors += refused;
-                done += round.commands.len() as u64;
+            Ok(compared) => {
+                errors += compared.refused;
+                done += compared.commands as u64;
+                cut_short += u64::from(compared.commands < round.commands.len());
             }
             Err(difference) if options.survey => {
                 println!("seed {seed}: {difference}");
@@ -142,7 +143,7 @@ fn main() -> ExitCode {
     let refused = errors as f64 * 100.0 / done as f64;
     println!(
         "differential: {done} commands in {rounds} rounds without a difference from {peer_name}, {refused:.0} % of them refused by \
-         all; {}",
+         all; {cut_short} rounds ended early at a write that only one side refused; {}",
         known.summary()
     );
     ExitCode::SUCCESS

@@ -95,6 +95,10 @@ impl<'r> Values<'r> {
             "small" => self.name_number(),
             "int" => self.integer(),
             "index" => self.index(),
+            "index-32" => match self.index() {
+                wide if wide.parse::<i64>().is_ok() && wide.parse::<i32>().is_err() => i32::MIN.to_string(),
+                other => other,
+            },
             "field-value" => match self.integer() {
                 lowest if lowest == i64::MIN.to_string() => "-4000000000000000000".to_owned(),
                 other => other,
