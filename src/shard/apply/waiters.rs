@@ -17,7 +17,7 @@ use crate::shard::events::key_events::{ChangedKeys, KeySubscriber};
 use crate::shard::log_entry::{Record, decode_waiters};
 use crate::shard::owns_keys;
 use crate::shard::queue::Offer;
-use crate::shard::queue::command_batch::Submitted;
+use crate::shard::queue::submitted::Submitted;
 use crate::shard::recovery::panics::Part;
 use crate::shard::write::cross_engine::may_span_engines;
 use crate::storage::hash::IgnoredAccesses;

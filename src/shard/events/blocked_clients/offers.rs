@@ -19,7 +19,8 @@ use crate::resp::ReplyBuffer;
 use crate::shard::Shard;
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber, changed_keys};
 use crate::shard::log_entry::{Header, Record, Records, WAITERS, encode_waiters, insert_settings};
-use crate::shard::queue::command_batch::{CommandBatch, Op, Push, Submitted};
+use crate::shard::queue::command_batch::{CommandBatch, Op, Push};
+use crate::shard::queue::submitted::Submitted;
 use crate::shard::queue::{Offer, Proposal};
 use crate::types::Db;
 

@@ -6,7 +6,8 @@ use super::{BlockedClients, Stage, State};
 use crate::command::ReadContext;
 use crate::command::streams::has_news;
 use crate::shard::Shard;
-use crate::shard::queue::command_batch::{Step, Submitted};
+use crate::shard::queue::command_batch::Step;
+use crate::shard::queue::submitted::Submitted;
 use crate::storage::Kind;
 use crate::types::Db;
 

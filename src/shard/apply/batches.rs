@@ -1,0 +1,151 @@
+//! Executes the batches of an entry whose clients wait on this node, and delivers their replies.
+
+use std::task::Waker;
+
+use super::Execution;
+use super::commands::Commands;
+use super::outcome::{fail, stopped_by};
+use crate::clock;
+use crate::command::{CommandError, CommandOutcome, Flags};
+use crate::resp::ReplyBuffer;
+use crate::script::as_sent;
+use crate::shard::Replies;
+use crate::shard::log_entry::Records;
+use crate::shard::queue::Proposal;
+use crate::shard::queue::command_batch::Op;
+use crate::shard::queue::submitted::Submitted;
+use crate::storage::StorageResult;
+use crate::storage::hash::IgnoredAccesses;
+
+/// Room made for the reply of each command; most writes answer less.
+const TYPICAL_REPLY_BYTES: usize = 8;
+
+impl<'p> Execution<'_, 'p> {
+    /// Executes an entry whose clients wait on this node.
+    pub(super) fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
+        let Proposal { batches, ops, local, answers, notifications, messages, step, offers, .. } = proposal;
+        let mut local = Commands::new(Records::over(local));
+        let (mut args, mut local_args) = (Vec::new(), Vec::new());
+        let mut ops = ops.iter();
+        let mut failure = None;
+        for batch in &*batches {
+            let mut own = ops.by_ref().take(batch.ops);
+            if batch.is_guarded && failure.is_none() {
+                match self.pass_next_guard(&mut args) {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        for _ in own.filter(|op| matches!(op, Op::Read { .. })) {
+                            local.next(self.store, &mut local_args)?;
+                        }
+                        wakers.extend(batch.give_back());
+                        continue;
+                    }
+                    Err(error) => failure = Some(error),
+                }
+            }
+            let mut replies = batch.mailbox.take_buffer();
+            replies.open().reserve(batch.ops * TYPICAL_REPLY_BYTES);
+            let mut ends = Vec::new();
+            let begun = self.begun;
+            let mut outcome = CommandOutcome::Done;
+            while let Some(op) = own.next() {
+                let start = replies.len();
+                let mut commands = 1;
+                let mut next = Some(op);
+                if let Op::Transaction { commands: inner } = *op {
+                    commands = inner;
+                    replies.reply(batch.protocol).array(inner as usize);
+                    next = None;
+                }
+                for _ in 0..commands {
+                    let op = next.take().or_else(|| own.next());
+                    if let (None, Some(op)) = (&failure, op) {
+                        match self.run_op(*op, batch, &mut local, &mut args, &mut local_args, &mut replies) {
+                            Ok(what) => outcome = what,
+                            Err(error) => failure = Some(error),
+                        }
+                    }
+                }
+                if let Op::Transaction { .. } = op {
+                    outcome = CommandOutcome::Done;
+                }
+                if let Some(error) = &failure {
+                    outcome = fail(CommandError::Static(stopped_by(error)), &mut replies.reply(batch.protocol), start);
+                } else {
+                    self.send_effects();
+                    failure = self.serve_behind(batch, offers, wakers).err();
+                }
+                if batch.wants_ends {
+                    ends.push(replies.len());
+                }
+            }
+            if batch.wants_ends {
+                batch.mailbox.put_ends(ends);
+            }
+            batch.mailbox.note_work(self.begun - begun);
+            self.shard.events.invalidations().report(batch.mailbox.tracker());
+            wakers.extend(batch.deliver(replies, outcome));
+        }
+        let result = match failure {
+            Some(error) => Err(error),
+            // Records that no client waits for may stand after the last command.
+            None => self.replay(),
+        };
+        if let Some((step, answer)) = step.take().zip(self.answer) {
+            // Who waited may be gone.
+            let _ = step.send(answer);
+        }
+        if result.is_ok() {
+            self.shard.notify_all(self.shared.events, notifications);
+            messages.iter().for_each(|step| self.shard.publish_for_script(step.spec, &step.borrowed()));
+        }
+        for (batch, mut replies) in std::mem::take(answers) {
+            if let Err(error) = &result {
+                replies = Replies::error(stopped_by(error), 1, batch.protocol);
+            }
+            batch.mailbox.put_ends(replies.ends);
+            wakers.extend(batch.deliver(replies.bytes, replies.outcome));
+        }
+        result
+    }
+
+    /// Executes a command whose client waits on this node, and counts it.
+    fn run_op<'l>(
+        &mut self,
+        op: Op,
+        batch: &Submitted,
+        local: &mut Commands<'l>,
+        args: &mut Vec<&'p [u8]>,
+        local_args: &mut Vec<&'l [u8]>,
+        replies: &mut ReplyBuffer,
+    ) -> StorageResult<CommandOutcome> {
+        let watched_from = self.shard.counters.traffic.is_watched().then(|| replies.len());
+        let (spec, result, args): (_, _, &[&[u8]]) = match op {
+            Op::Write { spec } => {
+                let db = self.next_command(args)?;
+                let _ignored = (!batch.touch).then(IgnoredAccesses::begin);
+                (spec, self.write(spec, db, args, &mut replies.reply(batch.protocol)), args)
+            }
+            Op::Read { spec, db } => {
+                local.next(self.store, local_args)?;
+                let reply = &mut replies.reply(batch.protocol);
+                (spec, self.read(spec, db, local_args, batch.touch, reply), local_args)
+            }
+            Op::Transaction { .. } => return Ok(CommandOutcome::Done),
+        };
+        let ended = clock::instant();
+        let nanos = ended.duration_since(std::mem::replace(&mut self.begun, ended)).as_nanos() as u64;
+        let outcome = result?;
+        // The client of a command that may wait goes on waiting when there is nothing.
+        if !matches!(outcome, CommandOutcome::Nothing) || !spec.flags.has(Flags::BLOCKING) {
+            let (spec, args) = as_sent(spec, args);
+            self.tally.note(&self.shard.counters, (spec, args), nanos, &outcome, || batch.mailbox.origin());
+            self.shard.counters.load.observe(spec, args, nanos, || true);
+            if let Some(start) = watched_from {
+                let reply_bytes = replies.len().saturating_sub(start);
+                self.shard.counters.traffic.note(spec, args, nanos, reply_bytes, || batch.mailbox.origin());
+            }
+        }
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,193 @@
+//! Executes one command of an entry: a write, a script or a read.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+
+use super::outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail};
+use super::{Execution, guard};
+use crate::command::{CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, WriteContext};
+use crate::resp::Reply;
+use crate::script::{Abort, Environment};
+use crate::shard::events::key_events::changed_keys;
+use crate::shard::events::notifications::AbsentKeys;
+use crate::shard::events::propagation;
+use crate::shard::log_entry::Header;
+use crate::shard::moving::KEYS_ARE_MOVING;
+use crate::shard::recovery::panics::Part;
+use crate::shard::scripts::run::{Occasion, OneEngine};
+use crate::shard::scripts::script_growth::ScriptGrowth;
+use crate::shard::slots::Write;
+use crate::shard::write::cross_engine::may_span_engines;
+use crate::storage::{StorageError, StorageResult};
+use crate::types::Db;
+use crate::types::rng::Rng;
+
+/// The answer to a script's command that tells how one replica keeps a key.
+const OF_ONE_REPLICA: &str =
+    "ERR This Redis command is not allowed from a script that may write: replicas answer it differently";
+
+impl Execution<'_, '_> {
+    /// Runs a write.
+    #[inline]
+    pub(super) fn write(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        self.ordinal += 1;
+        if let Some(waiters) = &mut self.waiters {
+            waiters.begin_write(self.ordinal);
+        }
+        let part = Part::Command(self.ordinal);
+        let start = reply.len();
+        if self.shard.recovery.panics().leave_out(self.index, part) {
+            self.shard.note_left_out(self.index);
+            return Ok(fail(CommandError::Static(LEFT_OUT), reply, start));
+        }
+        if may_span_engines(spec) && self.spans_engines(spec, db, args) {
+            return Ok(fail(CommandError::Static(KEYS_ARE_MOVING), reply, start));
+        }
+        let seed = self.header.seed.wrapping_add(self.ordinal);
+        if spec.flags.has(Flags::SCRIPT) {
+            let ran = catch_unwind(AssertUnwindSafe(|| self.script(db, args, seed, reply)));
+            let result = ran.map_err(|_| self.shard.note_panic(self.index, part, Some(spec), &args[..2]))?;
+            return conclude(result, false, reply, start);
+        }
+        self.change(part, spec, db, args, seed, reply)
+    }
+
+    /// Runs a script. Whatever it is answered is the same on all replicas.
+    #[inline(never)]
+    fn script(&mut self, db: Db, args: &[&[u8]], seed: u64, reply: &mut Reply<'_>) -> Result<(), CommandError> {
+        let (shard, Header { now, level, .. }) = (self.shard, self.header);
+        let (mut rng, mut engine, is_own) = (Rng::new(seed), OneEngine::default(), shard.queue.is_own(&self.header));
+        let environment = Environment {
+            db,
+            now,
+            seed: rng.next_u64(),
+            level,
+            shared: self.shared,
+            full_keyspaces: self.full_keyspaces,
+        };
+        let mut growth = ScriptGrowth::new(args, &environment);
+        let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
+        let (place, part) = ((self.index, self.ordinal), Part::Command(self.ordinal));
+        shard.run_logged_script((place, args), (environment, occasion), reply, &mut |spec, db, args, reply| {
+            if let Handler::Server(_) = spec.handler {
+                if is_own {
+                    shard.publish_for_script(spec, args);
+                }
+                // Each replica has other subscribers.
+                reply.integer(0);
+                return Ok(CommandOutcome::Done);
+            }
+            if spec.name == "OBJECT" {
+                return Ok(CommandOutcome::Failed(CommandError::Static(OF_ONE_REPLICA)));
+            }
+            if let Some(error) = guard::refusal_in_script(self.store, spec, args) {
+                return Ok(CommandOutcome::Failed(error));
+            }
+            match engine.admit(self.store, self.shared.databases, (spec, db, args)) {
+                Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
+                Ok(_) => {}
+                Err(error) => return Ok(CommandOutcome::Failed(error)),
+            }
+            if spec.is_write() {
+                growth.before(self.store, (spec, db, args))?;
+                let outcome = self.change(part, spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage)?;
+                return growth.after(self.store, (spec, db, args), &outcome).map(|()| outcome);
+            }
+            let rng = Rng::new(rng.next_u64()).into();
+            let context = ReadContext { now, level, rng, ..shard.read_context(self.store, &self.shared, db, now) };
+            shard.execute_read(spec, &context, args, reply, &mut self.tally).map_err(Abort::Storage)
+        })
+    }
+
+    /// Calls the handler of a write. A panic is blamed on `part`.
+    #[inline]
+    pub(super) fn change(
+        &mut self,
+        part: Part,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        seed: u64,
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        let Handler::Write(handler) = spec.handler else {
+            let detail = format!("{} is not a write", spec.name);
+            return Err(StorageError::Corrupt { what: "log entry", detail });
+        };
+        let (mut rng, start) = (Rng::new(seed), reply.len());
+        if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
+            self.before_change_of_all_keys(spec);
+        }
+        self.shard.events.invalidations().note_write(spec);
+        let changed = || changed_keys(spec, db, self.shared.databases, args);
+        if let Some(waiters) = &mut self.waiters {
+            waiters.note_change(changed());
+        }
+        let before = self.shard.before_write(self.store, self.header.now, changed);
+        let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
+        (context.first_argument, context.scope) = (self.commands.first_argument(), self.scope.as_ref());
+        context.store.begin_command();
+        let absent = AbsentKeys::before(&context, spec, args);
+        if let Some(effects) = &mut self.effects {
+            propagation::before(effects, &mut context, spec, args)?;
+        }
+        let planted = self.planted.as_ref();
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            if let Some(planted) = planted {
+                planted.panic_if_meant(&mut context, args);
+            }
+            handler(&mut context, args, reply)
+        }));
+        let Ok(result) = result else {
+            if !self.store.may_have_changed() {
+                self.shard.log_panic(self.index, self.ordinal, spec, args);
+                return Ok(fail(CommandError::Static(LEFT_OUT), reply, start));
+            }
+            return Err(self.shard.note_panic(self.index, part, Some(spec), args));
+        };
+        if let Some(absent) = absent {
+            self.shard.notify_all(self.shared.events, &absent.events(&context, result.is_ok()));
+        }
+        if let Some(effects) = &mut self.effects
+            && result.is_ok()
+            && !matches!(propagation::after(effects, &mut context, spec, args), Ok(true))
+        {
+            effects.give_up();
+        }
+        let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
+        let only = context.only_changed.take();
+        if self.is_captured && self.store.may_have_changed() {
+            let write = Write { spec, db, args, seed, has_failed: result.is_err(), scope: self.scope.as_ref() };
+            self.shard.slots.with_capture(|capture| capture.write(&write, self.store)).transpose()?;
+        }
+        self.tally.hits += hits;
+        self.tally.misses += misses;
+        if dirty > 0 {
+            self.shard.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
+            self.shard.after_write(self.store, self.header.now, &before, only.as_deref());
+        }
+        conclude(result, found_nothing, reply, start)
+    }
+
+    pub(super) fn read(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        touch: bool,
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        let context = ReadContext {
+            touch,
+            now: self.header.now,
+            ..self.shard.read_context(self.store, &self.shared, db, self.header.now)
+        };
+        self.shard.execute_read(spec, &context, args, reply, &mut self.tally)
+    }
+}

@@ -1,0 +1,95 @@
+//! Raft's interface to a shard: applies entries, and takes and restores snapshots.
+
+use std::io;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::{apply, skip};
+use crate::clock;
+use crate::raft::{SnapshotJob, StateMachine};
+use crate::shard::events::key_events::KeyEvent;
+use crate::shard::{Shard, snapshot};
+use crate::types::LogIndex;
+
+/// The raft group's view of the shard.
+pub(in crate::shard) struct Machine {
+    shard: Arc<Shard>,
+    /// The execution of the last entry.
+    busy: Option<Range<Instant>>,
+}
+
+impl Machine {
+    pub(in crate::shard) fn new(shard: Arc<Shard>) -> Self {
+        Self { shard, busy: None }
+    }
+
+    /// Does a part of the machine's work. A panic is an error like any other: it ends the shard, and raft hears of it.
+    fn guarded<T>(&mut self, what: &str, work: impl FnOnce(&Arc<Shard>) -> io::Result<T>) -> io::Result<T> {
+        let shard = &self.shard;
+        catch_unwind(AssertUnwindSafe(|| work(shard))).unwrap_or_else(|_| {
+            shard.fail_after_panic(what);
+            Err(io::Error::other(format!("{what} panicked")))
+        })
+    }
+}
+
+impl StateMachine for Machine {
+    fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()> {
+        let (busy, now) = (self.busy.take(), clock::instant());
+        let applied = self.guarded("applying a log entry", |shard| apply(shard, index, term, payload, (busy, now)));
+        if self.shard.events.feeds().any() {
+            self.shard.events.feeds().end_unless_of(self.shard.store.read().owned());
+        }
+        self.busy = Some(now..clock::instant());
+        applied
+    }
+
+    fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()> {
+        self.guarded("applying an empty log entry", |shard| skip(shard, index, term))
+    }
+
+    fn begin_snapshot(&mut self) -> io::Result<Box<dyn SnapshotJob>> {
+        self.guarded("beginning a snapshot", |shard| {
+            let job = snapshot::begin(shard).map_err(io::Error::other)?;
+            Ok(Box::new(job) as Box<dyn SnapshotJob>)
+        })
+    }
+
+    fn begin_whole_snapshot(&mut self, newest: Option<(&Path, u64)>) -> io::Result<Option<Box<dyn SnapshotJob>>> {
+        self.guarded("beginning a snapshot for another replica", |shard| {
+            if shard.withholds_state() {
+                return Err(io::Error::other("this replica has diverged from the log and cannot send a snapshot"));
+            }
+            // The newest may be of a time when there were row engines.
+            let rests_on_files = newest.map_or(Ok(false), |(body, offset)| snapshot::rests_on_files(body, offset))?;
+            if !rests_on_files && shard.store.read().row_engine_bits() == 0 {
+                return Ok(None);
+            }
+            let job = snapshot::begin_whole(shard).map_err(io::Error::other)?;
+            Ok(Some(Box::new(job) as Box<dyn SnapshotJob>))
+        })
+    }
+
+    fn restore(&mut self, index: LogIndex, term: u64, body: &Path, body_offset: u64) -> io::Result<()> {
+        self.guarded("restoring a snapshot", |shard| {
+            // Nobody reads what is half there.
+            shard.lifecycle.suspend_service();
+            shard.events.feeds().end("a snapshot has replaced a replica of this node");
+            snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
+            // The entries that it stands for may have been steps of migrations.
+            if !shard.has_first_holdings() {
+                shard.queue.set_knows_slots(true);
+            }
+            shard.note_service();
+            shard.note_free();
+            shard.tell(KeyEvent::Restored);
+            shard.note_applied(index);
+            Ok(())
+        })
+    }
+}

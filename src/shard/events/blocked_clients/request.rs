@@ -1,0 +1,384 @@
+//! A blocking request, from its registration until it is served or stops waiting.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use tokio::sync::{Notify, watch};
+
+use super::{BlockedClient, Stage, may_claim};
+use crate::clock;
+use crate::command::error::CROSS_SLOT;
+use crate::command::streams::stream_wait;
+use crate::command::{CommandOutcome, Flags, Waiting};
+use crate::limits::FORWARD_TIMEOUT;
+use crate::raft::{Leadership, Role};
+use crate::resp::ReplyBuffer;
+use crate::shard::queue::command_batch::{CommandBatch, Step};
+use crate::shard::queue::mailbox::Mailbox;
+use crate::shard::{ExecuteOptions, Executed, SentTo, Shard, wait_done};
+use crate::storage::store::Store;
+use crate::storage::{EncodingSettings, Kind};
+use crate::types::slot::slot_of;
+use crate::types::{Db, NodeId, ReadPolicy};
+
+/// Why a client stops waiting without having been served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unserved {
+    /// Its time is over.
+    TimedOut,
+    /// Somebody called it off.
+    Cancelled,
+    /// This replica does not lead any more, or never did. Who does, if known.
+    NotLeader(Option<NodeId>),
+    /// The shard does not own the slot of its first key, or has given away another.
+    Moved {
+        /// Where to ask next.
+        sent_to: SentTo,
+        /// The shard owned the slot when the client came.
+        has_waited: bool,
+    },
+}
+
+/// What became of a request that may wait.
+#[derive(Debug)]
+pub enum Blocked {
+    /// The reply, which may be cut.
+    Served(ReplyBuffer),
+    /// The answer is this error.
+    Refused(&'static str),
+    /// It stopped waiting.
+    Unserved(Unserved),
+}
+
+/// Calls a waiting client off.
+#[derive(Default)]
+pub struct CallOff {
+    done: AtomicBool,
+    changed: Notify,
+}
+
+impl CallOff {
+    /// Calls it off.
+    pub fn call_off(&self) {
+        self.done.store(true, Ordering::Release);
+        self.changed.notify_waiters();
+        self.changed.notify_one();
+    }
+
+    /// Whether it was called off.
+    pub fn is_off(&self) -> bool {
+        self.done.load(Ordering::Acquire)
+    }
+
+    /// Waits until it is called off.
+    pub async fn wait(&self) {
+        while !self.is_off() {
+            self.changed.notified().await;
+        }
+    }
+}
+
+/// A client that waits; dropped, it waits no more.
+struct Place<'a> {
+    shard: &'a Arc<Shard>,
+    order: u64,
+    keys: Vec<(Db, Vec<u8>)>,
+    mailbox: Arc<Mailbox>,
+    wake: Arc<Notify>,
+    given: Arc<Notify>,
+    /// False for a reader of streams that had something to read at once: its `$` is not resolved.
+    is_prepared: bool,
+    /// Its command was executed here at least once.
+    has_run: AtomicBool,
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        // What it was to be served, or has left, is for the next. Readers take nothing.
+        if self.shard.events.blocked.leave(self.order).is_some_and(|left| left.stage == Stage::Served && !left.is_read)
+        {
+            self.shard.serve_keys(&self.keys, None);
+        }
+    }
+}
+
+impl Shard {
+    /// Executes a request that may wait, at the leader, and waits. `order` is the place that it had before, at this
+    /// leader or the one before it. A reply beyond `reply_max_bytes` is cut; 0 is no limit.
+    pub async fn execute_blocking(
+        self: &Arc<Self>,
+        batch: &mut CommandBatch,
+        options: ExecuteOptions,
+        deadline: Option<Instant>,
+        order: &mut Option<u64>,
+        call_off: &CallOff,
+        reply_max_bytes: usize,
+    ) -> Blocked {
+        loop {
+            if let Some(blocked) = self.wait_once(batch, options, deadline, order, call_off, reply_max_bytes).await {
+                return blocked;
+            }
+        }
+    }
+
+    /// `None` when it is to be tried again from the beginning.
+    async fn wait_once(
+        self: &Arc<Self>,
+        batch: &mut CommandBatch,
+        options: ExecuteOptions,
+        deadline: Option<Instant>,
+        order: &mut Option<u64>,
+        call_off: &CallOff,
+        reply_max_bytes: usize,
+    ) -> Option<Blocked> {
+        if self.lifecycle.is_out_of_service() || !self.is_leader() || !self.read_barrier().await {
+            return Some(self.not_leader());
+        }
+        // Who comes back to its place was let in before.
+        if self.lacks_disk_for_batch(batch) && order.is_none() {
+            return Some(Blocked::Refused(crate::shard::DISK_FULL));
+        }
+        let Some(step) = batch.single() else { return Some(Blocked::Refused("ERR this command cannot wait")) };
+        let Some(waiting) = Waiting::of(step.spec, &step.borrowed()) else {
+            return Some(Blocked::Refused("ERR this command cannot wait"));
+        };
+        if waiting.kind != Kind::Stream
+            && let Some(error) = self.wrong_arguments(&step, options)
+        {
+            return Some(Blocked::Served(error));
+        }
+        let leadership = self.leadership();
+        let keys: Vec<(Db, Vec<u8>)> =
+            waiting.keys(step.spec, &step.borrowed()).into_iter().map(|key| (step.db, key.to_vec())).collect();
+        let mut arriving = None;
+        if let Some(slot) = keys.first().map(|(_, key)| slot_of(key)).filter(|&slot| !self.owns(slot)) {
+            arriving = self.events.blocked.arriving.try_read().ok();
+            self.wait_for_take(&[slot]).await;
+        }
+        if call_off.is_off() {
+            // It went while nobody knew whether this replica leads.
+            return Some(Blocked::Unserved(Unserved::Cancelled));
+        }
+        let makes_consumer = order.is_none() && group_of(&step).is_some();
+        let (place, stage) = match self.block(batch, (step, waiting, keys), options, order, reply_max_bytes) {
+            Ok(entered) => entered,
+            Err(blocked) => return Some(blocked),
+        };
+        // Who is idle was found to have nothing when it entered. For the others, nobody has looked before the command has run.
+        if stage == Stage::New {
+            let timeout = clock::instant() + FORWARD_TIMEOUT;
+            while !self.serve_keys(&place.keys, Some(place.order)) && !call_off.is_off() && clock::instant() < timeout {
+                self.room().await;
+            }
+        }
+        self.events.blocked.settle(place.order);
+        drop(arriving);
+        let blocked = self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await;
+        if makes_consumer && !place.has_run.load(Ordering::Relaxed) {
+            // With a place it would not make the consumer at its next shard or leader either.
+            *order = None;
+        }
+        blocked
+    }
+
+    /// Sends a client on to the leader, if one is known.
+    fn not_leader(&self) -> Blocked {
+        Blocked::Unserved(Unserved::NotLeader(self.leader().filter(|_| !self.is_leader())))
+    }
+
+    /// Sends a client on to the shard that got the slot of its first key.
+    fn moved_away(&self, keys: &[(Db, Vec<u8>)], has_waited: bool) -> Unserved {
+        let slot = keys.first().map(|(_, key)| slot_of(key));
+        // If this shard has that slot, the client comes back and is told what is wrong.
+        let sent_to = slot.and_then(|slot| if self.owns(slot) { Some(self.id) } else { self.sent_to(slot) });
+        Unserved::Moved { sent_to: SentTo(sent_to), has_waited }
+    }
+
+    /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
+    fn wrong_arguments(&self, step: &Step, options: ExecuteOptions) -> Option<ReplyBuffer> {
+        let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.read_time(clock::now()));
+        let mut replies = ReplyBuffer::default();
+        let reply = replies.reply(options.protocol);
+        let tried = self.run_steps(&mut nothing, now, 0, std::slice::from_ref(step), false, reply);
+        matches!(tried, Ok((_, CommandOutcome::Failed(_)))).then_some(replies)
+    }
+
+    /// Enters a client among those who wait for its keys, if the shard owns them.
+    fn block<'a>(
+        self: &'a Arc<Self>,
+        batch: &mut CommandBatch,
+        (step, waiting, keys): (Step, Waiting, Vec<(Db, Vec<u8>)>),
+        options: ExecuteOptions,
+        order: &mut Option<u64>,
+        reply_max_bytes: usize,
+    ) -> Result<(Place<'a>, Stage), Blocked> {
+        let mailbox = Mailbox::new();
+        mailbox.set_tracker(batch.tracker);
+        mailbox.limit_replies(reply_max_bytes);
+        let is_read = batch.is_read_only();
+        let (wake, given) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let group = group_of(&step);
+        let mut is_prepared = true;
+        // No entry is applied between the look at the keys and the entering.
+        let store = self.replica();
+        if !store.owns_all() {
+            if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
+                return Err(Blocked::Unserved(self.moved_away(&keys, false)));
+            }
+            // Keys of several slots were let in while one shard had all. It may not wait for all of them, as BLMOVE.
+            if !batch.needs().are_owned(&store) {
+                return Err(Blocked::Refused(CROSS_SLOT));
+            }
+        }
+        let (mut stage, mut first, mut later, mut reads) = (Stage::New, None, None, None);
+        if waiting.kind == Kind::Stream {
+            let shared = self.shared();
+            let context = self.read_context(&store, &shared, step.db, clock::now());
+            let wait = stream_wait(&context, &step.borrowed()).ok().flatten();
+            is_prepared = wait.is_some();
+            reads = Some(Step { args: wait.map_or(step.args.clone(), |wait| wait.args), ..step });
+            if let Some(step) = reads.as_ref().filter(|_| is_prepared) {
+                if batch.is_read_only() {
+                    *batch = batch_of(step);
+                    stage = Stage::Idle;
+                } else if order.is_some() && !may_claim(step) {
+                    (first, stage) = (Some(batch_of(step)), Stage::Idle);
+                } else {
+                    // The consumer is made whether or not there is anything to read, once. So is a claimer's index,
+                    // which this replica may lack.
+                    later = Some(batch_of(step));
+                }
+            }
+        }
+        let client = BlockedClient {
+            batch: first.unwrap_or_else(|| batch.clone()),
+            reads,
+            later,
+            keys: keys.clone(),
+            kind: waiting.kind,
+            stage,
+            options,
+            mailbox: Arc::clone(&mailbox),
+            wake: Arc::clone(&wake),
+            given: Arc::clone(&given),
+            is_read,
+            again: false,
+            is_speculative: false,
+            is_leaving: false,
+            group,
+        };
+        let order = *order.insert(self.events.blocked.enter(client, *order));
+        Ok((
+            Place { shard: self, order, keys, mailbox, wake, given, is_prepared, has_run: AtomicBool::new(false) },
+            stage,
+        ))
+    }
+
+    /// Waits until a client is served or stops waiting. `None` when it has to enter again.
+    async fn wait_until_served(
+        self: &Arc<Self>,
+        place: &Place<'_>,
+        batch: &mut CommandBatch,
+        options: ExecuteOptions,
+        deadline: Option<Instant>,
+        call_off: &CallOff,
+        mut leadership: watch::Receiver<Leadership>,
+    ) -> Option<Blocked> {
+        let options = ExecuteOptions { policy: ReadPolicy::Lease, ..options };
+        let mut replies = ReplyBuffer::default();
+        let mut end: Option<Unserved> = None;
+        loop {
+            if let Some(end) = end.filter(|_| self.events.blocked.leave_at_rest(place.order)) {
+                return Some(Blocked::Unserved(end));
+            }
+            let due = async {
+                match deadline {
+                    Some(at) if end.is_none() => tokio::time::sleep_until(at.into()).await,
+                    _ => std::future::pending().await,
+                }
+            };
+            let called_off = async {
+                if end.is_some() {
+                    std::future::pending::<()>().await;
+                }
+                call_off.wait().await;
+            };
+            let other_leads = async {
+                let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
+                // Asked afterwards: the shard may have joined a cluster during the wait.
+                if end.is_some() || !self.is_replicated() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = wait_done(&place.mailbox, &mut replies) => outcome,
+                () = place.wake.notified() => match self.execute(batch, &place.mailbox, options).await {
+                    Executed::Done(done) => {
+                        replies = done.bytes;
+                        Some(done.outcome)
+                    }
+                    Executed::Refused(text) => return Some(Blocked::Refused(text)),
+                    Executed::NotLeader(_) | Executed::Moved(_) => None,
+                },
+                () = due => {
+                    end = Some(Unserved::TimedOut);
+                    continue;
+                }
+                () = called_off => {
+                    end = Some(Unserved::Cancelled);
+                    continue;
+                }
+                () = place.given.notified(), if end.is_none() => {
+                    end = Some(self.moved_away(&place.keys, true));
+                    continue;
+                }
+                () = other_leads => {
+                    end = Some(Unserved::NotLeader(self.leader()));
+                    continue;
+                }
+            };
+            let Some(outcome) = outcome else {
+                let is_moved = self.moved(batch).is_some();
+                return Some(if is_moved {
+                    Blocked::Unserved(self.moved_away(&place.keys, true))
+                } else {
+                    self.not_leader()
+                });
+            };
+            place.has_run.store(true, Ordering::Relaxed);
+            // A value of another kind is no answer then, unless it still is one when it is looked at.
+            let is_refused = self.events.blocked.was_speculative(place.order) && outcome.is_wrong_type();
+            if !is_refused && !matches!(outcome, CommandOutcome::Nothing) {
+                return Some(Blocked::Served(replies));
+            }
+            replies = ReplyBuffer::default();
+            if let Some(end) = end {
+                // There was nothing after all. Until it has left, it counts as served, so that nobody serves it again.
+                return Some(Blocked::Unserved(end));
+            }
+            if !place.is_prepared {
+                // What there was is gone again. What `$` stands for is still to be found out.
+                return None;
+            }
+            if self.events.blocked.set_idle(place.order) || is_refused {
+                self.serve_keys(&place.keys, None);
+            }
+        }
+    }
+}
+
+/// A batch of one command.
+fn batch_of(step: &Step) -> CommandBatch {
+    let mut batch = CommandBatch::default();
+    batch.push(step.spec, step.db, &step.borrowed());
+    batch
+}
+
+/// The consumer group of a write that waits for a stream.
+fn group_of(step: &Step) -> Option<Vec<u8>> {
+    let at = step.args.iter().position(|arg| arg.eq_ignore_ascii_case(b"group"));
+    let consumes = step.spec.flags.has(Flags::WRITE) && step.spec.waits.is_some_and(|waits| waits.kind == Kind::Stream);
+    at.filter(|_| consumes).and_then(|at| step.args.get(at + 1)).cloned()
+}

@@ -1,0 +1,137 @@
+//! Serves the blocked clients whose keys have something for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::{BlockedClient, Stage, State};
+use crate::clock;
+use crate::command::streams::has_work;
+use crate::command::{Handler, ReadContext};
+use crate::shard::Shard;
+use crate::shard::events::key_events::KeySubscriber;
+use crate::storage::Kind;
+use crate::types::Db;
+
+impl Shard {
+    /// Serves who waits for keys that the last applied entry has changed.
+    pub(in crate::shard) fn serve_changed(self: &Arc<Self>) {
+        if self.events.blocked.any() {
+            self.serve_keys(&self.events.blocked.take_changed(), None);
+        }
+    }
+
+    /// Serves who could not be served for lack of room in the queue, and who may claim an idle entry by now.
+    pub(in crate::shard) fn serve_again(self: &Arc<Self>) {
+        if self.events.blocked.any() && self.events.blocked.retry.swap(false, Ordering::Relaxed) {
+            self.serve_keys(&self.events.blocked.keys_of(&|_| true), None);
+        } else if self.events.blocked.any() {
+            self.serve_keys(&self.events.blocked.claimed_keys(), None);
+        }
+    }
+
+    /// Serves who waits for keys, or `only` one of them, as far as they have something. Answers whether there was room in the queue.
+    pub(super) fn serve_keys(self: &Arc<Self>, keys: &[(Db, Vec<u8>)], only: Option<u64>) -> bool {
+        if keys.is_empty() || !self.events.blocked.any() {
+            return true;
+        }
+        if self.counters.import.is_held() {
+            // A pop would take an element that the source still has.
+            self.events.blocked.retry.store(true, Ordering::Relaxed);
+            return true;
+        }
+        let shared = self.shared();
+        let store = self.replica();
+        let now = self.read_time(clock::now());
+        let mut state = self.events.blocked.state.lock();
+        let State { clients, keys: waiting, busy, readers, .. } = &mut *state;
+        // Whether there is something for a reader of streams. That is a look at all its keys, and it may wait for each of these.
+        let mut news: BTreeMap<u64, bool> = BTreeMap::new();
+        for (db, key) in keys {
+            let Some(orders) = waiting.get(*db, key) else { continue };
+            let context = self.read_context(&store, &shared, *db, now);
+            let (kind, mut left) = available(&context, key);
+            if kind.is_none() && *readers == 0 {
+                left = 0;
+            }
+            let busy_here: Vec<&BlockedClient> =
+                busy.iter().filter(|&order| orders.contains(order)).filter_map(|order| clients.get(order)).collect();
+            let mut busy_left = busy_here.len();
+            let served = busy_here.into_iter().filter(|client| client.stage == Stage::Served);
+            left = left.saturating_sub(served.clone().count());
+            let mut groups: BTreeSet<Vec<u8>> = served.filter_map(|client| client.group.clone()).collect();
+            // Who waits for an element comes before a newcomer. Readers of streams take nothing from each other.
+            let takes = left > 0 && kind.is_some_and(|kind| kind != Kind::Stream);
+            let first = only.filter(|_| !takes).unwrap_or(0);
+            for order in orders.range(first..=only.unwrap_or(u64::MAX)) {
+                if left == 0 && busy_left == 0 {
+                    break;
+                }
+                let Some(client) = clients.get_mut(order) else { continue };
+                busy_left -= usize::from(client.stage != Stage::Idle);
+                if client.stage == Stage::Served {
+                    client.again = true;
+                    continue;
+                }
+                // The next of a group is looked at when the one before it is done.
+                let is_idle = client.stage == Stage::Idle;
+                if is_idle && client.group.as_ref().is_some_and(|group| groups.contains(group)) {
+                    continue;
+                }
+                // At first a value of another kind is an answer too; so is, for a group's reader, a stream that is gone.
+                let mut is_ready = || match &client.reads {
+                    // A reader without a group waits on when the stream has become something else.
+                    Some(step) => {
+                        (kind == Some(Kind::Stream) || matches!(step.spec.handler, Handler::Write(_)))
+                            && *news.entry(*order).or_insert_with(|| has_work(&context, &step.borrowed()))
+                    }
+                    None => left > 0 && kind == Some(client.kind),
+                };
+                if is_idle && !is_ready() {
+                    continue;
+                }
+                if client.stage == Stage::New && kind.is_none() && client.kind != Kind::Stream {
+                    continue;
+                }
+                if let Some(group) = client.group.clone().filter(|_| is_idle) {
+                    groups.insert(group);
+                }
+                if !self.serve(client) {
+                    self.events.blocked.retry.store(true, Ordering::Relaxed);
+                    return false;
+                }
+                busy.insert(*order);
+                left = left.saturating_sub(1);
+            }
+        }
+        true
+    }
+
+    /// Lets a client's command run; answers whether there was room for it.
+    pub(super) fn serve(&self, client: &mut BlockedClient) -> bool {
+        let options = client.options;
+        if self.has_own_task(client) {
+            client.wake.notify_one();
+        } else if self.queue.submit(&client.batch, &client.mailbox, options.protocol, options.touch).is_err() {
+            return false;
+        }
+        client.stage = Stage::Served;
+        true
+    }
+
+    /// Whether a client's own task runs its command: it is a read, or reads one engine and changes another.
+    pub(super) fn has_own_task(&self, client: &BlockedClient) -> bool {
+        client.is_read || self.executes_alone(&client.batch)
+    }
+}
+
+/// The kind of a key's value, and how many clients it has something for.
+fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
+    let kind = context.meta(key).ok().flatten().map(|meta| meta.kind);
+    let len = match kind {
+        Some(Kind::List) => context.list(key).map(|list| list.map_or(0, |list| list.len())),
+        Some(Kind::Zset) => context.zset(key).map(|zset| zset.map_or(0, |zset| zset.len())),
+        _ => return (kind, usize::MAX),
+    };
+    (kind, len.ok().and_then(|len| usize::try_from(len).ok()).unwrap_or(usize::MAX))
+}

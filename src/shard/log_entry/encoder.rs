@@ -1,0 +1,112 @@
+//! Writes the records of a log entry.
+
+use super::{EVICT, FENCE, GUARD, KEYSPACES, REACHED, SCOPE, SETTING, STEP, TRANSFER};
+use crate::codec::{push_sized, push_varint};
+use crate::types::{Db, Slot, SlotSet, UnixMs};
+
+/// Appends records to a buffer.
+pub struct Encoder<'a>(pub &'a mut Vec<u8>);
+
+impl Encoder<'_> {
+    /// A client's command.
+    #[inline]
+    pub fn command(&mut self, db: Db, args: &[&[u8]]) {
+        self.0.push(1);
+        self.0.extend_from_slice(&db.0.to_le_bytes());
+        push_varint(self.0, args.len() as u64);
+        for arg in args {
+            push_sized(self.0, arg);
+        }
+    }
+
+    /// The guard of so many commands, which need these slots, or all.
+    pub fn guard(&mut self, writes: usize, slots: Option<&[Slot]>) {
+        self.0.push(GUARD);
+        push_varint(self.0, writes as u64);
+        self.0.push(slots.is_none().into());
+        let slots = slots.unwrap_or_default();
+        push_varint(self.0, 2 * slots.len() as u64);
+        self.0.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
+    }
+
+    /// The guard of so many commands about all keys, which concern these slots only.
+    pub fn scope(&mut self, writes: usize, scope: &SlotSet, only_whole: bool) {
+        self.0.push(SCOPE);
+        push_varint(self.0, writes as u64);
+        self.0.push(only_whole.into());
+        push_sized(self.0, &crate::codec::encode(scope).expect("slots can be encoded"));
+    }
+
+    /// A sweep of expired keys.
+    pub fn expire(&mut self, until: UnixMs, limit: u32) {
+        self.0.push(2);
+        self.0.extend_from_slice(&until.0.to_le_bytes());
+        self.0.extend_from_slice(&limit.to_le_bytes());
+    }
+
+    /// A whole value.
+    pub fn put(&mut self, db: Db, key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
+        self.0.push(3);
+        self.0.extend_from_slice(&db.0.to_le_bytes());
+        push_sized(self.0, key);
+        self.0.extend_from_slice(&expires_at.map_or(i64::MIN, |at| at.0).to_le_bytes());
+        push_sized(self.0, object);
+    }
+
+    /// A removal.
+    pub fn remove(&mut self, db: Db, key: &[u8]) {
+        self.0.push(4);
+        self.0.extend_from_slice(&db.0.to_le_bytes());
+        push_sized(self.0, key);
+    }
+
+    /// An eviction.
+    pub fn evict(&mut self, db: Db, key: &[u8], only_volatile: bool) {
+        self.0.push(EVICT);
+        self.0.extend_from_slice(&db.0.to_le_bytes());
+        self.0.push(only_volatile.into());
+        push_sized(self.0, key);
+    }
+
+    /// A step of a migration.
+    pub fn step(&mut self, step: &[u8], data: &[u8]) {
+        self.0.push(STEP);
+        push_sized(self.0, step);
+        push_sized(self.0, data);
+    }
+
+    /// A setting.
+    pub fn setting(&mut self, name: &[u8], value: &[u8]) {
+        self.0.push(SETTING);
+        push_sized(self.0, name);
+        push_sized(self.0, value);
+    }
+
+    /// A fence, before all other records.
+    pub fn fence(&mut self, term: u64) {
+        self.0.push(FENCE);
+        self.0.extend_from_slice(&term.to_le_bytes());
+    }
+
+    /// The beginning of a change to another list of keyspaces.
+    pub fn keyspaces(&mut self, list: &[u8]) {
+        self.0.push(KEYSPACES);
+        push_sized(self.0, list);
+    }
+
+    /// A value that leaves one engine for another.
+    pub fn transfer(&mut self, db: Db, engines: (u8, u8), key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
+        self.0.push(TRANSFER);
+        self.0.extend_from_slice(&db.0.to_le_bytes());
+        self.0.extend_from_slice(&[engines.0, engines.1]);
+        push_sized(self.0, key);
+        self.0.extend_from_slice(&expires_at.map_or(i64::MIN, |at| at.0).to_le_bytes());
+        push_sized(self.0, object);
+    }
+
+    /// All keys below a position have moved.
+    pub fn reached(&mut self, position: u64) {
+        self.0.push(REACHED);
+        self.0.extend_from_slice(&position.to_le_bytes());
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads the commands of a batch back from their records.
+
+use super::{CommandBatch, Op};
+use crate::command::{Access, CommandSpec, Flags, Group, keys_of};
+use crate::shard::log_entry::{Record, Records};
+use crate::storage::Kind;
+use crate::types::Db;
+
+/// A command with its arguments.
+pub(crate) struct Step {
+    pub(crate) spec: &'static CommandSpec,
+    pub(crate) db: Db,
+    pub(crate) args: Vec<Vec<u8>>,
+}
+
+impl Step {
+    pub(crate) fn borrowed(&self) -> Vec<&[u8]> {
+        self.args.iter().map(Vec::as_slice).collect()
+    }
+}
+
+/// A command or a transaction: it has one reply.
+pub struct Request {
+    pub(crate) steps: Vec<Step>,
+    pub(crate) is_transaction: bool,
+}
+
+/// A key that a command adds to.
+pub(in crate::shard) struct Push {
+    pub(in crate::shard) db: Db,
+    pub(in crate::shard) key: Vec<u8>,
+    /// Of what kind its value will be.
+    pub(in crate::shard) kind: Kind,
+    /// So many waiting clients are served right behind it; it may add more, for others when it is applied.
+    pub(in crate::shard) elements_max: usize,
+}
+
+impl CommandBatch {
+    /// The commands, if the batch is one write or one transaction.
+    pub(crate) fn alone(&self) -> Option<Vec<Step>> {
+        match self.ops[..] {
+            [Op::Write { .. }] => {}
+            [Op::Transaction { commands }, ..] if commands as usize + 1 == self.ops.len() => {}
+            _ => return None,
+        }
+        let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
+        let mut steps = Vec::with_capacity(self.ops.len());
+        let mut args = Vec::new();
+        for op in &self.ops {
+            let (spec, records) = match *op {
+                Op::Transaction { .. } => continue,
+                Op::Write { spec } => (spec, &mut log),
+                Op::Read { spec, .. } => (spec, &mut local),
+            };
+            let Ok(Some(Record::Command { db })) = records.next(&mut args) else { return None };
+            steps.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
+        }
+        Some(steps)
+    }
+
+    /// Its commands and transactions.
+    pub(crate) fn requests(&self) -> Vec<Request> {
+        let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
+        let (mut requests, mut args, mut left) = (Vec::with_capacity(self.len()), Vec::new(), 0u32);
+        for op in &self.ops {
+            let (spec, records) = match *op {
+                Op::Transaction { commands } => {
+                    requests.push(Request { steps: Vec::new(), is_transaction: true });
+                    left = commands;
+                    continue;
+                }
+                Op::Write { spec } => (spec, &mut log),
+                Op::Read { spec, .. } => (spec, &mut local),
+            };
+            let Ok(Some(Record::Command { db })) = records.next(&mut args) else { break };
+            let step = Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() };
+            match requests.last_mut().filter(|_| left > 0) {
+                Some(transaction) => transaction.steps.push(step),
+                None => requests.push(Request { steps: vec![step], is_transaction: false }),
+            }
+            left = left.saturating_sub(1);
+        }
+        requests
+    }
+
+    /// The commands of its transactions.
+    pub(crate) fn in_transactions(&self) -> Vec<Step> {
+        let transactions = self.requests().into_iter().filter(|request| request.is_transaction);
+        transactions.flat_map(|request| request.steps).collect()
+    }
+
+    /// The command, if there is one only and no transaction.
+    pub(crate) fn single(&self) -> Option<Step> {
+        let [op] = self.ops[..] else { return None };
+        let (spec, records) = match op {
+            Op::Write { spec } => (spec, &self.log),
+            Op::Read { spec, .. } => (spec, &self.local),
+            Op::Transaction { .. } => return None,
+        };
+        let mut args = Vec::new();
+        match Records::over(records).next(&mut args) {
+            Ok(Some(Record::Command { db })) => {
+                Some(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() })
+            }
+            _ => None,
+        }
+    }
+
+    /// What its commands of lists and sorted sets add to, in their order.
+    pub(in crate::shard) fn pushes(&self) -> Vec<Push> {
+        let (mut records, mut args, mut pushes) = (Records::over(&self.log), Vec::new(), Vec::new());
+        for op in &self.ops {
+            let Op::Write { spec } = op else { continue };
+            let Ok(Some(Record::Command { db })) = records.next(&mut args) else { break };
+            let kind = match spec.group {
+                Group::List => Kind::List,
+                Group::SortedSet | Group::Geo => Kind::Zset,
+                _ => continue,
+            };
+            for (at, access) in keys_of(spec, &args).unwrap_or_default() {
+                if matches!(access, Access::Take | Access::Remove | Access::Delete | Access::Read | Access::ReadMeta) {
+                    continue;
+                }
+                let behind = args.len() - at - 1;
+                let elements_max = match kind {
+                    Kind::Zset => behind / 2,
+                    _ if spec.flags.has(Flags::PUSHES) => behind,
+                    _ => 1,
+                };
+                let elements_max = if spec.flags.has(Flags::BLOCKING) { 1 } else { elements_max.max(1) };
+                pushes.push(Push { db, key: args[at].to_vec(), kind, elements_max });
+            }
+        }
+        pushes
+    }
+}

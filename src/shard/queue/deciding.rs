@@ -1,0 +1,257 @@
+//! The part of the queue that waits for the proposer to decide it by the applied state.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::Queue;
+use super::command_batch::{CommandBatch, Op, Step};
+use super::mailbox::Mailbox;
+use super::proposal::{Answers, Done, Proposal};
+use super::submitted::Submitted;
+use crate::limits::{ENTRY_TARGET_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
+use crate::resp::Protocol;
+use crate::shard::events::watch::WatchId;
+use crate::shard::log_entry::Encoder;
+use crate::shard::{Needs, Refusal};
+use crate::storage::store::Store;
+use crate::types::UnixMs;
+
+/// A transaction on a condition.
+pub(crate) struct Conditional {
+    pub(crate) log: Vec<u8>,
+    pub(crate) watch: WatchId,
+    needs: Option<Needs>,
+    local: Vec<u8>,
+    ops: Vec<Op>,
+    pub(crate) submitted: Submitted,
+}
+
+impl Conditional {
+    fn bytes(&self) -> usize {
+        self.log.len() + self.local.len()
+    }
+}
+
+/// Commands of which one reads one engine and changes another: one command, or a transaction.
+pub(crate) struct CrossEngineWrite {
+    pub(crate) steps: Vec<Step>,
+    pub(crate) needs: Needs,
+    /// They are a transaction, perhaps on a condition.
+    pub(crate) transaction: Option<Option<WatchId>>,
+    pub(crate) submitted: Submitted,
+    bytes: usize,
+}
+
+/// Records that are made when nothing is under way.
+pub(crate) struct Task {
+    pub(crate) decide: Decide,
+    /// Called with whether they were applied.
+    pub(crate) done: Done,
+}
+
+/// Encodes records by what is applied.
+pub(crate) type Decide = Box<dyn FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send>;
+
+/// What is decided by what is applied.
+#[derive(Default)]
+pub(super) struct Deciding {
+    conditional: VecDeque<Conditional>,
+    cross_engine: VecDeque<CrossEngineWrite>,
+    tasks: VecDeque<Task>,
+    /// Of all their commands.
+    bytes: usize,
+}
+
+/// What becomes of a transaction on a condition.
+pub(crate) enum Verdict {
+    /// It goes into the entry.
+    Holds,
+    /// It is decided next time.
+    Later,
+    /// It is not executed.
+    Fails,
+}
+
+impl Queue {
+    /// Adds a transaction on a condition.
+    pub(crate) fn submit_conditional(
+        &self,
+        (batch, watch): (&CommandBatch, WatchId),
+        mailbox: &Arc<Mailbox>,
+        protocol: Protocol,
+        touch: bool,
+    ) -> Result<(), Refusal> {
+        let needs = self.needs(batch);
+        self.submit_deciding(batch.bytes(), |deciding| {
+            deciding.conditional.push_back(Conditional {
+                log: batch.log.clone(),
+                watch,
+                needs,
+                local: batch.local.clone(),
+                ops: batch.ops.clone(),
+                submitted: Submitted::new(batch, mailbox, protocol, touch),
+            });
+        })
+    }
+
+    /// Adds commands across engines, which are all of a batch; takes them if there is room.
+    pub(crate) fn submit_cross_engine(
+        &self,
+        batch: &CommandBatch,
+        steps: &mut Vec<Step>,
+        mailbox: &Arc<Mailbox>,
+        protocol: Protocol,
+    ) -> Result<(), Refusal> {
+        let (bytes, transaction) = (batch.bytes(), batch.is_transaction().then_some(batch.condition));
+        let needs = batch.needs();
+        self.submit_deciding(bytes, |deciding| {
+            let submitted = Submitted::new(batch, mailbox, protocol, true);
+            deciding.cross_engine.push_back(CrossEngineWrite {
+                steps: std::mem::take(steps),
+                needs,
+                transaction,
+                submitted,
+                bytes,
+            });
+        })
+    }
+
+    fn submit_deciding(&self, bytes: usize, add: impl FnOnce(&mut Deciding)) -> Result<(), Refusal> {
+        {
+            let mut deciding = self.deciding.lock();
+            if self.closed.load(Ordering::Relaxed) {
+                return Err(Refusal::Stopped);
+            }
+            if deciding.bytes > 0 && deciding.bytes + bytes > PROPOSAL_QUEUE_MAX_BYTES {
+                return Err(Refusal::Full);
+            }
+            deciding.bytes += bytes;
+            add(&mut deciding);
+        }
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    /// Whether something waits that is decided with nothing under way.
+    pub(crate) fn has_deciding(&self) -> bool {
+        let deciding = self.deciding.lock();
+        !deciding.conditional.is_empty() || !deciding.cross_engine.is_empty() || !deciding.tasks.is_empty()
+    }
+
+    /// Adds records that are made when nothing is under way.
+    pub(crate) fn submit_task(&self, task: Task) {
+        {
+            let mut deciding = self.deciding.lock();
+            if self.closed.load(Ordering::Relaxed) {
+                drop(deciding);
+                return (task.done)(false);
+            }
+            deciding.tasks.push_back(task);
+        }
+        self.changed.notify_one();
+    }
+
+    /// Takes the oldest of them.
+    pub(crate) fn take_task(&self) -> Option<Task> {
+        self.deciding.lock().tasks.pop_front()
+    }
+
+    /// Decides all transactions on a condition, and closes an entry of those whose conditions hold; its payload is to be
+    /// proposed. To be called by the proposer when nothing is under way. The batches that failed are left in `failed`.
+    pub(crate) fn take_conditional(
+        &self,
+        header: (u64, UnixMs, u64),
+        term: u64,
+        decide: &mut dyn FnMut(&Conditional) -> Verdict,
+        failed: &mut Vec<Submitted>,
+    ) -> Option<Vec<u8>> {
+        let mut entry = self.new_entry(true);
+        let (mut later, mut later_bytes) = (VecDeque::new(), 0);
+        // Others may submit while these are decided: one may watch many keys.
+        let waiting = {
+            let mut deciding = self.deciding.lock();
+            let waiting = std::mem::take(&mut deciding.conditional);
+            deciding.bytes -= waiting.iter().map(Conditional::bytes).sum::<usize>();
+            waiting
+        };
+        for transaction in waiting {
+            let is_full = entry.log.len() + entry.text_bytes >= ENTRY_TARGET_BYTES;
+            match if is_full { Verdict::Later } else { decide(&transaction) } {
+                Verdict::Later => {
+                    later_bytes += transaction.bytes();
+                    later.push_back(transaction);
+                }
+                Verdict::Fails => failed.push(transaction.submitted),
+                Verdict::Holds => {
+                    entry.text_bytes += self.new_text_bytes(transaction.submitted.sources.iter());
+                    let Conditional { log, needs, local, ops, submitted, .. } = transaction;
+                    entry.push(submitted, needs.as_ref(), (&log, &local, &ops));
+                }
+            }
+        }
+        {
+            let mut deciding = self.deciding.lock();
+            deciding.bytes += later_bytes;
+            later.append(&mut deciding.conditional);
+            deciding.conditional = later;
+        }
+        self.room.notify_waiters();
+        if entry.proposal.batches.is_empty() {
+            return None;
+        }
+        self.in_flight.fetch_add(1, Ordering::AcqRel);
+        Some(self.close(entry, header, term))
+    }
+
+    /// Takes all commands across engines, to be decided; those that are not go [back](Self::return_cross_engine).
+    pub(crate) fn take_cross_engine(&self) -> VecDeque<CrossEngineWrite> {
+        let cross_engine = {
+            let mut deciding = self.deciding.lock();
+            let cross_engine = std::mem::take(&mut deciding.cross_engine);
+            deciding.bytes -= cross_engine.iter().map(|commands| commands.bytes).sum::<usize>();
+            cross_engine
+        };
+        self.room.notify_waiters();
+        cross_engine
+    }
+
+    /// Puts commands across engines back in front of those that came meanwhile.
+    pub(crate) fn return_cross_engine(&self, mut cross_engine: VecDeque<CrossEngineWrite>) {
+        let mut deciding = self.deciding.lock();
+        deciding.bytes += cross_engine.iter().map(|commands| commands.bytes).sum::<usize>();
+        cross_engine.append(&mut deciding.cross_engine);
+        deciding.cross_engine = cross_engine;
+    }
+
+    /// Closes an entry that was decided as the leader of a term; its payload is to be proposed. `None` when `encode`
+    /// encodes nothing. The replies in `answers` are given, and `done` is called, when it is applied.
+    pub(crate) fn close_decided(
+        &self,
+        header: (u64, UnixMs, u64),
+        term: u64,
+        encode: impl FnOnce(&mut Encoder<'_>),
+        (answers, done): (Answers, Vec<Done>),
+    ) -> Option<Vec<u8>> {
+        let mut entry = self.new_entry(true);
+        let empty = entry.log.len();
+        encode(&mut Encoder(&mut entry.log));
+        if entry.log.len() == empty {
+            done.into_iter().for_each(|done| done(true));
+            return None;
+        }
+        (entry.proposal.answers, entry.proposal.done) = (answers, done);
+        self.in_flight.fetch_add(1, Ordering::AcqRel);
+        Some(self.close(entry, header, term))
+    }
+
+    /// Takes everything that waits to be decided, to be refused.
+    pub(super) fn refuse_deciding(&self) -> Option<Proposal> {
+        let Deciding { conditional, cross_engine, tasks, .. } = std::mem::take(&mut *self.deciding.lock());
+        let cross_engine = cross_engine.into_iter().map(|commands| commands.submitted);
+        let batches: Vec<Submitted> =
+            conditional.into_iter().map(|transaction| transaction.submitted).chain(cross_engine).collect();
+        let done: Vec<_> = tasks.into_iter().map(|task| task.done).collect();
+        (!batches.is_empty() || !done.is_empty()).then(|| Proposal { batches, done, ..Proposal::default() })
+    }
+}

@@ -1,0 +1,111 @@
+//! Closes entries, and tracks their proposals until they are applied or abandoned.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::command_batch::Step;
+use super::proposal::Proposal;
+use super::{Queue, Waiting};
+use crate::clock;
+use crate::command::events::Notification;
+use crate::level::Level;
+use crate::shard::log_entry::{
+    Encoder, FULL_KEYSPACES, Header, SCRIPT_TEXT, insert_settings, remove_guards, set_fence,
+};
+use crate::shard::scripts::script_texts::Sources;
+use crate::types::UnixMs;
+
+impl Queue {
+    /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as under way. Answers its
+    /// payload. `header` is asked when nothing is added to the entry any more.
+    pub(crate) fn take(&self, header: impl FnOnce() -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
+        let entry = self.waiting.lock().pop_front()?;
+        self.in_flight.fetch_add(1, Ordering::AcqRel);
+        self.room.notify_waiters();
+        Some(self.close(entry, header(), term))
+    }
+
+    pub(super) fn close(&self, entry: Waiting, (sequence, now, seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {
+        let Waiting { mut log, sweeps, mut proposal, .. } = entry;
+        let sources = proposal.batches.iter().flat_map(|batch| &batch.sources);
+        let new = sources.filter(|source| !self.texts.lock().will_have(&source.id));
+        let new: Sources = new.map(|source| (source.id, Arc::clone(source))).collect();
+        if !new.is_empty() {
+            insert_settings(&mut log, SCRIPT_TEXT, new.values().map(|source| &*source.text));
+        }
+        let level = Level::in_force();
+        if level >= Level::INTEGRITY && proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {
+            let full = self.settings.lock().full_keyspaces.encode();
+            if !full.is_empty() {
+                insert_settings(&mut log, FULL_KEYSPACES, [&full[..]].into_iter());
+            }
+        }
+        if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
+            let guarded = proposal.batches.iter_mut().map(|batch| std::mem::take(&mut batch.is_guarded));
+            if guarded.filter(|&was_guarded| was_guarded).count() > 0 {
+                remove_guards(&mut log);
+            }
+        }
+        Header { level, now, seed, origin: self.origin, sequence }.write(&mut log);
+        set_fence(&mut log, term);
+        if sweeps {
+            Encoder(&mut log).expire(now, self.sweep_max_keys.load(Ordering::Relaxed));
+        }
+        proposal.sequence = sequence;
+        proposal.moments.closed = Some(clock::instant());
+        self.under_way.lock().push_back(proposal);
+        log
+    }
+
+    /// Has events published when the entry is applied that was closed last. To be called before that is proposed.
+    pub(crate) fn attach_notifications(&self, notifications: Vec<Notification>, messages: Vec<Step>) {
+        if let Some(proposal) = self.under_way.lock().back_mut() {
+            (proposal.notifications, proposal.messages) = (notifications, messages);
+        }
+    }
+
+    /// Changes the proposal of an entry that is closed and not proposed yet.
+    pub(crate) fn with_proposal<T>(&self, sequence: u64, change: impl FnOnce(&mut Proposal) -> T) -> Option<T> {
+        self.under_way.lock().back_mut().filter(|proposal| proposal.sequence == sequence).map(change)
+    }
+
+    /// Number of entries that were taken and are neither applied nor given up.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight.load(Ordering::Acquire)
+    }
+
+    /// An entry that was taken is applied or given up.
+    pub(crate) fn entry_done(&self) {
+        self.in_flight.fetch_sub(1, Ordering::AcqRel);
+        if !self.is_empty() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Whether this process proposed an entry.
+    pub(crate) fn is_own(&self, header: &Header) -> bool {
+        header.origin == self.origin
+    }
+
+    /// The proposal of an entry that is being applied, if this process proposed it.
+    pub(crate) fn claim(&self, header: &Header) -> Option<Proposal> {
+        if !self.is_own(header) {
+            return None;
+        }
+        let mut under_way = self.under_way.lock();
+        let position = under_way.iter().position(|proposal| proposal.sequence == header.sequence)?;
+        under_way.remove(position)
+    }
+
+    /// The proposal with this sequence, if it was never applied.
+    pub(crate) fn abandon(&self, sequence: u64) -> Option<Proposal> {
+        let mut under_way = self.under_way.lock();
+        let position = under_way.iter().position(|proposal| proposal.sequence == sequence)?;
+        under_way.remove(position)
+    }
+
+    /// Everything that was proposed and is not applied; its clients are to learn that the outcome is unknown.
+    pub(crate) fn abandon_all(&self) -> Vec<Proposal> {
+        self.under_way.lock().drain(..).collect()
+    }
+}

@@ -1,0 +1,166 @@
+//! The mailbox through which a connection gets its replies and is woken.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::command::CommandOutcome;
+use crate::pubsub::TrackerId;
+use crate::resp::ReplyBuffer;
+use crate::stats::slowlog::Origin;
+
+/// What a connection is woken through: replies of its batch, and orders from others.
+#[derive(Default)]
+pub struct Mailbox {
+    state: Mutex<MailboxState>,
+    origin: Arc<Mutex<Origin>>,
+    /// Most bytes of a batch's replies; 0 for no limit.
+    replies_max_bytes: AtomicUsize,
+    /// How long the execution of the last batch took.
+    worked_ns: AtomicU64,
+    /// The client's [`TrackerId`].
+    tracker: AtomicU64,
+}
+
+#[derive(Default)]
+struct MailboxState {
+    waker: Option<Waker>,
+    /// Replies of the batch that is done.
+    replies: ReplyBuffer,
+    /// Where each command's reply ends, if that was asked for.
+    ends: Vec<usize>,
+    done: bool,
+    /// What became of the last command of the batch that is done. `None` if the batch was not executed and never will be: this
+    /// replica does not lead.
+    outcome: Option<CommandOutcome>,
+    /// Somebody wants the connection to look around (it was killed, unpaused…).
+    poked: bool,
+}
+
+impl Mailbox {
+    /// A new, empty mailbox.
+    pub fn new() -> Arc<Self> {
+        Arc::default()
+    }
+
+    /// Another mailbox of the same client, for a batch on another shard.
+    pub fn sibling(&self) -> Arc<Self> {
+        let origin = Arc::clone(&self.origin);
+        let replies_max_bytes = self.replies_max_bytes.load(Ordering::Relaxed).into();
+        Arc::new(Self { origin, replies_max_bytes, tracker: self.tracker().0.into(), ..Self::default() })
+    }
+
+    /// Sets how many bytes the replies of a batch may have; 0 for no limit. Replies beyond it are cut.
+    #[inline]
+    pub fn limit_replies(&self, bytes: usize) {
+        self.replies_max_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// How long the execution of the last batch took, in nanoseconds. Another node tells it only if it was long.
+    pub fn take_work_ns(&self) -> u64 {
+        self.worked_ns.swap(0, Ordering::Relaxed)
+    }
+
+    /// Notes how long the execution of a batch took; to be called before its replies are delivered.
+    pub(crate) fn note_work(&self, time: Duration) {
+        self.worked_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Names the tracker of the client, which may not want to hear of its own writes.
+    pub fn set_tracker(&self, tracker: TrackerId) {
+        self.tracker.store(tracker.0, Ordering::Relaxed);
+    }
+
+    /// The tracker of the client.
+    #[inline]
+    pub fn tracker(&self) -> TrackerId {
+        TrackerId(self.tracker.load(Ordering::Relaxed))
+    }
+
+    /// Says who is behind this mailbox, for the slow log.
+    pub fn set_origin(&self, origin: Origin) {
+        *self.origin.lock() = origin;
+    }
+
+    /// Who is behind this mailbox.
+    pub fn origin(&self) -> Origin {
+        self.origin.lock().clone()
+    }
+
+    /// Wakes the connection so that it looks around.
+    pub fn poke(&self) {
+        let waker = {
+            let mut state = self.state.lock();
+            state.poked = true;
+            state.waker.take()
+        };
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Ready when the connection was poked; registers the task otherwise.
+    pub fn poll_poked(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if std::mem::take(&mut state.poked) {
+            return Poll::Ready(());
+        }
+        register(&mut state.waker, cx);
+        Poll::Pending
+    }
+
+    /// Ready when the submitted batch is done. See [`wait_done`](crate::shard::wait_done).
+    pub fn poll_done(&self, cx: &mut Context<'_>, out: &mut ReplyBuffer) -> Poll<Option<CommandOutcome>> {
+        let mut state = self.state.lock();
+        if std::mem::take(&mut state.done) {
+            out.append(&mut state.replies);
+            return Poll::Ready(state.outcome.take());
+        }
+        register(&mut state.waker, cx);
+        Poll::Pending
+    }
+
+    /// Where each command's reply ends in the replies of the batch that was done last, if the batch asked for it.
+    pub fn take_ends(&self) -> Vec<usize> {
+        std::mem::take(&mut self.state.lock().ends)
+    }
+
+    /// Says that the batch was not executed and never will be; returns whom to wake.
+    pub(crate) fn bounce(&self) -> Option<Waker> {
+        let mut state = self.state.lock();
+        state.outcome = None;
+        state.done = true;
+        state.waker.take()
+    }
+
+    /// Puts down where the replies end; to be called before they are delivered.
+    pub(crate) fn put_ends(&self, ends: Vec<usize>) {
+        self.state.lock().ends = ends;
+    }
+
+    /// Lends an empty reply buffer to whoever executes the batch.
+    pub(crate) fn take_buffer(&self) -> ReplyBuffer {
+        let mut replies = std::mem::take(&mut self.state.lock().replies);
+        replies.limit(self.replies_max_bytes.load(Ordering::Relaxed));
+        replies
+    }
+
+    /// Delivers the replies of the batch; returns whom to wake, so that it can be done without locks.
+    pub(crate) fn deliver(&self, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
+        let mut state = self.state.lock();
+        state.replies = replies;
+        state.outcome = Some(outcome);
+        state.done = true;
+        state.waker.take()
+    }
+}
+
+fn register(slot: &mut Option<Waker>, cx: &Context<'_>) {
+    match slot {
+        Some(waker) if waker.will_wake(cx.waker()) => {}
+        _ => *slot = Some(cx.waker().clone()),
+    }
+}

@@ -1,0 +1,103 @@
+//! A batch in the queue, which is answered exactly once.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::task::Waker;
+
+use super::command_batch::CommandBatch;
+use super::mailbox::Mailbox;
+use super::replies::failed;
+use crate::command::CommandOutcome;
+use crate::resp::{Protocol, ReplyBuffer};
+use crate::script::Source;
+
+/// The answer to commands that nobody has answered.
+const FORGOTTEN: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
+
+/// A submitted batch: where its replies go and how it is shaped. It is answered once: dropped without an answer, whatever the
+/// reason, it tells its client that the outcome is unknown.
+pub(crate) struct Submitted {
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) protocol: Protocol,
+    pub(crate) touch: bool,
+    /// Whether the submitter must know where each reply ends.
+    pub(crate) wants_ends: bool,
+    /// Number of its operations in the proposal's list.
+    pub(crate) ops: usize,
+    /// The texts of its scripts.
+    pub(crate) sources: Vec<Arc<Source>>,
+    /// A guard stands before its commands in the entry.
+    pub(crate) is_guarded: bool,
+    /// See [`CommandBatch::be_part`].
+    pub(crate) is_part: bool,
+    /// Number of its replies.
+    replies: usize,
+    is_answered: Cell<bool>,
+}
+
+impl Submitted {
+    pub(crate) fn new(batch: &CommandBatch, mailbox: &Arc<Mailbox>, protocol: Protocol, touch: bool) -> Self {
+        Self {
+            mailbox: Arc::clone(mailbox),
+            protocol,
+            touch,
+            wants_ends: batch.wants_ends,
+            ops: batch.ops.len(),
+            sources: batch.sources.values().cloned().collect(),
+            is_guarded: false,
+            is_part: batch.is_part,
+            replies: batch.len(),
+            is_answered: Cell::new(false),
+        }
+    }
+
+    /// Delivers the replies; returns whom to wake, so that it can be done without locks.
+    pub(crate) fn deliver(&self, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
+        self.is_answered.set(true);
+        self.mailbox.deliver(replies, outcome)
+    }
+
+    pub(crate) fn is_answered(&self) -> bool {
+        self.is_answered.get()
+    }
+
+    /// Drops it without an answer: its client goes on waiting.
+    pub(crate) fn dismiss(self) {
+        self.is_answered.set(true);
+    }
+
+    /// Says that the batch was not executed here and never will be.
+    pub(crate) fn bounce(&self) {
+        self.give_back().into_iter().for_each(Waker::wake);
+    }
+
+    /// The same; returns whom to wake, so that it can be done without locks.
+    pub(crate) fn give_back(&self) -> Option<Waker> {
+        if self.is_answered.replace(true) { None } else { self.mailbox.bounce() }
+    }
+
+    /// Answers every command with the same error, unless the batch has its replies.
+    pub(crate) fn refuse(&self, text: &str) {
+        if self.is_answered.get() {
+            return;
+        }
+        let mut replies = self.mailbox.take_buffer();
+        let mut ends = Vec::new();
+        for _ in 0..self.replies {
+            replies.reply(self.protocol).error(text);
+            ends.push(replies.len());
+        }
+        if self.wants_ends {
+            self.mailbox.put_ends(ends);
+        }
+        if let Some(waker) = self.deliver(replies, failed(text)) {
+            waker.wake();
+        }
+    }
+}
+
+impl Drop for Submitted {
+    fn drop(&mut self) {
+        self.refuse(FORGOTTEN);
+    }
+}
