@@ -395,13 +395,13 @@ async fn with_tls_only_certificates_of_the_authority_are_let_in() {
     assert!(answer == Ok(large), "a member is let in");
     let why = |answer: Result<Bytes, BusError>| answer.expect_err("refused").to_string();
     let small = Bytes::from_static(b"x");
-    // Each of these fails alone: no certificate at all, one of a stranger, and a peer that we do not trust.
+    // Each of these fails alone: no certificate at all, one of an unknown CA, and a peer that we do not trust.
     let plain = why(ask_from(None, small.clone()).await);
-    let stranger = why(ask_from(Some(other.sign(&ours).expect("usable")), small.clone()).await);
+    let unknown_ca = why(ask_from(Some(other.sign(&ours).expect("usable")), small.clone()).await);
     let untrusted = why(ask_from(Some(ours.sign(&other).expect("usable")), small).await);
     // Depending on which bytes arrive before the end of the connection.
     let is_closed = |text: &str| text.contains("invalid handshake") || text.contains("cannot connect");
-    assert!(is_closed(&plain) && is_closed(&stranger), "{plain}; {stranger}");
+    assert!(is_closed(&plain) && is_closed(&unknown_ca), "{plain}; {unknown_ca}");
     assert!(untrusted.contains("invalid peer certificate"), "{untrusted}");
 }
 

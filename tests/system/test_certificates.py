@@ -67,10 +67,10 @@ def test_each_cause_of_a_failed_handshake_is_logged_once(server):
     certify("sub-ca", "-CA self.pem -CAkey self.key")
     certify("signer", "-addext keyUsage=keyCertSign")
     certify("for-servers", "-addext extendedKeyUsage=serverAuth")
-    certify("stranger", "-addext basicConstraints=CA:FALSE -CA twin.pem -CAkey twin.key")
+    certify("untrusted", "-addext basicConstraints=CA:FALSE -CA twin.pem -CAkey twin.key")
     Path("ca.pem").write_text("".join(Path(f"{name}.pem").read_text() for name in ("self", "signer", "for-servers")))
     node = server(tls(ca="ca.pem"))
-    names = [None, None, "twin", "sub-ca", "signer", "for-servers", "stranger"]
+    names = [None, None, "twin", "sub-ca", "signer", "for-servers", "untrusted"]
     assert not any(admits(node, name) for name in names)
     assert not admits(node, "self", ca="signer.pem")
     for _ in range(20):
