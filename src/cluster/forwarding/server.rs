@@ -7,7 +7,6 @@ use crate::bus::Answer;
 use crate::cluster::node::errors::{OUT_OF_MEMORY, REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
 use crate::cluster::node::{ClusterNode, services};
 use crate::shard::{CommandBatch, Executed, Mailbox, Shard};
-use crate::stats::command_log::{Origin, Relay};
 use crate::types::ShardId;
 
 /// Most bytes of commands that are read where the connections between nodes are served.
@@ -39,18 +38,16 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             // Raft's threads have no time for reads that wait for a disk, or are many.
             let is_quick = || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
-            let mailbox = Mailbox::new();
+            let mailbox = if wire::wants_logs(&incoming.payload) { Mailbox::with_relay() } else { Mailbox::new() };
             mailbox.set_tracker(batch.tracker);
             mailbox.limit_replies(node.forwarding.replies_max_bytes());
             let wants_work = wire::wants_work(&incoming.payload);
-            let relay: Option<Relay> = wire::wants_logs(&incoming.payload).then(Arc::default);
-            mailbox.set_origin(Origin { relay: relay.clone(), ..Origin::default() });
             let executing = async move {
                 let executed = match shard.execute(&mut batch, &mailbox, options).await {
                     Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
                     executed => executed,
                 };
-                let logged = relay.map(|relay| std::mem::take(&mut *relay.lock())).unwrap_or_default();
+                let logged = mailbox.take_relayed();
                 Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))
             };
             if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }

@@ -1,7 +1,8 @@
 //! The mailbox through which a connection gets its replies and is woken.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -10,13 +11,15 @@ use parking_lot::Mutex;
 use crate::command::CommandOutcome;
 use crate::pubsub::TrackerId;
 use crate::resp::ReplyBuffer;
-use crate::stats::slowlog::Origin;
+use crate::stats::command_log::{Origin, Relay, Relayed};
 
 /// What a connection is woken through: replies of its batch, and orders from others.
 #[derive(Default)]
 pub struct Mailbox {
     state: Mutex<MailboxState>,
     origin: Arc<Mutex<Origin>>,
+    /// `Some` if log entries go back to the client's node. Allocated on first use: most batches have none.
+    relay: Option<OnceLock<Relay>>,
     /// Most bytes of a batch's replies; 0 for no limit.
     replies_max_bytes: AtomicUsize,
     /// How long the execution of the last batch took.
@@ -44,6 +47,17 @@ impl Mailbox {
     /// A new, empty mailbox.
     pub fn new() -> Arc<Self> {
         Arc::default()
+    }
+
+    /// A mailbox for a forwarded batch, which collects the entries for the command logs of the client's node.
+    pub fn with_relay() -> Arc<Self> {
+        Arc::new(Self { relay: Some(OnceLock::new()), ..Self::default() })
+    }
+
+    /// Takes the entries that were [collected](Self::with_relay).
+    pub fn take_relayed(&self) -> VecDeque<Relayed> {
+        let relay = self.relay.as_ref().and_then(OnceLock::get);
+        relay.map(|relay| std::mem::take(&mut *relay.lock())).unwrap_or_default()
     }
 
     /// Another mailbox of the same client, for a batch on another shard.
@@ -87,7 +101,8 @@ impl Mailbox {
 
     /// Who is behind this mailbox.
     pub fn origin(&self) -> Origin {
-        self.origin.lock().clone()
+        let relay = self.relay.as_ref().map(|relay| Arc::clone(relay.get_or_init(Relay::default)));
+        Origin { relay, ..self.origin.lock().clone() }
     }
 
     /// Wakes the connection so that it looks around.
