@@ -16,8 +16,9 @@ use super::Server;
 use super::connection::accept::{TOO_MANY_CLIENTS, welcome};
 use super::connection::serve;
 use super::connection::stream::Stream;
+use super::dispatch::renames;
 use super::save::progress;
-use crate::command::{Flags, Handler, ServerCommand, find};
+use crate::command::{Flags, Handler, ServerCommand};
 use crate::limits::{LINGER_MAX, LOADING_REQUEST_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, Protocol, Reply, RequestParser};
 
@@ -122,7 +123,7 @@ fn replies(input: &mut Vec<u8>, lacks_state: &mut bool) -> (Vec<u8>, bool) {
         match parser.parse(input, &limits) {
             Ok(Parsed::Request) => {
                 let mut reply = Reply::new(&mut out, Protocol::Resp2);
-                let spec = find(parser.arg(input, 0));
+                let spec = renames::find(parser.arg(input, 0));
                 *lacks_state |= spec.is_some_and(|spec| spec.flags.has(Flags::STATEFUL));
                 let is_info = spec.is_some_and(|spec| matches!(spec.handler, Handler::Server(ServerCommand::Info)));
                 if is_info {

@@ -300,6 +300,25 @@ def test_renamed_commands_are_replayed(beside):
     assert node.start().call("GET", "a") == b"3"
 
 
+def test_a_replayed_script_calls_commands_by_their_new_names(beside):
+    script = "redis.call('hidden', 'a'); redis.pcall('incr', 'b')"
+    node = beside({"appendonly.aof": aof(("EVAL", script, 0))})
+    command = [*node.command(), "--rename-command", "INCR", "hidden"]
+    node.command = lambda: command
+    assert node.start().call("MGET", "a", "b") == [b"1", None]
+
+
+def test_a_loading_server_knows_commands_by_their_new_names(beside):
+    node = beside({"appendonly.aof": aof(("EVAL", "while true do end", 0))})
+    command = [*node.command(), "--rename-command", "INFO", "hidden"]
+    node.command = lambda: command
+    node.launch()
+    wait_until("INFO under its new name", lambda: b"loading:1" in node.call("hidden"))
+    with pytest.raises(ReplyError, match="LOADING"):
+        node.call("INFO")
+    node.kill()
+
+
 def test_import_replays_renamed_commands(tmp_path):
     file = tmp_path / "appendonly.aof"
     file.write_bytes(aof("hidden a", "put b 1"))

@@ -11,6 +11,7 @@ use crate::limits::SCRIPT_MEMORY_MAX_BYTES;
 use crate::resp::{Protocol, Reply};
 use crate::script::{self, Abort, Budget, Environment, Event, Host, Invocation, Kind, Libraries, Library, Program};
 use crate::server::commands::scripts::LibraryChange;
+use crate::server::dispatch::renames;
 use crate::storage::rdb::functions;
 use crate::types::Db;
 
@@ -78,9 +79,17 @@ impl Dataset {
         let kind = Kind::of(spec);
         let program = self.lua.program(kind, args[1]).map_err(Failure::Lost)?;
         let (source, function) = (program.source.id, program.function);
-        let invocation =
-            Invocation { kind, source, function, may_cross_slots: true, budget: BUDGET, ..Invocation::default() }
-                .encode();
+        let renames = renames::of_node().map(|renames| renames.encode());
+        let invocation = Invocation {
+            kind,
+            source,
+            function,
+            may_cross_slots: true,
+            budget: BUDGET,
+            renames: renames.as_deref(),
+            ..Invocation::default()
+        }
+        .encode();
         let request = [&[args[0], program.name.as_bytes()], &args[2..], &[&invocation[..]]].concat();
         let environment = Environment {
             db: self.db,
