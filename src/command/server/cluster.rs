@@ -6,6 +6,8 @@ use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, Serve
 const LOOK: Flags = Flags::LOADING.or(Flags::STALE);
 /// What changes the cluster.
 const CHANGE: Flags = Flags::NO_ASYNC_LOADING.or(Flags::ADMIN).or(Flags::STALE);
+/// The handler checks the number of arguments.
+const ANY_ARGS: Arity = Arity::at_least(2);
 
 const fn look(name: &'static str, since: &'static str, summary: &'static str, args: &'static [Arg]) -> Subcommand {
     let arity = Arity::exactly(2 + args.len() as i16);
@@ -22,17 +24,17 @@ const fn admin_look(
     Subcommand { flags: LOOK.or(Flags::ADMIN), ..look(name, since, summary, args) }
 }
 
-const fn change(name: &'static str, since: &'static str, summary: &'static str, args: &'static [Arg]) -> Subcommand {
-    let arity = Arity::at_least(2);
+const fn change(
+    name: &'static str,
+    since: &'static str,
+    arity: Arity,
+    summary: &'static str,
+    args: &'static [Arg],
+) -> Subcommand {
     Subcommand { name, since, arity, flags: CHANGE, summary, complexity: "O(N)", args, ..Subcommand::BASE }
 }
 
 const SLOT_RANGES: &[Arg] = &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()];
-
-/// The same subcommand with Redis's number of arguments.
-const fn with_arity(arity: i16, subcommand: Subcommand) -> Subcommand {
-    Subcommand { arity: Arity(arity), ..subcommand }
-}
 
 const fn with_flags(flags: Flags, subcommand: Subcommand) -> Subcommand {
     Subcommand { flags, ..subcommand }
@@ -100,36 +102,37 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             change(
                 "ADD-NODE",
                 "7.0.0",
+                ANY_ARGS,
                 "Adds nodes. Sent by `kvorum cluster add-node`.",
                 &[DRY_RUN_WITH_ZONES, NEWCOMER.multiple()],
             ),
-            with_arity(
-                -3,
-                change(
-                    "ADDSLOTS",
-                    "3.0.0",
-                    "Not supported: the cluster assigns slots automatically.",
-                    &[Arg::integer("slot").multiple()],
-                ),
+            change(
+                "ADDSLOTS",
+                "3.0.0",
+                Arity::at_least(3),
+                "Not supported: the cluster assigns slots automatically.",
+                &[Arg::integer("slot").multiple()],
             ),
-            with_arity(
-                -4,
-                change(
-                    "ADDSLOTSRANGE",
-                    "7.0.0",
-                    "Not supported: the cluster assigns slots automatically.",
-                    SLOT_RANGES,
-                ),
+            change(
+                "ADDSLOTSRANGE",
+                "7.0.0",
+                Arity::at_least(4),
+                "Not supported: the cluster assigns slots automatically.",
+                SLOT_RANGES,
             ),
-            change("BALANCE", "7.0.0", "Shows the load of the nodes and balances it.", &[DRY_RUN]),
-            with_arity(
-                2,
-                varying(change("BUMPEPOCH", "3.0.0", "Not supported: the cluster manages epochs automatically.", &[])),
-            ),
-            change("CANCEL", "7.0.0", "Cancels a job.", &[Arg::integer("job")]),
+            change("BALANCE", "7.0.0", ANY_ARGS, "Shows the load of the nodes and balances it.", &[DRY_RUN]),
+            varying(change(
+                "BUMPEPOCH",
+                "3.0.0",
+                Arity::exactly(2),
+                "Not supported: the cluster manages epochs automatically.",
+                &[],
+            )),
+            change("CANCEL", "7.0.0", ANY_ARGS, "Cancels a job.", &[Arg::integer("job")]),
             change(
                 "CONVERT",
                 "7.0.0",
+                ANY_ARGS,
                 "Converts a standalone server to a cluster. Sent by `kvorum cluster create`.",
                 &[],
             ),
@@ -151,47 +154,46 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             change(
                 "CREATE",
                 "7.0.0",
+                ANY_ARGS,
                 "Creates a cluster. Sent by `kvorum cluster create`.",
                 &[SHARD_COUNT, Arg::integer("replicas"), NEWCOMER.multiple()],
             ),
-            with_arity(
-                -3,
-                change(
-                    "DELSLOTS",
-                    "3.0.0",
-                    "Not supported: the cluster assigns slots automatically.",
-                    &[Arg::integer("slot").multiple()],
-                ),
+            change(
+                "DELSLOTS",
+                "3.0.0",
+                Arity::at_least(3),
+                "Not supported: the cluster assigns slots automatically.",
+                &[Arg::integer("slot").multiple()],
             ),
-            with_arity(
-                -4,
-                change(
-                    "DELSLOTSRANGE",
-                    "7.0.0",
-                    "Not supported: the cluster assigns slots automatically.",
-                    SLOT_RANGES,
-                ),
+            change(
+                "DELSLOTSRANGE",
+                "7.0.0",
+                Arity::at_least(4),
+                "Not supported: the cluster assigns slots automatically.",
+                SLOT_RANGES,
             ),
             look("DESCRIBE", "7.0.0", "Describes this node. Sent by `kvorum cluster create`.", &[]),
-            change("DRAIN", "7.0.0", "Keeps leaders off a node until it restarts.", &[DRY_RUN, MEMBER]),
+            change("DRAIN", "7.0.0", ANY_ARGS, "Keeps leaders off a node until it restarts.", &[DRY_RUN, MEMBER]),
             change(
                 "FAILOVER",
                 "3.0.0",
+                ANY_ARGS,
                 "Makes this node the leader of every shard that it has a replica of. TAKEOVER can lose writes.",
                 &[Arg::one_of("options", &[Arg::word("force", "FORCE"), Arg::word("takeover", "TAKEOVER")]).optional()],
             ),
-            with_arity(
-                2,
-                change("FLUSHSLOTS", "3.0.0", "Not supported: the cluster assigns slots automatically.", &[]),
+            change(
+                "FLUSHSLOTS",
+                "3.0.0",
+                Arity::exactly(2),
+                "Not supported: the cluster assigns slots automatically.",
+                &[],
             ),
-            with_arity(
-                3,
-                change(
-                    "FORGET",
-                    "3.0.0",
-                    "Not supported: use `kvorum cluster remove-node`.",
-                    &[Arg::string("node-id")],
-                ),
+            change(
+                "FORGET",
+                "3.0.0",
+                Arity::exactly(3),
+                "Not supported: use `kvorum cluster remove-node`.",
+                &[Arg::string("node-id")],
             ),
             with_flags(
                 Flags::STALE,
@@ -215,22 +217,21 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             report("JOBS", "Returns the jobs and their progress, as text or JSON."),
             look("KEYSLOT", "3.0.0", "Returns the slot of a key.", &[Arg::string("key")]),
             varying(look("LINKS", "7.0.0", "Returns the connections between this node and others.", &[])),
-            with_arity(
-                -4,
-                change(
-                    "MEET",
-                    "3.0.0",
-                    "Not supported: use `kvorum cluster add-node`.",
-                    &[Arg::string("ip"), Arg::integer("port")],
-                ),
+            change(
+                "MEET",
+                "3.0.0",
+                Arity::at_least(4),
+                "Not supported: use `kvorum cluster add-node`.",
+                &[Arg::string("ip"), Arg::integer("port")],
             ),
             look("MYID", "3.0.0", "Returns the name of this node.", &[]),
             varying(look("MYSHARDID", "7.2.0", "Returns the name of the first shard that this node leads.", &[])),
             varying(look("NODES", "3.0.0", "Returns all nodes with the slots that they lead.", &[])),
-            change("PAUSE", "7.0.0", "Stops new replica moves from starting, including repairs.", &[]),
+            change("PAUSE", "7.0.0", ANY_ARGS, "Stops new replica moves from starting, including repairs.", &[]),
             change(
                 "REMOVE-NODE",
                 "7.0.0",
+                ANY_ARGS,
                 "Moves all replicas away from nodes, and removes the nodes.",
                 &[
                     DRY_RUN,
@@ -242,6 +243,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             change(
                 "REPLACE-NODE",
                 "7.0.0",
+                ANY_ARGS,
                 "Moves all replicas of a node to a new node.",
                 &[DRY_RUN_WITH_ZONES, MEMBER, NEWCOMER],
             ),
@@ -251,52 +253,61 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "Returns the nodes that are listed as replicas of a node.",
                 &[Arg::string("node-id")],
             )),
-            with_arity(
-                3,
-                change(
-                    "REPLICATE",
-                    "3.0.0",
-                    "Not supported: the cluster places replicas automatically.",
-                    &[Arg::string("node-id")],
-                ),
+            change(
+                "REPLICATE",
+                "3.0.0",
+                Arity::exactly(3),
+                "Not supported: the cluster places replicas automatically.",
+                &[Arg::string("node-id")],
             ),
             with_flags(
                 Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
-                change("RESET", "3.0.0", "Not supported: restart the node with an empty data directory.", &[]),
-            ),
-            change("RESHARD", "7.0.0", "Pins the number of shards, or makes it automatic.", &[DRY_RUN, SHARD_COUNT]),
-            change("RESUME", "7.0.0", "Resumes replica moves after CLUSTER PAUSE.", &[]),
-            with_arity(
-                2,
-                change("SAVECONFIG", "3.0.0", "Does nothing: the cluster's metadata is always saved to disk.", &[]),
-            ),
-            with_arity(
-                3,
                 change(
-                    "SET-CONFIG-EPOCH",
+                    "RESET",
                     "3.0.0",
-                    "Not supported: the cluster manages epochs automatically.",
-                    &[Arg::integer("epoch")],
+                    ANY_ARGS,
+                    "Not supported: restart the node with an empty data directory.",
+                    &[],
                 ),
             ),
-            with_arity(
-                -4,
-                change(
-                    "SETSLOT",
-                    "3.0.0",
-                    "Not supported: the cluster assigns slots automatically.",
-                    &[Arg::integer("slot"), Arg::string("action").multiple()],
-                ),
+            change(
+                "RESHARD",
+                "7.0.0",
+                ANY_ARGS,
+                "Pins the number of shards, or makes it automatic.",
+                &[DRY_RUN, SHARD_COUNT],
             ),
-            with_arity(
-                -2,
-                varying(look(
+            change("RESUME", "7.0.0", ANY_ARGS, "Resumes replica moves after CLUSTER PAUSE.", &[]),
+            change(
+                "SAVECONFIG",
+                "3.0.0",
+                Arity::exactly(2),
+                "Does nothing: the cluster's metadata is always saved to disk.",
+                &[],
+            ),
+            change(
+                "SET-CONFIG-EPOCH",
+                "3.0.0",
+                Arity::exactly(3),
+                "Not supported: the cluster manages epochs automatically.",
+                &[Arg::integer("epoch")],
+            ),
+            change(
+                "SETSLOT",
+                "3.0.0",
+                Arity::at_least(4),
+                "Not supported: the cluster assigns slots automatically.",
+                &[Arg::integer("slot"), Arg::string("action").multiple()],
+            ),
+            Subcommand {
+                arity: Arity::at_least(2),
+                ..varying(look(
                     "SHARDS",
                     "7.0.0",
                     "Returns each primary with its slots and replicas, or with RAFT each Raft group.",
                     &[Arg::word("raft", "RAFT").optional()],
-                )),
-            ),
+                ))
+            },
             varying(admin_look(
                 "SLAVES",
                 "3.0.0",
