@@ -222,6 +222,7 @@ mod tests {
             ("--loglevel verbose --save", ""),
             ("--save 900 1 --loglevel verbose", "900 1"),
             ("--save 900 1 --save 60 10", "900 1 60 10"),
+            ("--save 60 --save 1", "60 1"),
             ("--save 900 1 --save '' --SAVE 60 10", "60 10"),
         ] {
             assert_eq!(&*settings(args).string(Setting::Save), expected, "{args}");

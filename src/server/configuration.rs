@@ -24,7 +24,12 @@ pub fn check(settings: Settings) -> anyhow::Result<String> {
     let access = Access::load(&settings)?;
     users::read_configured(&settings).map_err(anyhow::Error::msg)?;
     Tls::open(&settings, &access)?;
-    let warnings: String = warnings(&settings, &renames).iter().map(|text| format!("warning: {text}\n")).collect();
+    let mut warnings = warnings(&settings, &renames);
+    // Not an error: a supervisor may create it for each start.
+    if let Some(directory) = super::unix_socket::missing_directory(&settings) {
+        warnings.push(format!("the server will not start until {} exists (setting unixsocket)", directory.display()));
+    }
+    let warnings: String = warnings.iter().map(|text| format!("warning: {text}\n")).collect();
     Ok(format!("{warnings}the configuration is valid\n"))
 }
 

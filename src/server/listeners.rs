@@ -30,6 +30,10 @@ fn ports(settings: &Settings) -> Vec<Setting> {
 
 /// Refuses settings with which nobody could connect.
 pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
+    if let Some(path) = unix_socket::path(settings) {
+        unix_socket::check(settings)
+            .with_context(|| format!("cannot listen on {} (setting unixsocket)", path.display()))?;
+    }
     if ports(settings).is_empty() {
         ensure!(
             unix_socket::path(settings).is_some(),

@@ -38,16 +38,25 @@ pub(super) fn path(settings: &Settings) -> Option<PathBuf> {
     (!name.is_empty()).then(|| settings.dir().join(&*name))
 }
 
-/// Listens at [`path`]. No client can connect before the file has its group and permissions.
-pub(super) fn listen(settings: &Settings, path: &Path, backlog: u32) -> Result<UnixListener, SocketError> {
+/// Checks the socket's settings without creating anything. Answers the id of its group, if one is set.
+pub(super) fn check(settings: &Settings) -> Result<Option<u32>, SocketError> {
     if settings.string(Setting::Unixsocket).len() > PATH_MAX_BYTES {
         return Err(SocketError::TooLong);
     }
-    let group = settings.string(Setting::Unixsocketgroup).to_string();
-    let group_id = match group.as_str() {
-        "" => None,
-        name => Some(groups::id(name).or_else(|| name.parse().ok()).ok_or(SocketError::UnknownGroup(group.clone()))?),
-    };
+    let name = settings.string(Setting::Unixsocketgroup);
+    let id = || groups::id(&name).or_else(|| name.parse().ok()).ok_or(SocketError::UnknownGroup(name.to_string()));
+    (!name.is_empty()).then(id).transpose()
+}
+
+/// The socket's directory, if it does not exist and a start would not create it.
+pub(super) fn missing_directory(settings: &Settings) -> Option<PathBuf> {
+    let path = path(settings)?;
+    path.parent().filter(|parent| !parent.is_dir() && !settings.dir().starts_with(parent)).map(Path::to_owned)
+}
+
+/// Listens at [`path`]. No client can connect before the file has its group and permissions.
+pub(super) fn listen(settings: &Settings, path: &Path, backlog: u32) -> Result<UnixListener, SocketError> {
+    let (group, group_id) = (settings.string(Setting::Unixsocketgroup).to_string(), check(settings)?);
     let (address, _directory) = short_path(path)?;
     remove_stale(&address)?;
     let socket = UnixSocket::new_stream()?;

@@ -78,13 +78,19 @@ fn is_toml(line: &[u8]) -> bool {
         || words.next().is_some_and(|second| second == b"=")
 }
 
-/// Makes one flag of the repeated flags of each setting that takes several words. `save` adds up by its own rules.
+/// Makes one flag of the repeated flags of each setting that takes several words. `save` adds up by its own rules, so
+/// only half a save point is continued.
 fn join_lists(flags: &[Flag]) -> Vec<Flag> {
+    let ends_in_half_a_point = |flag: &Flag| {
+        let words = flag.values.iter().flat_map(|value| value.split_whitespace());
+        words.count() % 2 == 1
+    };
     let mut joined: Vec<Flag> = Vec::new();
     for flag in flags {
         let mut values = Vec::new();
-        if let Some(list) = Setting::named(&flag.name).filter(|&it| it != Setting::Save && it.spec().takes_several())
-            && let Some(at) = joined.iter().position(|earlier| Setting::named(&earlier.name) == Some(list))
+        if let Some(list) = Setting::named(&flag.name).filter(|it| it.spec().takes_several())
+            && let Some(at) = joined.iter().rposition(|earlier| Setting::named(&earlier.name) == Some(list))
+            && (list != Setting::Save || ends_in_half_a_point(&joined[at]))
         {
             values = joined.remove(at).values;
         }

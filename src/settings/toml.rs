@@ -126,10 +126,7 @@ fn scalar(value: &TomlValue, spec: &SettingSpec, source: &str) -> Result<String,
     };
     // The password 1.10 must not become 1.1, nor the file name true become yes.
     let is_verbatim = spec.sensitive || matches!(spec.kind, Kind::String | Kind::Special { several: false, .. });
-    if is_verbatim && text != written {
-        return Err("TOML reads this as a number or a boolean, which would change it; put it in quotes");
-    }
-    Ok(text)
+    Ok(if is_verbatim { written } else { text })
 }
 
 fn place_of(path: &Arc<Path>, line_ends: &[usize], offset: usize) -> Place {

@@ -193,9 +193,8 @@ fn rewrite_saves_the_flags() {
 #[test]
 fn toml_changes_no_value() {
     for value in ["1.10", "0x10", "1_000", "+1", "true", "1e3"] {
-        for name in ["requirepass", "dbfilename", "zone"] {
-            assert!(ConfigFile::error(&format!("{name} = {value}")).ends_with("put it in quotes"), "{name} {value}");
-        }
+        let settings = ConfigFile::new(&format!("requirepass = {value}\nmasteruser = {value} # a\n")).load();
+        assert_eq!([Setting::Requirepass, Setting::Masteruser].map(|it| settings.get(it)), [value, value]);
     }
     assert!(ConfigFile::error("maxmemory = 9007199254740993.0").contains("not exact"));
     let settings = ConfigFile::new("requirepass = 1234 # a\nunixsocketperm = 0o770\nmaxmemory = 1_000\n").load();

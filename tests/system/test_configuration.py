@@ -135,9 +135,13 @@ def test_check_finds_what_a_start_would_and_creates_nothing(tmp_path):
         ("requirepass s3cret s3cret", "standard input:1: wrong number of arguments"),
         ("dir data\naclfile users.acl", "data/users.acl"),
         ("tls-port 6380", "tls-cert-file"),
+        (f"unixsocket {'s' * 120}", "longer than 107 bytes"),
+        ("unixsocket s\nunixsocketgroup no-such-group", "there is no group"),
     ]:
         done = check(tmp_path, "-", text=text)
         assert done.returncode == 1 and expected in done.stderr and "s3cret" not in done.stderr, done.stderr
+    assert "will not start until" in check(tmp_path, "-", text="unixsocket run/s").stdout
+    assert "warning" not in check(tmp_path, "-", text="dir data\nunixsocket s").stdout
     assert check(tmp_path, "--maxmemory", "lots").returncode == 2
     assert check(tmp_path, "--version").stdout.startswith("kvorum ")
     assert list(tmp_path.iterdir()) == []
