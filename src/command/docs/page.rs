@@ -30,9 +30,6 @@ itself, however much data it changes.
 
 ";
 
-/// The table leaves these arguments out: the random tests build requests from COMMAND DOCS, and would convert their server.
-const CONVERT_SYNTAX: &str = "CLUSTER CONVERT <replicas> <node-id> <host> <port> <bus-port>";
-
 const ENGINES: [&str; 3] = ["hash", "lsm", "btree"];
 
 /// Costs that differ from the declared one, in the order of [`ENGINES`]. An empty text repeats the previous engine's cost
@@ -132,11 +129,7 @@ fn rows(spec: &CommandSpec) -> Vec<String> {
     subcommands.sort_by_key(|subcommand| subcommand.name);
     for subcommand in subcommands {
         let name = format!("{} {}", spec.name, subcommand.name);
-        let syntax = if name == "CLUSTER CONVERT" {
-            CONVERT_SYNTAX.to_owned()
-        } else {
-            format!("{name}{}", usage(subcommand.args))
-        };
+        let syntax = format!("{name}{}", usage(subcommand.args));
         rows.push(row(&syntax, subcommand.summary, &cost(&name, subcommand.complexity)));
     }
     rows

@@ -134,7 +134,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "7.0.0",
                 ANY_ARGS,
                 "Converts a standalone server to a cluster. Sent by `kvorum cluster create`.",
-                &[],
+                &[Arg::integer("replicas"), NEWCOMER],
             ),
             varying(admin_look(
                 "COUNT-FAILURE-REPORTS",
