@@ -82,8 +82,8 @@ fn is_toml(line: &[u8]) -> bool {
 /// only half a save point is continued.
 fn join_lists(flags: &[Flag]) -> Vec<Flag> {
     let ends_in_half_a_point = |flag: &Flag| {
-        let words = flag.values.iter().flat_map(|value| value.split_whitespace());
-        words.count() % 2 == 1
+        let words = flag.values.iter().flat_map(|value| value.split(u8::is_ascii_whitespace));
+        words.filter(|word| !word.is_empty()).count() % 2 == 1
     };
     let mut joined: Vec<Flag> = Vec::new();
     for flag in flags {
