@@ -15,7 +15,7 @@
 //! | `queue/` | `Queue` | command batches, their mailboxes, and the entries in flight |
 //! | `write/` | | submitting, the proposer, conditional transactions, writes across engines |
 //! | [`log_entry`] | | the format of an entry |
-//! | `apply/` | | the state machine, and the guard that checks slot ownership |
+//! | `apply/` | | the state machine, and the guard that checks slot ownership and locks |
 //! | `applied.rs` | `Applied` | how far the log is applied |
 //! | `read/` | `Reads` | the store's lock, reads, read barriers, [`Shard::execute`] |
 //! | `time/` | `Time` | the time of entries and reads |
@@ -26,6 +26,7 @@
 //! | `space/` | `Space` | eviction and full disks |
 //! | `recovery/` | `Recovery` | divergence, panics, damaged files, the scrub |
 //! | [`slots`] | `Slots` | slot ownership and migration |
+//! | [`locks`] | `Locking` | the shard's part in transactions across shards |
 //! | `moving.rs` | `Keyspaces` | migration of keys between engines |
 //! | `fault_injection.rs` | `PlantedDefects` | bugs that tests inject |
 //!
@@ -43,6 +44,7 @@ mod events;
 mod expiry;
 mod fault_injection;
 mod lifecycle;
+pub mod locks;
 pub mod log_entry;
 mod moving;
 mod queue;
@@ -62,7 +64,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 
-pub use apply::guard::{Moved, Needs, SentTo, owns_keys};
+pub use apply::guard::{Moved, Needs, SentTo, owns_keys, serves_keys};
 pub use events::blocked_clients::{Blocked, CallOff, Unserved};
 pub use events::feed::Feed;
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
@@ -144,6 +146,7 @@ pub struct Shard {
     /// Which engine keeps which key, for those without a hold of the store.
     keyspaces: moving::Keyspaces,
     slots: slots::Slots,
+    locks: locks::Locking,
     store: RwLock<Store>,
     shared: RwLock<Arc<Shared>>,
     queue: queue::Queue,

@@ -21,7 +21,7 @@ use crate::command::{CommandSpec, Handler};
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::replies::CANNOT_SERVE_TEXT;
-use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Mailbox, Refusal, wait_done};
+use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Executed, Mailbox, Refusal, wait_done};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy, Slot};
 
@@ -116,7 +116,21 @@ impl ShardBatch {
                 (self.replies, self.ends) = (delivered.bytes, delivered.ends);
                 return;
             }
-            (State::Submitted | State::Elsewhere, None) => CANNOT_SERVE_TEXT,
+            (State::Submitted | State::Elsewhere, None) => match how.router.target(self.position).local() {
+                // It may have met a lock, for which it waits there.
+                Some(shard) => {
+                    let options = ExecuteOptions { policy: ReadPolicy::Lease, ..how.options };
+                    match Box::pin(shard.execute(&mut self.batch, mailbox, options)).await {
+                        Executed::Done(replies) => {
+                            (self.replies, self.ends) = (replies.bytes, replies.ends);
+                            return;
+                        }
+                        Executed::Refused(text) => text,
+                        Executed::NotLeader(_) | Executed::Moved(_) => CANNOT_SERVE_TEXT,
+                    }
+                }
+                None => CANNOT_SERVE_TEXT,
+            },
         };
         for _ in 0..self.batch.len() {
             how.counters.errors.count(refusal);
@@ -136,7 +150,7 @@ async fn submit(
 ) -> State {
     let Some(shard) = how.router.target(position).serving() else { return State::Elsewhere };
     // Reads alone would make an empty log entry.
-    if batch.is_read_only() || shard.executes_alone(batch) {
+    if batch.is_read_only() || shard.executes_alone(batch) || shard.turns_away(batch) {
         return State::Elsewhere;
     }
     if shard.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {

@@ -13,7 +13,7 @@ use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Growth, Handler, ServerCommand, Waiting, keys_of, slot_of_only_key};
 use crate::server::connection::session::Session;
 use crate::server::replies::{LateReply, Pending};
-use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, owns_keys};
+use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, serves_keys};
 use crate::storage::store::Store;
 use crate::types::{Db, ReadPolicy};
 
@@ -204,8 +204,9 @@ impl Dispatcher<'_> {
         }
         self.lock(position);
         let Request { spec, args, .. } = *request;
-        let owns = |store: &Store| slot.map_or_else(|| owns_keys(store, spec, args, false), |slot| store.owns(slot));
-        self.store.as_ref().is_some_and(|(_, store)| store.owns_all() || owns(store))
+        let serves =
+            |store: &Store| slot.map_or_else(|| serves_keys(store, spec, args, false), |slot| store.serves(slot));
+        self.store.as_ref().is_some_and(|(_, store)| store.serves_all() || serves(store))
     }
 
     /// The shards that a read of all keys concerns: all, or, for clients that ask every node, those that this node

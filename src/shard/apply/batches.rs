@@ -37,6 +37,9 @@ impl<'p> Execution<'_, 'p> {
                         for _ in own.filter(|op| matches!(op, Op::Read { .. })) {
                             local.next(self.store, &mut local_args)?;
                         }
+                        if self.store.has_locks() {
+                            batch.mailbox.note_lock();
+                        }
                         wakers.extend(batch.give_back());
                         continue;
                     }

@@ -61,7 +61,7 @@ impl Execution<'_, '_> {
     /// Runs a script. Whatever it is answered is the same on all replicas.
     #[inline(never)]
     fn script(&mut self, db: Db, args: &[&[u8]], seed: u64, reply: &mut Reply<'_>) -> Result<(), CommandError> {
-        let (shard, Header { now, level, .. }) = (self.shard, self.header);
+        let (shard, settings, Header { now, level, .. }) = (self.shard, self.settings, self.header);
         let (mut rng, mut engine, is_own) = (Rng::new(seed), OneEngine::default(), shard.queue.is_own(&self.header));
         let environment = Environment {
             db,
@@ -69,7 +69,7 @@ impl Execution<'_, '_> {
             seed: rng.next_u64(),
             level,
             shared: self.shared,
-            full_keyspaces: self.full_keyspaces,
+            full_keyspaces: &settings.full_keyspaces,
         };
         let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
@@ -86,7 +86,7 @@ impl Execution<'_, '_> {
             if spec.name == "OBJECT" {
                 return Ok(CommandOutcome::Failed(CommandError::Static(OF_ONE_REPLICA)));
             }
-            if let Some(error) = guard::refusal_in_script(self.store, spec, args) {
+            if let Some(error) = guard::refusal_in_script(self.store, spec, args, false) {
                 return Ok(CommandOutcome::Failed(error));
             }
             match engine.admit(self.store, self.shared.databases, (spec, db, args)) {

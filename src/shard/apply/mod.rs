@@ -2,6 +2,7 @@
 
 mod batches;
 mod commands;
+mod commit;
 pub(super) mod guard;
 mod handlers;
 mod machine;
@@ -10,6 +11,7 @@ mod records;
 mod skipping;
 mod waiters;
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,6 +24,7 @@ use bytes::Bytes;
 
 use super::Shard;
 use super::fault_injection::PlantedPanic;
+use super::locks::PendingSteps;
 use super::log_entry::{Header, Record, Records, fence_of};
 use super::queue::waits::Moments;
 use super::queue::{Proposal, Settings};
@@ -32,7 +35,7 @@ use super::write::proposer;
 use crate::clock;
 use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
-use crate::command::{FullKeyspaces, Shared, table};
+use crate::command::{Shared, table};
 use crate::level::Level;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
@@ -141,7 +144,7 @@ fn apply(
 fn execute(
     shard: &Shard,
     entry: Entry<'_>,
-    proposal: Option<&mut Proposal>,
+    mut proposal: Option<&mut Proposal>,
     wakers: &mut Vec<Waker>,
 ) -> StorageResult<()> {
     let Entry { index, term, header, records, settings, waited } = entry;
@@ -165,13 +168,16 @@ fn execute(
         shard,
         store: &mut store,
         shared,
-        full_keyspaces: &settings.full_keyspaces,
+        settings,
         header,
         commands: Commands::new(records),
         index,
         term,
         is_captured: shard.slots.begin_entry(&header, settings),
         answer: None,
+        calls: proposal.as_mut().map(|own| std::mem::take(&mut own.calls)).unwrap_or_default(),
+        executed_calls: Vec::new(),
+        operations: 0,
         ordinal: 0,
         scope: None,
         only_whole: false,
@@ -193,12 +199,16 @@ fn execute(
         result.and_then(|()| shard.engine_result(execution.store.commit(index.0)))
     }));
     let result = executed.unwrap_or_else(|_| Err(shard.note_panic(index, execution.part, None, &[])));
+    let executed_calls = std::mem::take(&mut execution.executed_calls);
     if result.is_ok() {
         if shard.counters.budget.is_active() {
             shard.space.report(&store);
         }
         shard.note_time(header.now);
         shard.note_applied(index);
+        for call in executed_calls {
+            call.answer(index);
+        }
     } else {
         // Nobody must read what may be half an entry.
         shard.stop();
@@ -221,7 +231,7 @@ pub(super) struct Execution<'a, 'p> {
     pub(super) shard: &'a Shard,
     pub(super) store: &'a mut Store,
     pub(super) shared: Shared,
-    full_keyspaces: &'p FullKeyspaces,
+    settings: &'p Settings,
     header: Header,
     commands: Commands<'p>,
     index: LogIndex,
@@ -230,6 +240,12 @@ pub(super) struct Execution<'a, 'p> {
     is_captured: bool,
     /// The answer to its step of a migration.
     answer: Option<Answer>,
+    /// Who waits for the steps of transactions that are still to come.
+    calls: VecDeque<PendingSteps>,
+    /// Those whose steps are executed. They are answered when the whole entry is.
+    executed_calls: Vec<PendingSteps>,
+    /// Counts the operations of its commits.
+    operations: u64,
     /// Counts the commands of the entry: each has its own random numbers, so that skipping one
     /// (whose engine is ahead, when the log is replayed) does not change the others.
     ordinal: u64,

@@ -32,8 +32,8 @@ impl<'p> Execution<'_, 'p> {
         (self.scope, self.only_whole) = (guard.scope()?, guard.only_whole);
         let store = &*self.store;
         let is_admitted = match &self.scope {
-            Some(scope) if guard.only_whole => store.is_whole(scope),
-            Some(scope) => scope.is_subset(store.owned()),
+            Some(scope) if guard.only_whole => store.is_whole(scope) && !store.has_locks(),
+            Some(scope) => scope.is_subset(store.served()),
             None => guard::admits(store, guard),
         };
         if is_admitted {

@@ -126,9 +126,13 @@ pub(in crate::shard) fn misses_of_read(
 impl Shard {
     /// Publishes an event if the filter has its class.
     pub(in crate::shard) fn notify(&self, filter: EventFilter, class: EventClass, name: &str, db: Db, key: &[u8]) {
-        if !filter.has(class) {
-            return;
+        if filter.has(class) {
+            self.publish_event(filter, name, db, key);
         }
+    }
+
+    /// Publishes an event on the filter's kinds of channel.
+    pub(in crate::shard) fn publish_event(&self, filter: EventFilter, name: &str, db: Db, key: &[u8]) {
         if filter.has_keyspace_channels() {
             let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
             self.pubsub.publish(&channel, name.as_bytes());

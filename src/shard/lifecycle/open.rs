@@ -14,6 +14,7 @@ use crate::shard::apply::Machine;
 use crate::shard::events::Events;
 use crate::shard::expiry::ActiveExpiry;
 use crate::shard::fault_injection::PlantedDefects;
+use crate::shard::locks::Locking;
 use crate::shard::moving::Keyspaces;
 use crate::shard::queue::Queue;
 use crate::shard::read::Reads;
@@ -65,6 +66,7 @@ impl Shard {
             node: options.node,
             keyspaces,
             slots: Slots::new(Holdings::new(options.id, options.first_slots), failed_parts, options.dir.clone()),
+            locks: Locking::default(),
             space: Space::new(&options.counters, &mut store),
             store: RwLock::new(store),
             shared: RwLock::new(Arc::new(options.shared)),

@@ -1,6 +1,6 @@
 //! Writes the records of a log entry.
 
-use super::{EVICT, FENCE, GUARD, KEYSPACES, REACHED, SCOPE, SETTING, STEP, TRANSFER};
+use super::{EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER};
 use crate::codec::{push_sized, push_varint};
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
@@ -73,6 +73,12 @@ impl Encoder<'_> {
         self.0.push(STEP);
         push_sized(self.0, step);
         push_sized(self.0, data);
+    }
+
+    /// Steps of a transaction across shards.
+    pub fn lock_steps(&mut self, steps: &[u8]) {
+        self.0.push(LOCK_STEPS);
+        push_sized(self.0, steps);
     }
 
     /// A setting.

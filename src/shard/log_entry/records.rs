@@ -1,6 +1,6 @@
 //! The records of a log entry, and how they are read.
 
-use super::{ENTRY, EVICT, FENCE, GUARD, KEYSPACES, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new};
+use super::{ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new};
 use crate::codec::Reader;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
@@ -89,7 +89,12 @@ pub enum Record<'a> {
         /// The position.
         position: u64,
     },
-    /// The next commands are executed only if the shard owns some slots.
+    /// Steps of a transaction across shards.
+    LockSteps {
+        /// The encoded steps.
+        steps: &'a [u8],
+    },
+    /// The next commands are executed only if the shard serves some slots.
     Guard(Guard<'a>),
 }
 
@@ -172,6 +177,7 @@ impl<'a> Records<'a> {
             4 => Record::Remove { db: Db(reader.u16()?), key: reader.sized()? },
             EVICT => Record::Evict { db: Db(reader.u16()?), only_volatile: reader.u8()? != 0, key: reader.sized()? },
             STEP => Record::Step { step: reader.sized()?, data: reader.sized()? },
+            LOCK_STEPS => Record::LockSteps { steps: reader.sized()? },
             SETTING => Record::Setting { name: reader.sized()?, value: reader.sized()? },
             FENCE => Record::Fence { term: reader.u64()? },
             KEYSPACES => Record::Keyspaces { list: reader.sized()? },

@@ -59,6 +59,8 @@ pub struct CommandBatch {
     heavy: usize,
     /// The batch is one transaction, to be executed only if nothing that was watched has changed.
     pub(crate) condition: Option<WatchId>,
+    /// The slots of the watched keys, which the leader fills in. A half-committed transaction may be about to change them.
+    pub(in crate::shard) watched_slots: Vec<Slot>,
     /// Whether the submitter must know where each command's reply ends.
     pub(crate) wants_ends: bool,
     /// It is not all of its transaction: what is executed elsewhere comes behind it.
@@ -219,7 +221,10 @@ impl CommandBatch {
             (self.sources, self.source_bytes) = Default::default();
         }
         (self.inner, self.heavy) = (0, 0);
-        (self.condition, self.scope, self.only_whole) = (None, None, false);
+        if self.condition.take().is_some() {
+            self.watched_slots = Vec::new();
+        }
+        (self.scope, self.only_whole) = (None, false);
         self.wants_ends = false;
         self.is_part = false;
         self.ops.shrink_to(KEPT_BYTES_MAX / size_of::<Op>());

@@ -10,23 +10,24 @@ use crate::clock;
 use crate::command::events::Notification;
 use crate::level::Level;
 use crate::shard::log_entry::{
-    Encoder, FULL_KEYSPACES, Header, SCRIPT_TEXT, insert_settings, remove_guards, set_fence,
+    Encoder, FULL_KEYSPACES, Header, SCRIPT_TEXT, insert_settings, mark_for_sync, remove_guards, set_fence,
 };
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::UnixMs;
 
 impl Queue {
     /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as under way. Answers its
-    /// payload. `header` is asked when nothing is added to the entry any more.
-    pub(crate) fn take(&self, header: impl FnOnce() -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
+    /// payload. `header` is asked when nothing is added to the entry any more, with the earliest time that it may have.
+    pub(crate) fn take(&self, header: impl FnOnce(UnixMs) -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
         let entry = self.waiting.lock().pop_front()?;
         self.in_flight.fetch_add(1, Ordering::AcqRel);
         self.room.notify_waiters();
-        Some(self.close(entry, header(), term))
+        let header = header(entry.not_before);
+        Some(self.close(entry, header, term))
     }
 
     pub(super) fn close(&self, entry: Waiting, (sequence, now, seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {
-        let Waiting { mut log, sweeps, mut proposal, .. } = entry;
+        let Waiting { mut log, sweeps, must_sync, mut proposal, .. } = entry;
         let sources = proposal.batches.iter().flat_map(|batch| &batch.sources);
         let new = sources.filter(|source| !self.texts.lock().will_have(&source.id));
         let new: Sources = new.map(|source| (source.id, Arc::clone(source))).collect();
@@ -40,7 +41,9 @@ impl Queue {
                 insert_settings(&mut log, FULL_KEYSPACES, [&full[..]].into_iter());
             }
         }
-        if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
+        if self.knows_locks() {
+            self.append_forgets(&mut log);
+        } else if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
             let guarded = proposal.batches.iter_mut().map(|batch| std::mem::take(&mut batch.is_guarded));
             if guarded.filter(|&was_guarded| was_guarded).count() > 0 {
                 remove_guards(&mut log);
@@ -48,6 +51,9 @@ impl Queue {
         }
         Header { level, now, seed, origin: self.origin, sequence }.write(&mut log);
         set_fence(&mut log, term);
+        if must_sync {
+            mark_for_sync(&mut log);
+        }
         if sweeps {
             Encoder(&mut log).expire(now, self.sweep_max_keys.load(Ordering::Relaxed));
         }

@@ -109,7 +109,7 @@ impl Shard {
                 // It looks at all keys.
                 block_in_place(|| handler(context, args, reply))
             } else if spec.flags.has(Flags::SCRIPT) {
-                self.read_script(context, args, reply, tally)
+                self.read_script(context, (spec, args), reply, tally)
             } else {
                 handler(context, args, reply)
             }

@@ -113,10 +113,12 @@ impl Shard {
     pub(in crate::shard) fn read_script(
         &self,
         context: &ReadContext<'_>,
-        args: &[&[u8]],
+        (spec, args): (&CommandSpec, &[&[u8]]),
         reply: &mut Reply<'_>,
         tally: &mut Tally,
     ) -> CommandResult {
+        // Only a stale read gets here while its own keys are locked.
+        let ignores_locks = context.store.has_locks() && !guard::serves_keys(context.store, spec, args, false);
         let seed = || context.with_rng(Rng::next_u64);
         let environment = Environment {
             db: context.db,
@@ -127,7 +129,7 @@ impl Shard {
             full_keyspaces: FullKeyspaces::NONE,
         };
         self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {
-            if let Some(error) = guard::refusal_in_script(context.store, spec, args) {
+            if let Some(error) = guard::refusal_in_script(context.store, spec, args, ignores_locks) {
                 return Ok(CommandOutcome::Failed(error));
             }
             let (rng, hits, misses, found_nothing) = (Rng::new(seed()).into(), 0.into(), 0.into(), Cell::default());

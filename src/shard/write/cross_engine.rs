@@ -40,6 +40,7 @@ use crate::shard::apply::guard::NOT_OWNED;
 use crate::shard::apply::outcome::conclude;
 use crate::shard::events::key_events::{ChangedKeys, KeyBefore, changed_keys};
 use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
+use crate::shard::locks::SLOTS_LOCKED;
 use crate::shard::log_entry::Encoder;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
@@ -186,14 +187,17 @@ impl Shard {
             return None;
         };
         if !waiting.is_empty() {
-            // Their effects are the next entry, so no hand-over comes between.
+            // Their effects are the next entry, so no hand-over and no lock comes between.
             let store = self.store.read();
             waiting.retain(|commands| {
-                let is_owned = commands.needs.are_owned(&store);
-                if !is_owned {
+                let is_served = commands.needs.are_served(&store);
+                if !is_served {
+                    if store.has_locks() {
+                        commands.submitted.mailbox.note_lock();
+                    }
                     commands.submitted.bounce();
                 }
-                is_owned
+                is_served
             });
         }
         while !waiting.is_empty() {
@@ -306,6 +310,9 @@ impl Shard {
             let more: BTreeSet<Key> = more.into_iter().filter(|key| !scene.before.contains_key(key)).collect();
             if more.iter().any(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(stops(Stop::Refused(NOT_OWNED)));
+            }
+            if more.iter().any(|(_, key)| !store.serves(slot_of(key))) {
+                return Err(stops(Stop::Refused(SLOTS_LOCKED)));
             }
             if !more.is_empty() {
                 return Err(stops(Stop::Asks(more)));

@@ -119,6 +119,12 @@ impl Shard {
         true
     }
 
+    /// Lets the command of a client that has met a lock run again; answers whether there was room for it.
+    pub(super) fn serve_in_turn(&self, order: u64) -> bool {
+        let mut state = self.events.blocked.state.lock();
+        state.clients.get_mut(&order).is_some_and(|client| self.serve(client))
+    }
+
     /// Whether a client's own task runs its command: it is a read, or reads one engine and changes another.
     pub(super) fn has_own_task(&self, client: &BlockedClient) -> bool {
         client.is_read || self.executes_alone(&client.batch)
