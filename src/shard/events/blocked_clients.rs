@@ -28,6 +28,7 @@
 //! waiting: then its keys are looked at once more.
 
 mod offers;
+pub(in crate::shard) mod probes;
 mod readers;
 mod request;
 mod serving;

@@ -13,7 +13,7 @@ use crate::command::streams::stream_wait;
 use crate::command::{CommandOutcome, Flags, Waiting};
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::raft::{Leadership, Role};
-use crate::resp::ReplyBuffer;
+use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::queue::command_batch::{CommandBatch, Step};
 use crate::shard::queue::mailbox::Mailbox;
@@ -145,7 +145,7 @@ impl Shard {
             return Some(Blocked::Refused("ERR this command cannot wait"));
         };
         if waiting.kind != Kind::Stream
-            && let Some(error) = self.wrong_arguments(&step, options)
+            && let Some(error) = self.wrong_arguments(&step, options.protocol)
         {
             return Some(Blocked::Served(error));
         }
@@ -209,10 +209,10 @@ impl Shard {
     }
 
     /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
-    fn wrong_arguments(&self, step: &Step, options: ExecuteOptions) -> Option<ReplyBuffer> {
+    pub(super) fn wrong_arguments(&self, step: &Step, protocol: Protocol) -> Option<ReplyBuffer> {
         let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.read_time(clock::now()));
         let mut replies = ReplyBuffer::default();
-        let reply = replies.reply(options.protocol);
+        let reply = replies.reply(protocol);
         let tried = self.run_steps(&mut nothing, now, 0, std::slice::from_ref(step), false, reply);
         matches!(tried, Ok((_, CommandOutcome::Failed(_)))).then_some(replies)
     }

@@ -132,7 +132,7 @@ impl Shard {
 }
 
 /// The kind of a key's value, and how many clients it has something for.
-fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
+pub(super) fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
     let kind = context.meta(key).ok().flatten().map(|meta| meta.kind);
     let len = match kind {
         Some(Kind::List) => context.list(key).map(|list| list.map_or(0, |list| list.len())),
