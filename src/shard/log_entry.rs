@@ -37,6 +37,7 @@
 //! several replicas has one; alone, only those that were decided so.
 
 mod encoder;
+mod markers;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -46,6 +47,7 @@ use crate::level::Level;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::UnixMs;
 pub use encoder::Encoder;
+pub use markers::Marker;
 pub use records::{Guard, Record, Records};
 
 /// The setting that says how many databases there are.
@@ -62,6 +64,8 @@ pub const SCRIPT_TEXT: &[u8] = b"script";
 pub const FULL_KEYSPACES: &[u8] = b"full-keyspaces";
 /// Not a setting: the blocked clients that the entry may serve, since level 5. See [`encode_waiters`].
 pub const WAITERS: &[u8] = b"waiters";
+/// Not a setting: the requests that may be undone, since level 5. See [`Marker`].
+pub const UNDOABLE: &[u8] = b"undoable";
 /// What errors call the bytes that are read here.
 const ENTRY: &str = "log entry";
 /// Bytes before the first record.

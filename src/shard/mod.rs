@@ -21,6 +21,7 @@
 //! | `time/` | `Time` | the time of entries and reads |
 //! | `expiry.rs` | `ActiveExpiry` | sweeps of expired keys |
 //! | `events/` | `Events` | WATCH, blocked clients, invalidations, notifications, feeds to Redis replicas |
+//! | `scratch.rs` | | commands on copies of values, for transactions across shards |
 //! | `scripts/` | `Scripts` | execution, limits and texts of scripts |
 //! | `snapshot/` | `SnapshotSchedule` | when snapshots are taken, their format, images for SAVE |
 //! | `space/` | `Space` | eviction and full disks |
@@ -50,6 +51,7 @@ mod moving;
 mod queue;
 mod read;
 mod recovery;
+mod scratch;
 mod scripts;
 pub mod slots;
 mod snapshot;
@@ -65,6 +67,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 
 pub use apply::guard::{Moved, Needs, SentTo, owns_keys, serves_keys};
+pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
 pub use events::blocked_clients::{Blocked, CallOff, Unserved};
 pub use events::feed::Feed;
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
@@ -78,6 +81,7 @@ pub use read::replica::{ExecuteOptions, Executed};
 pub use read::serve::Read;
 pub use recovery::remedy::{Remedy, ShardError};
 pub use recovery::scrub::DigestState;
+pub use scratch::Scratch;
 pub use slots::{Claim, Holdings};
 pub use snapshot::image::{ShardImage, VisitValue};
 pub use space::eviction::{Candidate, Inquiry, Offer};

@@ -9,6 +9,7 @@ mod machine;
 pub(super) mod outcome;
 mod records;
 mod skipping;
+mod undo;
 mod waiters;
 
 use std::collections::VecDeque;
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use super::Shard;
 use super::fault_injection::PlantedPanic;
 use super::locks::PendingSteps;
-use super::log_entry::{Header, Record, Records, fence_of};
+use super::log_entry::{Header, Marker, Record, Records, fence_of};
 use super::queue::waits::Moments;
 use super::queue::{Proposal, Settings};
 use super::read::store_lock::takes_long;
@@ -48,6 +49,7 @@ use crate::types::{Db, LogIndex, SlotSet};
 use commands::Commands;
 pub(super) use machine::Machine;
 use outcome::{STOPPED_UNKNOWN, stopped_by};
+use undo::Undo;
 use waiters::Waiters;
 
 /// What is kept of a reply that nobody reads.
@@ -188,6 +190,7 @@ fn execute(
         tally,
         effects: shard.events.feeds().any().then(Effects::default),
         waiters: None,
+        undo: None,
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
         execution.waiters = Waiters::decode(&settings.waiters)?;
@@ -266,6 +269,8 @@ pub(super) struct Execution<'a, 'p> {
     effects: Option<Effects>,
     /// The blocked clients that it may serve.
     waiters: Option<Box<Waiters<'p>>>,
+    /// The request that is being executed, if it may be undone.
+    undo: Option<Undo>,
 }
 
 impl<'p> Execution<'_, 'p> {
@@ -291,6 +296,9 @@ impl<'p> Execution<'_, 'p> {
     fn replay(&mut self) -> StorageResult<()> {
         let mut args = Vec::new();
         let mut replies = ReplyBuffer::default();
+        let mut markers = Marker::decode_all(&self.settings.markers)?.into_iter().peekable();
+        // The marker of the request that is being executed.
+        let mut open: Option<Marker> = None;
         while let Some(record) = self.commands.next(self.store, &mut args)? {
             match record {
                 Record::Command { db } => {
@@ -304,7 +312,27 @@ impl<'p> Execution<'_, 'p> {
                     }
                     // The leader's client was cut off at its limit; here nobody would be.
                     replies.limit(UNREAD_REPLY_MAX_BYTES);
-                    self.write(spec, db, &args, &mut replies.reply(Protocol::Resp2))?;
+                    let mut may_run = true;
+                    // Guards may have skipped some.
+                    while let Some(marker) = markers.next_if(|marker| marker.before <= self.ordinal) {
+                        if marker.before == self.ordinal {
+                            (may_run, open) = (self.begin_undoable(&marker), Some(marker));
+                        }
+                    }
+                    let is_undone = if may_run {
+                        self.write(spec, db, &args, &mut replies.reply(Protocol::Resp2))?.has_left()
+                    } else {
+                        self.ordinal += 1;
+                        true
+                    };
+                    if let Some(marker) = open.take_if(|it| is_undone || self.ordinal == it.before + it.writes) {
+                        if is_undone {
+                            self.roll_back()?;
+                            self.skip_until(marker.before + marker.writes + marker.rest, &mut args)?;
+                        } else {
+                            self.keep(None);
+                        }
+                    }
                     self.serve_waiters(&[], &mut Vec::new())?;
                 }
                 Record::Guard(guard) => _ = self.pass(guard, &mut args)?,

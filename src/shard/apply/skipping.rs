@@ -39,10 +39,7 @@ impl<'p> Execution<'_, 'p> {
         if is_admitted {
             return Ok(true);
         }
-        for _ in 0..guard.writes {
-            self.next_command(args)?;
-            self.ordinal += 1;
-        }
+        self.skip_until(self.ordinal.saturating_add(guard.writes), args)?;
         Ok(false)
     }
 

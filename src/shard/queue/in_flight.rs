@@ -3,17 +3,30 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::command_batch::Step;
+use super::command_batch::{Op, Step};
 use super::proposal::Proposal;
 use super::{Queue, Waiting};
 use crate::clock;
 use crate::command::events::Notification;
 use crate::level::Level;
 use crate::shard::log_entry::{
-    Encoder, FULL_KEYSPACES, Header, SCRIPT_TEXT, insert_settings, mark_for_sync, remove_guards, set_fence,
+    Encoder, FULL_KEYSPACES, Header, Marker, SCRIPT_TEXT, UNDOABLE, insert_settings, mark_for_sync, remove_guards,
+    set_fence,
 };
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::UnixMs;
+
+/// The markers of an entry. Replicas need none for a request that is behind all writes of its batch.
+fn encode_markers(proposal: &Proposal) -> Vec<u8> {
+    let (mut encoded, mut ops, mut before) = (Vec::new(), proposal.ops.iter(), 0);
+    for batch in &proposal.batches {
+        for (_, marker) in batch.markers.iter().filter(|(_, marker)| marker.writes + marker.rest > 0) {
+            Marker { before: before + marker.before, ..*marker }.encode(&mut encoded);
+        }
+        before += ops.by_ref().take(batch.ops).filter(|op| matches!(op, Op::Write { .. })).count() as u64;
+    }
+    encoded
+}
 
 impl Queue {
     /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as under way. Answers its
@@ -33,6 +46,9 @@ impl Queue {
         let new: Sources = new.map(|source| (source.id, Arc::clone(source))).collect();
         if !new.is_empty() {
             insert_settings(&mut log, SCRIPT_TEXT, new.values().map(|source| &*source.text));
+        }
+        if proposal.batches.iter().any(|batch| !batch.markers.is_empty()) {
+            insert_settings(&mut log, UNDOABLE, [&encode_markers(&proposal)[..]].into_iter());
         }
         let level = Level::in_force();
         if level >= Level::INTEGRITY && proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {

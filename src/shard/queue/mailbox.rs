@@ -28,6 +28,8 @@ pub struct Mailbox {
     tracker: AtomicU64,
     /// The last batch was not executed, perhaps because of a locked slot.
     met_lock: AtomicBool,
+    /// So many requests at the end of the last batch have no reply.
+    handed_back: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -162,6 +164,21 @@ impl Mailbox {
     #[inline]
     pub(in crate::shard) fn take_met_lock(&self) -> bool {
         self.met_lock.load(Ordering::Relaxed) && self.met_lock.swap(false, Ordering::Relaxed)
+    }
+
+    /// Notes how many requests at the end of a batch have no reply; to be called before the others are delivered.
+    #[inline]
+    pub(in crate::shard) fn hand_back(&self, requests: usize) {
+        self.handed_back.store(requests, Ordering::Relaxed);
+    }
+
+    /// How many requests at the end of the last batch were not executed, because a script has left its slots. It is 1 after
+    /// [`serve_read`](crate::shard::Shard::serve_read) of such a script.
+    #[inline]
+    pub fn take_handed_back(&self) -> usize {
+        let requests = self.handed_back.load(Ordering::Relaxed);
+        self.hand_back(0);
+        requests
     }
 
     /// Puts down where the replies end; to be called before they are delivered.

@@ -438,6 +438,14 @@ impl Shard {
                 let reply = &mut replies.reply(options.protocol);
                 let (executed, ended) = self.serve_read(&read, &context, reply, &mut tally, mailbox);
                 begun = ended;
+                if executed.has_left() {
+                    // Its request is handed back with those behind it.
+                    let (start, is_cut) = (ends.last().copied().unwrap_or(0), replies.is_cut());
+                    replies.take_back(start, is_cut);
+                    mailbox.hand_back(batch.len() - ends.len());
+                    (ops, outcome) = (Default::default(), CommandOutcome::Done);
+                    break;
+                }
                 if inner == 0 {
                     outcome = executed;
                 }
@@ -454,7 +462,7 @@ impl Shard {
         }
         mailbox.note_work(worked);
         tally.flush(&self.counters);
-        self.counters.reads_of(options.policy).fetch_add(batch.len() as u64, Ordering::Relaxed);
+        self.counters.reads_of(options.policy).fetch_add(ends.len() as u64, Ordering::Relaxed);
         if has_due == Some(true) {
             self.sweep_due().await;
         }

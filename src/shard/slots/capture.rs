@@ -136,6 +136,24 @@ impl Capture {
         self.has_context = false;
     }
 
+    /// An empty capture for writes that may be undone. They count when it is [appended](Self::append).
+    pub(in crate::shard) fn stage(&self) -> Self {
+        let (slots, context) = (self.slots.clone(), self.context.clone());
+        Self { slots, context, fragments: VecDeque::new(), bytes: 0, has_context: false, scratch: Vec::new(), ..*self }
+    }
+
+    /// Takes over what was [staged](Self::stage).
+    pub(in crate::shard) fn append(&mut self, mut staged: Self) {
+        if let Some(why) = staged.end {
+            self.give_up(why);
+        } else if staged.bytes > 0 && self.bytes > self.max_bytes {
+            self.give_up(CopyEnded::TooSlow);
+        } else if self.end.is_none() && self.given_at.is_none() {
+            self.bytes += staged.bytes;
+            self.fragments.append(&mut staged.fragments);
+        }
+    }
+
     /// Whether a command changes a key of the slots and depends on one outside of them, so that it cannot be captured as it is.
     pub(super) fn is_straddled_by(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let is_inside = |key: &[u8]| self.slots.contains(slot_of(key));

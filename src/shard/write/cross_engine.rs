@@ -92,6 +92,8 @@ enum Stop {
     Fails(String),
     /// Nothing is executed, and this is the reply.
     Refused(&'static str),
+    /// A script has left its slots. Nothing is executed, and there is no reply.
+    Left,
 }
 
 /// The values that a dry run works on.
@@ -115,6 +117,8 @@ pub(in crate::shard) struct Changes {
     messages: Vec<Step>,
     /// The error of a script that was killed or took too long. None of the changes counts then.
     interruption: Option<&'static str>,
+    /// A script has left its slots. None of the changes counts then either.
+    has_left: bool,
 }
 
 /// Whether a command may read one engine and change another. `databases` is how many there are.
@@ -238,6 +242,11 @@ impl Shard {
                     let refusal = Replies::error(text, 1, waiting[0].submitted.protocol);
                     return Plan { replies: vec![refusal], ..Plan::default() };
                 }
+                Err((_, Stop::Left)) => {
+                    self.counters.cross_shard.undone_scripts.fetch_add(1, Ordering::Relaxed);
+                    waiting[0].submitted.mailbox.hand_back(1);
+                    return Plan { replies: vec![Replies::default()], ..Plan::default() };
+                }
                 Err((_, Stop::Fails(text))) => {
                     why = text;
                     break;
@@ -317,6 +326,9 @@ impl Shard {
             if !more.is_empty() {
                 return Err(stops(Stop::Asks(more)));
             }
+            if changes.has_left {
+                return Err(stops(Stop::Left));
+            }
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
             if self.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
@@ -354,6 +366,10 @@ impl Shard {
             let command = (step.spec, step.db, &step.borrowed()[..]);
             let executed =
                 self.run_step(scratch, (now, seed.wrapping_add(ordinal)), command, &mut changes, &mut reply)?;
+            if executed.has_left() {
+                changes.has_left = true;
+                break;
+            }
             if !is_transaction {
                 outcome = executed;
             }
