@@ -80,6 +80,12 @@ impl CrossShard {
         Duration::from_millis(self.max_ms.load(Relaxed).saturating_mul(2))
     }
 
+    /// A transaction that holds slots and has not advanced for so long is stuck: settling it has had time for an election.
+    pub fn stuck_after(&self) -> Duration {
+        const SETTLING: Duration = Duration::from_secs(2);
+        self.overdue_after().saturating_add(SETTLING)
+    }
+
     pub(super) fn reset(&self) {
         for (_, counter) in self.named() {
             counter.store(0, Relaxed);

@@ -82,6 +82,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
+impl CommandSpec {
+    /// Whether the request is a SORT whose patterns may name keys of any slot.
+    #[inline]
+    pub fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {
+        const WITH_A_PATTERN_ARGS_MIN: usize = 4;
+        args.len() >= WITH_A_PATTERN_ARGS_MIN
+            && self.name.starts_with("SORT")
+            && Options::leave_slot(args, self.is_write())
+    }
+}
+
 /// Where elements and what they name are looked up.
 #[derive(Clone, Copy)]
 struct Source<'a> {
