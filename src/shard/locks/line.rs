@@ -37,6 +37,8 @@ struct Waiter {
     slots: Vec<Slot>,
     mode: Mode,
     stage: Stage,
+    /// The position of the slot that held it up last. The next look begins there, so many slots are not checked again and again.
+    held_at: usize,
     waker: Option<Waker>,
 }
 
@@ -92,8 +94,12 @@ impl State {
         let Some(waiter) = self.waiters.get_mut(&number).filter(|waiter| waiter.stage == Stage::Waiting) else {
             return;
         };
-        let mode = waiter.mode;
-        if !waiter.slots.iter().any(|&slot| self.locked.contains(slot) || self.reserved.precede(slot, number, mode)) {
+        let (mode, slots) = (waiter.mode, &waiter.slots);
+        let is_held = |slot: Slot| self.locked.contains(slot) || self.reserved.precede(slot, number, mode);
+        let held_at = (waiter.held_at..slots.len()).chain(0..waiter.held_at).find(|&at| is_held(slots[at]));
+        if let Some(at) = held_at {
+            waiter.held_at = at;
+        } else {
             waiter.stage = Stage::Granted;
             if let Some(waker) = waiter.waker.take() {
                 waker.wake();
@@ -148,7 +154,8 @@ impl Line {
         state.last_number += 1;
         let number = state.last_number;
         let is_parked = slots.iter().any(|&slot| state.overdue.contains(slot));
-        let waiter = Waiter { slots, mode, stage: if is_parked { Stage::Parked } else { Stage::Waiting }, waker: None };
+        let stage = if is_parked { Stage::Parked } else { Stage::Waiting };
+        let waiter = Waiter { slots, mode, stage, held_at: 0, waker: None };
         if !is_parked {
             state.reserved.add(number, &waiter);
         }
@@ -258,6 +265,17 @@ mod tests {
         assert!(!behind.iter().any(Ticket::is_granted));
         line.set_locked(&[], &[B], false);
         assert!(behind.iter().all(Ticket::is_granted));
+    }
+
+    #[test]
+    fn a_slot_that_was_free_at_the_last_look_still_counts() {
+        let line = Arc::new(Line::default());
+        line.set_locked(&[B], &[], true);
+        let both = line.enter(vec![A, B], Mode::Exclusive);
+        line.set_locked(&[A], &[B], true);
+        assert!(!both.is_granted());
+        line.set_locked(&[], &[A], false);
+        assert!(both.is_granted());
     }
 
     #[test]
