@@ -55,6 +55,9 @@ impl Shard {
         // Other tasks answer clients meanwhile.
         let mut store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
         store.set_slots(options.first_slots.clone(), SlotSet::new(), false);
+        if options.cluster.is_some() {
+            store.join_cluster();
+        }
         let queue = Queue::new(clock::entropy(), options.cluster.is_some());
         let (Shared { databases, bulk_max_bytes, .. }, encoding) = (options.shared, options.encoding);
         queue.change_settings(|settings| {

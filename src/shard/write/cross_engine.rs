@@ -267,7 +267,10 @@ impl Shard {
         waiting: &[CrossEngineWrite],
         asked: &BTreeSet<Key>,
     ) -> Result<Plan, (usize, Stop)> {
-        let scratch = Store::scratch(store.encoding());
+        let mut scratch = Store::scratch(store.encoding());
+        if store.is_in_cluster() && store.owns_all() {
+            scratch.join_cluster();
+        }
         let mut scene = Scene { store, now, scratch, before: BTreeMap::new(), changed: BTreeSet::new() };
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());

@@ -25,6 +25,7 @@ pub(super) struct Visibility {
     held: u64,
     has_given: bool,
     has_arrivals: bool,
+    is_in_cluster: bool,
 }
 
 impl Default for Visibility {
@@ -41,6 +42,7 @@ impl Default for Visibility {
             held: SLOT_COUNT.into(),
             has_given: false,
             has_arrivals: false,
+            is_in_cluster: false,
         }
     }
 }
@@ -116,6 +118,16 @@ impl Store {
     /// Whether some hidden slots are arriving. A flush must leave their keys alone.
     pub fn has_arrivals(&self) -> bool {
         self.slots.has_arrivals
+    }
+
+    /// Notes that the shard is one of a cluster.
+    pub fn join_cluster(&mut self) {
+        self.slots.is_in_cluster = true;
+    }
+
+    /// Whether no other shard owns a slot that this one owns. Each shard of a standalone server owns them all.
+    pub fn is_in_cluster(&self) -> bool {
+        self.slots.is_in_cluster
     }
 
     /// The slots that the shard owns.
