@@ -307,9 +307,18 @@ impl Server {
         let script = self.counters.scripts.long().into_iter().find(|script| match spec.handler {
             _ if self.cluster.is_none() => true,
             Handler::Server(command) => !script.is_logged && command == ServerCommand::Ping,
-            _ => matches!(router.route(spec, args), Route::One(at) if {
-                router.target(at).local().is_some_and(|shard| shard.id() == script.shard && shard.is_leader())
-            }),
+            _ => {
+                let is_there = |at: usize| {
+                    router.target(at).local().is_some_and(|shard| shard.id() == script.shard && shard.is_leader())
+                };
+                match router.route(spec, args) {
+                    Route::One(at) => is_there(at),
+                    Route::Split(_) | Route::CrossSlot if self.has_transactions() && !spec.keys.is_empty() => {
+                        super::across::positions_of(router, spec, args).into_iter().any(is_there)
+                    }
+                    _ => false,
+                }
+            }
         })?;
         let threshold = Duration::from_millis(self.settings.unsigned(Setting::BusyReplyThreshold));
         let is_late = !threshold.is_zero() && script.begun.elapsed() >= threshold;
