@@ -41,12 +41,14 @@ impl Marked {
 
 /// Keys whose values have met commands after which the encoding in Redis may differ: `known.txt` sees the marks. Those that SORT
 /// has met are `sorted` if they are sorted sets, those that SETBIT and BITFIELD have met `bits` if they are strings. Results of
-/// SUNIONSTORE and SDIFFSTORE are `merged` while an intset holds fewer members than a listpack.
+/// SUNIONSTORE and SDIFFSTORE are `merged` while an intset holds fewer members than a listpack. A hash is `trailed` after an
+/// HSETEX with options behind its fields.
 #[derive(Default)]
 pub(crate) struct Marks {
     sorted: Marked,
     bits: Marked,
     merged: Marked,
+    trailed: Marked,
     intset_entries: u64,
     listpack_entries: u64,
 }
@@ -63,6 +65,7 @@ impl Marks {
         }
         self.sorted.follow(command, &["SORT", "SORT_RO"]);
         self.bits.follow(command, &["SETBIT", "BITFIELD"]);
+        self.trailed.follow(command, if has_options_behind_fields(&command.args) { &["HSETEX"] } else { &[] });
         if self.intset_entries < self.listpack_entries {
             self.merged.follow(command, &["SUNIONSTORE", "SDIFFSTORE"]);
         }
@@ -82,10 +85,17 @@ impl Marks {
             b"zset" if has(&self.sorted) => ", sorted",
             b"string" if has(&self.bits) => ", bits",
             b"set" if has(&self.merged) => ", merged",
+            b"hash" if has(&self.trailed) => ", trailed",
             _ => "",
         };
         format!(" ({}{mark})", String::from_utf8_lossy(kind))
     }
+}
+
+fn has_options_behind_fields(args: &[Vec<u8>]) -> bool {
+    let Some(at) = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"FIELDS")) else { return false };
+    let pairs = args.get(at + 1).and_then(|count| String::from_utf8_lossy(count).parse::<u16>().ok());
+    pairs.is_some_and(|pairs| args.len() > at + 2 + 2 * usize::from(pairs))
 }
 
 #[cfg(test)]
@@ -109,6 +119,12 @@ mod tests {
     fn a_mark_returns_from_another_database() {
         assert_eq!(mark_after(&["SORT k", "DEL k", "SWAPDB 0 1"], "zset"), " (zset)");
         assert_eq!(mark_after(&["SORT k", "SWAPDB 0 1", "DEL k", "SWAPDB 0 1"], "zset"), " (zset, sorted)");
+    }
+
+    #[test]
+    fn only_options_behind_the_fields_mark_a_hash() {
+        assert_eq!(mark_after(&["HSETEX k EX 1 FIELDS 1 f v"], "hash"), " (hash)");
+        assert_eq!(mark_after(&["HSETEX k FIELDS 1 f v EX 1"], "hash"), " (hash, trailed)");
     }
 
     #[test]
