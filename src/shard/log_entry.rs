@@ -16,6 +16,7 @@
 //!         | 12 | writes varint | all u8 | slots                            a guard of the next commands; since level 4
 //!         | 13 | writes varint | only_whole u8 | scope                     the same, and they concern these slots only
 //!         | 14 | steps                                                     steps of a transaction, see `locks`; since level 5
+//! all     = 0: the slots that follow | 1: all slots | 2: all that the shard owns; since level 5
 //! steps   = length varint | a `Vec<locks::Step>` as `codec::encode` has it
 //! scope   = length varint | a `SlotSet` as `codec::encode` has it
 //! slots   = length varint | length / 2 × slot u16
@@ -119,6 +120,9 @@ const STEP: u8 = 11;
 const GUARD: u8 = 12;
 const SCOPE: u8 = 13;
 const LOCK_STEPS: u8 = 14;
+
+/// The `all` of a guard that needs the slots that the shard owns.
+const ALL_OWNED: u8 = 2;
 
 /// The mark of an entry that must be synced, in the last byte of its header.
 const SYNC_MARK: u8 = 0x80;

@@ -50,6 +50,8 @@ pub struct Needs {
     /// The slots that commands about all keys name. There are no others then.
     scope: Option<SlotSet>,
     only_whole: bool,
+    /// It is for a standalone server's shard, which owns all slots only until a conversion. Its log is replayed after that too.
+    pub(in crate::shard) is_standalone: bool,
 }
 
 impl Needs {
@@ -110,6 +112,7 @@ impl Needs {
     pub(in crate::shard) fn encode(&self, writes: usize, out: &mut Vec<u8>) {
         match &self.scope {
             Some(scope) => Encoder(out).scope(writes, scope, self.only_whole),
+            None if self.is_all && self.is_standalone => Encoder(out).guard_of_owned(writes),
             None => Encoder(out).guard(writes, (!self.is_all).then_some(&self.slots[..])),
         }
     }
@@ -160,7 +163,11 @@ impl CommandBatch {
 /// Whether the batch behind a guard is executed.
 #[inline]
 pub(super) fn admits(store: &Store, guard: Guard<'_>) -> bool {
-    store.serves_all() || guard.slots().is_some_and(|mut slots| slots.all(|slot| store.serves(slot)))
+    store.serves_all()
+        || match guard.slots() {
+            Some(mut slots) => slots.all(|slot| store.serves(slot)),
+            None => guard.is_of_owned && !store.has_locks(),
+        }
 }
 
 /// Whether a store's shard may execute a command now; see [`Needs::add`].

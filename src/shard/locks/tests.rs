@@ -181,6 +181,22 @@ async fn a_prepared_transaction_survives_a_restart_and_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_flush_of_a_standalone_shard_is_replayed_after_a_conversion() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open(dir.path(), EngineKind::Hash).await;
+    assert_eq!(start(&shard, "SET k v").await.unwrap(), "+OK\r\n");
+    let time = lock(&shard, 1).await;
+    let flush = start(&shard, "FLUSHALL");
+    until_waits(&shard, 1).await;
+    take(&shard, Step::Release { id: id(1), time, slots: slots() }).await;
+    assert_eq!(flush.await.unwrap(), "+OK\r\n");
+    close(shard).await;
+    let shard = open_with_slots(dir.path(), EngineKind::Hash, slots().into_iter().collect()).await;
+    assert_eq!(start(&shard, "EXISTS k").await.unwrap(), ":0\r\n");
+    close(shard).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sweeps_stop_at_a_lock() {
     for (is_planted, expected) in [(false, ":1\r\n"), (true, ":0\r\n")] {
         let dir = tempfile::tempdir().unwrap();

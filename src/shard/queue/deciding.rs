@@ -83,7 +83,7 @@ impl Queue {
         touch: bool,
     ) -> Result<(), Refusal> {
         // The first lock may overtake it, so whether it gets a guard is seen when it is decided.
-        let needs = batch.needs();
+        let needs = self.guard_of(batch);
         self.submit_deciding(batch.bytes(), |deciding| {
             deciding.conditional.push_back(Conditional {
                 log: batch.log.clone(),

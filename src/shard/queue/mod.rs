@@ -227,7 +227,14 @@ impl Queue {
     /// What the guard of a batch names. It is made at any level: the level of an entry is known when that is closed.
     #[inline]
     fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
-        self.guards.load(Ordering::Relaxed).then(|| batch.needs())
+        self.guards.load(Ordering::Relaxed).then(|| self.guard_of(batch))
+    }
+
+    #[inline]
+    fn guard_of(&self, batch: &CommandBatch) -> Needs {
+        let mut needs = batch.needs();
+        needs.is_standalone = !self.fences.load(Ordering::Relaxed);
+        needs
     }
 
     /// Copies a batch into the entry being gathered.
@@ -242,7 +249,7 @@ impl Queue {
         let mut waiting = self.waiting.lock();
         if needs.is_none() && self.guards.load(Ordering::Relaxed) {
             // The first lock was queued just now.
-            needs = Some(batch.needs());
+            needs = Some(self.guard_of(batch));
         }
         if self.closed.load(Ordering::Relaxed) {
             return Err(Refusal::Stopped);
