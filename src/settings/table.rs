@@ -147,7 +147,7 @@ with_ignored_settings! {
         ClusterRouting: "cluster-routing", Kind::Enum(&["proxy", "redirect"]), "proxy", CLUSTER_WIDE;
         /// Let commands, transactions and scripts use keys of any slots, atomically. With `no`, and for clients that are
         /// redirected, their keys must share a slot, as in Redis Cluster. A cluster needs feature level 5.
-        CrossShardTransactions: "cross-shard-transactions", Kind::Bool, "no", CLUSTER_WIDE;
+        CrossShardTransactions: "cross-shard-transactions", Kind::Bool, "yes", CLUSTER_WIDE;
         /// How MSET, MGET, DEL, UNLINK, EXISTS and TOUCH run over several shards. `atomic`: as one transaction. `split`:
         /// each shard executes its part at a moment of its own, which is faster.
         MultiKeyCommands: "multi-key-commands", Kind::Enum(&["atomic", "split"]), "atomic", CLUSTER_WIDE;
