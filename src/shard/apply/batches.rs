@@ -61,7 +61,10 @@ impl<'p> Execution<'_, 'p> {
                     && failure.is_none()
                 {
                     (markers, is_undoable, was_cut) = (later, true, replies.is_cut());
-                    is_undone = !self.begin_undoable(marker);
+                    if marker.writes > 0 {
+                        failure = self.run_up_to_command().err();
+                    }
+                    is_undone = failure.is_none() && !self.begin_undoable(marker);
                 }
                 let counts_later = is_undoable && matches!(op, Op::Transaction { .. });
                 let mut commands = 1;

@@ -292,6 +292,15 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
+    /// Executes the records before the next command. A savepoint must not cover them, for it does not in a replay.
+    fn run_up_to_command(&mut self) -> StorageResult<()> {
+        while let Some(record) = self.commands.next_internal(self.store)? {
+            self.internal(record)?;
+            self.shard.events.invalidations().report(TrackerId::NONE);
+        }
+        Ok(())
+    }
+
     /// Executes the records that are left, with nobody to answer to.
     fn replay(&mut self) -> StorageResult<()> {
         let mut args = Vec::new();
