@@ -18,7 +18,7 @@ use crate::clock;
 use crate::cluster::node::errors;
 use crate::command::{CommandOutcome, Waiting, keys_of};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed};
-use crate::server::dispatch::gather::execute_batch;
+use crate::server::dispatch::gather::{as_one_reply, execute_limited};
 use crate::server::dispatch::request::Request;
 use crate::server::transaction::Job;
 use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
@@ -202,20 +202,20 @@ impl Blocking {
     async fn attempt(&self, step: Step) -> Attempt {
         let (server, router, started) = (&self.server, self.server.router(), clock::instant());
         let (mailbox, options) = (self.client.mailbox.sibling(), ExecuteOptions { count: false, ..self.options });
+        mailbox.limit_replies(server.limits.replies_max_bytes.load(Ordering::Relaxed));
         let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
         let positions: Vec<usize> = keys.iter().map(|&(at, _)| router.position_of_key(&step.args[at])).collect();
         if let Some(&position) = positions.first().filter(|&first| positions.iter().all(|other| other == first)) {
             let mut batch = CommandBatch::default();
             batch.push(step.spec, step.db, &step.borrowed());
-            let replies = execute_batch(server, router.target(position), &mut batch, &mailbox, options).await;
-            let bytes = replies.bytes.into_vec();
+            let replies = execute_limited(server, router.target(position), &mut batch, &mailbox, options, true).await;
+            let bytes = as_one_reply(server, replies, options).bytes.into_vec();
             // Without a reply it was handed back: its slots are on several shards by now.
             if !bytes.is_empty() {
                 // Shards count writes whatever the options say, and the error is counted too.
                 return Attempt { is_counted: step.spec.is_write() || bytes.starts_with(b"-"), bytes, started };
             }
         }
-        mailbox.limit_replies(server.limits.replies_max_bytes.load(Ordering::Relaxed));
         let requests = vec![shard::Request { steps: vec![step], is_transaction: false }];
         let mut replies = server.transact(Job { requests, watches: Vec::new(), mailbox, options }).await;
         if replies.bytes.is_cut() {
