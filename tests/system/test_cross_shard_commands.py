@@ -257,6 +257,8 @@ def test_only_values_that_are_needed_whole_count_as_bytes(client):
     assert client.pipeline(sizes) == [9998, 10001, 9999, 10000]
     client.call("SET", "small", 1)
     assert client.call("BITOP", "OR", "b", "small", "absent") == 1
+    assert client.call("MSET", "a", "x" * 100000, "b", "y" * 100000) is not None
+    assert client.pipeline([["STRLEN", "a"], ["STRLEN", "b"]]) == [100000, 100000]
 
 
 def test_a_failed_script_keeps_its_writes_and_a_stopped_one_does_not(client):

@@ -14,6 +14,8 @@ pub(super) const INTERRUPTED: &str = "ERR outcome unknown: the transaction was i
 pub(super) const REPLY_LOST: &str =
     "ERR outcome unknown: the transaction across shards was committed, but a shard's reply was lost";
 pub(super) const ENDING: &str = "TRYAGAIN the server is shutting down; the command was not executed";
+pub(super) const ENTRY_TOO_LARGE: &str =
+    "ERR a shard's part of the transaction is too large for one log entry; it was not executed";
 const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks or its trial; the command was not executed";
 
 const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";

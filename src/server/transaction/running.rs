@@ -139,6 +139,10 @@ async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
             Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {
                 counts_max.push(position)
             }
+            // On its own it needs no trial, and so is not bound by a trial's limits.
+            Err(Failure::Stopped(0, text)) if batch.len() > 1 && batch[0].is_divisible && is_shared_limit(&text) => {
+                counts_max.push(1)
+            }
             Err(Failure::Stopped(position, text)) => batch.remove(position).refuse(server, &text),
             Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
             Err(failure) => {

@@ -164,16 +164,14 @@ impl Transaction<'_> {
         }
     }
 
-    /// The shards execute the commands as they are, and yield the replies.
+    /// The shards execute the commands as they are, and yield the replies. Nothing is copied between shards, so
+    /// `cross-shard-max-bytes` does not apply.
     async fn commit_untried(
         &self,
         attempt: &mut Attempt,
         slots: BTreeMap<ShardId, Vec<Slot>>,
     ) -> Result<Vec<Answered>, Failure> {
-        let (batch, max_bytes) = (self.batch.as_slice(), self.server.cross_shard_limits().1);
-        if size_of_all(batch).bytes as u64 > max_bytes {
-            return Err(Failure::Refused(too_large(max_bytes)));
-        }
+        let batch = self.batch.as_slice();
         let watched = attempt.check_watches(batch, attempt.time().unwrap_or_default()).await?;
         let (mut division, mut assemblies) = (Division::default(), Vec::with_capacity(batch.len()));
         for (member, keys) in batch.iter().zip(&watched) {

@@ -10,7 +10,7 @@ use crate::cluster::participants::Patience;
 use crate::fail_point::FailPoint;
 use crate::limits::FORWARD_RETRY;
 use crate::server::transaction::division::ShardReplies;
-use crate::server::transaction::failure::Failure;
+use crate::server::transaction::failure::{ENTRY_TOO_LARGE, Failure};
 use crate::server::transaction::routes::{brief, until};
 use crate::server::transaction::settling::{ask_votes, first_answer};
 use crate::shard::locks::{
@@ -133,6 +133,10 @@ impl Attempt {
                     answers.first().copied()
                 }
                 Response::Unknown => None,
+                Response::TooLarge => {
+                    votes.failure = Some(Failure::Refused(ENTRY_TOO_LARGE.to_owned()));
+                    Some(Answer::No)
+                }
                 refusal => {
                     votes.failure = Some(self.routes.failure(shard, refusal).or_worse(votes.failure.take()));
                     Some(Answer::No)
