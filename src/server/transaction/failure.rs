@@ -16,6 +16,7 @@ pub(super) const REPLY_LOST: &str =
 pub(super) const ENDING: &str = "TRYAGAIN the server is shutting down; the command was not executed";
 pub(super) const ENTRY_TOO_LARGE: &str =
     "ERR a shard's part of the transaction is too large for one log entry; it was not executed";
+pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks or its trial; the command was not executed";
 
 const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::access::{Access, Stop};
 use super::execute::{Calls, Results, Scene};
-use super::failure::Failure;
+use super::failure::{Failure, KILLED, is_shared_limit};
 use super::member::{Answered, Member};
 use crate::clock;
 use crate::command::{Handler, ServerCommand};
@@ -61,8 +61,11 @@ pub(super) async fn run(
     let is_unlocked = |slot: &Slot| locked.is_some_and(|locked| !locked.contains(*slot));
     let unlocked: Vec<Slot> = used.slots.into_iter().filter(is_unlocked).collect();
     match stop {
-        Some(Stop::Failed(text)) => Err(Failure::Stopped(answers.len(), text)),
-        Some(Stop::Retry) => Err(Failure::Void),
+        // Other errors may come from keys that have changed during the run, because their slots are not locked.
+        Some(Stop::Failed(text)) if unlocked.is_empty() || text == KILLED || is_shared_limit(&text) => {
+            Err(Failure::Stopped(answers.len(), text))
+        }
+        Some(Stop::Retry) if unlocked.is_empty() => Err(Failure::Void),
         Some(Stop::NeedsLocks) if used.is_all || unlocked.is_empty() => Err(Failure::Strayed(None)),
         _ if !unlocked.is_empty() => Err(Failure::Strayed(Some(unlocked))),
         _ => Ok(Ran { answers, results, access }),

@@ -18,6 +18,7 @@ use crate::resp::{Reply, ReplyBuffer, ReplyReader};
 use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
 use crate::server::transaction::access::Stop;
+use crate::server::transaction::failure::KILLED;
 use crate::shard::Step;
 use crate::shard::locks::Client;
 use crate::stats::scripts::LongScript;
@@ -30,7 +31,6 @@ const SHOWN_MAX: usize = 128;
 /// Most scripts that run at a time. Each has a thread and an interpreter.
 const THREADS_MAX: usize = 32;
 
-const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 /// No client sees it: the [`Stop`] takes its place.
 const STOPPED: &str = "ERR the run of the transaction was stopped";
 
