@@ -26,6 +26,8 @@ use crate::types::{SLOT_COUNT, Slot, SlotSet, UnixMs};
 const QUICK_WORK_MAX_BYTES: usize = 64 * 1024;
 /// The longest wait that a call can ask for.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
+/// How long a `Lock` waits for eviction. The transaction may add no data, so it is never refused for that.
+const LOCK_EVICTION_WAIT_MAX: Duration = Duration::from_millis(100);
 
 const BELOW_LEVEL: &str =
     "TRYAGAIN transactions across shards need feature level 5, which is not in force on this node";
@@ -120,8 +122,14 @@ impl Shard {
         if (adds_data && budget.is_full()) || (demand.adds_to_full_keyspace && !is_admitted) {
             return Err(Response::refused(OUT_OF_MEMORY));
         }
-        if adds_data && budget.holds_writers() && !self.is_full() && !budget.room().await {
-            return Err(Response::refused(OUT_OF_MEMORY));
+        if budget.holds_writers() && !self.is_full() {
+            // Keys in locked slots cannot be evicted, so a transaction waits before it takes its locks and not under them.
+            let is_direct = steps.iter().any(|step| matches!(step, Step::Prepare { basis, .. } if !basis.is_locked));
+            if steps.iter().any(|step| matches!(step, Step::Lock { .. })) {
+                let _ = tokio::time::timeout(LOCK_EVICTION_WAIT_MAX, budget.room()).await;
+            } else if adds_data && is_direct && !budget.room().await {
+                return Err(Response::refused(OUT_OF_MEMORY));
+            }
         }
         while work_bytes > 0 && self.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
             self.room().await;
