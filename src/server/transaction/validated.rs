@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::access::{Access, Stop};
-use super::division::{Division, ShardReplies};
+use super::division::{Assembly, Division, ShardReplies};
 use super::failure::{Failure, is_shared_limit};
 use super::member::{Answered, Member, deadline_of, slots_of};
 use super::routes::{Rounds, Routes};
 use super::running::{put_back, renew_deadlines, take_batch};
 use super::trial;
 use crate::clock;
+use crate::cluster::node::errors::REPLIES_OVER_LIMIT;
 use crate::server::Server;
-use crate::shard::locks::{Action, Operation, Outcome, WatchedKeys};
+use crate::shard::locks::{Action, Client, Operation, Outcome, WatchedKeys};
 use crate::types::ShardId;
 
 /// After so many failed validations the reads take locks.
@@ -75,42 +76,70 @@ async fn read_on_scene(server: &Arc<Server>, routes: Routes, batch: &[Member]) -
     let watched = vec![Some(WatchedKeys::new()); batch.len()];
     let ran = trial::run(server, Access::unlocked(routes, deadline_of(batch)), batch, &watched, None).await?;
     ran.access.validate().await?;
+    // The misses of commands that ran here, on fetched values.
+    ran.results.events.iter().for_each(|(_, event)| event.publish(&server.pubsub, server.shared().events));
     trial::conclude(server, &ran.results.calls, &ran.results.messages);
     Ok(ran.answers)
 }
 
 /// Reads all members with one call to each shard. They are of one client.
 async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
-    let (mut division, mut assemblies) = (Division::default(), Vec::with_capacity(batch.len()));
-    for member in batch {
-        assemblies.push(division.add(&member.request, &|slot| routes.shard_of(slot)));
+    let (division, assemblies) = divide(&routes, batch);
+    let (client, deadline) = (batch[0].client, deadline_of(batch));
+    let mut access = Access::unlocked(routes.clone(), deadline);
+    // Each shard has its share of the client's limit. If one needs more, they are read in turn, each with what is left.
+    access.set_client(client.with_share(division.len()));
+    let mut read = access.act_on_shards(division).await.map(replies_of);
+    if matches!(&read, Err(Stop::Failed(text)) if text == REPLIES_OVER_LIMIT) {
+        let (division, _) = divide(&routes, batch);
+        access = Access::unlocked(routes, deadline);
+        read = read_in_turn(&mut access, client, division).await;
     }
-    let mut shares = BTreeMap::<ShardId, Vec<Action>>::new();
-    for (shard, operations) in division.operations {
-        let actions = operations.into_iter().filter_map(|operation| match operation {
-            Operation::Command { db, args } => Some(Action::Command { db, args }),
-            Operation::Put { .. } => None,
-        });
-        shares.insert(shard, actions.collect());
-    }
-    let (mut access, client) = (Access::unlocked(routes, deadline_of(batch)), batch[0].client);
-    access.set_client(client);
-    let acted = access.act_on_shards(shares).await;
-    let outcomes = match acted {
-        Ok(outcomes) => outcomes,
+    let replies = match read {
+        Ok(replies) => replies,
         Err(Stop::Failed(text)) if batch.len() == 1 => return Err(Failure::Stopped(0, text)),
         Err(Stop::Failed(text)) => return Err(Failure::Refused(text)),
         Err(Stop::Retry | Stop::NeedsLocks) => return Err(access.take_failure().unwrap_or(Failure::Void)),
     };
     access.validate().await?;
-    let mut replies = ShardReplies::new();
-    for (shard, outcomes) in outcomes {
-        let of_shard = outcomes.into_iter().filter_map(|outcome| match outcome {
-            Outcome::Replied { reply, .. } => Some(reply),
-            Outcome::Fetched(_) | Outcome::Stored => None,
-        });
-        replies.insert(shard, of_shard.collect());
-    }
     let answers = assemblies.iter().map(|assembly| assembly.reply(&replies, client.protocol()).map(Answered::from));
     answers.collect::<Option<Vec<Answered>>>().ok_or(Failure::Void)
+}
+
+/// The reads of each shard, and how each member's reply is made of theirs.
+fn divide(routes: &Routes, batch: &[Member]) -> (BTreeMap<ShardId, Vec<Action>>, Vec<Assembly>) {
+    let mut division = Division::default();
+    let assemblies = batch.iter().map(|member| division.add(&member.request, &|slot| routes.shard_of(slot))).collect();
+    let action = |operation: Operation| match operation {
+        Operation::Command { db, args } => Some(Action::Command { db, args }),
+        Operation::Put { .. } => None,
+    };
+    let shares = division.operations.into_iter();
+    (
+        shares.map(|(shard, operations)| (shard, operations.into_iter().filter_map(action).collect())).collect(),
+        assemblies,
+    )
+}
+
+async fn read_in_turn(
+    access: &mut Access,
+    client: Client,
+    shares: BTreeMap<ShardId, Vec<Action>>,
+) -> Result<ShardReplies, Stop> {
+    let (mut all, mut bytes) = (ShardReplies::new(), 0);
+    for share in shares {
+        access.set_client(client.behind(bytes));
+        let replies = replies_of(access.act_on_shards(BTreeMap::from([share])).await?);
+        bytes += replies.values().flatten().map(Vec::len).sum::<usize>();
+        all.extend(replies);
+    }
+    Ok(all)
+}
+
+fn replies_of(outcomes: BTreeMap<ShardId, Vec<Outcome>>) -> ShardReplies {
+    let reply = |outcome: Outcome| match outcome {
+        Outcome::Replied { reply, .. } => Some(reply),
+        Outcome::Fetched(_) | Outcome::Stored => None,
+    };
+    outcomes.into_iter().map(|(shard, outcomes)| (shard, outcomes.into_iter().filter_map(reply).collect())).collect()
 }

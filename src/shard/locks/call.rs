@@ -5,9 +5,10 @@
 use super::step::{Answer, Step, TransactionId};
 use crate::codec::{Decode, Encode};
 use crate::command::events::{EventFilter, Notification};
-use crate::pubsub::TrackerId;
+use crate::pubsub::{PubSub, TrackerId};
 use crate::resp::Protocol;
 use crate::shard::WatchId;
+use crate::shard::events::notifications;
 use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 
 /// The answer to a command that has waited too long for its slots.
@@ -185,6 +186,11 @@ impl Event {
         let wanted = notifications.into_iter().filter(|notification| filter.has(notification.class));
         wanted.map(|Notification { name, db, key, .. }| Self { name: name.to_owned(), db, key }).collect()
     }
+
+    /// Publishes it on the filter's kinds of channel.
+    pub fn publish(&self, pubsub: &PubSub, filter: EventFilter) {
+        notifications::publish(pubsub, filter, &self.name, self.db, &self.key);
+    }
 }
 
 /// What a shard needs to know of a client. The default speaks RESP2, tracks nothing and has no limit.
@@ -215,6 +221,18 @@ impl Client {
     /// Its tracker.
     pub fn tracker(self) -> TrackerId {
         TrackerId(self.tracker)
+    }
+
+    /// The same client with one of so many equal shares of its limit.
+    #[must_use]
+    pub fn with_share(self, shares: usize) -> Self {
+        Self { reply_max_bytes: self.reply_max_bytes.div_ceil(shares.max(1)), ..self }
+    }
+
+    /// The same client with what is left of its limit behind so many bytes.
+    #[must_use]
+    pub fn behind(self, bytes: usize) -> Self {
+        Self { reply_max_bytes: self.room_behind(bytes), ..self }
     }
 
     /// The limit of a reply that follows so many bytes of others; 0 for none.

@@ -226,7 +226,7 @@ impl Shard {
     /// Publishes keyspace notifications of a transaction.
     pub(super) fn publish_events(&self, events: &[Event]) {
         for event in events {
-            self.publish_event(self.shared().events, &event.name, event.db, &event.key);
+            event.publish(&self.pubsub, self.shared().events);
         }
     }
 
