@@ -42,13 +42,14 @@ impl Marked {
 /// Keys whose values have met commands after which the encoding in Redis may differ: `known.txt` sees the marks. Those that SORT
 /// has met are `sorted` if they are sorted sets, those that SETBIT and BITFIELD have met `bits` if they are strings. Results of
 /// SUNIONSTORE and SDIFFSTORE are `merged` while an intset holds fewer members than a listpack. A hash is `trailed` after an
-/// HSETEX with options behind its fields.
+/// HSETEX with options behind its fields, and otherwise `timed` after one with an expiry.
 #[derive(Default)]
 pub(crate) struct Marks {
     sorted: Marked,
     bits: Marked,
     merged: Marked,
     trailed: Marked,
+    timed: Marked,
     intset_entries: u64,
     listpack_entries: u64,
 }
@@ -66,6 +67,8 @@ impl Marks {
         self.sorted.follow(command, &["SORT", "SORT_RO"]);
         self.bits.follow(command, &["SETBIT", "BITFIELD"]);
         self.trailed.follow(command, if has_options_behind_fields(&command.args) { &["HSETEX"] } else { &[] });
+        let is_expiry = |arg: &Vec<u8>| matches!(&arg.to_ascii_uppercase()[..], b"EX" | b"PX" | b"EXAT" | b"PXAT");
+        self.timed.follow(command, if command.args.iter().any(is_expiry) { &["HSETEX"] } else { &[] });
         if self.intset_entries < self.listpack_entries {
             self.merged.follow(command, &["SUNIONSTORE", "SDIFFSTORE"]);
         }
@@ -86,6 +89,7 @@ impl Marks {
             b"string" if has(&self.bits) => ", bits",
             b"set" if has(&self.merged) => ", merged",
             b"hash" if has(&self.trailed) => ", trailed",
+            b"hash" if has(&self.timed) => ", timed",
             _ => "",
         };
         format!(" ({}{mark})", String::from_utf8_lossy(kind))
@@ -123,7 +127,8 @@ mod tests {
 
     #[test]
     fn only_options_behind_the_fields_mark_a_hash() {
-        assert_eq!(mark_after(&["HSETEX k EX 1 FIELDS 1 f v"], "hash"), " (hash)");
+        assert_eq!(mark_after(&["HSETEX k EX 1 FIELDS 1 f v"], "hash"), " (hash, timed)");
+        assert_eq!(mark_after(&["HSETEX k FNX FIELDS 1 f v"], "hash"), " (hash)");
         assert_eq!(mark_after(&["HSETEX k FIELDS 1 f v EX 1"], "hash"), " (hash, trailed)");
     }
 
