@@ -12,9 +12,8 @@ use super::routes::{Rounds, Routes};
 use super::running::{put_back, renew_deadlines, take_batch};
 use super::trial;
 use crate::clock;
-use crate::cluster::node::errors::REPLIES_OVER_LIMIT;
 use crate::server::Server;
-use crate::shard::locks::{Action, Client, Operation, Outcome, WatchedKeys};
+use crate::shard::locks::{Action, Client, Operation, Outcome, REPLIES_TOO_LONG, WatchedKeys};
 use crate::types::ShardId;
 
 /// After so many failed validations the reads take locks.
@@ -90,7 +89,7 @@ async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>,
     // Each shard has its share of the client's limit. If one needs more, they are read in turn, each with what is left.
     access.set_client(client.with_share(division.len()));
     let mut read = access.act_on_shards(division).await.map(replies_of);
-    if matches!(&read, Err(Stop::Failed(text)) if text == REPLIES_OVER_LIMIT) {
+    if matches!(&read, Err(Stop::Failed(text)) if text == REPLIES_TOO_LONG) {
         let (division, _) = divide(&routes, batch);
         access = Access::unlocked(routes, deadline);
         read = read_in_turn(&mut access, client, division).await;

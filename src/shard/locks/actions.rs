@@ -29,9 +29,6 @@ const STORED_OVERHEAD_MAX: u64 = 8;
 /// So many short actions run without handing the thread's other tasks over.
 const QUICK_ACTIONS_MAX: usize = 64;
 
-const REPLIES_OVER_LIMIT: &str =
-    "ERR the replies are longer than client-output-buffer-limit allows; the commands were not executed";
-
 fn failed(error: StorageError) -> Response {
     Response::Refused(format!("ERR {error}"))
 }
@@ -132,7 +129,7 @@ impl Trial {
                     (false, false, self.read(setting, &command, &mut reply, tally)?)
                 };
                 if buffer.is_cut() {
-                    return Err(Response::refused(REPLIES_OVER_LIMIT));
+                    return Err(Response::refused(super::REPLIES_TOO_LONG));
                 }
                 self.reply_bytes += buffer.len();
                 Ok(Outcome::Replied { reply: buffer.into_vec(), has_changed, must_prepare, events })

@@ -15,6 +15,10 @@ use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 pub const SLOTS_LOCKED: &str =
     "TRYAGAIN a transaction across shards has locked the slots of these keys; the command was not executed";
 
+/// The refusal of a call whose replies exceed the client's limit.
+pub const REPLIES_TOO_LONG: &str =
+    "ERR the replies are longer than client-output-buffer-limit allows; the commands were not executed";
+
 /// The keys of a watch, each with its database.
 pub type WatchedKeys = Vec<(Db, Vec<u8>)>;
 

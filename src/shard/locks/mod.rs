@@ -40,7 +40,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 
-pub use call::{Action, Call, Client, Event, Outcome, Response, SLOTS_LOCKED, Steps, Try, Value, WatchedKeys};
+pub use call::{
+    Action, Call, Client, Event, Outcome, REPLIES_TOO_LONG, Response, SLOTS_LOCKED, Steps, Try, Value, WatchedKeys,
+};
 pub(super) use command::Command;
 pub use decision::{Decision, decide, may_forget, settle};
 pub(super) use line::{Mode, Ticket};
