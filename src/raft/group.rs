@@ -217,8 +217,7 @@ impl Group {
         if half_empty.map_err(|source| GroupError::Io { path: dir.clone(), source })? {
             return Err(GroupError::HalfEmpty { dir });
         }
-        let must_sync = machine.must_sync();
-        let log = log.group_when_free(id).await?.syncing(must_sync);
+        let log = log.group_when_free(id).await?;
         if view.may_lack_votes() {
             return Err(log.damage().into());
         }

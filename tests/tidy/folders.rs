@@ -12,7 +12,6 @@ const CLUSTER_PARTS: &[&str] = &[
     "node",
     "capacity",
     "forwarding",
-    "participants",
     "relay",
     "shared",
     "health",

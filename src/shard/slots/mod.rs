@@ -143,7 +143,6 @@ impl Shard {
             *self.slots.first.write() = first.clone();
             *holdings = first;
         }
-        store.join_cluster();
         self.show_holdings(&mut store);
     }
 

@@ -63,7 +63,6 @@ impl<'a> Items<'a> {
     }
 }
 
-#[derive(Clone)]
 struct Leaf {
     len: u32,
     items: [u32; LEAF_MAX],
@@ -94,13 +93,11 @@ impl Leaf {
     }
 }
 
-#[derive(Clone)]
 enum Node {
     Leaf(Box<Leaf>),
     Inner(Vec<Child>),
 }
 
-#[derive(Clone)]
 struct Child {
     /// Score of the lowest item.
     score: f64,
@@ -137,7 +134,6 @@ struct Edges {
 }
 
 /// The positions of a sorted set's members in order.
-#[derive(Clone)]
 pub(super) struct Ranking {
     root: Node,
 }

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use super::changes::Changes;
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
 use super::record::Payload;
@@ -44,8 +43,8 @@ impl ZsetEngine for HashEngine {
                         scratch.extend_from_slice(bytes);
                     }
                     Payload::Large(index) if is_zset(database, at, index) => {
-                        database.change_large(at.slot, position, index, clock, |large, changes| {
-                            changes.add_scored(zset_of(large), members, rule, &mut outcome);
+                        database.change_large(at.slot, position, index, clock, |large| {
+                            zset_of(large).add(members, rule, &mut outcome);
                         });
                         return Ok(outcome);
                     }
@@ -80,7 +79,7 @@ impl ZsetEngine for HashEngine {
             at,
             now,
             |compact| members.iter().filter(|member| compact_zset::remove(compact, member)).count(),
-            |zset, changes| members.iter().filter(|member| changes.remove_scored(zset, member)).count(),
+            |zset| members.iter().filter(|member| zset.remove(member)).count(),
         )
     }
 
@@ -116,12 +115,12 @@ impl ZsetEngine for HashEngine {
                 }
                 members.len()
             },
-            |zset, changes| {
+            |zset| {
                 let ranks = wanted(zset.len());
                 let count = ranks.len();
                 for done in 0..count {
                     let rank = if reverse { ranks.end - 1 - done } else { ranks.start };
-                    changes.remove_rank(zset, rank, &mut **removed.borrow_mut());
+                    zset.remove_nth(rank, &mut **removed.borrow_mut());
                 }
                 count
             },
@@ -178,7 +177,7 @@ impl HashEngine {
         at: Address<'_>,
         now: UnixMs,
         compact: impl FnOnce(&mut Vec<u8>) -> usize,
-        large: impl FnOnce(&mut LargeZset, &mut Changes) -> usize,
+        large: impl FnOnce(&mut LargeZset) -> usize,
     ) -> StorageResult<u64> {
         let hash = hash_of(at.key);
         let Some(position) = self.live_position(at, hash, now) else { return Ok(0) };
@@ -202,9 +201,9 @@ impl HashEngine {
                 }
             }
             Payload::Large(index) if is_zset(database, at, index) => {
-                (removed, left) = database.change_large(at.slot, position, index, clock, |value, changes| {
+                (removed, left) = database.change_large(at.slot, position, index, clock, |value| {
                     let zset = zset_of(value);
-                    (large(zset, changes), zset.len())
+                    (large(zset), zset.len())
                 });
             }
             _ => return Err(StorageError::WrongType),

@@ -49,7 +49,6 @@ mod engine;
 mod field_expiry;
 mod field_times;
 mod fields;
-mod fork;
 mod format;
 mod front;
 mod frozen;
@@ -60,7 +59,6 @@ mod known;
 mod list_view;
 mod lists;
 mod lmdb;
-mod loans;
 mod long_rows;
 mod lsm;
 mod markers;
@@ -70,7 +68,6 @@ mod overlay;
 mod pinned;
 mod reclaim;
 mod renewal;
-mod savepoint;
 mod set_view;
 mod sets;
 mod slot_counts;
@@ -88,7 +85,7 @@ mod zsets;
 mod tests;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 pub use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
@@ -106,11 +103,9 @@ use databases::Databases;
 use field_times::FirstTimes;
 use format::{Garbage, KeyOrder, RowRange, STATE_ROW, StateRow};
 use front::Front;
-use loans::{Borrowed, Lender};
 use lsm::LsmStore;
 use overlay::{Merged, Overlay};
 use renewal::RemovedElements;
-use savepoint::Savepoint;
 use store::{OrderedStore, Rows};
 
 use super::{EncodingSettings, Engine, StorageError, StorageResult};
@@ -149,13 +144,7 @@ const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
 /// A storage engine over an ordered key-value store.
 pub struct RowEngine {
-    /// First, so that its pins go before `files`.
-    lender: Lender,
-    /// Nobody else has a strong reference, except during a read of a fork.
-    files: Arc<dyn OrderedStore>,
-    /// In a fork, the collections that `files` shows.
-    borrowed: Borrowed,
-    savepoint: Option<Savepoint>,
+    files: Box<dyn OrderedStore>,
     directory: PathBuf,
     order: KeyOrder,
     flush: FlushLimits,
@@ -242,10 +231,7 @@ impl RowEngine {
     fn open(files: Box<dyn OrderedStore>, path: &Path, order: KeyOrder, flush: FlushLimits) -> StorageResult<Self> {
         let (state, databases) = read_state(&*files)?;
         Ok(Self {
-            lender: Lender::default(),
-            files: Arc::from(files),
-            borrowed: Borrowed::default(),
-            savepoint: None,
+            files,
             directory: path.to_owned(),
             order,
             flush,
@@ -324,7 +310,6 @@ impl RowEngine {
     /// When the files cannot be written.
     pub fn begin_copy(&mut self) -> StorageResult<()> {
         markers::begin_loading(&self.directory)?;
-        self.lender = Lender::default();
         self.overlay = Overlay::default();
         // The other's collections may have the same versions.
         (self.removed, self.first_times) = Default::default();
@@ -337,7 +322,6 @@ impl RowEngine {
     /// # Errors
     /// When it is damaged, or the files cannot be written.
     pub fn copy(&mut self, chunk: &[u8]) -> StorageResult<()> {
-        self.lender = Lender::default();
         self.files.write(&frozen::rows_of(chunk)?, &[])
     }
 
@@ -429,7 +413,6 @@ impl RowEngine {
             term: self.term,
         };
         self.overlay.put(STATE_ROW.to_vec(), state.encode());
-        self.lender.before_write(&*self.files);
         self.overlay.flush(&*self.files)?;
         self.backlog = None;
         self.file_bytes.take();
@@ -440,9 +423,6 @@ impl RowEngine {
 
     fn note_garbage(&mut self, garbage: Garbage, value: Vec<u8>) {
         let row = garbage.row();
-        if let Some(savepoint) = &mut self.savepoint {
-            savepoint.note_garbage(&row);
-        }
         self.garbage.added(&row, &value);
         self.overlay.put(row, value);
     }

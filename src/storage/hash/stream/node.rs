@@ -28,7 +28,6 @@ const GROWTH_MIN_BYTES: usize = 64;
 const SHARED_MIN_BYTES: usize = 512;
 
 /// Entries of a stream that lie together.
-#[derive(Clone)]
 pub(super) struct Node {
     /// While they are shared they have no room to spare, so a copy takes the same memory.
     bytes: SharedBytes,
@@ -194,16 +193,16 @@ impl Node {
         self.packed(master).filter(Packed::is_live).take_while(|entry| entry.id <= id).find(|entry| entry.id == id)
     }
 
-    /// Removes an entry, if it is there; answers its offset.
-    pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> Option<usize> {
-        let at = self.find(master, id)?.at;
+    /// Removes an entry, if it is there.
+    pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> bool {
+        let Some(at) = self.find(master, id).map(|entry| entry.at) else { return false };
         self.bytes.make_mut()[at] |= DELETED;
         self.live -= 1;
-        Some(at)
+        true
     }
 
-    /// Removes entries from the front as long as `goes` says so; answers their offsets.
-    pub(super) fn remove_front(&mut self, master: StreamId, mut goes: impl FnMut(StreamId) -> bool) -> Vec<usize> {
+    /// Removes entries from the front as long as `goes` says so; answers how many.
+    pub(super) fn remove_front(&mut self, master: StreamId, mut goes: impl FnMut(StreamId) -> bool) -> u32 {
         let gone: Vec<usize> = self
             .packed(master)
             .filter(Packed::is_live)
@@ -213,22 +212,9 @@ impl Node {
         for &at in &gone {
             self.bytes.make_mut()[at] |= DELETED;
         }
-        self.live -= gone.len() as u32;
-        gone
-    }
-
-    /// Brings back the removed entries at these offsets.
-    pub(super) fn restore(&mut self, offsets: &[usize]) {
-        for &at in offsets {
-            self.bytes.make_mut()[at] &= !DELETED;
-        }
-        self.live += offsets.len() as u32;
-    }
-
-    /// Drops the entries that were appended since the node had this mark and this length.
-    pub(super) fn truncate(&mut self, mark: &NodeMark, packed_bytes: usize) {
-        self.bytes.make_own().truncate(packed_bytes);
-        (self.last, self.live, self.total, self.weight) = (mark.last, mark.live, mark.total, mark.weight);
+        let count = gone.len() as u32;
+        self.live -= count;
+        count
     }
 
     /// The node of an object.
