@@ -42,7 +42,7 @@ fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take
     let now = ctx.now;
     if ctx.store.in_one_engine(from, to) {
         let transferred = ctx.engine_mut(to).transfer(from, to, take, now)?;
-        // The copy of a hash with expiring fields is made anew, which may give it the small encoding.
+        // The copy of a hash with expiring fields is rebuilt, which may give it the small encoding.
         if transferred && !take && ctx.level >= Level::REDIS_8 && is_hash_table(ctx, from)? {
             ctx.engine_mut(to).hash_make_table(to, now)?;
         }

@@ -43,7 +43,7 @@ pub(crate) struct CrossEngineWrite {
     bytes: usize,
 }
 
-/// Records that are made when nothing is under way.
+/// Records that are made when nothing is in flight.
 pub(crate) struct Task {
     pub(crate) decide: Decide,
     /// Called with whether they were applied.
@@ -133,13 +133,13 @@ impl Queue {
         Ok(())
     }
 
-    /// Whether something waits that is decided with nothing under way.
+    /// Whether something waits that is decided with nothing in flight.
     pub(crate) fn has_deciding(&self) -> bool {
         let deciding = self.deciding.lock();
         !deciding.conditional.is_empty() || !deciding.cross_engine.is_empty() || !deciding.tasks.is_empty()
     }
 
-    /// Adds records that are made when nothing is under way.
+    /// Adds records that are made when nothing is in flight.
     pub(crate) fn submit_task(&self, task: Task) {
         {
             let mut deciding = self.deciding.lock();
@@ -158,7 +158,7 @@ impl Queue {
     }
 
     /// Decides all transactions on a condition, and closes an entry of those whose conditions hold; its payload is to be
-    /// proposed. To be called by the proposer when nothing is under way. The batches that failed are left in `failed`.
+    /// proposed. To be called by the proposer when nothing is in flight. The batches that failed are left in `failed`.
     pub(crate) fn take_conditional(
         &self,
         header: (u64, UnixMs, u64),

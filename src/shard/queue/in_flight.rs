@@ -16,7 +16,7 @@ use crate::shard::scripts::script_texts::Sources;
 use crate::types::UnixMs;
 
 impl Queue {
-    /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as under way. Answers its
+    /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as in flight. Answers its
     /// payload. `header` is asked when nothing is added to the entry any more.
     pub(crate) fn take(&self, header: impl FnOnce() -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
         let entry = self.waiting.lock().pop_front()?;

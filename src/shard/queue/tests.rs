@@ -38,7 +38,7 @@ fn a_batch_has_its_guard_if_slots_may_migrate_when_its_entry_is_closed() {
         let mut all = std::iter::from_fn(|| records.next(&mut Vec::new()).unwrap());
         let has_guard = all.any(|record| matches!(record, Record::Guard(_)));
         assert_eq!(has_guard, fences && (knows_slots || header.level >= Level::SLOTS));
-        assert_eq!(queue.claim(&header).expect("it is under way").batches[0].is_guarded, has_guard);
+        assert_eq!(queue.claim(&header).expect("it is in flight").batches[0].is_guarded, has_guard);
     }
 }
 
