@@ -29,6 +29,8 @@ FAULT_ROUNDS ?= 200
 MEMBER_ROUNDS ?= 300
 SLOT_ROUNDS ?= 300
 COMMANDS ?= 10000000
+CLUSTER_COMMANDS ?= 200000
+TRANSACTION_ROUNDS ?= 300
 SIMULATIONS ?= 500
 PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
@@ -135,6 +137,7 @@ clients: setup build ## smoke tests with redis-py, ioredis and node-redis
 programs: setup build ## BullMQ, Celery, RQ, Sidekiq, Django and others on clusters that lose a node
 	tests/clients/programs --cluster $(ARGS)
 	tests/clients/programs --cluster --shards 4 $(ARGS)
+	tests/clients/programs --cluster --shards 4 --no-tag $(ARGS)
 
 .PHONY: crash
 crash: setup build ## the long crash loop (CRASH_ROUNDS=50), losses of power (POWER_ROUNDS=100, as root) and the full disk
@@ -239,6 +242,13 @@ docs: setup-build ## regenerate docs/commands.md and docs/settings.md from the t
 differential: setup build ## ten million random commands, half against Redis 8 and half against Valkey 9, on every engine (COMMANDS=)
 	scripts/cargo-tests build --release --locked --example differential
 	tests/differential/run --commands $(COMMANDS) $(ARGS)
+
+.PHONY: differential-cluster faults-transactions
+differential-cluster: setup build ## the same on three nodes with four shards and untagged keys (CLUSTER_COMMANDS=200000)
+	scripts/cargo-tests build --release --locked --example differential
+	tests/differential/run --cluster --commands $(CLUSTER_COMMANDS) $(ARGS)
+faults-transactions: setup build ## transactions across shards under faults (TRANSACTION_ROUNDS=300), and planted defects
+	KVORUM_ROUNDS=$(TRANSACTION_ROUNDS) $(PYTEST) tests/system/test_atomicity.py -s $(ARGS)
 
 .PHONY: random
 random: setup build ## every command with random arguments, on three engines side by side (RANDOM_SECONDS=1800)

@@ -50,6 +50,19 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
     }
 }
 
+/// Decodes a value of any size, from bytes that have passed a checksum and that a node has encoded.
+///
+/// # Errors
+/// When the bytes are not a value of this type and version.
+pub fn decode_large<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
+    match bytes.split_first() {
+        Some((&VERSION, rest)) if rest.len() > MEMORY_MAX_BYTES / 64 => bincode::decode_from_slice(rest, CONFIGURATION)
+            .map(|(value, _length)| value)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error)),
+        _ => decode(bytes),
+    }
+}
+
 fn decode_within<T: Decode<()>>(bytes: &[u8]) -> Result<T, DecodeValueError> {
     let (value, _length) = if bytes.len() <= SHORT_BYTES {
         bincode::decode_from_slice(bytes, CONFIGURATION.with_limit::<SHORT_MEMORY_MAX_BYTES>())?

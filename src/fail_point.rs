@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use rustix::process::{Signal, getpid, kill_process};
 
-/// A step of a change of members, or of a migration of slots.
+/// A step of a change of members, of a migration of slots, or of a transaction across shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailPoint {
     /// A node has joined, and the metadata do not have it yet.
@@ -62,6 +62,32 @@ pub enum FailPoint {
     ConversionPrepared,
     /// Its directory is that of a node, and its groups have no bus yet.
     ConversionDecided,
+    /// A leader has locked slots, and has not answered.
+    TransactionLocked,
+    /// A replica has run a part of a trial, and has not answered.
+    TransactionTried,
+    /// A leader has prepared a transaction, and has not answered.
+    TransactionPrepared,
+    /// A leader has been told to commit, and has not proposed it.
+    TransactionDecided,
+    /// A leader has committed a transaction, and has not answered.
+    TransactionCommitted,
+    /// A leader has applied a `Settle`, and has not answered.
+    TransactionSettling,
+    /// A leader has forgotten a committed transaction.
+    TransactionForgotten,
+    /// A transaction's driver has all its locks.
+    DriverLocked,
+    /// It has finished the trial, and has sent no `Prepare`.
+    DriverTried,
+    /// It has the first answer to a `Prepare`.
+    DriverFirstPrepared,
+    /// It knows that all shards have prepared, and has sent no `Commit`.
+    DriverAllPrepared,
+    /// It has the first answer to a `Commit`.
+    DriverFirstCommitted,
+    /// It knows that all shards have committed, and has not answered its client.
+    DriverAllCommitted,
 }
 
 const NAMES: &[(&str, FailPoint)] = &[
@@ -93,6 +119,19 @@ const NAMES: &[(&str, FailPoint)] = &[
     ("owner-committed", FailPoint::OwnerCommitted),
     ("conversion-prepared", FailPoint::ConversionPrepared),
     ("conversion-decided", FailPoint::ConversionDecided),
+    ("transaction-locked", FailPoint::TransactionLocked),
+    ("transaction-tried", FailPoint::TransactionTried),
+    ("transaction-prepared", FailPoint::TransactionPrepared),
+    ("transaction-decided", FailPoint::TransactionDecided),
+    ("transaction-committed", FailPoint::TransactionCommitted),
+    ("transaction-settling", FailPoint::TransactionSettling),
+    ("transaction-forgotten", FailPoint::TransactionForgotten),
+    ("driver-locked", FailPoint::DriverLocked),
+    ("driver-tried", FailPoint::DriverTried),
+    ("driver-first-prepared", FailPoint::DriverFirstPrepared),
+    ("driver-all-prepared", FailPoint::DriverAllPrepared),
+    ("driver-first-committed", FailPoint::DriverFirstCommitted),
+    ("driver-all-committed", FailPoint::DriverAllCommitted),
 ];
 
 /// The signal for each of [`NAMES`].

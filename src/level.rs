@@ -32,6 +32,8 @@
 //! - Scripts have Redis 8's libraries, and may call blocking commands, WAIT, INFO, PUBSUB and MEMORY USAGE. An invocation carries
 //!   INFO, subscriptions and renamed commands. Entries carry the blocked clients that they may serve.
 //! - Member ports in the metadata and the probes. Forwarded batches return their slow log entries. The service `FLUSH_MESSAGES`.
+//! - Transactions across shards: locks in the log and in snapshots, scripts that are undone, batches that are handed back, and the
+//!   service `TRANSACT`.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -68,6 +70,8 @@ impl Level {
     pub const INTEGRITY: Self = Self(5);
     /// Commands and scripts behave as in Redis 8, not as in Redis 7.0.
     pub const REDIS_8: Self = Self(5);
+    /// Transactions span shards: slots are locked in the log.
+    pub const TRANSACTIONS: Self = Self(5);
 
     /// The newest that this build knows.
     pub fn newest() -> Self {

@@ -40,6 +40,14 @@ pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 pub const FORWARD_RETRY: Duration = Duration::from_millis(10);
 /// How long a request waits at a shard for a slot whose hand-over is announced, before it asks the source again.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
+/// How long a command waits for slots that transactions have locked, before its client is told to retry.
+pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Default of `cross-shard-max-ms`.
+pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 1000;
+/// Default of `cross-shard-max-bytes`.
+pub const CROSS_SHARD_MAX_BYTES_DEFAULT: u64 = 32 * 1024 * 1024;
+/// Bytes of a transaction's steps for one shard. They share a log entry with other commands.
+pub const LOCK_STEPS_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES / 2;
 /// Bytes of commands that may wait for the next log entry of a shard; connections wait above it.
 pub const PROPOSAL_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Log entries of one shard that may be on their way through raft at a time. A small number lets

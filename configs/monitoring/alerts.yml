@@ -65,6 +65,13 @@ groups:
         annotations:
           summary: "Commands on {{ $labels.instance }} have long waits ({{ $labels.wait }}). See SLOWLOG WAITS."
 
+      - alert: KvorumStuckLocks
+        expr: kvorum_cross_shard_stuck_transactions > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Transactions keep slots locked on {{ $labels.instance }}. 'kvorum cluster status' says what they wait for."
+
       - alert: KvorumCertificateExpires
         expr: kvorum_tls_expiry_time_seconds - time() < 14 * 86400
         for: 5m

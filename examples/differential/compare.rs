@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
-use super::connection::{END_KEY, Server, encode};
+use super::connection::{Server, encode};
 use super::geo::Search;
 use super::grammar::{Command, Peer, Round};
 use super::known::Known;
@@ -86,7 +86,7 @@ impl<'a> Unit<'a> {
         self.commands[0].queued
     }
 
-    fn encode(&self, to_reference: bool, out: &mut Vec<u8>) {
+    fn encode(&self, to_reference: bool, end_keys: &[String], out: &mut Vec<u8>) {
         if self.is_transaction() {
             encode(&["MULTI"], out);
         }
@@ -95,7 +95,7 @@ impl<'a> Unit<'a> {
             encode(&["EXEC"], out);
         }
         if self.has_events {
-            encode(&[b"SET", END_KEY, b""], out);
+            end_keys.iter().for_each(|key| encode(&["SET", key.as_str(), ""], out));
         }
     }
 
@@ -115,7 +115,9 @@ impl<'a> Unit<'a> {
         }
         let mut events = Vec::new();
         if self.has_events {
-            connection.receive();
+            for _ in &server.end_keys {
+                connection.receive();
+            }
             events = server.events();
             // Only the peers tell the misses of a command that fails; and they look some keys up twice.
             let has_failed = replies.iter().any(|reply| reply[0] == b'-');
@@ -226,12 +228,15 @@ pub(crate) fn compare(servers: &mut [Server], round: &Round, known: &mut Known) 
     let mut marks = Marks::default();
     let writes = writes_of(reference);
     let units: Vec<&[Command]> = round.commands.chunk_by(|a, b| a.queued && b.queued).collect();
-    for batch in units.chunks(BATCH) {
+    // Shards execute a pipeline side by side, so the events of its commands would mix. A setting must reach all nodes first.
+    let is_sharded = reference.end_keys.len() > 1;
+    let runs = units.chunk_by(|a, b| !(is_sharded && (round.has_events || a[0].fixed || b[0].fixed)));
+    for batch in runs.flat_map(|run| run.chunks(BATCH)) {
         let units: Vec<Unit<'_>> = batch.iter().map(|commands| Unit::of(commands, round)).collect();
         let (mut request, mut for_reference) = (Vec::new(), Vec::new());
         for unit in &units {
-            unit.encode(false, &mut request);
-            unit.encode(true, &mut for_reference);
+            unit.encode(false, &reference.end_keys, &mut request);
+            unit.encode(true, &reference.end_keys, &mut for_reference);
         }
         reference.commands.send(&for_reference);
         others.iter_mut().for_each(|server| server.commands.send(&request));
@@ -279,6 +284,10 @@ pub(crate) fn compare(servers: &mut [Server], round: &Round, known: &mut Known) 
                     }
                 }
             }
+        }
+        let first = &batch[0][0];
+        if first.fixed && first.args[0] == b"CONFIG" {
+            others.iter_mut().for_each(|server| server.configure_members(&first.args));
         }
         if let Some(failure) = failure {
             return Err(failure);

@@ -9,8 +9,6 @@ use super::reply::{Value, end_of};
 
 /// A server that is silent for so long has lost a reply or an event.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The key whose `set` event ends the events of the commands before it.
-pub(crate) const END_KEY: &[u8] = b"end";
 
 /// Appends a request.
 pub(crate) fn encode(args: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
@@ -74,31 +72,51 @@ pub(crate) struct Server {
     pub(crate) name: Arc<str>,
     pub(crate) commands: Connection,
     events: Connection,
+    /// To the other nodes of its cluster.
+    members: Vec<Connection>,
+    /// A key of each shard. Their `set` events end the events of the commands before them.
+    pub(crate) end_keys: Vec<String>,
 }
 
 impl Server {
-    pub(crate) fn connect(name: &str, port: u16) -> Self {
-        let name = name.into();
-        let mut events = Connection::open(&name, port);
+    pub(crate) fn connect(name: &str, ports: &[u16], end_keys: &[String]) -> Self {
+        let name: Arc<str> = name.into();
+        let members = ports[1..].iter().map(|&port| Connection::open(&name, port)).collect();
+        let mut events = Connection::open(&name, ports[0]);
         events.call(&["PSUBSCRIBE", "__keyevent@*"]);
-        Self { commands: Connection::open(&name, port), events, name }
+        Self { commands: Connection::open(&name, ports[0]), events, members, end_keys: end_keys.to_vec(), name }
     }
 
-    /// The events up to the next write of [`END_KEY`], each as `name key`, and `@database` unless that is 0.
+    /// Sends a CONFIG SET to the other nodes too. They would get a shared setting only later, and a node's own never.
+    pub(crate) fn configure_members(&mut self, args: &[Vec<u8>]) {
+        let mut request = Vec::new();
+        encode(args, &mut request);
+        for member in &mut self.members {
+            member.send(&request);
+            assert_eq!(member.receive(), b"+OK\r\n", "a node of {} refuses a setting", self.name);
+        }
+    }
+
+    /// The events up to the next write of all end keys, each as `name key`, and `@database` unless that is 0.
     pub(crate) fn events(&mut self) -> Vec<String> {
-        let mut events = Vec::new();
-        loop {
+        let (mut events, mut ends) = (Vec::new(), 0);
+        while ends < self.end_keys.len() {
             let message = Value::read(self.events.receive());
             let [_, _, Value::Bulk(channel), Value::Bulk(key)] = message.elements() else {
                 panic!("{}: not an event: {message}", self.name)
             };
             let channel = String::from_utf8_lossy(&channel[b"__keyevent".len()..]);
             let (database, name) = channel.split_once("__:").expect("the channel names the event");
-            match name {
-                "set" if key == END_KEY => return events,
-                _ if key == END_KEY => {}
-                _ => events.push(format!("{name} {}{}", key.escape_ascii(), database.trim_start_matches("@0"))),
+            if self.end_keys.iter().any(|end| end.as_bytes() == &key[..]) {
+                ends += usize::from(name == "set");
+            } else {
+                events.push(format!("{name} {}{}", key.escape_ascii(), database.trim_start_matches("@0")));
             }
         }
+        if self.end_keys.len() > 1 {
+            // The events of different shards have no order.
+            events.sort_by_cached_key(|event| event.split_once(' ').map(|(_, key)| key.to_owned()));
+        }
+        events
     }
 }

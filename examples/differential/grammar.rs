@@ -200,6 +200,10 @@ impl Grammar {
         self.templates.retain(|template| prefixes.split(',').any(|prefix| template.name.starts_with(prefix)));
     }
 
+    pub(crate) fn leave_out(&mut self, name: &str) {
+        self.templates.retain(|template| template.name != name);
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.templates.len()
     }

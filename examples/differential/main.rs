@@ -36,8 +36,10 @@ struct Options {
     only: Option<String>,
     /// Go on after a difference, and shrink none.
     survey: bool,
-    /// The peer first.
-    servers: Vec<(String, u16)>,
+    /// The peer first. A cluster has a port for each node, and the commands go to the first.
+    servers: Vec<(String, Vec<u16>)>,
+    /// A key of each shard.
+    shard_keys: Vec<String>,
 }
 
 impl Options {
@@ -50,6 +52,7 @@ impl Options {
             only: None,
             survey: false,
             servers: Vec::new(),
+            shard_keys: vec!["end".to_owned()],
         };
         let mut args = std::env::args().skip(1);
         while let Some(name) = args.next() {
@@ -65,9 +68,11 @@ impl Options {
                 "--known" => options.known = value,
                 "--only" => options.only = Some(value.to_ascii_uppercase()),
                 "--server" => {
-                    let (name, port) = value.split_once('=').expect("--server takes name=port");
-                    options.servers.push((name.to_owned(), port.parse().expect("the port is a number")));
+                    let (name, ports) = value.split_once('=').expect("--server takes name=port,…");
+                    let ports = ports.split(',').map(|port| port.parse().expect("a port is a number"));
+                    options.servers.push((name.to_owned(), ports.collect()));
                 }
+                "--shard-keys" => options.shard_keys = value.split(',').map(str::to_owned).collect(),
                 _ => panic!("there is no option {name}"),
             }
         }
@@ -99,9 +104,13 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let peer_name = &options.servers[0].0;
     let peer = Peer::named(peer_name).expect("the first server is redis8 or valkey");
-    let mut servers: Vec<Server> = options.servers.iter().map(|(name, port)| Server::connect(name, *port)).collect();
+    let mut servers: Vec<Server> =
+        options.servers.iter().map(|(name, ports)| Server::connect(name, ports, &options.shard_keys)).collect();
     let mut grammar = Grammar::parse(&read(&options.grammar), peer);
     let mut has_failed = !is_covered(&grammar, &mut servers);
+    if options.shard_keys.len() > 1 {
+        grammar.leave_out("SWAPDB");
+    }
     options.only.iter().for_each(|prefixes| grammar.keep_only(prefixes));
     let mut known = Known::parse(&read(&options.known), peer);
     println!("{peer_name}: seed {}, {} commands of {} kinds", options.seed, options.commands, grammar.len());

@@ -15,6 +15,7 @@
 //! | [`node`] | this node: its bus, replicas, routing table, RPCs and reports |
 //! | `capacity` | the memory and disk of nodes, and the room that migrations reserve |
 //! | [`forwarding`] | commands for shards that another node leads |
+//! | [`participants`] | the calls of transactions across shards |
 //! | [`relay`] | pub/sub, invalidations, eviction and other traffic between nodes |
 //! | [`shared`] | settings, users, keyspaces, feature level and time, the same on all nodes |
 //! | `health` | periodic checks between nodes |
@@ -35,6 +36,7 @@ mod health;
 pub mod metadata;
 mod migration;
 pub mod node;
+pub mod participants;
 pub mod plan;
 mod reachability;
 pub mod relay;

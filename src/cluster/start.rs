@@ -91,6 +91,7 @@ impl ClusterNode {
         crate::cluster::restore::serve(self);
         join::serve(self);
         super::forwarding::serve(self);
+        super::participants::serve(self);
         evictor::serve(self);
         subscriptions::serve(self);
         publishing::serve(self);

@@ -15,6 +15,9 @@ pub enum CommandError {
     /// The store's own.
     #[error("{0}")]
     Storage(#[from] StorageError),
+    /// A script has left the slots of its declared keys. Its request is undone and handed back to the client's node.
+    #[error("TRYAGAIN the script needs keys that it has not declared; the command was not executed")]
+    Left,
 }
 
 /// The answer to a command whose keys are in different slots.
@@ -43,6 +46,12 @@ impl CommandOutcome {
         if let Self::Failed(error) = self { Some(error) } else { None }
     }
 
+    /// Whether a script has left the slots of its declared keys.
+    #[inline]
+    pub fn has_left(&self) -> bool {
+        matches!(self, Self::Failed(CommandError::Left))
+    }
+
     /// Whether the value was of another kind than the command is for.
     pub fn is_wrong_type(&self) -> bool {
         matches!(self, Self::Failed(CommandError::Storage(StorageError::WrongType)))
@@ -69,7 +78,7 @@ impl CommandError {
     /// Whether every replica meets the same error; if not, the shard must stop.
     pub fn is_deterministic(&self) -> bool {
         match self {
-            Self::Static(_) | Self::Text(_) => true,
+            Self::Static(_) | Self::Text(_) | Self::Left => true,
             Self::Storage(error) => error.is_deterministic(),
         }
     }

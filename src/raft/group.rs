@@ -217,7 +217,8 @@ impl Group {
         if half_empty.map_err(|source| GroupError::Io { path: dir.clone(), source })? {
             return Err(GroupError::HalfEmpty { dir });
         }
-        let log = log.group_when_free(id).await?;
+        let must_sync = machine.must_sync();
+        let log = log.group_when_free(id).await?.syncing(must_sync);
         if view.may_lack_votes() {
             return Err(log.damage().into());
         }

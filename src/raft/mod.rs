@@ -98,6 +98,11 @@ pub trait StateMachine: Send + 'static {
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()>;
     /// An entry that carries no payload (blank or membership) was applied.
     fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()>;
+    /// The test for payloads that count as written only when they are on disk, whatever the log's policy is. It runs for every
+    /// appended entry, on leaders and followers.
+    fn must_sync(&self) -> fn(&[u8]) -> bool {
+        |_| false
+    }
     /// Freezes the state as of the last applied entry; the job writes it out without holding
     /// service up.
     fn begin_snapshot(&mut self) -> io::Result<Box<dyn SnapshotJob>>;

@@ -2,7 +2,7 @@
 //!
 //! Comments and strings count as code. That only makes a script seem to do more than it does.
 
-use crate::command::{Flags, Handler, ServerCommand, find};
+use crate::command::{CommandSpec, Flags, Handler, ServerCommand, find};
 
 /// With these, a script can reach a global without naming it.
 const INDIRECT: [&str; 3] = ["_G", "load", "loadstring"];
@@ -28,7 +28,25 @@ pub(super) fn may_name(text: &[u8], global: &str) -> bool {
 
 /// Whether each command of a script is spelled out, and changes nothing.
 pub(super) fn only_reads(text: &[u8]) -> bool {
-    !is_indirect(text) && uses(text, "redis").chain(uses(text, "server")).all(|behind| is_read(behind) == Some(true))
+    use ServerCommand::{Echo, Info, Memory, Ping, Pubsub, Select, Time};
+    // A script that only reads may not call PFCOUNT, which writes in Redis.
+    only_calls(text, |spec| {
+        !spec.flags.has(Flags::MAY_REPLICATE)
+            && matches!(
+                spec.handler,
+                Handler::Read(_) | Handler::Server(Echo | Info | Memory | Ping | Pubsub | Select | Time)
+            )
+    })
+}
+
+/// Whether each command of a script is spelled out, and concerns no key.
+pub(super) fn uses_no_keys(text: &[u8]) -> bool {
+    only_calls(text, |spec| matches!(spec.handler, Handler::Server(command) if command != ServerCommand::Memory))
+}
+
+fn only_calls(text: &[u8], is_fit: fn(&CommandSpec) -> bool) -> bool {
+    let mut behind = uses(text, "redis").chain(uses(text, "server"));
+    !is_indirect(text) && behind.all(|behind| judge(behind, is_fit) == Some(true))
 }
 
 fn split_name(text: &[u8]) -> (&[u8], &[u8]) {
@@ -36,8 +54,7 @@ fn split_name(text: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// Judges what stands behind `redis`.
-fn is_read(text: &[u8]) -> Option<bool> {
-    use ServerCommand::{Echo, Info, Memory, Ping, Pubsub, Select, Time};
+fn judge(text: &[u8], is_fit: fn(&CommandSpec) -> bool) -> Option<bool> {
     let (field, rest) = split_name(text.strip_prefix(b".")?);
     if !matches!(field, b"call" | b"pcall") {
         return Some(!field.is_empty());
@@ -47,20 +64,22 @@ fn is_read(text: &[u8]) -> Option<bool> {
     };
     let (name, rest) = split_name(rest);
     let is_whole = matches!(rest.strip_prefix(&[*quote])?.trim_ascii_start(), [b',' | b')', ..]);
-    // A script that only reads may not call PFCOUNT, which writes in Redis.
-    let spec = find(name).filter(|spec| !spec.flags.has(Flags::MAY_REPLICATE))?;
-    Some(
-        is_whole
-            && matches!(
-                spec.handler,
-                Handler::Read(_) | Handler::Server(Echo | Info | Memory | Ping | Pubsub | Select | Time)
-            ),
-    )
+    Some(is_whole && is_fit(find(name)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_script_uses_no_keys_if_its_text_leaves_no_doubt() {
+        for text in ["return 1", "redis.call('time') redis.call('publish', 'c', 'm')"] {
+            assert!(uses_no_keys(text.as_bytes()), "{text}");
+        }
+        for text in ["redis.call('dbsize')", "redis.call('memory', 'usage', 'k')", "redis.call(ARGV[1])"] {
+            assert!(!uses_no_keys(text.as_bytes()), "{text}");
+        }
+    }
 
     #[test]
     fn a_script_only_reads_if_its_text_leaves_no_doubt() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::analysis::only_reads;
+use super::analysis::{only_reads, uses_no_keys};
 use super::header::{Declaration, ScriptFlags, flags_of_script, name_of_library};
 use super::host::IsLate;
 use super::interpreter::compile;
@@ -24,6 +24,8 @@ pub struct Program {
     pub flags: ScriptFlags,
     /// Its text shows that it changes nothing.
     pub only_reads: bool,
+    /// Its text shows that it calls no command that concerns keys.
+    pub uses_no_keys: bool,
 }
 
 fn source_of(text: &[u8]) -> Result<Arc<Source>, String> {
@@ -43,7 +45,14 @@ impl Program {
         // The image is kept, so it is made for the level that calls will most likely have.
         compile(&source, (false, Level::newest()), is_late)?;
         let name = String::from_utf8_lossy(&sha1_hex(text)).into_owned();
-        Ok(Arc::new(Self { source, name, function: 0, flags, only_reads: only_reads(text) }))
+        Ok(Arc::new(Self {
+            source,
+            name,
+            function: 0,
+            flags,
+            only_reads: only_reads(text),
+            uses_no_keys: uses_no_keys(text),
+        }))
     }
 }
 
@@ -57,6 +66,7 @@ pub struct Library {
     /// Its functions, in the order of their registration.
     pub functions: Vec<Declaration>,
     only_reads: bool,
+    uses_no_keys: bool,
 }
 
 impl Library {
@@ -71,7 +81,7 @@ impl Library {
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());
         }
-        Ok(Arc::new(Self { name, source, functions, only_reads: only_reads(text) }))
+        Ok(Arc::new(Self { name, source, functions, only_reads: only_reads(text), uses_no_keys: uses_no_keys(text) }))
     }
 
     /// The memory of its text and its functions. A short text can declare much.
@@ -129,7 +139,14 @@ impl Libraries {
         }
         for (Declaration { name, flags, .. }, function) in library.functions.iter().zip(1..) {
             let (source, only_reads) = (Arc::clone(&library.source), library.only_reads);
-            let program = Program { source, name: name.clone(), function, flags: *flags, only_reads };
+            let program = Program {
+                source,
+                name: name.clone(),
+                function,
+                flags: *flags,
+                only_reads,
+                uses_no_keys: library.uses_no_keys,
+            };
             self.functions.insert(name.as_bytes().to_ascii_lowercase(), Arc::new(program));
         }
         self.by_name.insert(library.name.clone(), Arc::clone(library));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::declared::DeclaredSlots;
 use super::host::{Abort, Environment, Event, Host};
 use super::invocation::Invocation;
 use super::memory::Claim;
@@ -50,6 +51,12 @@ pub(super) struct Commands<'c> {
     renames: Renames,
     /// The slot of the keys, if the shard has not all of them.
     slot: Option<Slot>,
+    /// The slots of an undoable call.
+    declared: DeclaredSlots,
+    /// It has needed others.
+    pub(super) has_left: bool,
+    /// It is undoable and may be in the log. Then even a script that only reads must go the same way on all replicas.
+    must_agree: bool,
     pub(super) has_written: bool,
     /// Full keyspaces refuse writes. That ends when the script has removed data, which it may be moving there.
     is_bounded: bool,
@@ -65,7 +72,10 @@ impl<'c> Commands<'c> {
         permissions: Option<Arc<Permissions>>,
         keys: &[&[u8]],
     ) -> Self {
-        let slot = keys.first().filter(|_| !invocation.may_cross_slots).map(|key| slot_of(key));
+        let has_one_slot = !invocation.may_cross_slots && !invocation.is_undoable;
+        let slot = keys.first().filter(|_| has_one_slot).map(|key| slot_of(key));
+        let declared = if invocation.is_undoable { DeclaredSlots::of(keys) } else { DeclaredSlots::default() };
+        let must_agree = invocation.is_undoable && !invocation.may_cross_slots && host.is_urgent();
         let (protocol, has_written, last_error, spare) = (Protocol::Resp2, false, None, Vec::new());
         let is_bounded = invocation.obeys_keyspace_limits && !environment.full_keyspaces.is_empty();
         let renames = invocation.renames.map(Renames::decode).unwrap_or_default();
@@ -77,6 +87,9 @@ impl<'c> Commands<'c> {
             permissions,
             renames,
             slot,
+            declared,
+            has_left: false,
+            must_agree,
             has_written,
             is_bounded,
             last_error,
@@ -87,7 +100,7 @@ impl<'c> Commands<'c> {
     /// The command of a request. One of a later feature level is unknown, and costs what it costs in a build that lacks it.
     fn find(&self, args: &[&[u8]]) -> Option<&'static CommandSpec> {
         let spec = self.renames.find(args[0]).filter(|spec| spec.level <= self.environment.level)?;
-        Some(match self.invocation.is_read_only {
+        Some(match self.invocation.is_read_only && !self.must_agree {
             _ if !self.is_redis_8() => spec,
             true => spec.for_shard(args),
             false => spec.for_all_replicas(args),
@@ -137,6 +150,7 @@ impl<'c> Commands<'c> {
         buffer.open().reserve(TYPICAL_BYTES);
         let outcome = match spec.ok_or(UNKNOWN).and_then(|spec| self.check(spec, args).map(|()| spec)) {
             Ok(spec) => self.execute(spec, args, &mut buffer, claim)?,
+            Err(CommandError::Left) => return Err(Abort::Left),
             Err(error) => {
                 spec.inspect(|spec| self.host.note(Event::Rejected(spec)));
                 CommandOutcome::Failed(error)
@@ -227,8 +241,15 @@ impl<'c> Commands<'c> {
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             )));
         }
-        if self.invocation.may_cross_slots || matches!(spec.handler, Handler::Server(_)) {
+        if matches!(spec.handler, Handler::Server(_)) {
             return Ok(());
+        }
+        if self.invocation.may_cross_slots {
+            self.has_left |= self.invocation.is_undoable && matches!(self.declared.cover(spec, args), Ok(false));
+            return Ok(());
+        }
+        if self.invocation.is_undoable {
+            return if self.declared.cover(spec, args)? { Ok(()) } else { Err(CommandError::Left) };
         }
         let keys = keys_of(spec, args)?;
         let slot = if keys.is_empty() { Err(ALL_SHARDS) } else { self.slot.ok_or(NO_SLOT) }?;
@@ -253,7 +274,7 @@ impl<'c> Commands<'c> {
                 answered.map_or_else(CommandOutcome::Failed, |()| CommandOutcome::Done)
             }
             // A script that cannot write may repeat a command. So it does not hold a large reply while it waits for memory.
-            _ if self.invocation.is_read_only && !claim.is_exclusive() => {
+            _ if self.invocation.is_read_only && !self.must_agree && !claim.is_exclusive() => {
                 buffer.limit(SCRIPT_UNCLAIMED_REPLY_BYTES);
                 let mut outcome = self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?;
                 if buffer.is_cut() {
@@ -266,6 +287,9 @@ impl<'c> Commands<'c> {
             }
             _ => self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?,
         };
+        if outcome.has_left() {
+            return Err(Abort::Left);
+        }
         self.host.note(Event::Executed(spec, db, args, outcome.error().is_some()));
         Ok(outcome)
     }

@@ -9,7 +9,7 @@ use crate::resp::Reply;
 use crate::storage::StorageError;
 use crate::types::{Db, UnixMs};
 
-/// Why a script was ended. The script cannot catch it. What it has written stays.
+/// Why a script was ended. The script cannot catch it. What it has written stays, unless it has left its slots.
 #[derive(Debug)]
 pub enum Abort {
     /// It has used up its steps.
@@ -18,6 +18,8 @@ pub enum Abort {
     Memory,
     /// The host has ended it, with this error for the client.
     Ended(&'static str),
+    /// It needs a slot that it has not declared, and [is to be undone](super::Invocation::is_undoable).
+    Left,
     /// An error that other replicas would not have.
     Storage(StorageError),
 }
@@ -103,6 +105,11 @@ pub trait Host {
 
     /// Whether the shard's writes wait for this script, rather than one client.
     fn is_urgent(&self) -> bool;
+
+    /// Whether its commands wait for shards, and so for the scripts that run there.
+    fn waits_for_shards(&self) -> bool {
+        false
+    }
 
     /// Takes note of an event.
     fn note(&mut self, event: Event<'_>);

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::commands::Commands;
 use super::context::Context;
 use super::convert::{Writer, error_of};
+use super::habits::HabitKey;
 use super::header::{self, Declaration};
 use super::host::{Abort, Environment, Fault, Host, IsLate};
 use super::invocation::{Budget, Invocation};
@@ -98,7 +99,7 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             let source = Source::find(&key.0).ok_or_else(missing)?;
             interpreter.compile(&source, key.1, (reload_budget(edition), edition), &|| false)?;
         }
-        let claim = Claim::new(host.is_urgent());
+        let claim = if host.waits_for_shards() { Claim::across_shards() } else { Claim::new(host.is_urgent()) };
         let commands = Commands::new(host, (invocation, environment), interpreter.permissions(invocation.rules)?, keys);
         let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes, claim);
         let result = interpreter.vm.run(&interpreter.images[&key], &context, invocation.budget, |lua| {
@@ -106,9 +107,14 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             answer(lua, reply)
         });
         let mut commands = context.commands.expect("it was given above").into_inner();
+        let has_left = commands.has_left || matches!(result, Err(Abort::Left));
+        if invocation.is_undoable && !keys.is_empty() && (has_left || result.is_ok()) {
+            HabitKey::new(&invocation, keys).note(has_left);
+        }
         let error = match result {
             Ok(result) => result.err(),
             Err(Abort::Storage(error)) => return Err(error.into()),
+            Err(Abort::Left) => return Err(CommandError::Left),
             Err(Abort::Ended(text)) => Some(text.to_owned()),
             Err(why @ (Abort::Steps | Abort::Memory)) => {
                 let setting = if matches!(why, Abort::Steps) { "script-max-steps" } else { "script-max-memory" };

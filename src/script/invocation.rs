@@ -6,7 +6,7 @@
 //! ```text
 //! invocation = kind u8 | flags u8 | source: 32 bytes | function | steps | memory_bytes | user | rules | refusal
 //!              | [info] | [subscriptions] | [renames]
-//! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO
+//! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO; since level 5, 128 more if it is undoable
 //! flags      = 1 read-only | 2 over maxmemory | 4 DEBUG is allowed | 8 keys of any slot
 //!            | 16 full keyspaces refuse writes | 32 it has info | 64 it has subscriptions | 128 it has renames;
 //!              these four since level 5
@@ -17,6 +17,9 @@
 use super::source::SourceId;
 use crate::codec::{DecodeError, Reader, push_sized, push_varint};
 use crate::command::{CommandSpec, Flags, SCRIPT_CALLS};
+
+/// The bit of [`Invocation::is_undoable`], beside the kind.
+const UNDOABLE: u8 = 128;
 
 /// What a call may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,6 +77,8 @@ pub struct Invocation<'a> {
     pub may_debug: bool,
     /// The shard has all keys, and the script may use them.
     pub may_cross_slots: bool,
+    /// It may use the slots of its declared keys. Unless it may cross slots, any other ends it, and its request is handed back.
+    pub is_undoable: bool,
     /// Commands that add to a full keyspace are refused, until the script has removed data.
     pub obeys_keyspace_limits: bool,
     /// The text.
@@ -108,7 +113,7 @@ impl<'a> Invocation<'a> {
             | u8::from(self.subscriptions.is_some()) << 6
             | u8::from(self.renames.is_some()) << 7;
         let mut out = Vec::with_capacity(64);
-        out.extend([self.kind.0, flags]);
+        out.extend([self.kind.0 | if self.is_undoable { UNDOABLE } else { 0 }, flags]);
         out.extend(self.source);
         for number in [self.function as u64, self.budget.steps, self.budget.memory_bytes as u64] {
             push_varint(&mut out, number);
@@ -128,6 +133,7 @@ impl<'a> Invocation<'a> {
 
     fn decode(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let (kind, flags) = (reader.u8()?, reader.u8()?);
+        let (kind, is_undoable) = (kind & !UNDOABLE, kind & UNDOABLE != 0);
         if usize::from(kind) >= SCRIPT_CALLS.len() {
             return Err(reader.error("an unknown kind"));
         }
@@ -137,6 +143,7 @@ impl<'a> Invocation<'a> {
             is_over_memory: flags & 2 != 0,
             may_debug: flags & 4 != 0,
             may_cross_slots: flags & 8 != 0,
+            is_undoable,
             obeys_keyspace_limits: flags & 16 != 0,
             source: reader.array()?,
             function: reader.varint()? as usize,

@@ -21,6 +21,8 @@ const UNIT_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static POOL: Pool = Pool::new();
+/// For calls that wait for shards. A shard's script must never wait for their memory.
+static POOL_ACROSS_SHARDS: Pool = Pool::new();
 
 /// Returns an error when the call has to end.
 pub(super) type Poll<'p> = &'p mut dyn FnMut() -> Result<(), Abort>;
@@ -68,6 +70,11 @@ impl Claim {
     fn on(pool: &'static Pool, is_urgent: bool) -> Self {
         let (heap_bytes, buffer_bytes, pooled_bytes, is_exclusive, ticket) = Default::default();
         Self { pool, is_urgent, heap_bytes, buffer_bytes, pooled_bytes, is_exclusive, ticket }
+    }
+
+    /// The claim of a call that waits for shards.
+    pub(super) fn across_shards() -> Self {
+        Self::on(&POOL_ACROSS_SHARDS, false)
     }
 
     /// Whether the call will not have to wait again, whatever it takes.

@@ -13,6 +13,8 @@ mod catalog;
 mod commands;
 mod context;
 mod convert;
+mod declared;
+mod habits;
 mod header;
 mod host;
 mod interpreter;
@@ -25,6 +27,7 @@ mod usage;
 mod vm;
 
 pub use catalog::{Catalog, Libraries, Library, Program};
+pub use habits::{Habit, HabitKey};
 pub use header::{Declaration, ScriptFlags};
 pub use host::{Abort, Environment, Event, Fault, Host, IsLate};
 pub use interpreter::run;

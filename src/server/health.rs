@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use super::version::KVORUM_VERSION;
 use super::{Server, memory};
@@ -42,6 +43,7 @@ impl Source for Health {
             write_process(page, server);
             write_log(page, server);
             write_shards(page, server);
+            write_transactions(page, server);
             write_cluster(page, server);
         }
     }
@@ -158,6 +160,42 @@ fn write_shards(page: &mut Exposition, server: &Server) {
         let slowest = status.voters.iter().filter_map(|voter| status.matched.get(voter)).min();
         slowest.map_or(0, |matched| status.committed.unwrap_or(0).saturating_sub(matched.unwrap_or(0)))
     });
+}
+
+/// The locks of transactions across shards, on the shards that this node leads.
+#[derive(Default)]
+pub(super) struct HeldLocks {
+    pub(super) slots: usize,
+    pub(super) stuck_transactions: usize,
+    /// The longest time for which a transaction with locks has not advanced.
+    pub(super) oldest: Duration,
+}
+
+impl HeldLocks {
+    pub(super) fn of(server: &Server) -> Self {
+        let (mut held, stuck_after) = (Self::default(), server.counters.cross_shard.stuck_after());
+        for shard in server.replicas().iter().filter(|shard| shard.is_leader()) {
+            for transaction in shard.open_transactions(Duration::ZERO).iter().filter(|it| !it.slots.is_empty()) {
+                held.slots += transaction.slots.len();
+                held.stuck_transactions += usize::from(transaction.age >= stuck_after);
+                held.oldest = held.oldest.max(transaction.age);
+            }
+        }
+        held
+    }
+}
+
+fn write_transactions(page: &mut Exposition, server: &Server) {
+    let events = server.counters.cross_shard.named().map(|(name, counter)| (name, counter.load(Relaxed)));
+    page.labelled("cross_shard_events_total", "Events of transactions across shards.", "event", events);
+    let held = HeldLocks::of(server);
+    page.single("cross_shard_locked_slots", "Locked slots of the shards that this node leads.", held.slots);
+    page.single(
+        "cross_shard_stuck_transactions",
+        "Transactions that hold slots and cannot be settled.",
+        held.stuck_transactions,
+    );
+    page.single("cross_shard_oldest_lock_seconds", "Age of the oldest lock.", held.oldest.as_secs_f64());
 }
 
 fn write_cluster(page: &mut Exposition, server: &Server) {

@@ -42,6 +42,11 @@ impl Server {
         *self.keyspaces.lists.write() = Arc::new(lists);
     }
 
+    /// Whether keys may be in more than one engine.
+    pub fn has_several_engines(&self) -> bool {
+        self.keyspaces.several_engines.load(Ordering::Relaxed)
+    }
+
     /// Forgets the old list when a server outside any cluster has carried out a new one.
     pub fn forget_keyspaces(&self) {
         if self.cluster.is_none() && self.keyspaces.lists.read().iter().count() > 1 {

@@ -45,6 +45,7 @@ mod supervisor;
 mod threads;
 pub mod tls;
 mod topology;
+mod transaction;
 mod unix_socket;
 mod users;
 pub mod version;

@@ -17,6 +17,7 @@ use super::routing::RoutingTable;
 use super::save::Saves;
 use super::snapshot_flags::SnapshotFlags;
 use super::tls::Tls;
+use super::transaction::Driver;
 use crate::clock;
 use crate::cluster::node::errors::OUT_OF_MEMORY;
 use crate::cluster::node::router::{Router, Target};
@@ -151,6 +152,9 @@ pub struct Server {
     pub(super) import: Import,
     pub(super) pause: Pause,
     pub(super) shutdown: Shutdown,
+    pub(super) driver: Driver,
+    /// Clients that wait for keys in several slots.
+    pub(super) wait_queues: super::dispatch::blocking::queues::WaitQueues,
 }
 
 impl Server {
@@ -198,6 +202,8 @@ impl Server {
             import: Import::default(),
             pause: Pause::default(),
             shutdown: Shutdown::default(),
+            driver: Driver::default(),
+            wait_queues: Default::default(),
         };
         if let Some(node) = cluster {
             server.cluster.set(node);

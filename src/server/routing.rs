@@ -1,8 +1,8 @@
-//! The routing table that is in force.
+//! The routing table that is in force, and whether requests may cross its shards.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::RwLock;
 
@@ -13,11 +13,23 @@ pub(super) struct RoutingTable {
     router: RwLock<Arc<Router>>,
     /// The epoch of `router`.
     epoch: AtomicU64,
+    /// Whether `router` is undivided.
+    pub(super) is_undivided: AtomicBool,
+    /// `cross-shard-transactions`
+    pub(super) has_transactions: AtomicBool,
+    /// `multi-key-commands split`
+    pub(super) splits: AtomicBool,
 }
 
 impl RoutingTable {
     pub(super) fn new(router: Router) -> Self {
-        Self { epoch: AtomicU64::new(router.epoch()), router: RwLock::new(Arc::new(router)) }
+        Self {
+            epoch: AtomicU64::new(router.epoch()),
+            is_undivided: AtomicBool::new(router.is_undivided()),
+            has_transactions: AtomicBool::new(false),
+            splits: AtomicBool::new(false),
+            router: RwLock::new(Arc::new(router)),
+        }
     }
 
     /// The shards as they are now.
@@ -31,6 +43,7 @@ impl RoutingTable {
         let mut current = self.router.write();
         assert!(router.epoch() > current.epoch(), "epochs grow");
         self.epoch.store(router.epoch(), Relaxed);
+        self.is_undivided.store(router.is_undivided(), Relaxed);
         *current = Arc::new(router);
     }
 

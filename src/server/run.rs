@@ -115,6 +115,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     server.start_users(users).map_err(anyhow::Error::msg)?;
     tokio::spawn(super::disk_space::watch(Arc::clone(&server), alone.clone()));
     tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
+    tokio::spawn(super::transaction::settle_forever(Arc::clone(&server)));
     signals.unless_asked_to_end(initial_load.run(&server)).await?;
     let facts = BannerFacts {
         addresses: &addresses,
@@ -359,6 +360,7 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
     if let Some(node) = server.cluster.as_ref() {
         leaders::hand_everything_over(node).await;
     }
+    server.driver.finish().await;
     // On a full disk the groups wait for the log, and could not end before it gives up.
     let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
     let metadata = async {

@@ -145,6 +145,19 @@ with_ignored_settings! {
         /// How a node handles a command for a shard that another node leads. `proxy` forwards it, so any Redis client
         /// works. `redirect` replies MOVED, as Redis Cluster does, and needs a cluster client.
         ClusterRouting: "cluster-routing", Kind::Enum(&["proxy", "redirect"]), "proxy", CLUSTER_WIDE;
+        /// Let commands, transactions and scripts use keys of any slots, atomically. With `no`, and for clients that are
+        /// redirected, their keys must share a slot, as in Redis Cluster. A cluster needs feature level 5.
+        CrossShardTransactions: "cross-shard-transactions", Kind::Bool, "yes", CLUSTER_WIDE;
+        /// How MSET, MGET, DEL, UNLINK, EXISTS and TOUCH run over several shards. `atomic`: as one transaction. `split`:
+        /// each shard executes its part at a moment of its own, which is faster.
+        MultiKeyCommands: "multi-key-commands", Kind::Enum(&["atomic", "split"]), "atomic", CLUSTER_WIDE;
+        /// Time that a transaction across shards may run while it holds its locks, in milliseconds. Beyond it, the
+        /// transaction fails with nothing written. Abandoned locks are settled after twice this time.
+        CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 600_000 }, "1000", CLUSTER_WIDE;
+        /// Limit on the data that one transaction across shards copies or writes. Beyond it, the transaction fails with
+        /// nothing written.
+        CrossShardMaxBytes: "cross-shard-max-bytes", Kind::Bytes { min: 1024, max: 512 * 1024 * 1024 }, "32mb",
+            CLUSTER_WIDE;
         /// Which replica answers reads in a cluster. `lease`: the leader, while its lease is valid. `read-index`: the
         /// leader, after confirming with a majority. `follower`: any replica, after catching up with the leader. These
         /// three are linearizable. `stale`: any replica, possibly with old data. A keyspace can override it, and so can

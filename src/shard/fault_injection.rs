@@ -1,7 +1,7 @@
 //! Defects that tests plant to show that they would find them. Only `DEBUG PLANT` gets here.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use super::log_entry::Encoder;
 use super::queue::Task;
@@ -22,6 +22,16 @@ pub enum Defect {
     PanicsInReads,
     /// The task that writes to the log panics.
     ProposerPanics,
+    /// Sweeps remove keys that a transaction with an earlier lock still sees.
+    SweepsPastLocks,
+    /// The guard of a conditional transaction lacks the slots of its watched keys.
+    GuardsWithoutWatches,
+    /// The validation of reads across shards ignores locks.
+    ValidationIgnoresLocks,
+    /// Blocked clients are not woken by a commit.
+    NoWakeAfterUnlock,
+    /// An entry is not synced for its `Prepare`.
+    UnsyncedPrepare,
 }
 
 /// From now on what is done to a key panics, on every replica and at every replay: the entries say so.
@@ -85,9 +95,16 @@ impl PlantedPanic {
 pub(super) struct PlantedDefects {
     acknowledges_early: AtomicBool,
     panics_in_reads: AtomicBool,
+    /// The defects of locks, one bit each.
+    of_locks: AtomicU32,
 }
 
 impl PlantedDefects {
+    /// Whether a defect of locks is planted.
+    pub(super) fn has(&self, defect: Defect) -> bool {
+        self.of_locks.load(Ordering::Relaxed) & (1 << (defect as u32)) != 0
+    }
+
     #[inline]
     pub(super) fn acknowledges_early(&self) -> bool {
         self.acknowledges_early.load(Ordering::Relaxed)
@@ -111,6 +128,13 @@ impl Shard {
             Defect::AcknowledgesBeforeCommit => self.defects.acknowledges_early.store(true, Ordering::Relaxed),
             Defect::ReadsWithoutLease => self.group().plant_reads_without_lease(),
             Defect::PanicsInReads => self.defects.panics_in_reads.store(true, Ordering::Relaxed),
+            Defect::SweepsPastLocks
+            | Defect::GuardsWithoutWatches
+            | Defect::ValidationIgnoresLocks
+            | Defect::NoWakeAfterUnlock
+            | Defect::UnsyncedPrepare => {
+                self.defects.of_locks.fetch_or(1 << (defect as u32), Ordering::Relaxed);
+            }
             Defect::ProposerPanics => {
                 let decide = Box::new(|_: &_, _, _: &mut Encoder<'_>| panic!("DEBUG PLANT: the proposer was to panic"));
                 self.queue.submit_task(Task { decide, done: Box::new(|_applied| ()) });

@@ -15,13 +15,17 @@
 //!         | 11 | step | data                                               a step of a migration, see `slots`; since level 4
 //!         | 12 | writes varint | all u8 | slots                            a guard of the next commands; since level 4
 //!         | 13 | writes varint | only_whole u8 | scope                     the same, and they concern these slots only
+//!         | 14 | steps                                                     steps of a transaction, see `locks`; since level 5
+//! all     = 0: the slots that follow | 1: all slots | 2: all that the shard owns; since level 5
+//! steps   = length varint | a `Vec<locks::Step>` as `codec::encode` has it
 //! scope   = length varint | a `SlotSet` as `codec::encode` has it
 //! slots   = length varint | length / 2 × slot u16
 //! key, object, name, value, list, step, data = length varint | bytes
 //! ```
 //! Integers are little-endian, varints LEB128. `level` is the feature level that was in force when the entry was proposed
 //! (`crate::level`). Every replica and every replay executes its commands as they were at that level. `origin` and `sequence`
-//! let the proposing process find the clients that wait for the entry.
+//! let the proposing process find the clients that wait for the entry. The highest bit of `sequence` is not part of the number:
+//! it marks an entry that every replica syncs to disk, whatever `appendfsync` says.
 //!
 //! The settings are those that decide what commands do: `databases`, by which SWAPDB, MOVE and COPY refuse numbers,
 //! `proto-max-bulk-len`, which bounds the strings that they build, and the thresholds of encodings. These show not only in OBJECT ENCODING: how a set is kept decides which member SPOP
@@ -34,6 +38,7 @@
 //! several replicas has one; alone, only those that were decided so.
 
 mod encoder;
+mod markers;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -43,6 +48,7 @@ use crate::level::Level;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::UnixMs;
 pub use encoder::Encoder;
+pub use markers::Marker;
 pub use records::{Guard, Record, Records};
 
 /// The setting that says how many databases there are.
@@ -59,6 +65,8 @@ pub const SCRIPT_TEXT: &[u8] = b"script";
 pub const FULL_KEYSPACES: &[u8] = b"full-keyspaces";
 /// Not a setting: the blocked clients that the entry may serve, since level 5. See [`encode_waiters`].
 pub const WAITERS: &[u8] = b"waiters";
+/// Not a setting: the requests that may be undone, since level 5. See [`Marker`].
+pub const UNDOABLE: &[u8] = b"undoable";
 /// What errors call the bytes that are read here.
 const ENTRY: &str = "log entry";
 /// Bytes before the first record.
@@ -97,7 +105,7 @@ impl Header {
         let mut reader = Reader::new(entry, ENTRY);
         let level = Level(reader.u8()?).known().map_err(|error| too_new(format!("it {error}")))?;
         let (now, seed) = (UnixMs(reader.i64()?), reader.u64()?);
-        let header = Self { level, now, seed, origin: reader.u64()?, sequence: reader.u64()? };
+        let header = Self { level, now, seed, origin: reader.u64()?, sequence: reader.u64()? & (u64::MAX >> 1) };
         Ok((header, Records::over(reader.take_rest())))
     }
 }
@@ -111,6 +119,24 @@ const EVICT: u8 = 10;
 const STEP: u8 = 11;
 const GUARD: u8 = 12;
 const SCOPE: u8 = 13;
+const LOCK_STEPS: u8 = 14;
+
+/// The `all` of a guard that needs the slots that the shard owns.
+const ALL_OWNED: u8 = 2;
+
+/// The mark of an entry that must be synced, in the last byte of its header.
+const SYNC_MARK: u8 = 0x80;
+
+/// Marks an entry whose header is written as one that must be synced.
+pub fn mark_for_sync(entry: &mut [u8]) {
+    entry[HEADER_BYTES - 1] |= SYNC_MARK;
+}
+
+/// Whether an entry is [marked](mark_for_sync).
+#[inline]
+pub fn must_sync(entry: &[u8]) -> bool {
+    entry.get(HEADER_BYTES - 1).is_some_and(|byte| byte & SYNC_MARK != 0)
+}
 
 /// The fence of an entry, if it has one.
 pub fn fence_of(entry: &[u8]) -> Option<u64> {

@@ -15,17 +15,19 @@
 //! | `queue/` | `Queue` | command batches, their mailboxes, and the entries in flight |
 //! | `write/` | | submitting, the proposer, conditional transactions, writes across engines |
 //! | [`log_entry`] | | the format of an entry |
-//! | `apply/` | | the state machine, and the guard that checks slot ownership |
+//! | `apply/` | | the state machine, and the guard that checks slot ownership and locks |
 //! | `applied.rs` | `Applied` | how far the log is applied |
 //! | `read/` | `Reads` | the store's lock, reads, read barriers, [`Shard::execute`] |
 //! | `time/` | `Time` | the time of entries and reads |
 //! | `expiry.rs` | `ActiveExpiry` | sweeps of expired keys |
 //! | `events/` | `Events` | WATCH, blocked clients, invalidations, notifications, feeds to Redis replicas |
+//! | `scratch.rs` | | commands on copies of values, for transactions across shards |
 //! | `scripts/` | `Scripts` | execution, limits and texts of scripts |
 //! | `snapshot/` | `SnapshotSchedule` | when snapshots are taken, their format, images for SAVE |
 //! | `space/` | `Space` | eviction and full disks |
 //! | `recovery/` | `Recovery` | divergence, panics, damaged files, the scrub |
 //! | [`slots`] | `Slots` | slot ownership and migration |
+//! | [`locks`] | `Locking` | the shard's part in transactions across shards |
 //! | `moving.rs` | `Keyspaces` | migration of keys between engines |
 //! | `fault_injection.rs` | `PlantedDefects` | bugs that tests inject |
 //!
@@ -43,11 +45,13 @@ mod events;
 mod expiry;
 mod fault_injection;
 mod lifecycle;
+pub mod locks;
 pub mod log_entry;
 mod moving;
 mod queue;
 mod read;
 mod recovery;
+mod scratch;
 mod scripts;
 pub mod slots;
 mod snapshot;
@@ -62,7 +66,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 
-pub use apply::guard::{Moved, Needs, SentTo, owns_keys};
+pub use apply::guard::{Moved, Needs, SentTo, owns_keys, serves_keys};
+pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
 pub use events::blocked_clients::{Blocked, CallOff, Unserved};
 pub use events::feed::Feed;
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
@@ -76,6 +81,7 @@ pub use read::replica::{ExecuteOptions, Executed};
 pub use read::serve::Read;
 pub use recovery::remedy::{Remedy, ShardError};
 pub use recovery::scrub::DigestState;
+pub use scratch::Scratch;
 pub use slots::{Claim, Holdings};
 pub use snapshot::image::{ShardImage, VisitValue};
 pub use space::eviction::{Candidate, Inquiry, Offer};
@@ -144,6 +150,7 @@ pub struct Shard {
     /// Which engine keeps which key, for those without a hold of the store.
     keyspaces: moving::Keyspaces,
     slots: slots::Slots,
+    locks: locks::Locking,
     store: RwLock<Store>,
     shared: RwLock<Arc<Shared>>,
     queue: queue::Queue,

@@ -5,6 +5,8 @@
 //! engine than the new list says, and writes them into one log entry with the position that is reached by it. The entry has the leader's term as a fence. No engine is read when it is applied, so engines that recover to
 //! different points each do their own part again. After a step clients have the shard for as long as the step took.
 //!
+//! No step is taken while a slot is locked: a trial must find its keys in the engines in which they were.
+//!
 //! A command whose keys may be in two engines while keys move takes the road across engines. The connection decides that,
 //! and may not know yet that a list was changed. So a command that would read one engine and change another is refused
 //! where it is applied, on every replica alike; the leader waits between the record that begins a change and the first
@@ -19,15 +21,16 @@ use parking_lot::{Mutex, RwLock};
 use super::Shard;
 use super::apply::Execution;
 use super::lifecycle::tasks::Turn;
+use super::locks::Mode;
 use super::log_entry::Encoder;
 use super::write::cross_engine::Engines;
 use crate::clock;
 use crate::command::CommandSpec;
-use crate::limits::{ENTRY_TARGET_BYTES, KEYSPACE_STEP_MAX_KEYS, LOG_PAYLOAD_MAX_BYTES};
+use crate::limits::{ENTRY_TARGET_BYTES, KEYSPACE_STEP_MAX_KEYS, LOCK_WAIT_MAX, LOG_PAYLOAD_MAX_BYTES};
 use crate::storage::placement::{EngineSet, share_below};
 use crate::storage::store::{Moving, Portion, Store, Transfer};
 use crate::storage::{Address, EngineKind, KeyspaceLists, KeyspaceRules, Placement, StorageError, StorageResult};
-use crate::types::{Db, UnixMs};
+use crate::types::{Db, SlotSet, UnixMs};
 
 /// The answer to a command that would read one engine and change another.
 pub(super) const KEYS_ARE_MOVING: &str = "TRYAGAIN the keys of this command are being moved to another storage engine; \
@@ -200,6 +203,12 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
     if is_settled {
         return Ok(Step::Settled);
     }
+    let _ticket = if shard.queue.knows_locks() {
+        let all = SlotSet::all().iter().collect();
+        shard.wait_in_line(all, Mode::Exclusive, clock::instant() + LOCK_WAIT_MAX).await
+    } else {
+        None
+    };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let own = Arc::clone(shard);
     let written = shard.write_decided(move |store, _now, encoder| {
@@ -222,6 +231,9 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
 
 /// Writes what comes next by what is applied, when nothing is under way.
 fn decide(keyspaces: &Keyspaces, store: &Store, encoder: &mut Encoder<'_>) -> StorageResult<Step> {
+    if store.has_locks() {
+        return Ok(Step::NotNow);
+    }
     if let Some(Portion { values, until }) = store.next_portion(KEYSPACE_STEP_MAX_KEYS, ENTRY_TARGET_BYTES)? {
         check_size(&values)?;
         for value in &values {

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use super::budget::Budget;
+use super::cross_shard::CrossShard;
 use super::errors::ErrorStats;
 use super::import_hold::ImportHold;
 use super::load::LoadSampler;
@@ -87,6 +88,8 @@ pub struct Counters {
     pub import: ImportHold,
     /// Migrations of slots.
     pub migrations: MigrationStats,
+    /// Transactions across shards.
+    pub cross_shard: CrossShard,
     /// The background scrub.
     pub scrub: super::scrub::ScrubStats,
     /// Whether durations are counted (`latency-tracking`).
@@ -163,6 +166,7 @@ impl Default for Counters {
             errors: ErrorStats::default(),
             import: ImportHold::default(),
             migrations: MigrationStats::default(),
+            cross_shard: CrossShard::default(),
             scrub: Default::default(),
             track_latency: AtomicBool::new(true),
             budget: Budget::new(Vec::new()),
@@ -265,6 +269,7 @@ impl Counters {
         self.errors.reset();
         self.traffic.reset_slots();
         self.budget.reset();
+        self.cross_shard.reset();
         for counter in [&self.hits, &self.misses, &self.expired, &self.expired_fields].into_iter().chain(&self.reads) {
             counter.store(0, Ordering::Relaxed);
         }

@@ -7,6 +7,7 @@ pub mod budget;
 pub mod command_log;
 pub mod counters;
 pub mod cpu;
+pub mod cross_shard;
 pub mod errors;
 pub mod hot_keys;
 pub mod import_hold;

@@ -162,6 +162,18 @@ pub trait Engine:
     /// its expiry. `WrongType` when the key holds another kind. Amortised O(edit) in the hash
     /// engine for appends. After this the encoding is `raw` however short the string is.
     fn edit_string(&mut self, at: Address<'_>, now: UnixMs, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()>;
+    /// The same for an edit that only appends, and overwrites bytes within `ranges`, which may reach beyond the end. A savepoint
+    /// then keeps those bytes instead of the string.
+    fn patch_string(
+        &mut self,
+        at: Address<'_>,
+        now: UnixMs,
+        ranges: &[std::ops::Range<usize>],
+        edit: &mut dyn FnMut(&mut Vec<u8>),
+    ) -> StorageResult<()> {
+        let _ = ranges;
+        self.edit_string(at, now, edit)
+    }
 
     // ---- hashes ----
 

@@ -1,10 +1,14 @@
 //! All keyspaces of one shard.
 
+mod fork;
 mod placing;
 mod portion;
+mod savepoint;
 mod slot_image;
 mod slots;
 mod space;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 use std::collections::BTreeSet;
@@ -22,6 +26,7 @@ use super::{EncodingSettings, Engine, EngineKind, KeyspaceRules, Placement, Stor
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::types::{Db, UnixMs};
 
+pub use fork::Fork;
 pub use placing::Transfer;
 pub use portion::{Moving, Portion};
 pub use slot_image::{SlotImage, WithStore};
@@ -180,6 +185,7 @@ impl Store {
     /// ([`StorageError::is_storage_full`]), the entry is applied all the same, and memory holds what the
     /// files lack; see [`Self::retry`].
     pub fn commit(&mut self, index: u64) -> StorageResult<()> {
+        self.release_savepoint();
         // Between entries every engine shows what it holds.
         let ahead = std::mem::take(&mut self.ahead);
         let term = self.term;
@@ -240,8 +246,9 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a key or a field has an expiry before `now`.
+    /// Whether a key or a field has an expiry before `now` that a sweep may remove.
     pub fn has_due(&self, now: UnixMs) -> bool {
+        let now = self.sweep_limit(now);
         self.engines().any(|(_, engine)| engine.has_due(now))
     }
 

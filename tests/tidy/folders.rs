@@ -12,6 +12,7 @@ const CLUSTER_PARTS: &[&str] = &[
     "node",
     "capacity",
     "forwarding",
+    "participants",
     "relay",
     "shared",
     "health",

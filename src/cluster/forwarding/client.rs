@@ -35,26 +35,32 @@ const FIRST_RETRY: Duration = Duration::from_millis(1);
 const SHORT_READ: Duration = Duration::from_secs(1);
 
 /// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
+///
+/// There are fewer replies than requests if a script was undone, or if the caller `takes_back` and [`reroute`] hands some back.
 pub async fn execute(
     node: &ClusterNode,
     target: &Target,
     batch: &mut CommandBatch,
     mailbox: &Arc<Mailbox>,
     options: ExecuteOptions,
+    takes_back: bool,
 ) -> Replies {
     match execute_at(node, target, batch, mailbox, options).await {
         Ok(replies) => replies,
-        Err(moved) => Box::pin(reroute(node, &moved, batch, mailbox, options)).await,
+        Err(moved) => Box::pin(reroute(node, &moved, batch, mailbox, options, takes_back)).await,
     }
 }
 
 /// Executes a batch that a shard has given back, at the owners of its slots.
+///
+/// If the caller `takes_back`, only the requests before the first that may need several slots are executed and answered.
 pub async fn reroute(
     node: &ClusterNode,
     moved: &Moved,
     batch: &CommandBatch,
     mailbox: &Arc<Mailbox>,
     options: ExecuteOptions,
+    takes_back: bool,
 ) -> Replies {
     node.forwarding.count_rerouted();
     let mut bytes = mailbox.take_buffer();
@@ -65,6 +71,9 @@ pub async fn reroute(
     }
     let deadline = Instant::now() + FORWARD_TIMEOUT;
     let (mut rerouting, mut hints) = (Rerouting::new(batch, moved.shard), Hints::default());
+    if takes_back {
+        rerouting.hand_back();
+    }
     hints.learn(moved);
     while !rerouting.is_done() && Instant::now() < deadline {
         hints.next_round().await;
@@ -137,6 +146,7 @@ pub async fn execute_at(
                 Ok(bytes) => match read_logged_answer(&bytes, commands, |entry| log_here(node, entry, mailbox)) {
                     Ok(Answered::Done(replies, work)) => {
                         mailbox.note_work(work);
+                        batch.note_stayed(replies.ends.len());
                         target.heard().note(leader);
                         return Ok(replies);
                     }

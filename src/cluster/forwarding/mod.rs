@@ -7,8 +7,10 @@
 //! | `client` | finds the leader, and retries |
 //! | `reroute` | divides a batch again whose slots have migrated |
 //! | `remote_wait` | blocked clients that wait at a leader on another node |
+//! | `remote_probe` | asks a leader on another node whether a key has something for a blocked client |
 
 mod client;
+pub mod remote_probe;
 pub mod remote_wait;
 pub mod reroute;
 mod server;
@@ -26,4 +28,5 @@ use super::node::ClusterNode;
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     server::serve(node);
     remote_wait::serve(node);
+    remote_probe::serve(node);
 }

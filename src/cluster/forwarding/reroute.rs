@@ -2,6 +2,9 @@
 //!
 //! It goes in rounds. In each, all commands of a slot that have no reply yet go to one shard, in one batch and in their
 //! order. A shard executes all of a batch or nothing. So the commands of a slot take effect in their order, and none twice.
+//!
+//! A request with several slots has no place in such rounds. It is handed back with all that follow it, if the client's node
+//! can execute them as transactions across shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -145,6 +148,19 @@ fn keep_scripts_in_their_slot(request: &mut Request) {
     }
 }
 
+/// Whether a request has several slots, or may turn out to have them.
+fn may_need_several_slots(request: &Request) -> bool {
+    let mut needs = Needs::default();
+    for step in &request.steps {
+        let args = step.borrowed();
+        if step.spec.flags.has(Flags::SCRIPT) || step.spec.sorts_across_slots(&args) {
+            return true;
+        }
+        needs.add(step.spec, &args, request.is_transaction);
+    }
+    needs.to_set().len() > 1
+}
+
 /// The commands for one shard in one round.
 #[derive(Default)]
 pub(in crate::cluster) struct Share {
@@ -164,6 +180,12 @@ pub(super) struct Rerouting {
 impl Rerouting {
     pub(in crate::cluster) fn new(batch: &CommandBatch, first: ShardId) -> Self {
         Self { requests: batch.requests().into_iter().map(Routed::new).collect(), first, is_part: batch.is_part() }
+    }
+
+    /// Leaves out the first request that may need several slots, and all behind it. To be called before the first round.
+    pub(super) fn hand_back(&mut self) {
+        let first = self.requests.iter().position(|routed| may_need_several_slots(&routed.request));
+        self.requests.truncate(first.unwrap_or(usize::MAX));
     }
 
     /// Divides what has no reply yet. `owner` names the shard to ask for a slot.
@@ -313,6 +335,19 @@ mod tests {
         assert_eq!((shares.len(), commands(&shares[&SOURCE])), (1, vec!["RENAME b c".to_owned()]));
         all.answer(&shares[&SOURCE], replies(&["+OK\r\n"]));
         assert_eq!(finished(all), format!("-{CROSS_SLOT}\r\n-{CROSS_SLOT}\r\n+OK\r\n"));
+    }
+
+    #[test]
+    fn requests_are_handed_back_from_the_first_with_several_slots() {
+        for several in ["RENAME a b", "MSET a 1 b 2", "SORT a BY w*"] {
+            let mut all = rerouting(&["INCR a", "RENAME {b}1 {b}2", several, "INCR a"]);
+            all.hand_back();
+            let shares = all.divide(owner("a"));
+            assert_eq!(commands(&shares[&TARGET]), ["INCR a"]);
+            all.answer(&shares[&TARGET], replies(&[":1\r\n"]));
+            all.answer(&shares[&SOURCE], replies(&["+OK\r\n"]));
+            assert_eq!(finished(all), ":1\r\n+OK\r\n");
+        }
     }
 
     #[test]

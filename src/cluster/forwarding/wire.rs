@@ -21,6 +21,9 @@
 //!          code 6 logged      length varint, entries for the sender's slow log and command logs | then another answer
 //! ```
 //!
+//! Since level 5 an answer may have fewer replies than the batch has requests. The others are handed back, because a script has
+//! left its slots. Only a sender at that level asks for this, in the script's invocation.
+//!
 //! A build ignores flags that it does not know, so code 3 needs no feature level. No client has a tracker before level 3.
 //! No slot migrates before level 4.
 
@@ -32,6 +35,7 @@ use bytes::Bytes;
 use crate::bus::Body;
 use crate::cluster::node::errors::REPLY_TOO_LONG;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
+use crate::command::CommandOutcome;
 use crate::level::Level;
 use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES};
 use crate::pubsub::TrackerId;
@@ -263,12 +267,13 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
     match reader.u8()? {
         code @ (DONE | TOOK_LONG) => {
             let work = Duration::from_nanos(if code == TOOK_LONG { reader.varint()? } else { 0 });
-            if reader.varint()? != commands as u64 {
+            let count = reader.varint()?;
+            if count > commands as u64 || (count < commands as u64 && !Level::TRANSACTIONS.is_in_force()) {
                 return Err(reader.error("the number of replies differs from the number of commands"));
             }
             let mut ends = Vec::with_capacity(commands);
             let mut end = 0usize;
-            for _ in 0..commands {
+            for _ in 0..count {
                 end = end.saturating_add(usize::try_from(reader.varint()?).unwrap_or(usize::MAX));
                 ends.push(end);
             }
@@ -277,7 +282,7 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
             }
             let replies = reader.take_rest().to_vec();
             let last = ends.iter().rev().nth(1).copied().unwrap_or(0);
-            let outcome = Replies::outcome_of(&replies[last..]);
+            let outcome = if count == 0 { CommandOutcome::Done } else { Replies::outcome_of(&replies[last..]) };
             let mut bytes = ReplyBuffer::default();
             bytes.push(replies);
             Ok(Answered::Done(Replies { bytes, ends, outcome }, work))
@@ -306,7 +311,7 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{CommandOutcome, find};
+    use crate::command::find;
     use crate::shard::Moved;
     use crate::types::Db;
 

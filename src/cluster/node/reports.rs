@@ -21,7 +21,7 @@ use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 #[cfg(test)]
 pub(in crate::cluster) use health::Memory;
-pub(in crate::cluster) use health::{Disk, Health, ReplicaHealth, WriteRefusal};
+pub(in crate::cluster) use health::{Disk, Health, ReplicaHealth, StuckLocks, WriteRefusal};
 
 /// How long a node is waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -196,6 +196,13 @@ impl Reports {
 
     pub(in crate::cluster) fn led(&self, group: ShardId) -> Option<&LedGroup> {
         self.nodes.get(&self.leader(group)?)?.led.get(&group)
+    }
+
+    /// The stuck locks of each shard that has any, according to its leader.
+    pub(in crate::cluster) fn stuck_locks(&self) -> impl Iterator<Item = (ShardId, &StuckLocks)> {
+        self.leaders.iter().filter_map(|(shard, (_, node))| {
+            Some((*shard, self.nodes.get(node)?.health.slots.get(shard)?.stuck.as_ref()?))
+        })
     }
 
     pub(in crate::cluster) fn leads_any(&self, node: NodeId) -> bool {

@@ -66,3 +66,7 @@ pub(in crate::cluster) const PROBE: u8 = SERVICE_FIRST_FREE + 50;
 pub(in crate::cluster) const METADATA_COPY: u8 = SERVICE_FIRST_FREE + 51;
 /// Answer when your messages have reached the other nodes; see `publishing`.
 pub(in crate::cluster) const FLUSH_MESSAGES: u8 = SERVICE_FIRST_FREE + 57;
+/// A call of a transaction across shards; see `participants`.
+pub(in crate::cluster) const TRANSACT: u8 = SERVICE_FIRST_FREE + 60;
+/// Has this key something for a blocked client? See `remote_probe`.
+pub(in crate::cluster) const KEY_PROBE: u8 = SERVICE_FIRST_FREE + 70;

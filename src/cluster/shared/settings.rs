@@ -30,6 +30,9 @@ const WITH_SLOTS: [Setting; 3] =
 /// The settings that need [`Level::REDIS_8`].
 const WITH_REDIS_8: [Setting; 3] =
     [Setting::ClusterPreferredEndpointType, Setting::ClusterUseMemberPorts, Setting::SentinelMasterName];
+/// The settings that need [`Level::TRANSACTIONS`].
+const WITH_TRANSACTIONS: [Setting; 4] =
+    [Setting::CrossShardTransactions, Setting::MultiKeyCommands, Setting::CrossShardMaxMs, Setting::CrossShardMaxBytes];
 
 impl ClusterNode {
     /// Checks that all nodes can share a setting.
@@ -37,6 +40,9 @@ impl ClusterNode {
     /// # Errors
     /// When the feature level is too low.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
+        if self.state().is_none_or(|state| state.level < Level::TRANSACTIONS) && WITH_TRANSACTIONS.contains(&setting) {
+            return Err(SharedError::SettingNeedsLevel(Level::TRANSACTIONS));
+        }
         if self.state().is_none_or(|state| state.level < Level::REDIS_8) && WITH_REDIS_8.contains(&setting) {
             return Err(SharedError::SettingNeedsLevel(Level::REDIS_8));
         }

@@ -21,7 +21,8 @@ pub(super) fn setbit(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let reaches = bytes.is_some_and(|bytes| offset / 8 < bytes.len() as u64);
     if !reaches || before != on {
         let (at, now) = (ctx.at(args[1]), ctx.now);
-        ctx.engine_mut(at).edit_string(at, now, &mut |bytes| bits::set(bytes, offset, on))?;
+        let byte = (offset / 8) as usize;
+        ctx.engine_mut(at).patch_string(at, now, &[byte..byte + 1], &mut |bytes| bits::set(bytes, offset, on))?;
         ctx.changed(1, EventClass::String, "setbit", args[1]);
     }
     reply.integer(i64::from(before));

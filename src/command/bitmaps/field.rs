@@ -1,5 +1,9 @@
 //! Integers at any bit: BITFIELD and BITFIELD_RO.
 
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
 use super::bit_offset;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
@@ -113,7 +117,10 @@ pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     let mut answers = Vec::with_capacity(operations.len());
     let mut changes = 0;
     let (at, now) = (ctx.at(args[1]), ctx.now);
-    ctx.engine_mut(at).edit_string(at, now, &mut |bytes| {
+    let written = operations.iter().filter(|operation| operation.writes());
+    let ranges: SmallVec<[Range<usize>; 4]> =
+        written.map(|operation| (operation.offset / 8) as usize..operation.end()).collect();
+    ctx.engine_mut(at).patch_string(at, now, &ranges, &mut |bytes| {
         if bytes.len() < end {
             bytes.resize(end, 0);
         }

@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use hashbrown::HashMap;
 
-use super::context::{ReadContext, WriteContext};
+use super::context::{ReadContext, Shared, WriteContext};
 use super::error::{CommandError, CommandResult};
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 use super::text::reply_len;
@@ -82,6 +82,24 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
+impl Shared {
+    /// Whether a store has all keys of its server or cluster, so that a command may use keys that it does not name.
+    pub fn has_all_keys(&self, store: &Store, level: Level) -> bool {
+        store.owns_all() && (self.one_shard || (level >= Level::TRANSACTIONS && store.is_in_cluster()))
+    }
+}
+
+impl CommandSpec {
+    /// Whether the request is a SORT whose patterns may name keys of any slot.
+    #[inline]
+    pub fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {
+        const WITH_A_PATTERN_ARGS_MIN: usize = 4;
+        args.len() >= WITH_A_PATTERN_ARGS_MIN
+            && self.name.starts_with("SORT")
+            && Options::leave_slot(args, self.is_write())
+    }
+}
+
 /// Where elements and what they name are looked up.
 #[derive(Clone, Copy)]
 struct Source<'a> {
@@ -93,7 +111,7 @@ struct Source<'a> {
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]`
 fn sort(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args, true, ctx.shared.one_shard && ctx.store.owns_all())?;
+    let options = Options::parse(args, true, ctx.shared.has_all_keys(ctx.store, ctx.level))?;
     let source = Source { store: ctx.store, db: ctx.db, now: ctx.now, level: ctx.level };
     let bytes_max = if ctx.level >= Level::VALUE_CONDITIONS { EXPANDED_VALUE_MAX_BYTES } else { usize::MAX };
     let rows = sorted(source, args[1], &options, bytes_max)?;
@@ -116,7 +134,7 @@ fn sort(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Co
 
 /// `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]`
 fn sort_ro(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args, false, ctx.shared.one_shard && ctx.store.owns_all())?;
+    let options = Options::parse(args, false, ctx.shared.has_all_keys(ctx.store, ctx.level))?;
     let source = Source { store: ctx.store, db: ctx.db, now: ctx.now, level: ctx.level };
     ctx.lookup_meta(args[1])?;
     let rows = sorted(source, args[1], &options, EXPANDED_VALUE_MAX_BYTES)?;

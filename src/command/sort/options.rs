@@ -6,6 +6,9 @@ use super::pattern::Pattern;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, SYNTAX};
 
+const BY_DENIED: &str = "ERR BY option of SORT denied in cluster mode.";
+const GET_DENIED: &str = "ERR GET option of SORT denied in cluster mode.";
+
 /// What elements are ordered by.
 pub(super) enum By<'a> {
     /// Themselves.
@@ -34,8 +37,6 @@ impl<'a> Options<'a> {
     /// Reads the options of a SORT. `one_shard` says that every key is at hand; if not, patterns may only name keys of
     /// the slot of the key to be sorted.
     pub(super) fn parse(args: &'a [&'a [u8]], may_store: bool, one_shard: bool) -> Result<Self, CommandError> {
-        const BY_DENIED: CommandError = CommandError::Static("ERR BY option of SORT denied in cluster mode.");
-        const GET_DENIED: CommandError = CommandError::Static("ERR GET option of SORT denied in cluster mode.");
         let mut options = Self {
             by: By::Elements,
             get: Vec::new(),
@@ -63,14 +64,14 @@ impl<'a> Options<'a> {
                 let text = cursor.required()?;
                 let pattern = Pattern::new(text);
                 if !one_shard && !pattern.stays_in_slot_of(args[1]) {
-                    return Err(BY_DENIED);
+                    return Err(CommandError::Static(BY_DENIED));
                 }
                 // What names the same for every element gives no order.
                 options.by = if text.contains(&b'*') { By::Pattern(pattern) } else { By::Nothing };
             } else if behind >= 1 && cursor.accept("GET") {
                 let pattern = Pattern::new(cursor.required()?);
                 if !one_shard && !pattern.stays_in_slot_of(args[1]) {
-                    return Err(GET_DENIED);
+                    return Err(CommandError::Static(GET_DENIED));
                 }
                 options.get.push(pattern);
             } else {
@@ -78,6 +79,11 @@ impl<'a> Options<'a> {
             }
         }
         Ok(options)
+    }
+
+    /// Whether a pattern may name keys outside the slot of the key to be sorted.
+    pub(super) fn leave_slot(args: &'a [&'a [u8]], may_store: bool) -> bool {
+        matches!(Self::parse(args, may_store, false), Err(CommandError::Static(BY_DENIED | GET_DENIED)))
     }
 
     /// Which of so many elements are asked for.

@@ -20,7 +20,7 @@ pub(super) fn append(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let new_len = old_len + value.len();
     ctx.check_string_length(new_len as u64)?;
     let (at, now) = (ctx.at(key), ctx.now);
-    ctx.engine_mut(at).edit_string(at, now, &mut |bytes| bytes.extend_from_slice(value))?;
+    ctx.engine_mut(at).patch_string(at, now, &[], &mut |bytes| bytes.extend_from_slice(value))?;
     ctx.changed(1, EventClass::String, "append", key);
     reply_len(new_len, reply);
     Ok(())
@@ -41,7 +41,7 @@ pub(super) fn setrange(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     let start = usize::try_from(offset).expect("strings in memory are shorter than the address space");
     let end = start + value.len();
     let (at, now) = (ctx.at(key), ctx.now);
-    ctx.engine_mut(at).edit_string(at, now, &mut |bytes| {
+    ctx.engine_mut(at).patch_string(at, now, &[start..end], &mut |bytes| {
         if bytes.len() < end {
             bytes.resize(end, 0);
         }

@@ -24,12 +24,19 @@ use crate::types::{ShardId, is_damage};
 pub struct GroupLog {
     log: Arc<SharedLog>,
     group: Arc<GroupState>,
+    /// Whether a payload is synced under any policy that writes to disk.
+    must_sync: fn(&[u8]) -> bool,
     _claim: Arc<Claim>,
 }
 
 impl GroupLog {
     pub(super) fn new(log: Arc<SharedLog>, group: Arc<GroupState>, claim: Claim) -> Self {
-        Self { log, group, _claim: Arc::new(claim) }
+        Self { log, group, must_sync: |_| false, _claim: Arc::new(claim) }
+    }
+
+    /// Has the payloads that pass a test synced, like changes of members.
+    pub(in crate::raft) fn syncing(self, must_sync: fn(&[u8]) -> bool) -> Self {
+        Self { must_sync, ..self }
     }
 
     pub(super) fn log(&self) -> &Arc<SharedLog> {
@@ -385,9 +392,13 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         let shared = self.shared();
         {
             let mut inner = self.group.inner.lock();
-            let mut has_membership = false;
+            let mut must_sync = false;
             for entry in entries {
-                has_membership |= matches!(entry.payload, EntryPayload::Membership(_));
+                must_sync |= match &entry.payload {
+                    EntryPayload::Normal(payload) => (self.must_sync)(&payload.0),
+                    // Who votes is as important as who was voted for, and changes as seldom.
+                    other => matches!(other, EntryPayload::Membership(_)),
+                };
                 inner.push(entry)?;
             }
             if shared.policy() == FsyncPolicy::Memory {
@@ -398,8 +409,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             let mut queue = shared.queue.lock();
             check_open(shared, &queue)?;
             queue_entries(&self.group, &mut inner, &mut queue);
-            // Who votes is as important as who was voted for, and changes as seldom.
-            queue.must_sync |= has_membership || shared.always_synced == Some(self.group.id);
+            queue.must_sync |= must_sync || shared.always_synced == Some(self.group.id);
             queue.waiters.push(Waiter::Flushed(
                 callback,
                 Arc::clone(&self.group),

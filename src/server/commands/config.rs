@@ -225,6 +225,7 @@ impl Server {
         limits.idle_ms.store(settings.int(Setting::Timeout).saturating_mul(1000), Ordering::Relaxed);
         let redirects = self.cluster.is_some() && settings.word(Setting::ClusterRouting) == "redirect";
         limits.redirects.store(redirects, Ordering::Relaxed);
+        self.apply_cross_shard_settings();
         let policy = ReadPolicy::from_name(settings.word(Setting::ReadPolicy)).unwrap_or_default();
         limits.read_policy.store(policy as u8, Ordering::Relaxed);
         if let Some(node) = self.cluster.as_ref() {

@@ -1,7 +1,8 @@
 //! `MIGRATE`: keys go to another server.
 //!
 //! Redis stands still while it migrates; here other clients go on writing. So the keys are watched before they are dumped,
-//! and deleted by a transaction that depends on the watch. If one has changed, they are sent again.
+//! and deleted by a transaction that depends on the watch. If one has changed, they are sent again. Keys of several
+//! slots are dumped and deleted by transactions across shards.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -16,9 +17,12 @@ use crate::command::{CommandError, CommandSpec, find};
 use crate::resp::client::push_request;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
+use crate::server::dispatch::driven::Single;
 use crate::server::dispatch::gather::execute_batch;
+use crate::server::dispatch::transaction::Watches;
 use crate::server::remote::Remote;
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
+use crate::server::transaction::Watched;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
 use crate::storage::rdb::{self, Dialect};
 use crate::types::slot::slot_of;
@@ -56,6 +60,15 @@ struct Migration {
     sent: BTreeSet<Vec<u8>>,
 }
 
+/// Where the keys are dumped and deleted.
+#[derive(Clone, Copy)]
+enum Place<'a> {
+    /// At their shard. The deletion depends on the watch.
+    Shard(&'a Target, Option<WatchId>),
+    /// At the driver of transactions. The deletion depends on the watches.
+    Driver(&'a Watches),
+}
+
 fn spec(name: &str) -> &'static CommandSpec {
     find(name.as_bytes()).expect("it is in the table")
 }
@@ -87,11 +100,18 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
     call.integer_at(4)?;
     let router = call.server.router();
     let position = match router.route(spec("MIGRATE"), args) {
-        Route::One(position) => position,
+        Route::One(position) => Some(position),
+        Route::CrossSlot if call.server.crosses_shards(call.session) => None,
         Route::NoShards => return Err(CommandError::Static(NO_SHARDS)),
         _ => return Err(CommandError::Static(CROSS_SLOT)),
     };
-    if let Some(error) = call.server.write_refusal(spec("MIGRATE"), Some(router.target(position))) {
+    let refusal =
+        |key: &&[u8]| call.server.write_refusal(spec("MIGRATE"), Some(router.target(router.position_of_key(key))));
+    let refusal = match position {
+        Some(position) => call.server.write_refusal(spec("MIGRATE"), Some(router.target(position))),
+        None => keys.iter().find_map(refusal),
+    };
+    if let Some(error) = refusal {
         return Err(error);
     }
     let mut migration = Migration {
@@ -110,7 +130,11 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
     };
     let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
-        match migration.run(router.target(position)).await {
+        let done = match position {
+            Some(position) => migration.run(router.target(position)).await,
+            None => migration.run_across_slots().await,
+        };
+        match done {
             Ok(()) if migration.sent.is_empty() => b"+NOKEY\r\n".to_vec().into(),
             Ok(()) => late_ok(),
             Err(error) => late_error(&migration.server, protocol, &error),
@@ -121,7 +145,7 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
 impl Migration {
     async fn run(&mut self, target: &Target) -> Result<(), String> {
         let Some(slot) = self.keys.first().filter(|_| !self.copies).map(|key| slot_of(key)) else {
-            return self.send(target).await?.map_or(Ok(()), Err);
+            return self.send(Place::Shard(target, None)).await?.map_or(Ok(()), Err);
         };
         let (db, keys): (_, Vec<_>) = (self.db.0, self.keys.iter().cloned().collect());
         let watch = |shard: ShardId| ask::Question::Watch { shard: shard.0, db, keys: keys.clone(), to: None };
@@ -131,7 +155,7 @@ impl Migration {
                 Ok(_) => return Err("ERR too many keys for one MIGRATE".to_owned()),
                 Err(_) => return Err(CANNOT_SERVE_TEXT.to_owned()),
             };
-            let has_moved = self.attempt(&owner, WatchId { origin, number }).await;
+            let has_moved = self.attempt(Place::Shard(&owner, Some(WatchId { origin, number }))).await;
             // If this is lost, the leader forgets the watch in time.
             let unwatch = ask::Question::Unwatch { shard: owner.id().0, watch: (origin, number) };
             drop(self.server.ask_leader(&owner, &unwatch).await);
@@ -142,15 +166,43 @@ impl Migration {
         Err(KEEP_CHANGING.to_owned())
     }
 
+    async fn run_across_slots(&mut self) -> Result<(), String> {
+        let watches = Watches::default();
+        if self.copies {
+            return self.send(Place::Driver(&watches)).await?.map_or(Ok(()), Err);
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let keys: Vec<&[u8]> = self.keys.iter().map(Vec::as_slice).collect();
+            let is_asked = self.server.watch_keys(self.db, &keys, &watches).await;
+            let is_lost = watches.lock().lost;
+            let has_moved = match (is_asked, is_lost) {
+                (false, _) => Err(CANNOT_SERVE_TEXT.to_owned()),
+                (true, true) => Ok(false),
+                (true, false) => self.attempt(Place::Driver(&watches)).await,
+            };
+            let list = std::mem::take(&mut *watches.lock());
+            list.end(&self.server);
+            if has_moved? {
+                return Ok(());
+            }
+        }
+        Err(KEEP_CHANGING.to_owned())
+    }
+
     /// Sends the keys and deletes those that the target took. Answers `false` if one has changed meanwhile.
-    async fn attempt(&mut self, target: &Target, watch: WatchId) -> Result<bool, String> {
-        let refusal = self.send(target).await?;
+    async fn attempt(&mut self, place: Place<'_>) -> Result<bool, String> {
+        let refusal = self.send(place).await?;
         if !self.sent.is_empty() {
             let mut batch = CommandBatch::default();
             batch.push_transaction(self.sent.len());
             self.sent.iter().for_each(|key| batch.push_write(spec("DEL"), self.db, &[b"DEL", key]));
-            batch.require(watch);
-            let replies = self.execute(target, batch).await;
+            let mut watched = Vec::new();
+            match place {
+                Place::Shard(_, Some(watch)) => batch.require(watch),
+                Place::Shard(_, None) => {}
+                Place::Driver(watches) => watched = watches.lock().for_driver(),
+            }
+            let replies = self.execute(place, batch, watched).await;
             let unknown =
                 |error| format!("ERR outcome unknown: the target has the keys; deleting them here returned: {error}");
             if ReplyReader::new(&replies.map_err(unknown)?).is_nil() {
@@ -161,14 +213,14 @@ impl Migration {
     }
 
     /// Sends the keys as they are now. Answers the first refusal of one.
-    async fn send(&mut self, target: &Target) -> Result<Option<String>, String> {
+    async fn send(&mut self, place: Place<'_>) -> Result<Option<String>, String> {
         let mut batch = CommandBatch::default();
         batch.push_transaction(2 * self.keys.len());
         for key in &self.keys {
             batch.push_read(spec("PTTL"), self.db, &[b"PTTL", key]);
             batch.push_read(spec("DUMP"), self.db, &[b"DUMP", key]);
         }
-        let dumps = self.execute(target, batch).await?;
+        let dumps = self.execute(place, batch, Vec::new()).await?;
         let mut dumps = ReplyReader::new(&dumps);
         dumps.array();
         let mut requests: Vec<Vec<Cow<'_, [u8]>>> = Vec::new();
@@ -227,8 +279,17 @@ impl Migration {
         Ok(remote)
     }
 
-    async fn execute(&self, target: &Target, mut batch: CommandBatch) -> Result<Vec<u8>, String> {
-        let replies = execute_batch(&self.server, target, &mut batch, &self.mailbox, self.options).await;
+    async fn execute(
+        &self,
+        place: Place<'_>,
+        mut batch: CommandBatch,
+        watches: Vec<Watched>,
+    ) -> Result<Vec<u8>, String> {
+        let (mailbox, options) = (Arc::clone(&self.mailbox), self.options);
+        let replies = match place {
+            Place::Shard(target, _) => execute_batch(&self.server, target, &mut batch, &mailbox, options).await,
+            Place::Driver(_) => Single { batch, watches, mailbox, options }.at_driver(&self.server).await,
+        };
         match replies.outcome.error() {
             Some(error) => Err(error.to_string()),
             None => Ok(replies.bytes.into_vec()),

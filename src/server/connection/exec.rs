@@ -14,7 +14,7 @@ use crate::cluster::node::errors::says_executed;
 use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
-use crate::server::dispatch::gather::execute_batch;
+use crate::server::dispatch::driven::Single;
 use crate::server::dispatch::request::Request;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
 use crate::shard::{ExecuteOptions, Replies};
@@ -150,17 +150,19 @@ impl Connection {
 
     /// Executes the reads and writes of a transaction, at one moment.
     async fn execute_block(&mut self, block: Block, audience: &mut Audience) -> Replies {
-        let Block { shard, mut batch, policy } = block;
+        let Block { shard, batch, watches, policy } = block;
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         if let Some(node) = server.cluster.as_deref() {
             self.batches.last_publisher.before_batch(node, &batch).await;
         }
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
+        let (single, may_transact) = (Single { batch, watches, mailbox, options }, server.may_transact(&self.session));
         let executing = Box::pin(async move {
+            let Some(shard) = shard else { return Box::pin(single.at_driver(&server)).await };
             // Only the shard of a watch can be missing. No other knows the watch, so any answers nil.
             let target = server.target_of(&router, shard).unwrap_or(Cow::Borrowed(router.target(0)));
-            execute_batch(&server, &target, &mut batch, &mailbox, options).await
+            single.at_shard(&server, &target, may_transact).await
         });
         self.see_through(executing, audience).await
     }

@@ -346,6 +346,8 @@ impl Connection {
         let dropped = drops_replies(&mut self.session);
         let mailbox = Arc::clone(&self.session.client.mailbox);
         let how = How {
+            server: &self.server,
+            may_transact: self.server.may_transact(&self.session),
             router: &self.router,
             cluster: self.server.cluster.as_deref(),
             mailbox: &mailbox,

@@ -12,6 +12,13 @@
 //!
 //! A leader that steps down says so, and its clients wait on at the next one. If the connection to it is lost instead, nobody
 //! knows whether the client was being served, and it is told so.
+//!
+//! A client with keys in several slots waits on its own node instead: see `across_slots`.
+
+mod across_slots;
+mod command;
+mod polling;
+pub(in crate::server) mod queues;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +31,7 @@ use crate::cluster::forwarding::remote_wait;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, errors};
-use crate::command::Waiting;
+use crate::command::{CommandSpec, Waiting};
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;
 use crate::server::Server;
@@ -69,47 +76,72 @@ impl Dispatcher<'_> {
     /// Executes a request that waits if there is nothing to answer.
     pub(super) fn wait(&mut self, request: &Request<'_>, waiting: Waiting) -> Outcome {
         let Request { spec, args, .. } = *request;
-        self.begin(request);
-        self.release();
+        let blocking = self.begin_blocking(request, waiting);
         let mut batch = CommandBatch::default();
         batch.tracker = request.session.client.mailbox.tracker();
         batch.push(spec, request.session.db, args);
         // What is wrong with the arguments any shard can say.
         let slot = waiting.keys(spec, args).first().map_or(Slot(0), |key| slot_of(key));
-        let server = Arc::clone(self.server);
-        let (client, options) = (Arc::clone(&request.session.client), request.session.options());
-        let user_generation = request.session.user_generation;
-        let deadline =
-            waiting.timeout_ms.and_then(|millis| clock::instant().checked_add(Duration::from_millis(millis)));
-        let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
         Outcome::Wait(Box::pin(async move {
-            let waiter = Arc::new(Waiter { request: args, ..Waiter::default() });
-            let shown = Shown::new(&client, &waiter);
-            server.check_again(&client, user_generation);
-            let wait = Wait { server: &server, slot, options, deadline };
-            let end = wait.run(&mut batch, &waiter.call_off).await;
-            drop(shown);
-            let error = match end {
-                End::Served(bytes) => {
-                    waiter.is_served.store(true, Ordering::Relaxed);
-                    return bytes.into();
-                }
-                End::CalledOff if waiter.with_error.load(Ordering::Relaxed) => Some(CALLED_OFF.to_owned()),
-                End::TimedOut | End::CalledOff => None,
-                End::Failed(text) => Some(text),
-            };
-            // The shard counts those that it serves.
-            let args: Vec<&[u8]> = waiter.request.iter().map(Vec::as_slice).collect();
-            let started = clock::instant();
-            Timed { spec, started, server: &server, client: &client }.over(&args, error.is_some());
-            if let Some(text) = error {
-                server.counters.errors.count(&text);
-                return LateReply::error(&text, options.protocol);
-            }
-            let mut nil = Vec::new();
-            Reply::new(&mut nil, options.protocol).null_array();
-            nil.into()
+            let wait = Wait { server: &blocking.server, slot, options: blocking.options, deadline: blocking.deadline };
+            blocking.reply(wait.run(&mut batch, &blocking.waiter.call_off)).await
         }))
+    }
+
+    fn begin_blocking(&mut self, request: &Request<'_>, waiting: Waiting) -> Blocking {
+        self.begin(request);
+        self.release();
+        let args = request.args.iter().map(|arg| arg.to_vec()).collect();
+        Blocking {
+            server: Arc::clone(self.server),
+            client: Arc::clone(&request.session.client),
+            waiter: Arc::new(Waiter { request: args, ..Waiter::default() }),
+            spec: request.spec,
+            options: request.session.options(),
+            user_generation: request.session.user_generation,
+            deadline: waiting.timeout_ms.and_then(|millis| clock::instant().checked_add(Duration::from_millis(millis))),
+        }
+    }
+}
+
+/// A request that may wait, and its client.
+struct Blocking {
+    server: Arc<Server>,
+    client: Arc<Client>,
+    waiter: Arc<Waiter>,
+    spec: &'static CommandSpec,
+    options: ExecuteOptions,
+    user_generation: u64,
+    deadline: Option<Instant>,
+}
+
+impl Blocking {
+    /// Shows the client as blocked during a wait, and makes the reply.
+    async fn reply(&self, wait: impl Future<Output = End>) -> LateReply {
+        let Self { server, client, waiter, options, .. } = self;
+        let shown = Shown::new(client, waiter);
+        server.check_again(client, self.user_generation);
+        let end = wait.await;
+        drop(shown);
+        let error = match end {
+            End::Served(bytes) => {
+                waiter.is_served.store(true, Ordering::Relaxed);
+                return bytes.into();
+            }
+            End::CalledOff if waiter.with_error.load(Ordering::Relaxed) => Some(CALLED_OFF.to_owned()),
+            End::TimedOut | End::CalledOff => None,
+            End::Failed(text) => Some(text),
+        };
+        // Those that are served are counted already.
+        let args: Vec<&[u8]> = waiter.request.iter().map(Vec::as_slice).collect();
+        Timed { spec: self.spec, started: clock::instant(), server, client }.over(&args, error.is_some());
+        if let Some(text) = error {
+            server.counters.errors.count(&text);
+            return LateReply::error(&text, options.protocol);
+        }
+        let mut nil = Vec::new();
+        Reply::new(&mut nil, options.protocol).null_array();
+        nil.into()
     }
 }
 

@@ -58,6 +58,8 @@ impl Parts {
 }
 
 /// Executes a batch wherever its shard is. An error becomes its reply and is counted.
+///
+/// Rerouting hands nothing back here; only an undone script leaves it without a reply. See also [`driven`](super::driven).
 pub(in crate::server) async fn execute_batch(
     server: &Server,
     target: &Target,
@@ -66,7 +68,12 @@ pub(in crate::server) async fn execute_batch(
     options: ExecuteOptions,
 ) -> Replies {
     mailbox.limit_replies(server.limits.replies_max_bytes.load(Ordering::Relaxed));
-    let mut replies = execute_limited(server, target, batch, mailbox, options).await;
+    let replies = execute_limited(server, target, batch, mailbox, options, false).await;
+    as_one_reply(server, replies, options)
+}
+
+/// Replaces replies that were cut with an error, and counts an error.
+pub(super) fn as_one_reply(server: &Server, mut replies: Replies, options: ExecuteOptions) -> Replies {
     if replies.bytes.is_cut() {
         replies = Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol);
     }
@@ -77,15 +84,16 @@ pub(in crate::server) async fn execute_batch(
 }
 
 /// Executes a batch wherever its shard is. Replies beyond the mailbox's limit are cut.
-async fn execute_limited(
+pub(super) async fn execute_limited(
     server: &Server,
     target: &Target,
     batch: &mut CommandBatch,
     mailbox: &Arc<Mailbox>,
     options: ExecuteOptions,
+    takes_back: bool,
 ) -> Replies {
     if let Some(cluster) = server.cluster.as_deref() {
-        forwarding::execute(cluster, target, batch, mailbox, options).await
+        forwarding::execute(cluster, target, batch, mailbox, options, takes_back).await
     } else {
         let executed = match target.local() {
             Some(shard) => shard.execute(batch, mailbox, options).await,
@@ -120,7 +128,7 @@ impl MultiShardRead {
         // Parts are not counted: the whole is.
         let options = ExecuteOptions { count: false, ..self.options };
         self.mailbox.limit_replies(bytes_max.max(1));
-        let replies = execute_limited(&self.server, target, &mut batch, &self.mailbox, options).await;
+        let replies = execute_limited(&self.server, target, &mut batch, &self.mailbox, options, false).await;
         (!replies.bytes.is_cut()).then(|| (replies.bytes.into_vec(), replies.outcome))
     }
 

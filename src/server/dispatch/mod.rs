@@ -4,12 +4,16 @@
 //! gathers writes in [`pending`]. Reads of several shards are in [`gather`], MULTI and EXEC in [`transact`], BLPOP and its like in [`blocking`].
 //! Where slots can migrate, commands about all keys are in [`all_keys`].
 //! The steps pass one `Request` along; `route` has those that choose where it is executed.
+//! `across` chooses for requests with several slots, and [`driven`] gives a single request to the driver of transactions.
 
+mod across;
 pub mod all_keys;
 pub mod all_shards;
 mod authorize;
 pub mod blocking;
+mod crossing;
 pub mod dispatcher;
+pub mod driven;
 pub mod gather;
 mod owner;
 pub mod pending;

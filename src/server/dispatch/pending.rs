@@ -1,29 +1,39 @@
 //! The commands of a connection that are on their way to shards, and the order of their replies.
 //!
-//! Each shard that the requests of one turn write to gets one [`CommandBatch`]. All are submitted together, and when all have
+//! Each shard that the requests of one turn write to gets one `CommandBatch`. All are submitted together, and when all have
 //! answered the replies are put in the order of the requests. As long as there is one batch only, which with one
 //! shard is always so, nothing of this is noted and the shard's replies are the connection's.
 //!
 //! A read of a shard that has no batch of this connection does not wait: it is executed at once, and its reply is
 //! held until its turn comes.
+//!
+//! Consecutive requests for the driver of transactions form a batch too, which is never pending beside one for a shard. The
+//! driver also gets what shards hand back, once all have answered.
+
+mod handed_back;
+mod part;
+mod publisher;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::cluster::forwarding;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::merge::{Part, error_of_write, merge};
 use crate::cluster::node::router::{Args, Router, Split};
-use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandSpec, Handler};
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
-use crate::server::replies::CANNOT_SERVE_TEXT;
-use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Mailbox, Refusal, wait_done};
+use crate::server::Server;
+use crate::shard::{ExecuteOptions, Mailbox, wait_done};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy, Slot};
+use part::{ShardBatch, State, submit};
+pub use publisher::LastPublisher;
+
+/// Stands for the driver of transactions in the place of a shard's position.
+pub(super) const DRIVER: usize = usize::MAX;
 
 /// What the router has found out about a command.
 #[derive(Clone, Copy)]
@@ -36,6 +46,10 @@ pub struct Routed {
 
 /// What the execution of batches needs.
 pub struct How<'a> {
+    /// Whose driver gets the requests that no shard executes.
+    pub server: &'a Arc<Server>,
+    /// Requests with several slots go to the driver if their slots have migrated.
+    pub may_transact: bool,
     /// Where the shards are.
     pub router: &'a Router,
     /// This node's part in a cluster, if it has one.
@@ -48,116 +62,6 @@ pub struct How<'a> {
     pub counters: &'a Counters,
 }
 
-/// Where a part's commands are.
-#[derive(Clone, Copy, Default)]
-enum State {
-    /// In the queue of the shard's replica here.
-    Submitted,
-    /// The shard's replica here cannot execute them now; another may.
-    #[default]
-    Elsewhere,
-    /// Nowhere: the answer to each.
-    Refused(&'static str),
-}
-
-/// One shard's part.
-struct ShardBatch {
-    /// Position of the shard.
-    position: usize,
-    batch: CommandBatch,
-    /// What its reads need: the strictest of what they asked for.
-    policy: ReadPolicy,
-    /// Where the replies arrive; the first part uses the client's own mailbox.
-    mailbox: Option<Arc<Mailbox>>,
-    state: State,
-    replies: ReplyBuffer,
-    /// Where each reply ends.
-    ends: Vec<usize>,
-    /// Replies that were taken.
-    taken: usize,
-}
-
-impl Default for ShardBatch {
-    fn default() -> Self {
-        Self {
-            position: 0,
-            batch: CommandBatch::default(),
-            policy: ReadPolicy::Stale,
-            mailbox: None,
-            state: State::default(),
-            replies: ReplyBuffer::default(),
-            ends: Vec::new(),
-            taken: 0,
-        }
-    }
-}
-
-impl ShardBatch {
-    /// The range of the next reply in the part's replies.
-    fn next(&mut self) -> std::ops::Range<usize> {
-        let start = if self.taken == 0 { 0 } else { self.ends[self.taken - 1] };
-        self.taken += 1;
-        start..self.ends[self.taken - 1]
-    }
-
-    /// Brings about the replies to commands that the replica here did not take.
-    async fn finish(&mut self, how: &How<'_>, mailbox: &Arc<Mailbox>) {
-        let refusal = match (self.state, how.cluster) {
-            (State::Refused(text), _) => text,
-            (State::Submitted | State::Elsewhere, Some(cluster)) => {
-                let target = how.router.target(self.position);
-                let options = ExecuteOptions { policy: self.policy, ..how.options };
-                // A batch that its guard has stopped need not go through the log again.
-                let bounced_by = target.local().filter(|_| matches!(self.state, State::Submitted));
-                let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
-                    Some(moved) => Box::pin(forwarding::reroute(cluster, &moved, &self.batch, mailbox, options)).await,
-                    None => forwarding::execute(cluster, target, &mut self.batch, mailbox, options).await,
-                };
-                (self.replies, self.ends) = (delivered.bytes, delivered.ends);
-                return;
-            }
-            (State::Submitted | State::Elsewhere, None) => CANNOT_SERVE_TEXT,
-        };
-        for _ in 0..self.batch.len() {
-            how.counters.errors.count(refusal);
-            self.replies.reply(how.options.protocol).error(refusal);
-            self.ends.push(self.replies.len());
-        }
-    }
-}
-
-/// Gives a batch to the shard's replica here, if it leads.
-async fn submit(
-    batch: &mut CommandBatch,
-    how: &How<'_>,
-    position: usize,
-    mailbox: &Arc<Mailbox>,
-    want_ends: bool,
-) -> State {
-    let Some(shard) = how.router.target(position).serving() else { return State::Elsewhere };
-    // Reads alone would make an empty log entry.
-    if batch.is_read_only() || shard.executes_alone(batch) {
-        return State::Elsewhere;
-    }
-    if shard.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {
-        return State::Refused(OUT_OF_MEMORY);
-    }
-    if want_ends {
-        batch.want_ends();
-    }
-    loop {
-        match shard.submit(batch, mailbox, how.options.protocol, how.options.touch) {
-            Ok(()) => return State::Submitted,
-            Err(Refusal::Full) => shard.room().await,
-            Err(Refusal::DiskFull) => return State::Refused(DISK_FULL),
-            Err(Refusal::Stopped) if how.cluster.is_some() => return State::Elsewhere,
-            Err(Refusal::Stopped) => {
-                return State::Refused("ERR the server is shutting down or the shard has stopped");
-            }
-        }
-    }
-}
-
 /// Where the next reply comes from.
 enum Item {
     /// From a part.
@@ -166,36 +70,6 @@ enum Item {
     Held(usize),
     /// From several parts.
     Merged { how: crate::cluster::node::merge::Merge, keys: usize },
-}
-
-/// Keeps the messages of a connection in order. PUBLISH sends from the client's node, a script from its shard's leader. So when
-/// a client changes between the two, its earlier messages have to arrive first.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum LastPublisher {
-    /// No message is in flight.
-    #[default]
-    Nobody,
-    /// PUBLISH or SPUBLISH.
-    Client,
-    /// A script that may have published.
-    Script,
-}
-
-impl LastPublisher {
-    /// Waits until the scripts of a batch may publish.
-    pub async fn before_batch(&mut self, node: &ClusterNode, batch: &CommandBatch) {
-        if batch.may_publish() && std::mem::replace(self, Self::Script) == Self::Client {
-            Box::pin(node.flush_messages()).await;
-        }
-    }
-
-    /// Waits until the client may publish.
-    pub async fn before_publish(&mut self, node: &ClusterNode) {
-        if std::mem::replace(self, Self::Client) == Self::Script {
-            Box::pin(node.flush_messages_of_peers()).await;
-            Box::pin(node.flush_messages()).await;
-        }
-    }
 }
 
 /// The batches of one connection.
@@ -216,6 +90,10 @@ pub struct PendingBatches {
     commands: usize,
     /// Bytes that the commands may add to the data beyond their own.
     growth_bytes: u64,
+    /// The only position that more commands may be added for, if there is such a limit.
+    only: Option<usize>,
+    /// No more writes may be added.
+    holds_writes: bool,
     /// Who has sent the connection's last messages.
     pub last_publisher: LastPublisher,
 }
@@ -251,7 +129,7 @@ impl PendingBatches {
         self.commands
     }
 
-    /// Number of heavy commands among them; see [`CommandBatch::heavy`].
+    /// Number of heavy commands among them; see [`is_heavy`](crate::shard::is_heavy).
     #[inline]
     pub fn heavy(&self) -> usize {
         self.heavy
@@ -279,6 +157,43 @@ impl PendingBatches {
     #[inline]
     pub fn concern(&self, position: usize) -> bool {
         self.find(position).is_some()
+    }
+
+    /// Whether the batches have to be executed before a command for the shard at a position.
+    #[inline]
+    pub(super) fn exclude(&self, position: usize) -> bool {
+        self.only.is_some_and(|only| only != position)
+    }
+
+    /// The same for a request for the driver.
+    pub(super) fn exclude_driver(&self) -> bool {
+        !self.is_empty() && self.only != Some(DRIVER)
+    }
+
+    /// The same for a command that is split. Behind a script, its part could be handed back after the others were executed.
+    pub(super) fn exclude_split(&self) -> bool {
+        self.only.is_some() || self.parts[..self.active].iter().any(|part| part.batch.may_be_handed_back())
+    }
+
+    /// The same for any write.
+    #[inline]
+    pub(super) fn exclude_writes(&self) -> bool {
+        self.holds_writes
+    }
+
+    /// Makes later writes wait for the batches, which would be handed back if they had one behind their script.
+    pub(super) fn hold_writes(&mut self) {
+        self.holds_writes = !self.is_empty();
+    }
+
+    /// Makes later commands for other shards wait for the request that was added last, which may be handed back.
+    pub(super) fn hold_other_shards(&mut self) {
+        let index = match self.order.last() {
+            Some(&Item::ShardBatch(index)) => index,
+            None if !self.is_empty() => 0,
+            _ => return,
+        };
+        self.only = Some(self.parts[index].position);
     }
 
     /// Adds a command.
@@ -383,6 +298,9 @@ impl PendingBatches {
             self.parts.push(ShardBatch::default());
         }
         self.parts[self.active].position = position;
+        if position == DRIVER {
+            self.only = Some(DRIVER);
+        }
         self.active += 1;
         self.active - 1
     }
@@ -409,11 +327,17 @@ impl PendingBatches {
         }
         if !ordered {
             let part = &mut parts[0];
-            if matches!(part.state, State::Submitted) && wait_done(how.mailbox, out).await.is_some() {
-                return self.clear();
+            let handed_back = if matches!(part.state, State::Submitted) && wait_done(how.mailbox, out).await.is_some() {
+                if part.batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
+            } else {
+                part.finish(how, how.mailbox).await;
+                let count = if part.is_handed_back() { part.batch.len() - part.ends.len() } else { 0 };
+                out.append(&mut part.replies);
+                count
+            };
+            if handed_back > 0 {
+                Box::pin(self.drive_last(how, handed_back, out)).await;
             }
-            part.finish(how, how.mailbox).await;
-            out.append(&mut part.replies);
             return self.clear();
         }
         // Those on other nodes are under way at the same time.
@@ -431,6 +355,9 @@ impl PendingBatches {
             part.finish(how, &mailbox).await;
         });
         futures_util::future::join_all(finishing).await;
+        if self.parts[..self.active].iter().any(ShardBatch::is_handed_back) {
+            Box::pin(self.drive_handed_back(how)).await;
+        }
         let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
         let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
         how.mailbox.note_work(Duration::from_nanos(work_ns));
@@ -494,6 +421,7 @@ impl PendingBatches {
         }
         self.parts.truncate(BATCHES_KEPT_MAX);
         self.held = ReplyBuffer::default();
+        (self.only, self.holds_writes) = (None, false);
         self.order.clear();
         self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);

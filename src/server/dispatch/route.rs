@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::dispatcher::{Dispatcher, Outcome, Timed, full};
-use super::gather::{MultiShardRead, Parts, execute_batch};
+use super::driven::Single;
+use super::gather::{MultiShardRead, Parts};
 use super::pending::{LastPublisher, PendingBatches, Routed};
 use super::request::Request;
 use crate::clock;
@@ -13,7 +14,7 @@ use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Growth, Handler, ServerCommand, Waiting, keys_of, slot_of_only_key};
 use crate::server::connection::session::Session;
 use crate::server::replies::{LateReply, Pending};
-use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, owns_keys};
+use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, serves_keys};
 use crate::storage::store::Store;
 use crate::types::{Db, ReadPolicy};
 
@@ -48,6 +49,10 @@ impl Dispatcher<'_> {
         };
         match route {
             Route::One(position) => self.route_to_shard(request, Routed { position, slot }, writes, policy),
+            Route::Split(_) if self.is_atomic(request, policy) => self.to_driver(request),
+            Route::CrossSlot if self.crosses_shards(request.session) => {
+                self.route_across_slots(request, writes, policy)
+            }
             Route::Split(split) if writes => self.write_split(request, &split),
             Route::NoShards => self.refuse_route(request, NO_SHARDS),
             // Whatever reads several shards, or none, has its own way to its reply.
@@ -85,7 +90,7 @@ impl Dispatcher<'_> {
 
     /// Routes a command whose keys are all in one shard.
     #[inline(always)]
-    fn route_to_shard(
+    pub(super) fn route_to_shard(
         &mut self,
         request: &mut Request<'_>,
         routed: Routed,
@@ -93,6 +98,12 @@ impl Dispatcher<'_> {
         policy: ReadPolicy,
     ) -> Outcome {
         let Request { spec, args, .. } = *request;
+        if spec.sorts_across_slots(args) && self.crosses_shards(request.session) {
+            return self.to_driver(request);
+        }
+        if request.batches.exclude(routed.position) {
+            return Outcome::FlushFirst;
+        }
         if let Some(waiting) = Waiting::of(spec, args) {
             return self.route_blocking(request, routed.position, writes, waiting);
         }
@@ -204,8 +215,9 @@ impl Dispatcher<'_> {
         }
         self.lock(position);
         let Request { spec, args, .. } = *request;
-        let owns = |store: &Store| slot.map_or_else(|| owns_keys(store, spec, args, false), |slot| store.owns(slot));
-        self.store.as_ref().is_some_and(|(_, store)| store.owns_all() || owns(store))
+        let serves =
+            |store: &Store| slot.map_or_else(|| serves_keys(store, spec, args, false), |slot| store.serves(slot));
+        self.store.as_ref().is_some_and(|(_, store)| store.serves_all() || serves(store))
     }
 
     /// The shards that a read of all keys concerns: all, or, for clients that ask every node, those that this node
@@ -253,6 +265,9 @@ impl Dispatcher<'_> {
         if let Some(error) = self.server.write_refusal(spec.judged_as(args), Some(target)) {
             return self.reject_write(request, &error);
         }
+        if request.batches.exclude_writes() {
+            return Outcome::FlushFirst;
+        }
         if self.server.spans_engines(spec, request.session.db, args) {
             match shard {
                 _ if !request.batches.is_empty() => return Outcome::FlushFirst,
@@ -291,6 +306,9 @@ impl Dispatcher<'_> {
     /// Adds a write to the batches of several shards.
     fn write_split(&mut self, request: &mut Request<'_>, split: &Split<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
+        if request.batches.exclude_split() || request.batches.exclude_writes() {
+            return Outcome::FlushFirst;
+        }
         let mut targets = split.parts.iter().map(|&(position, _)| self.router.target(position));
         if let Some(error) = targets.find_map(|target| self.server.write_refusal(spec, Some(target))) {
             return self.reject_write(request, &error);
@@ -304,7 +322,7 @@ impl Dispatcher<'_> {
         full(request.batches)
     }
 
-    fn reject_write(&self, request: &mut Request<'_>, error: &CommandError) -> Outcome {
+    pub(super) fn reject_write(&self, request: &mut Request<'_>, error: &CommandError) -> Outcome {
         if !request.batches.is_empty() {
             return Outcome::FlushFirst;
         }
@@ -323,8 +341,10 @@ impl Dispatcher<'_> {
         let (mailbox, options) = (request.session.client.mailbox.sibling(), request.session.options());
         let mut batch = CommandBatch::default();
         batch.push_write(spec, request.session.db, args);
+        let single = Single { batch, watches: Vec::new(), mailbox, options };
+        let may_transact = server.may_transact(request.session);
         let pending = Box::pin(async move {
-            let replies = execute_batch(&server, router.target(position), &mut batch, &mailbox, options).await;
+            let replies = single.at_shard(&server, router.target(position), may_transact).await;
             LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
         });
         timed.until_the_end(args, pending)

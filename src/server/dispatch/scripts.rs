@@ -16,7 +16,7 @@ use crate::cluster::node::router::{Route, Router};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find, find_subcommand, split_keys};
 use crate::level::Level;
-use crate::script::{Invocation, Kind, Program, ScriptFlags};
+use crate::script::{Habit, Invocation, Kind, Program, ScriptFlags};
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::replies::busy_error;
@@ -34,6 +34,7 @@ pub(super) struct Prepared {
     spec: &'static CommandSpec,
     program: Arc<Program>,
     invocation: Vec<u8>,
+    is_undoable: bool,
 }
 
 impl Prepared {
@@ -75,18 +76,47 @@ impl Dispatcher<'_> {
             .and_then(|program| self.server.prepare_script(self.router, request.session, program, (spec, args)))
         {
             Ok(prepared) => {
-                let outcome = self.route(&mut Request {
+                let args = prepared.request(args);
+                let mut call = Request {
                     session: request.session,
                     batches: request.batches,
                     spec: prepared.spec,
-                    args: &prepared.request(args),
+                    args: &args,
                     out: request.out,
-                });
+                };
+                let outcome = if prepared.is_undoable { self.route_undoable(&mut call) } else { self.route(&mut call) };
                 request.session.client.note_command(spec);
                 outcome
             }
             Err(error) => self.refuse_in_turn(request, &error),
         }
+    }
+
+    /// Routes a script that may leave the slots of its declared keys.
+    fn route_undoable(&mut self, request: &mut Request<'_>) -> Outcome {
+        let habit = Habit::of(request.args);
+        if habit == Habit::Leaves {
+            return self.to_driver(request);
+        }
+        let commands = request.batches.len();
+        // The count may be that of an earlier batch.
+        request.session.client.mailbox.take_handed_back();
+        let outcome = self.route(request);
+        if request.session.client.mailbox.take_handed_back() > 0 {
+            // It only reads, and was run at once.
+            self.release();
+            return self.to_driver(request);
+        }
+        if request.batches.len() > commands {
+            if habit == Habit::New {
+                request.batches.hold_other_shards();
+            }
+            // The shard would hand these back if a write came behind them.
+            if !request.spec.is_write() || self.server.has_several_engines() {
+                request.batches.hold_writes();
+            }
+        }
+        outcome
     }
 
     /// Answers `None` unless a script that runs long is in the way of a request.
@@ -157,7 +187,10 @@ impl Server {
                 "ERR scripts cannot run with rename-command until all nodes are upgraded",
             ));
         }
-        let only_reads = program.only_reads && !renames.is_some_and(|it| it.reuses_names());
+        let names_are_plain = !renames.is_some_and(|it| it.reuses_names());
+        let only_reads = program.only_reads && names_are_plain;
+        let may_use_keys = !program.uses_no_keys || !names_are_plain;
+        let is_undoable = may_use_keys && !router.is_undivided() && !router.is_empty() && self.may_transact(session);
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
         let renames = renames.map(|it| it.encode());
         let is_over_memory = !has(ScriptFlags::ALLOW_OOM) && self.lacks_memory_for(router, session, keys);
@@ -173,6 +206,7 @@ impl Server {
             may_debug: self.scripts.may_debug.load(Relaxed),
             // Clients that are redirected expect the rules of Redis Cluster.
             may_cross_slots: router.is_undivided() && !(self.cluster.is_some() && self.limits.redirects.load(Relaxed)),
+            is_undoable,
             obeys_keyspace_limits: !has(ScriptFlags::ALLOW_OOM) && Level::INTEGRITY.is_in_force(),
             source: program.source.id,
             function: program.function,
@@ -185,7 +219,7 @@ impl Server {
             renames: renames.as_deref(),
         };
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
-        Ok(Prepared { spec, invocation: invocation.encode(), program })
+        Ok(Prepared { spec, invocation: invocation.encode(), program, is_undoable })
     }
 
     /// Whether a script that declares writes, or a FUNCTION that adds libraries, is refused in a transaction for lack of memory.
@@ -271,9 +305,18 @@ impl Server {
         let script = self.counters.scripts.long().into_iter().find(|script| match spec.handler {
             _ if self.cluster.is_none() => true,
             Handler::Server(command) => !script.is_logged && command == ServerCommand::Ping,
-            _ => matches!(router.route(spec, args), Route::One(at) if {
-                router.target(at).local().is_some_and(|shard| shard.id() == script.shard && shard.is_leader())
-            }),
+            _ => {
+                let is_there = |at: usize| {
+                    router.target(at).local().is_some_and(|shard| shard.id() == script.shard && shard.is_leader())
+                };
+                match router.route(spec, args) {
+                    Route::One(at) => is_there(at),
+                    Route::Split(_) | Route::CrossSlot if self.has_transactions() && !spec.keys.is_empty() => {
+                        super::across::positions_of(router, spec, args).into_iter().any(is_there)
+                    }
+                    _ => false,
+                }
+            }
         })?;
         let threshold = Duration::from_millis(self.settings.unsigned(Setting::BusyReplyThreshold));
         let is_late = !threshold.is_zero() && script.begun.elapsed() >= threshold;

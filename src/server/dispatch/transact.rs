@@ -12,28 +12,29 @@
 //! MEMORY USAGE is one of the reads. Scripts and functions are looked up as if SCRIPT and FUNCTION had run in their turn.
 //! SELECT decides the database of what follows it, as if all were executed in order.
 //!
-//! All keys of a transaction, watched ones included, are in one slot, unless the server has one shard only. The commands
-//! about all keys (FLUSHALL, KEYS …) can be in transactions then only.
+//! If no one shard has all its keys, watched ones included, the block goes to the driver of transactions instead. For a client
+//! that may not cross shards they must share a slot, and commands about all keys (FLUSHALL, KEYS …) are refused, unless the
+//! server has one shard only.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+mod plan;
+mod watch;
 
+use super::all_keys::is_indivisible;
 use super::dispatcher::{Dispatcher, Outcome, Timed, full};
+use super::pending::DRIVER;
 use super::request::Request;
-use super::transaction::{Block, Exec, OfShard, Queued, Transaction, WatchList, selected};
+use super::transaction::{Block, Exec, Queued, Transaction, selected};
 use crate::clock;
-use crate::cluster::node::ask;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route};
 use crate::command::error::OUT_OF_MEMORY;
-use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find_subcommand, keys_of};
+use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find_subcommand};
 use crate::limits::TRANSACTION_MAX_BYTES;
-use crate::resp::{Protocol, Reply};
+use crate::resp::Reply;
+use crate::script::Habit;
 use crate::server::connection::session::Session;
-use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
-use crate::shard::{CommandBatch, WatchId, Watched};
+use crate::shard::CommandBatch;
 use crate::types::ReadPolicy;
-use crate::types::slot::slot_of;
-use crate::types::{Db, ShardId, Slot};
+use plan::Plan;
 
 const NO_MULTI: CommandError = CommandError::Static("ERR Command not allowed inside a transaction");
 const NESTED: CommandError = CommandError::Static("ERR MULTI calls can not be nested");
@@ -41,25 +42,8 @@ const LATE_WATCH: CommandError = CommandError::Static("ERR WATCH inside MULTI is
 const EXEC_ALONE: CommandError = CommandError::Static("ERR EXEC without MULTI");
 const DISCARD_ALONE: CommandError = CommandError::Static("ERR DISCARD without MULTI");
 const ABORTED: CommandError = CommandError::Static("EXECABORT Transaction discarded because of previous errors.");
-const TOO_MANY_WATCHED: &str = "ERR this client watches too many keys; release them with EXEC or UNWATCH";
+const NO_SWAP: CommandError = CommandError::Static("ERR SWAPDB is not allowed in a transaction with several shards");
 const TOO_LARGE: CommandError = CommandError::Static("ERR the transaction is too large");
-const WATCHED_ELSEWHERE: CommandError =
-    CommandError::Static("CROSSSLOT the watched keys don't hash to the same slot as the keys of the transaction");
-
-/// What EXEC is about to do.
-struct Plan {
-    /// The shard of the block.
-    position: usize,
-    /// Database of each read or write.
-    databases: Vec<Db>,
-    /// Whether there are other commands than those.
-    mixed: bool,
-    writes: bool,
-    /// What is watched, and where: the table may have the slot elsewhere, because it is older or newer than the watch.
-    watch: Option<(ShardId, WatchId)>,
-    watches: bool,
-    lost: bool,
-}
 
 /// Whether a command is executed although a transaction is open.
 pub(super) fn is_executed_at_once(spec: &CommandSpec) -> bool {
@@ -156,6 +140,9 @@ impl Dispatcher<'_> {
         {
             return Some(error);
         }
+        if self.crosses_shards(request.session) {
+            return is_indivisible(spec).then_some(NO_SWAP);
+        }
         match self.router.route(spec, args) {
             Route::One(_) => None,
             Route::NoShards => Some(CommandError::Static(NO_SHARDS)),
@@ -200,166 +187,12 @@ impl Dispatcher<'_> {
         outcome
     }
 
-    /// `WATCH key …`
-    fn watch(&mut self, request: &mut Request<'_>) -> Outcome {
-        let Request { spec, args, .. } = *request;
-        let slot = slot_of(args[1]);
-        let error = if self.router.is_empty() {
-            request.session.watches.lock().lost = true;
-            Some(CommandError::Static(NO_SHARDS))
-        } else if !self.router.is_undivided() && args[2..].iter().any(|key| slot_of(key) != slot) {
-            Some(CommandError::Static(CROSS_SLOT))
-        } else if self.server.redirects(request.session) {
-            // Only the leader knows what changes a key.
-            self.redirection(request.session, ReadPolicy::Lease, spec, args)
-        } else {
-            None
-        };
-        if let Some(error) = error {
-            return self.refuse_in_turn(request, &error);
-        }
-        self.begin(request);
-        self.release();
-        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &request.session.client };
-        let position = if self.router.len() == 1 { 0 } else { self.router.position_of(slot) };
-        let target = self.router.target(position);
-        let known = request.session.watches.lock().at(target.id());
-        let keys = args.len() - 1;
-        let note = move |list: &mut WatchList, shard, watched| {
-            list.keys += keys;
-            match watched {
-                None => list.lost = true,
-                Some(_) if list.at(shard).is_some() => {}
-                Some(watch) => list.shards.push(OfShard { shard, slot, watch }),
-            }
-            list.keys
-        };
-        let serving = target.serving().cloned();
-        match serving.and_then(|shard| shard.watch_now(request.session.db, &args[1..], known, None)) {
-            Some(Watched::TooMany) => {
-                request.session.watches.lock().lost = true;
-                timed.over(args, true);
-                self.server.counters.errors.count(TOO_MANY_WATCHED);
-                request.out.reply(request.session.protocol).error(TOO_MANY_WATCHED);
-                Outcome::Done
-            }
-            Some(watched @ (Watched::Yes(_) | Watched::Gone)) => {
-                let watch = if let Watched::Yes(watch) = watched { Some(watch) } else { None };
-                let keys = note(&mut request.session.watches.lock(), target.id(), watch);
-                request.session.client.watched_keys.store(keys, Ordering::Relaxed);
-                timed.over(args, false);
-                request.out.reply(request.session.protocol).ok();
-                Outcome::Done
-            }
-            Some(Watched::NotLeader(_) | Watched::Moved(_)) | None => {
-                let (db, keys): (_, Vec<_>) =
-                    (request.session.db.0, args[1..].iter().map(|key| key.to_vec()).collect());
-                let server = Arc::clone(self.server);
-                let (watches, client) = (Arc::clone(&request.session.watches), Arc::clone(&request.session.client));
-                let asked = Box::pin(async move {
-                    let question = |shard: ShardId| {
-                        let to = watches.lock().at(shard).map(|watch| (watch.origin, watch.number));
-                        ask::Question::Watch { shard: shard.0, db, keys: keys.clone(), to }
-                    };
-                    let (owner, watch) = match server.ask_owner(slot, question).await {
-                        Ok((owner, ask::Reply::Watch(origin, number))) => (owner, Some(WatchId { origin, number })),
-                        Ok((owner, ask::Reply::WatchIsGone)) => (owner, None),
-                        Ok(_) | Err(_) => {
-                            watches.lock().lost = true;
-                            server.counters.errors.count(CANNOT_SERVE_TEXT);
-                            return LateReply::error(CANNOT_SERVE_TEXT, Protocol::Resp2);
-                        }
-                    };
-                    let keys = note(&mut watches.lock(), owner.id(), watch);
-                    client.watched_keys.store(keys, Ordering::Relaxed);
-                    b"+OK\r\n".to_vec().into()
-                });
-                timed.until_the_end(args, asked)
-            }
-        }
-    }
-
-    fn plan(&self, session: &Session, transaction: &Transaction) -> Result<Plan, CommandError> {
-        let (mut db, mut slot): (Db, Option<Slot>) = (session.db, None);
-        let (mut databases, mut mixed, mut writes) = (Vec::with_capacity(transaction.commands.len()), false, false);
-        for queued @ Queued { spec, .. } in &transaction.commands {
-            match spec.handler {
-                Handler::Server(command) => {
-                    mixed = true;
-                    if command == ServerCommand::Select {
-                        db = selected(&queued.borrowed(), self.server.shared().databases).unwrap_or(db);
-                    }
-                    continue;
-                }
-                Handler::Write(_) => writes = true,
-                Handler::Read(_) => {}
-            }
-            databases.push(db);
-            if !self.router.is_undivided() && !self.router.is_empty() {
-                let args = queued.borrowed();
-                for (index, _) in keys_of(spec, &args).unwrap_or_default() {
-                    if *slot.get_or_insert_with(|| slot_of(args[index])) != slot_of(args[index]) {
-                        return Err(CommandError::Static(CROSS_SLOT));
-                    }
-                }
-            }
-        }
-        let list = session.watches.lock();
-        let mut watch = None;
-        for of in &list.shards {
-            if !self.router.is_undivided() && *slot.get_or_insert(of.slot) != of.slot {
-                return Err(WATCHED_ELSEWHERE);
-            }
-            watch = Some((of.shard, of.watch));
-        }
-        if self.router.is_empty() && !databases.is_empty() {
-            return Err(CommandError::Static(NO_SHARDS));
-        }
-        let position = match slot {
-            Some(slot) if self.router.len() > 1 => self.router.position_of(slot),
-            _ => 0,
-        };
-        // Watches at two shards that may be one transaction's have a migration between them.
-        let lost = list.lost || list.shards.len() > 1;
-        Ok(Plan { position, databases, mixed, writes, watch, watches: !list.is_empty(), lost })
-    }
-
-    /// Why a transaction cannot be executed, if it cannot.
-    fn refusal_of_exec(&self, session: &Session, transaction: &Transaction, plan: &Plan) -> Option<CommandError> {
-        let writes = transaction.commands.iter().filter(|queued| matches!(queued.spec.handler, Handler::Write(_)));
-        let target = self.router.targets().get(plan.position);
-        for queued in writes {
-            if let Some(error) = self.server.write_refusal(queued.spec.judged_as(&queued.borrowed()), target) {
-                return Some(abort_because(&error));
-            }
-        }
-        let commands = transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
-        let budget = &self.server.counters.budget;
-        if budget.is_full()
-            && transaction.commands.iter().any(|it| self.server.lacks_memory_in_transaction(it.spec, &it.borrowed()))
-        {
-            return Some(abort_because(&CommandError::Static(OUT_OF_MEMORY)));
-        }
-        if budget.has_full_keyspace()
-            && commands.clone().zip(&plan.databases).any(|(it, &db)| budget.refuses(it.spec, db, &it.borrowed()))
-        {
-            return Some(abort_because(&CommandError::Static(OUT_OF_MEMORY)));
-        }
-        if self.server.redirects(session) {
-            let mut keyed = commands.zip(&plan.databases).filter(|(queued, _)| !queued.spec.keys.is_empty());
-            return keyed.find_map(|(queued, &db)| {
-                let args = queued.borrowed();
-                self.redirection(session, self.policy_in(db, session, queued.spec, &args), queued.spec, &args)
-            });
-        }
-        None
-    }
-
     /// `EXEC`
     fn exec(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
+        let crosses_shards = self.crosses_shards(request.session);
         if let Some(transaction) = &mut request.session.transaction {
-            transaction.include_memory_usage(self.router.is_undivided());
+            transaction.include_memory_usage(crosses_shards || self.router.is_undivided());
         }
         let Some(transaction) = &request.session.transaction else { return Outcome::Done };
         let mut concerned = transaction.commands.iter().filter(|queued| self.server.pause_concerns(queued.spec));
@@ -371,7 +204,7 @@ impl Dispatcher<'_> {
             let refusal = self.refusal_of_exec(request.session, transaction, &plan);
             refusal.map_or(Ok(plan), Err)
         });
-        let plan = match planned {
+        let mut plan = match planned {
             Ok(plan) => plan,
             Err(error) => {
                 if request.batches.is_empty() {
@@ -382,14 +215,32 @@ impl Dispatcher<'_> {
                 return self.refuse_in_turn(request, &error);
             }
         };
-        let joins = !plan.mixed && plan.writes && !plan.watches && !self.spans(request.session, &plan);
-        if !request.batches.is_empty() && (!joins || request.batches.heavy() >= request.session.batch_heavy_max) {
+        let has_scripts =
+            crosses_shards && transaction.commands.iter().any(|queued| queued.spec.flags.has(Flags::SCRIPT));
+        let mut joins = plan.may_join() && (plan.position == DRIVER || !self.spans(request.session, &plan));
+        // Where scripts go is known only when they are prepared.
+        let is_excluded = match plan.position {
+            DRIVER => request.batches.exclude_driver(),
+            position => has_scripts || request.batches.exclude(position) || request.batches.exclude_writes(),
+        };
+        if !request.batches.is_empty()
+            && (!joins || is_excluded || request.batches.heavy() >= request.session.batch_heavy_max)
+        {
             return Outcome::FlushFirst;
         }
         let started = clock::instant();
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
         let _scripts = self.server.prepare_scripts(self.router, request.session, &mut transaction);
+        let has_habit = |wanted: fn(Habit) -> bool| {
+            let mut scripts = transaction.commands.iter().filter(|queued| queued.spec.flags.has(Flags::SCRIPT));
+            has_scripts && scripts.any(|queued| wanted(Habit::of(&queued.borrowed())))
+        };
+        let has_new_script = has_habit(|habit| matches!(habit, Habit::New));
+        if has_habit(|habit| matches!(habit, Habit::Leaves)) {
+            (plan.position, plan.watch) = (DRIVER, None);
+            joins = plan.may_join();
+        }
         if joins {
             let mut databases = plan.databases.iter();
             let commands: Vec<_> = transaction
@@ -403,6 +254,9 @@ impl Dispatcher<'_> {
             }
             self.begin(request);
             request.batches.push_transaction(plan.position, &commands);
+            if has_new_script {
+                request.batches.hold_other_shards();
+            }
             let policies = commands.iter().map(|(spec, db, args)| self.policy_in(*db, request.session, spec, args));
             request.batches.demand(plan.position, policies.reduce(ReadPolicy::stricter).unwrap_or_default());
             Timed { spec, started, server: self.server, client: &request.session.client }.over(args, false);
@@ -424,7 +278,10 @@ impl Dispatcher<'_> {
             return Outcome::Done;
         }
         let shard = || plan.watch.map_or_else(|| self.router.target(plan.position).id(), |(shard, _)| shard);
-        let block = batch.map(|batch| Block { shard: shard(), batch, policy });
+        let is_driven = plan.position == DRIVER;
+        let may_be_driven = is_driven || batch.as_ref().is_some_and(CommandBatch::may_be_handed_back);
+        let watches = if may_be_driven { request.session.watches.lock().for_driver() } else { Vec::new() };
+        let block = batch.map(|batch| Block { shard: (!is_driven).then(shard), batch, watches, policy });
         Outcome::Exec(Box::new(Exec { commands: transaction.commands, block, decides: plan.watches }))
     }
 
@@ -437,7 +294,7 @@ impl Dispatcher<'_> {
 
     /// The reads and writes of a transaction, if it has any or depends on what is watched.
     fn block(&self, session: &Session, transaction: &Transaction, plan: &Plan) -> Option<CommandBatch> {
-        if plan.databases.is_empty() && plan.watch.is_none() {
+        if plan.databases.is_empty() && !plan.watches {
             return None;
         }
         let mut batch = CommandBatch::default();

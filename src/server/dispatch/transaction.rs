@@ -1,5 +1,6 @@
 //! What a session keeps of a transaction: the commands it queued and the keys it watches.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,6 +14,7 @@ use crate::level::Level;
 use crate::script::Source;
 use crate::server::Server;
 use crate::server::connection::session::Session;
+use crate::server::transaction::Watched;
 use crate::shard::{CommandBatch, WatchId};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, ShardId, Slot};
@@ -56,7 +58,7 @@ pub struct Transaction {
 
 impl Transaction {
     /// Makes MEMORY USAGE one of the reads, where the block can have its key. Otherwise the block cannot change that key either.
-    pub(super) fn include_memory_usage(&mut self, is_undivided: bool) {
+    pub(super) fn include_memory_usage(&mut self, may_have_any_key: bool) {
         let is_memory = |queued: &Queued| matches!(queued.spec.handler, Handler::Server(ServerCommand::Memory));
         if !self.commands.iter().any(is_memory) || !Level::REDIS_8.is_in_force() {
             return;
@@ -66,7 +68,7 @@ impl Transaction {
             keys_of(queued.spec, &args).ok()?.first().map(|&(at, _)| slot_of(args[at]))
         };
         let mut block = self.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
-        let (has_all_keys, slot) = (is_undivided && block.clone().next().is_some(), block.find_map(first_slot));
+        let (has_all_keys, slot) = (may_have_any_key && block.clone().next().is_some(), block.find_map(first_slot));
         for queued in &mut self.commands {
             if is_memory(queued) && (has_all_keys || first_slot(queued) == slot) {
                 let spec = queued.spec.for_shard(&queued.borrowed());
@@ -76,11 +78,13 @@ impl Transaction {
     }
 }
 
-/// The reads and writes of a transaction, which a shard executes at one moment.
+/// The reads and writes of a transaction, which are executed at one moment.
 pub(in crate::server) struct Block {
-    /// The shard that has its watch, or else its slot by the table.
-    pub(in crate::server) shard: ShardId,
+    /// The shard that has its watch, or else its slot by the table. `None` for the driver of transactions.
+    pub(in crate::server) shard: Option<ShardId>,
     pub(in crate::server) batch: CommandBatch,
+    /// What it depends on, for the driver.
+    pub(in crate::server) watches: Vec<Watched>,
     /// What its reads need.
     pub(in crate::server) policy: ReadPolicy,
 }
@@ -96,10 +100,11 @@ pub struct Exec {
 }
 
 /// Keys of one shard that a session watches.
-#[derive(Clone, Copy)]
 pub(super) struct OfShard {
     pub(super) shard: ShardId,
+    /// The slot of the first key.
     pub(super) slot: Slot,
+    pub(super) slots: BTreeSet<Slot>,
     pub(super) watch: WatchId,
 }
 
@@ -109,7 +114,7 @@ pub(in crate::server) struct WatchList {
     pub(super) shards: Vec<OfShard>,
     pub(super) keys: usize,
     /// Something that was watched is lost, or could not be watched: EXEC answers nil.
-    pub(super) lost: bool,
+    pub(in crate::server) lost: bool,
 }
 
 /// What a session watches, also for the commands of it that are under way.
@@ -119,6 +124,27 @@ impl WatchList {
     /// The watch at a shard.
     pub(super) fn at(&self, shard: ShardId) -> Option<WatchId> {
         self.shards.iter().find(|of| of.shard == shard).map(|of| of.watch)
+    }
+
+    /// Notes what a shard has answered when it was asked to watch keys, of which there is at least one.
+    pub(super) fn note(&mut self, shard: ShardId, watch: Option<WatchId>, keys: &[impl AsRef<[u8]>]) {
+        self.keys += keys.len();
+        let slots = keys.iter().map(|key| slot_of(key.as_ref()));
+        match (watch, self.shards.iter().position(|of| of.shard == shard)) {
+            (Some(watch), Some(at)) if self.shards[at].watch == watch => self.shards[at].slots.extend(slots),
+            (Some(watch), None) => {
+                self.shards.push(OfShard { shard, slot: slot_of(keys[0].as_ref()), slots: slots.collect(), watch });
+            }
+            // After a migration, two parts of one WATCH may have begun a watch each at the same shard.
+            _ => self.lost = true,
+        }
+    }
+
+    /// The watches, for the driver of transactions.
+    pub(in crate::server) fn for_driver(&self) -> Vec<Watched> {
+        let watched =
+            |of: &OfShard| Watched { shard: of.shard, watch: of.watch, slots: of.slots.iter().copied().collect() };
+        self.shards.iter().map(watched).collect()
     }
 
     /// Whether nothing is watched.
@@ -159,8 +185,16 @@ impl Session {
 
     /// Forgets all that is watched, here and at the leaders of the shards.
     pub(in crate::server) fn unwatch(&self, server: &Arc<Server>) {
-        let WatchList { shards, .. } = std::mem::take(&mut *self.watches.lock());
+        let list = std::mem::take(&mut *self.watches.lock());
         self.client.watched_keys.store(0, Relaxed);
+        list.end(server);
+    }
+}
+
+impl WatchList {
+    /// Ends the watches at the leaders of their shards.
+    pub(in crate::server) fn end(self, server: &Arc<Server>) {
+        let shards = self.shards;
         if shards.is_empty() {
             return;
         }

@@ -1,12 +1,13 @@
 //! Executes the batches of an entry whose clients wait on this node, and delivers their replies.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
 
 use super::Execution;
 use super::commands::Commands;
 use super::outcome::{fail, stopped_by};
 use crate::clock;
-use crate::command::{CommandError, CommandOutcome, Flags};
+use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags};
 use crate::resp::ReplyBuffer;
 use crate::script::as_sent;
 use crate::shard::Replies;
@@ -37,6 +38,9 @@ impl<'p> Execution<'_, 'p> {
                         for _ in own.filter(|op| matches!(op, Op::Read { .. })) {
                             local.next(self.store, &mut local_args)?;
                         }
+                        if self.store.has_locks() {
+                            batch.mailbox.note_lock();
+                        }
                         wakers.extend(batch.give_back());
                         continue;
                     }
@@ -48,8 +52,21 @@ impl<'p> Execution<'_, 'p> {
             let mut ends = Vec::new();
             let begun = self.begun;
             let mut outcome = CommandOutcome::Done;
+            let (mut markers, mut answered) = (&batch.markers[..], 0);
             while let Some(op) = own.next() {
                 let start = replies.len();
+                let (mut is_undoable, mut is_undone, mut was_cut) = (false, false, false);
+                if let [(request, marker), later @ ..] = markers
+                    && *request == answered
+                    && failure.is_none()
+                {
+                    (markers, is_undoable, was_cut) = (later, true, replies.is_cut());
+                    if marker.writes > 0 {
+                        failure = self.run_up_to_command().err();
+                    }
+                    is_undone = failure.is_none() && !self.begin_undoable(marker);
+                }
+                let counts_later = is_undoable && matches!(op, Op::Transaction { .. });
                 let mut commands = 1;
                 let mut next = Some(op);
                 if let Op::Transaction { commands: inner } = *op {
@@ -57,15 +74,30 @@ impl<'p> Execution<'_, 'p> {
                     replies.reply(batch.protocol).array(inner as usize);
                     next = None;
                 }
-                for _ in 0..commands {
+                while commands > 0 && !is_undone {
+                    commands -= 1;
                     let op = next.take().or_else(|| own.next());
                     if let (None, Some(op)) = (&failure, op) {
-                        match self.run_op(*op, batch, &mut local, &mut args, &mut local_args, &mut replies) {
-                            Ok(what) => outcome = what,
+                        let op = (*op, counts_later);
+                        match self.run_op(op, batch, &mut local, &mut args, &mut local_args, &mut replies) {
+                            Ok(what) => (is_undone, outcome) = (is_undoable && what.has_left(), what),
                             Err(error) => failure = Some(error),
                         }
                     }
                 }
+                if is_undone {
+                    let skipped = next.into_iter().chain(own.by_ref());
+                    failure = self.hand_back(skipped, &mut local, &mut args, &mut local_args).err();
+                    failure = failure.or_else(|| self.serve_behind(batch, offers, wakers).err());
+                    replies.take_back(start, was_cut);
+                    batch.mailbox.hand_back(batch.replies - answered);
+                    outcome = CommandOutcome::Done;
+                    break;
+                }
+                if is_undoable && failure.is_none() {
+                    self.keep(Some(batch));
+                }
+                answered += 1;
                 if let Op::Transaction { .. } = op {
                     outcome = CommandOutcome::Done;
                 }
@@ -109,10 +141,31 @@ impl<'p> Execution<'_, 'p> {
         result
     }
 
-    /// Executes a command whose client waits on this node, and counts it.
+    /// Undoes the request that is being executed, and skips the operations that are left of its batch.
+    #[cold]
+    fn hand_back<'o, 'l>(
+        &mut self,
+        skipped: impl Iterator<Item = &'o Op>,
+        local: &mut Commands<'l>,
+        args: &mut Vec<&'p [u8]>,
+        local_args: &mut Vec<&'l [u8]>,
+    ) -> StorageResult<()> {
+        self.roll_back()?;
+        self.shard.counters.cross_shard.undone_scripts.fetch_add(1, Relaxed);
+        for op in skipped {
+            match op {
+                Op::Write { .. } => self.skip_until(self.ordinal + 1, args)?,
+                Op::Read { .. } => _ = local.next(self.store, local_args)?,
+                Op::Transaction { .. } => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes a command whose client waits on this node. It is counted now, or when its request can be undone no more.
     fn run_op<'l>(
         &mut self,
-        op: Op,
+        (op, counts_later): (Op, bool),
         batch: &Submitted,
         local: &mut Commands<'l>,
         args: &mut Vec<&'p [u8]>,
@@ -137,15 +190,32 @@ impl<'p> Execution<'_, 'p> {
         let nanos = ended.duration_since(std::mem::replace(&mut self.begun, ended)).as_nanos() as u64;
         let outcome = result?;
         // The client of a command that may wait goes on waiting when there is nothing.
-        if !matches!(outcome, CommandOutcome::Nothing) || !spec.flags.has(Flags::BLOCKING) {
-            let (spec, args) = as_sent(spec, args);
-            self.tally.note(&self.shard.counters, (spec, args), nanos, &outcome, || batch.mailbox.origin());
-            self.shard.counters.load.observe(spec, args, nanos, || true);
-            if let Some(start) = watched_from {
-                let reply_bytes = replies.len().saturating_sub(start);
-                self.shard.counters.traffic.note(spec, args, nanos, reply_bytes, || batch.mailbox.origin());
+        let waits = matches!(outcome, CommandOutcome::Nothing) && spec.flags.has(Flags::BLOCKING);
+        if !waits && !outcome.has_left() {
+            let reply_bytes = watched_from.map(|start| replies.len().saturating_sub(start));
+            if counts_later && let Some(undo) = &mut self.undo {
+                undo.count_later(as_sent(spec, args), nanos, &outcome, reply_bytes);
+            } else {
+                self.count(batch, as_sent(spec, args), nanos, &outcome, reply_bytes);
             }
         }
         Ok(outcome)
+    }
+
+    /// Counts a command. `reply_bytes` is known if traffic is watched.
+    #[inline(always)]
+    pub(super) fn count(
+        &mut self,
+        batch: &Submitted,
+        (spec, args): (&'static CommandSpec, &[&[u8]]),
+        nanos: u64,
+        outcome: &CommandOutcome,
+        reply_bytes: Option<usize>,
+    ) {
+        self.tally.note(&self.shard.counters, (spec, args), nanos, outcome, || batch.mailbox.origin());
+        self.shard.counters.load.observe(spec, args, nanos, || true);
+        if let Some(reply_bytes) = reply_bytes {
+            self.shard.counters.traffic.note(spec, args, nanos, reply_bytes, || batch.mailbox.origin());
+        }
     }
 }

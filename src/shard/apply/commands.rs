@@ -67,6 +67,14 @@ impl<'p> Commands<'p> {
         Ok(Some(Record::Command { db }))
     }
 
+    /// The next record, unless it is a command or the guard of one.
+    pub(super) fn next_internal(&mut self, store: &Store) -> StorageResult<Option<Record<'p>>> {
+        if self.taken == self.decoded && self.other.is_none() {
+            self.decode(store)?;
+        }
+        Ok(if self.taken == self.decoded { self.other.take() } else { None })
+    }
+
     /// The likely key of the last command, with the slot of that: it was computed to read ahead.
     #[inline]
     pub(super) fn first_argument(&self) -> Option<(&'p [u8], Slot)> {

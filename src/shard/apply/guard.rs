@@ -1,8 +1,11 @@
-//! A shard executes a batch only if it owns the slots of all its keys.
+//! A shard executes a batch only if it serves the slots of all its keys: it owns them, and no transaction has locked them.
 //!
 //! Among other replicas, a *guard* stands in the log before the writes of each batch. It names the slots of the batch's keys,
 //! also those of its reads. If the shard lacks one when the guard is applied, every replica skips the whole batch, and its
 //! client's node routes it anew. Reads outside of the log look at the slots under the read lock that they hold anyway.
+//!
+//! A batch that is skipped because of a lock waits at the leader and is submitted again. The shards of a standalone server
+//! own all slots, so they write guards only from their first lock on.
 
 use std::sync::Arc;
 
@@ -21,6 +24,9 @@ use crate::types::{ShardId, Slot, SlotSet};
 
 /// The answer to a script's command on keys of another shard.
 pub(in crate::shard) const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
+
+/// The answer to a script's command on a key that it has not declared, in a locked slot.
+const LOCKED_IN_SCRIPT: &str = "TRYAGAIN Script attempted to access an undeclared key that a transaction has locked";
 
 /// A batch was not executed and never will be, because the shard does not own its slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +50,8 @@ pub struct Needs {
     /// The slots that commands about all keys name. There are no others then.
     scope: Option<SlotSet>,
     only_whole: bool,
+    /// It is for a standalone server's shard, which owns all slots only until a conversion. Its log is replayed after that too.
+    pub(in crate::shard) is_standalone: bool,
 }
 
 impl Needs {
@@ -87,10 +95,24 @@ impl Needs {
         store.owns_all() || (!self.is_all && self.slots.iter().all(|&slot| store.owns(slot)))
     }
 
+    /// Whether it serves them all.
+    pub(in crate::shard) fn are_served(&self, store: &Store) -> bool {
+        if let Some(scope) = &self.scope {
+            return scope.is_subset(store.served());
+        }
+        store.serves_all() || (!self.is_all && self.slots.iter().all(|&slot| store.serves(slot)))
+    }
+
+    /// The slots. One may come again.
+    pub(in crate::shard) fn to_vec(&self) -> Vec<Slot> {
+        if self.scope.is_some() || self.is_all { self.to_set().iter().collect() } else { self.slots.to_vec() }
+    }
+
     /// Appends the guard of so many writes.
     pub(in crate::shard) fn encode(&self, writes: usize, out: &mut Vec<u8>) {
         match &self.scope {
             Some(scope) => Encoder(out).scope(writes, scope, self.only_whole),
+            None if self.is_all && self.is_standalone => Encoder(out).guard_of_owned(writes),
             None => Encoder(out).guard(writes, (!self.is_all).then_some(&self.slots[..])),
         }
     }
@@ -133,6 +155,7 @@ impl CommandBatch {
             needs.add(spec, &args, inner > 0);
             inner = inner.saturating_sub(1);
         }
+        self.watched_slots.iter().for_each(|&slot| needs.add_slot(slot));
         needs
     }
 }
@@ -140,10 +163,28 @@ impl CommandBatch {
 /// Whether the batch behind a guard is executed.
 #[inline]
 pub(super) fn admits(store: &Store, guard: Guard<'_>) -> bool {
-    store.owns_all() || guard.slots().is_some_and(|mut slots| slots.all(|slot| store.owns(slot)))
+    store.serves_all()
+        || match guard.slots() {
+            Some(mut slots) => slots.all(|slot| store.serves(slot)),
+            None => guard.is_of_owned && !store.has_locks(),
+        }
 }
 
-/// Whether a store's shard may execute a command; see [`Needs::add`].
+/// Whether a store's shard may execute a command now; see [`Needs::add`].
+#[inline]
+pub fn serves_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
+    if store.serves_all() {
+        return true;
+    }
+    if let Some(slot) = slot_of_only_key(spec, args) {
+        return store.serves(slot);
+    }
+    let mut needs = Needs::default();
+    needs.add(spec, args, is_inner);
+    needs.are_served(store)
+}
+
+/// Whether a store's shard owns the slots of a command, locked or not.
 #[inline]
 pub fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
     if store.owns_all() {
@@ -157,10 +198,21 @@ pub fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bo
     needs.are_owned(store)
 }
 
-/// The error for a command of a script, if the shard may not execute it.
+/// The error for a command of a script, if the shard may not execute it. Only a stale read `ignores_locks`.
 #[inline]
-pub(in crate::shard) fn refusal_in_script(store: &Store, spec: &CommandSpec, args: &[&[u8]]) -> Option<CommandError> {
-    (!owns_keys(store, spec, args, true)).then_some(CommandError::Static(NOT_OWNED))
+pub(in crate::shard) fn refusal_in_script(
+    store: &Store,
+    spec: &CommandSpec,
+    args: &[&[u8]],
+    ignores_locks: bool,
+) -> Option<CommandError> {
+    if serves_keys(store, spec, args, true) {
+        None
+    } else if owns_keys(store, spec, args, true) {
+        (!ignores_locks).then_some(CommandError::Static(LOCKED_IN_SCRIPT))
+    } else {
+        Some(CommandError::Static(NOT_OWNED))
+    }
 }
 
 impl Shard {

@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 
 use super::outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail};
+use super::undo::announce;
 use super::{Execution, guard};
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, WriteContext};
 use crate::resp::Reply;
@@ -61,7 +62,7 @@ impl Execution<'_, '_> {
     /// Runs a script. Whatever it is answered is the same on all replicas.
     #[inline(never)]
     fn script(&mut self, db: Db, args: &[&[u8]], seed: u64, reply: &mut Reply<'_>) -> Result<(), CommandError> {
-        let (shard, Header { now, level, .. }) = (self.shard, self.header);
+        let (shard, settings, Header { now, level, .. }) = (self.shard, self.settings, self.header);
         let (mut rng, mut engine, is_own) = (Rng::new(seed), OneEngine::default(), shard.queue.is_own(&self.header));
         let environment = Environment {
             db,
@@ -69,7 +70,7 @@ impl Execution<'_, '_> {
             seed: rng.next_u64(),
             level,
             shared: self.shared,
-            full_keyspaces: self.full_keyspaces,
+            full_keyspaces: &settings.full_keyspaces,
         };
         let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
@@ -77,7 +78,7 @@ impl Execution<'_, '_> {
         shard.run_logged_script((place, args), (environment, occasion), reply, &mut |spec, db, args, reply| {
             if let Handler::Server(_) = spec.handler {
                 if is_own {
-                    shard.publish_for_script(spec, args);
+                    self.publish(spec, args);
                 }
                 // Each replica has other subscribers.
                 reply.integer(0);
@@ -86,12 +87,14 @@ impl Execution<'_, '_> {
             if spec.name == "OBJECT" {
                 return Ok(CommandOutcome::Failed(CommandError::Static(OF_ONE_REPLICA)));
             }
-            if let Some(error) = guard::refusal_in_script(self.store, spec, args) {
+            if let Some(error) = guard::refusal_in_script(self.store, spec, args, false) {
                 return Ok(CommandOutcome::Failed(error));
             }
             match engine.admit(self.store, self.shared.databases, (spec, db, args)) {
                 Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
                 Ok(_) => {}
+                // It has written to one engine only, so a replay may end it earlier.
+                Err(error) if self.undo.is_some() && OneEngine::has_refused(&error) => return Err(Abort::Left),
                 Err(error) => return Ok(CommandOutcome::Failed(error)),
             }
             if spec.is_write() {
@@ -101,7 +104,10 @@ impl Execution<'_, '_> {
             }
             let rng = Rng::new(rng.next_u64()).into();
             let context = ReadContext { now, level, rng, ..shard.read_context(self.store, &self.shared, db, now) };
-            shard.execute_read(spec, &context, args, reply, &mut self.tally).map_err(Abort::Storage)
+            let mut misses = Vec::new();
+            let read = shard.execute_read_quietly(spec, &context, args, reply, (&mut self.tally, &mut misses));
+            announce(&mut self.undo, shard, self.shared.events, misses);
+            read.map_err(Abort::Storage)
         })
     }
 
@@ -122,6 +128,10 @@ impl Execution<'_, '_> {
         };
         let (mut rng, start) = (Rng::new(seed), reply.len());
         if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
+            if self.undo.is_some() {
+                // No savepoint can undo it.
+                return Ok(fail(CommandError::Left, reply, start));
+            }
             self.before_change_of_all_keys(spec);
         }
         self.shard.events.invalidations().note_write(spec);
@@ -152,7 +162,7 @@ impl Execution<'_, '_> {
             return Err(self.shard.note_panic(self.index, part, Some(spec), args));
         };
         if let Some(absent) = absent {
-            self.shard.notify_all(self.shared.events, &absent.events(&context, result.is_ok()));
+            announce(&mut self.undo, self.shard, self.shared.events, absent.events(&context, result.is_ok()));
         }
         if let Some(effects) = &mut self.effects
             && result.is_ok()
@@ -164,11 +174,19 @@ impl Execution<'_, '_> {
         let only = context.only_changed.take();
         if self.is_captured && self.store.may_have_changed() {
             let write = Write { spec, db, args, seed, has_failed: result.is_err(), scope: self.scope.as_ref() };
-            self.shard.slots.with_capture(|capture| capture.write(&write, self.store)).transpose()?;
+            match self.undo.as_mut().and_then(|undo| undo.capture.as_mut()) {
+                Some(staged) => staged.write(&write, self.store)?,
+                None => _ = self.shard.slots.with_capture(|capture| capture.write(&write, self.store)).transpose()?,
+            }
         }
         self.tally.hits += hits;
         self.tally.misses += misses;
-        if dirty > 0 {
+        if let Some(undo) = &mut self.undo {
+            undo.dirty += dirty;
+            let (store, now) = (&*self.store, self.header.now);
+            let changed = before.into_iter().filter(|key| dirty > 0 && key.is_changed(store, now, only.as_deref()));
+            undo.changed.extend(changed.map(|key| (key.db, key.key)));
+        } else if dirty > 0 {
             self.shard.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
             self.shard.after_write(self.store, self.header.now, &before, only.as_deref());
         }
@@ -188,6 +206,12 @@ impl Execution<'_, '_> {
             now: self.header.now,
             ..self.shard.read_context(self.store, &self.shared, db, self.header.now)
         };
-        self.shard.execute_read(spec, &context, args, reply, &mut self.tally)
+        if self.undo.is_none() || spec.flags.has(Flags::SCRIPT) {
+            return self.shard.execute_read(spec, &context, args, reply, &mut self.tally);
+        }
+        let mut misses = Vec::new();
+        let read = self.shard.execute_read_quietly(spec, &context, args, reply, (&mut self.tally, &mut misses));
+        announce(&mut self.undo, self.shard, self.shared.events, misses);
+        read
     }
 }

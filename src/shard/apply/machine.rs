@@ -13,7 +13,7 @@ use super::{apply, skip};
 use crate::clock;
 use crate::raft::{SnapshotJob, StateMachine};
 use crate::shard::events::key_events::KeyEvent;
-use crate::shard::{Shard, snapshot};
+use crate::shard::{Shard, log_entry, snapshot};
 use crate::types::LogIndex;
 
 /// The raft group's view of the shard.
@@ -51,6 +51,10 @@ impl StateMachine for Machine {
 
     fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()> {
         self.guarded("applying an empty log entry", |shard| skip(shard, index, term))
+    }
+
+    fn must_sync(&self) -> fn(&[u8]) -> bool {
+        log_entry::must_sync
     }
 
     fn begin_snapshot(&mut self) -> io::Result<Box<dyn SnapshotJob>> {

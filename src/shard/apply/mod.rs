@@ -2,14 +2,17 @@
 
 mod batches;
 mod commands;
+mod commit;
 pub(super) mod guard;
 mod handlers;
 mod machine;
 pub(super) mod outcome;
 mod records;
 mod skipping;
+mod undo;
 mod waiters;
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,7 +25,8 @@ use bytes::Bytes;
 
 use super::Shard;
 use super::fault_injection::PlantedPanic;
-use super::log_entry::{Header, Record, Records, fence_of};
+use super::locks::PendingSteps;
+use super::log_entry::{Header, Marker, Record, Records, fence_of};
 use super::queue::waits::Moments;
 use super::queue::{Proposal, Settings};
 use super::read::store_lock::takes_long;
@@ -32,7 +36,7 @@ use super::write::proposer;
 use crate::clock;
 use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
-use crate::command::{FullKeyspaces, Shared, table};
+use crate::command::{Shared, table};
 use crate::level::Level;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
@@ -45,6 +49,7 @@ use crate::types::{Db, LogIndex, SlotSet};
 use commands::Commands;
 pub(super) use machine::Machine;
 use outcome::{STOPPED_UNKNOWN, stopped_by};
+use undo::Undo;
 use waiters::Waiters;
 
 /// What is kept of a reply that nobody reads.
@@ -141,7 +146,7 @@ fn apply(
 fn execute(
     shard: &Shard,
     entry: Entry<'_>,
-    proposal: Option<&mut Proposal>,
+    mut proposal: Option<&mut Proposal>,
     wakers: &mut Vec<Waker>,
 ) -> StorageResult<()> {
     let Entry { index, term, header, records, settings, waited } = entry;
@@ -165,13 +170,16 @@ fn execute(
         shard,
         store: &mut store,
         shared,
-        full_keyspaces: &settings.full_keyspaces,
+        settings,
         header,
         commands: Commands::new(records),
         index,
         term,
         is_captured: shard.slots.begin_entry(&header, settings),
         answer: None,
+        calls: proposal.as_mut().map(|own| std::mem::take(&mut own.calls)).unwrap_or_default(),
+        executed_calls: Vec::new(),
+        operations: 0,
         ordinal: 0,
         scope: None,
         only_whole: false,
@@ -182,6 +190,7 @@ fn execute(
         tally,
         effects: shard.events.feeds().any().then(Effects::default),
         waiters: None,
+        undo: None,
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
         execution.waiters = Waiters::decode(&settings.waiters)?;
@@ -193,12 +202,16 @@ fn execute(
         result.and_then(|()| shard.engine_result(execution.store.commit(index.0)))
     }));
     let result = executed.unwrap_or_else(|_| Err(shard.note_panic(index, execution.part, None, &[])));
+    let executed_calls = std::mem::take(&mut execution.executed_calls);
     if result.is_ok() {
         if shard.counters.budget.is_active() {
             shard.space.report(&store);
         }
         shard.note_time(header.now);
         shard.note_applied(index);
+        for call in executed_calls {
+            call.answer(index);
+        }
     } else {
         // Nobody must read what may be half an entry.
         shard.stop();
@@ -221,7 +234,7 @@ pub(super) struct Execution<'a, 'p> {
     pub(super) shard: &'a Shard,
     pub(super) store: &'a mut Store,
     pub(super) shared: Shared,
-    full_keyspaces: &'p FullKeyspaces,
+    settings: &'p Settings,
     header: Header,
     commands: Commands<'p>,
     index: LogIndex,
@@ -230,6 +243,12 @@ pub(super) struct Execution<'a, 'p> {
     is_captured: bool,
     /// The answer to its step of a migration.
     answer: Option<Answer>,
+    /// Who waits for the steps of transactions that are still to come.
+    calls: VecDeque<PendingSteps>,
+    /// Those whose steps are executed. They are answered when the whole entry is.
+    executed_calls: Vec<PendingSteps>,
+    /// Counts the operations of its commits.
+    operations: u64,
     /// Counts the commands of the entry: each has its own random numbers, so that skipping one
     /// (whose engine is ahead, when the log is replayed) does not change the others.
     ordinal: u64,
@@ -250,6 +269,8 @@ pub(super) struct Execution<'a, 'p> {
     effects: Option<Effects>,
     /// The blocked clients that it may serve.
     waiters: Option<Box<Waiters<'p>>>,
+    /// The request that is being executed, if it may be undone.
+    undo: Option<Undo>,
 }
 
 impl<'p> Execution<'_, 'p> {
@@ -271,10 +292,22 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
+    /// Executes the records before the next command. A savepoint must not cover them, for it does not in a replay.
+    fn run_up_to_command(&mut self) -> StorageResult<()> {
+        while let Some(record) = self.commands.next_internal(self.store)? {
+            self.internal(record)?;
+            self.shard.events.invalidations().report(TrackerId::NONE);
+        }
+        Ok(())
+    }
+
     /// Executes the records that are left, with nobody to answer to.
     fn replay(&mut self) -> StorageResult<()> {
         let mut args = Vec::new();
         let mut replies = ReplyBuffer::default();
+        let mut markers = Marker::decode_all(&self.settings.markers)?.into_iter().peekable();
+        // The marker of the request that is being executed.
+        let mut open: Option<Marker> = None;
         while let Some(record) = self.commands.next(self.store, &mut args)? {
             match record {
                 Record::Command { db } => {
@@ -288,7 +321,27 @@ impl<'p> Execution<'_, 'p> {
                     }
                     // The leader's client was cut off at its limit; here nobody would be.
                     replies.limit(UNREAD_REPLY_MAX_BYTES);
-                    self.write(spec, db, &args, &mut replies.reply(Protocol::Resp2))?;
+                    let mut may_run = true;
+                    // Guards may have skipped some.
+                    while let Some(marker) = markers.next_if(|marker| marker.before <= self.ordinal) {
+                        if marker.before == self.ordinal {
+                            (may_run, open) = (self.begin_undoable(&marker), Some(marker));
+                        }
+                    }
+                    let is_undone = if may_run {
+                        self.write(spec, db, &args, &mut replies.reply(Protocol::Resp2))?.has_left()
+                    } else {
+                        self.ordinal += 1;
+                        true
+                    };
+                    if let Some(marker) = open.take_if(|it| is_undone || self.ordinal == it.before + it.writes) {
+                        if is_undone {
+                            self.roll_back()?;
+                            self.skip_until(marker.before + marker.writes + marker.rest, &mut args)?;
+                        } else {
+                            self.keep(None);
+                        }
+                    }
                     self.serve_waiters(&[], &mut Vec::new())?;
                 }
                 Record::Guard(guard) => _ = self.pass(guard, &mut args)?,

@@ -31,7 +31,7 @@ impl Execution<'_, '_> {
                 }
                 self.part = part;
                 let begun = clock::instant();
-                let swept = self.expire(until, limit as usize);
+                let swept = self.expire(self.store.sweep_limit(until), limit as usize);
                 self.shard.counters.slowlog.monitor("expire-cycle", begun.elapsed().as_nanos() as u64);
                 self.part = Part::Other;
                 swept
@@ -65,6 +65,7 @@ impl Execution<'_, '_> {
                 self.answer = Some(self.shard.apply_step(self.store, (step, data), place, is_own)?);
                 Ok(())
             }
+            Record::LockSteps { steps } => self.lock_steps(steps),
             Record::Keyspaces { list } => self.begin_change(list),
             Record::Transfer { db, engines, key, expires_at, object } => {
                 self.shard.events.invalidations().note_expired(self.store, self.header.now, db, key);

@@ -32,17 +32,14 @@ impl<'p> Execution<'_, 'p> {
         (self.scope, self.only_whole) = (guard.scope()?, guard.only_whole);
         let store = &*self.store;
         let is_admitted = match &self.scope {
-            Some(scope) if guard.only_whole => store.is_whole(scope),
-            Some(scope) => scope.is_subset(store.owned()),
+            Some(scope) if guard.only_whole => store.is_whole(scope) && !store.has_locks(),
+            Some(scope) => scope.is_subset(store.served()),
             None => guard::admits(store, guard),
         };
         if is_admitted {
             return Ok(true);
         }
-        for _ in 0..guard.writes {
-            self.next_command(args)?;
-            self.ordinal += 1;
-        }
+        self.skip_until(self.ordinal.saturating_add(guard.writes), args)?;
         Ok(false)
     }
 

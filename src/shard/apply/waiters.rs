@@ -15,10 +15,10 @@ use crate::command::{CommandError, CommandOutcome, CommandSpec, ReadContext, Wai
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber};
 use crate::shard::log_entry::{Record, decode_waiters};
-use crate::shard::owns_keys;
 use crate::shard::queue::Offer;
 use crate::shard::queue::submitted::Submitted;
 use crate::shard::recovery::panics::Part;
+use crate::shard::serves_keys;
 use crate::shard::write::cross_engine::may_span_engines;
 use crate::storage::hash::IgnoredAccesses;
 use crate::storage::{Address, Kind, StorageError, StorageResult};
@@ -157,7 +157,7 @@ impl<'p> Execution<'_, 'p> {
             let waiter = self.waiters.as_ref().and_then(|waiters| waiters.all[position].as_ref());
             let Some(waiter) = waiter.filter(may_be_ready).cloned() else { continue };
             let Waiter { spec, args, .. } = &waiter;
-            if !owns_keys(self.store, spec, args, true)
+            if !serves_keys(self.store, spec, args, true)
                 || (may_span_engines(spec) && self.spans_engines(spec, at.db, args))
             {
                 continue;

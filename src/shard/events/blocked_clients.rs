@@ -18,12 +18,17 @@
 //! When the shard gives a slot away, the clients that wait for its keys are sent on with their places in the order. At the
 //! target they wait for the hand-over's end, and enter before the writes that have waited for it too.
 //!
+//! # Locked slots
+//! A client whose command meets a lock keeps its place and its claim to an element. It takes a ticket in the line of
+//! [`locks`](crate::shard::locks), and its command is submitted again when its slots are unlocked.
+//!
 //! # No wake-up is lost
 //! A client is entered under the store's read lock, after the store was seen to have nothing for it; the machine notes a
 //! change under the write lock. A change that happens while a client is being served is seen when the client goes back to
 //! waiting: then its keys are looked at once more.
 
 mod offers;
+pub(in crate::shard) mod probes;
 mod readers;
 mod request;
 mod serving;
@@ -147,7 +152,7 @@ impl BlockedClients {
     }
 
     /// The keys that were changed since it was asked last, each once: a look at one goes through the clients that wait for it.
-    fn take_changed(&self) -> Vec<(Db, Vec<u8>)> {
+    pub(in crate::shard) fn take_changed(&self) -> Vec<(Db, Vec<u8>)> {
         let mut state = self.state.lock();
         state.seen.clear();
         state.fresh.clear();

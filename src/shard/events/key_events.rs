@@ -76,8 +76,8 @@ impl KeyBefore {
 impl Shard {
     /// All subscribers, in the order in which they are told.
     #[inline]
-    fn subscribers(&self) -> [&dyn KeySubscriber; 3] {
-        [&self.events.watches, &self.events.blocked, &self.events.invalidations]
+    fn subscribers(&self) -> [&dyn KeySubscriber; 4] {
+        [&self.events.watches, &self.events.blocked, &self.events.probes, &self.events.invalidations]
     }
 
     /// Tells the subscribers of an event.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::pubsub::PubSub;
 use blocked_clients::BlockedClients;
+use blocked_clients::probes::Probes;
 use feed::Feeds;
 use invalidations::Invalidations;
 use watch::Watches;
@@ -22,6 +23,8 @@ pub(super) struct Events {
     watches: Watches,
     /// Clients that wait for a key.
     blocked: BlockedClients,
+    /// Probes for clients that wait for keys in several slots.
+    probes: Probes,
     /// Changed keys that clients may have cached.
     invalidations: Invalidations,
     /// Effects on their way to Redis replicas.
@@ -34,6 +37,7 @@ impl Events {
         Self {
             watches: Watches::new(origin),
             blocked: BlockedClients::default(),
+            probes: Probes::default(),
             invalidations: Invalidations::new(pubsub),
             feeds: Feeds::default(),
         }

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::key_events::{ChangedKeys, changed_keys, is_there};
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{Access, CommandSpec, ReadContext, WriteContext, keys_of};
+use crate::pubsub::PubSub;
 use crate::shard::Shard;
 use crate::storage::store::Store;
 use crate::storage::{Address, Engine, KeyMeta};
@@ -123,18 +124,22 @@ pub(in crate::shard) fn misses_of_read(
     misses(context.store, context.now, context.db, keys)
 }
 
+/// Publishes an event on the filter's kinds of channel.
+pub(in crate::shard) fn publish(pubsub: &PubSub, filter: EventFilter, name: &str, db: Db, key: &[u8]) {
+    if filter.has_keyspace_channels() {
+        let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
+        pubsub.publish(&channel, name.as_bytes());
+    }
+    if filter.has_keyevent_channels() {
+        pubsub.publish(format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
+    }
+}
+
 impl Shard {
     /// Publishes an event if the filter has its class.
     pub(in crate::shard) fn notify(&self, filter: EventFilter, class: EventClass, name: &str, db: Db, key: &[u8]) {
-        if !filter.has(class) {
-            return;
-        }
-        if filter.has_keyspace_channels() {
-            let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
-            self.pubsub.publish(&channel, name.as_bytes());
-        }
-        if filter.has_keyevent_channels() {
-            self.pubsub.publish(format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
+        if filter.has(class) {
+            publish(&self.pubsub, filter, name, db, key);
         }
     }
 

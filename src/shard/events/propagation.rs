@@ -52,7 +52,7 @@ pub(in crate::shard) fn after(
     if !named.is_empty() {
         named.into_iter().for_each(|(db, request)| effects.push_encoded(db, || request));
     } else if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
-        if !context.shared.one_shard || !context.store.owns_all() {
+        if !context.shared.has_all_keys(context.store, context.level) {
             // The request would concern the keys of the other shards too.
             return Ok(context.dirty == 0);
         }

@@ -36,12 +36,13 @@ use smallvec::SmallVec;
 
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use crate::clock;
+use crate::codec::{Decode, Encode};
 use crate::limits::WATCH_MAX_BYTES;
 use crate::types::slot::slot_of;
-use crate::types::{Db, SlotSet};
+use crate::types::{Db, Slot, SlotSet};
 
 /// Names a watch. The number alone would be another's after a restart of the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WatchId {
     /// A random number that the leader drew when it started.
     pub origin: u64,
@@ -203,6 +204,13 @@ impl Watches {
                 && !watch.changed
                 && watch.keys.iter().all(|(db, key, was_there)| !was_there || is_there(*db, key))
         })
+    }
+
+    /// The slots of a watch's keys.
+    pub(in crate::shard) fn slots(&self, id: WatchId) -> Vec<Slot> {
+        let state = self.state.lock();
+        let keys = state.watches.get(&id.number).filter(|_| id.origin == self.origin).map(|watch| watch.keys.iter());
+        keys.into_iter().flatten().map(|(_, key, _)| slot_of(key)).collect()
     }
 
     /// The keys of a watch.

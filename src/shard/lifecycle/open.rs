@@ -14,6 +14,7 @@ use crate::shard::apply::Machine;
 use crate::shard::events::Events;
 use crate::shard::expiry::ActiveExpiry;
 use crate::shard::fault_injection::PlantedDefects;
+use crate::shard::locks::Locking;
 use crate::shard::moving::Keyspaces;
 use crate::shard::queue::Queue;
 use crate::shard::read::Reads;
@@ -54,6 +55,9 @@ impl Shard {
         // Other tasks answer clients meanwhile.
         let mut store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
         store.set_slots(options.first_slots.clone(), SlotSet::new(), false);
+        if options.cluster.is_some() {
+            store.join_cluster();
+        }
         let queue = Queue::new(clock::entropy(), options.cluster.is_some());
         let (Shared { databases, bulk_max_bytes, .. }, encoding) = (options.shared, options.encoding);
         queue.change_settings(|settings| {
@@ -65,6 +69,7 @@ impl Shard {
             node: options.node,
             keyspaces,
             slots: Slots::new(Holdings::new(options.id, options.first_slots), failed_parts, options.dir.clone()),
+            locks: Locking::default(),
             space: Space::new(&options.counters, &mut store),
             store: RwLock::new(store),
             shared: RwLock::new(Arc::new(options.shared)),

@@ -48,6 +48,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         shard.report_memory();
         shard.events.watches().forget_overdue(shard.leadership().borrow().term);
         shard.serve_again();
+        shard.maintain_locks();
         if shard.queue.has_deciding() || (shard.is_ahead_of_time(clock::now()) && shard.is_leader()) {
             // What waits may have waited for the first entry of a term.
             shard.queue.wake_proposer();

@@ -1,6 +1,6 @@
 //! Writes the records of a log entry.
 
-use super::{EVICT, FENCE, GUARD, KEYSPACES, REACHED, SCOPE, SETTING, STEP, TRANSFER};
+use super::{ALL_OWNED, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER};
 use crate::codec::{push_sized, push_varint};
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
@@ -27,6 +27,14 @@ impl Encoder<'_> {
         let slots = slots.unwrap_or_default();
         push_varint(self.0, 2 * slots.len() as u64);
         self.0.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
+    }
+
+    /// The guard of so many commands that need the slots that the shard owns, whichever they are.
+    pub fn guard_of_owned(&mut self, writes: usize) {
+        self.0.push(GUARD);
+        push_varint(self.0, writes as u64);
+        self.0.push(ALL_OWNED);
+        push_sized(self.0, &[]);
     }
 
     /// The guard of so many commands about all keys, which concern these slots only.
@@ -73,6 +81,12 @@ impl Encoder<'_> {
         self.0.push(STEP);
         push_sized(self.0, step);
         push_sized(self.0, data);
+    }
+
+    /// Steps of a transaction across shards.
+    pub fn lock_steps(&mut self, steps: &[u8]) {
+        self.0.push(LOCK_STEPS);
+        push_sized(self.0, steps);
     }
 
     /// A setting.

@@ -1,6 +1,8 @@
 //! The records of a log entry, and how they are read.
 
-use super::{ENTRY, EVICT, FENCE, GUARD, KEYSPACES, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new};
+use super::{
+    ALL_OWNED, ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new,
+};
 use crate::codec::Reader;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
@@ -89,7 +91,12 @@ pub enum Record<'a> {
         /// The position.
         position: u64,
     },
-    /// The next commands are executed only if the shard owns some slots.
+    /// Steps of a transaction across shards.
+    LockSteps {
+        /// The encoded steps.
+        steps: &'a [u8],
+    },
+    /// The next commands are executed only if the shard serves some slots.
     Guard(Guard<'a>),
 }
 
@@ -104,6 +111,8 @@ pub struct Guard<'a> {
     is_scope: bool,
     /// The scope has to be all that the shard owns or may own again.
     pub only_whole: bool,
+    /// It needs the slots that the shard owns, whichever they are.
+    pub is_of_owned: bool,
 }
 
 impl Guard<'_> {
@@ -172,6 +181,7 @@ impl<'a> Records<'a> {
             4 => Record::Remove { db: Db(reader.u16()?), key: reader.sized()? },
             EVICT => Record::Evict { db: Db(reader.u16()?), only_volatile: reader.u8()? != 0, key: reader.sized()? },
             STEP => Record::Step { step: reader.sized()?, data: reader.sized()? },
+            LOCK_STEPS => Record::LockSteps { steps: reader.sized()? },
             SETTING => Record::Setting { name: reader.sized()?, value: reader.sized()? },
             FENCE => Record::Fence { term: reader.u64()? },
             KEYSPACES => Record::Keyspaces { list: reader.sized()? },
@@ -184,17 +194,24 @@ impl<'a> Records<'a> {
             }
             REACHED => Record::Reached { position: reader.u64()? },
             GUARD => {
-                let (writes, is_all) = (reader.varint()?, reader.u8()? != 0);
+                let (writes, all) = (reader.varint()?, reader.u8()?);
                 Record::Guard(Guard {
                     writes,
-                    slots: Some(reader.sized()?).filter(|_| !is_all),
+                    slots: Some(reader.sized()?).filter(|_| all == 0),
                     is_scope: false,
                     only_whole: false,
+                    is_of_owned: all == ALL_OWNED,
                 })
             }
             SCOPE => {
                 let (writes, only_whole) = (reader.varint()?, reader.u8()? != 0);
-                Record::Guard(Guard { writes, slots: Some(reader.sized()?), is_scope: true, only_whole })
+                Record::Guard(Guard {
+                    writes,
+                    slots: Some(reader.sized()?),
+                    is_scope: true,
+                    only_whole,
+                    is_of_owned: false,
+                })
             }
             other => return Err(too_new(format!("a record with tag {other}"))),
         }))

@@ -1,11 +1,12 @@
 //! A connection's batch of commands for a shard.
 
 mod steps;
+mod undoable;
 mod wire;
 
-use crate::command::{Access, CommandSpec, Flags, Group, Handler, KeySpec};
+use crate::command::{Access, CommandSpec, Flags, Group, Handler, KeySpec, split_keys};
 use crate::pubsub::TrackerId;
-use crate::script::{Invocation, Source};
+use crate::script::{HabitKey, Invocation, Source};
 use crate::shard::events::watch::WatchId;
 use crate::shard::log_entry::Encoder;
 use crate::shard::scripts::script_texts::Sources;
@@ -52,6 +53,8 @@ pub struct CommandBatch {
     /// The texts of its scripts.
     pub(crate) sources: Sources,
     source_bytes: usize,
+    /// The scripts that may leave their slots, by their positions in `ops`.
+    undoable: Vec<(usize, HabitKey)>,
     /// This process does not know the text of one of its scripts.
     pub(crate) lacks_source: bool,
     /// Commands of transactions, which have no replies of their own.
@@ -59,6 +62,8 @@ pub struct CommandBatch {
     heavy: usize,
     /// The batch is one transaction, to be executed only if nothing that was watched has changed.
     pub(crate) condition: Option<WatchId>,
+    /// The slots of the watched keys, which the leader fills in. A half-committed transaction may be about to change them.
+    pub(in crate::shard) watched_slots: Vec<Slot>,
     /// Whether the submitter must know where each command's reply ends.
     pub(crate) wants_ends: bool,
     /// It is not all of its transaction: what is executed elsewhere comes behind it.
@@ -147,13 +152,25 @@ impl CommandBatch {
         self.log.len() + self.local.len() + self.source_bytes
     }
 
-    /// Holds the text of a command that runs a script.
+    /// Holds the text of the last command, if that runs a script.
     #[inline]
     fn hold_source(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
-        if spec.flags.has(Flags::SCRIPT)
-            && let Some((Invocation { source: id, refusal: [], .. }, _)) = Invocation::split(args)
-            && !self.sources.contains_key(&id)
-        {
+        if spec.flags.has(Flags::SCRIPT) {
+            self.note_script(args);
+        }
+    }
+
+    #[inline(never)]
+    fn note_script(&mut self, args: &[&[u8]]) {
+        let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.refusal.is_empty()) else {
+            return;
+        };
+        if invocation.is_undoable && !invocation.may_cross_slots {
+            let keys = split_keys(request).map(|(keys, _)| keys).unwrap_or_default();
+            self.undoable.push((self.ops.len() - 1, HabitKey::new(&invocation, keys)));
+        }
+        let id = invocation.source;
+        if !self.sources.contains_key(&id) {
             let source = Source::find(&id);
             self.lacks_source |= source.is_none();
             self.source_bytes += source.as_ref().map_or(0, |source| source.text.len());
@@ -163,17 +180,17 @@ impl CommandBatch {
 
     /// Adds a write.
     pub fn push_write(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
-        self.hold_source(spec, args);
         Encoder(&mut self.log).command(db, args);
         self.ops.push(Op::Write { spec });
+        self.hold_source(spec, args);
         self.heavy += usize::from(is_heavy(spec, args.len()));
     }
 
     /// Adds a read.
     pub fn push_read(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
-        self.hold_source(spec, args);
         Encoder(&mut self.local).command(db, args);
         self.ops.push(Op::Read { spec, db });
+        self.hold_source(spec, args);
         self.heavy += 1;
     }
 
@@ -215,11 +232,14 @@ impl CommandBatch {
         }
         self.ops.clear();
         self.slots.clear();
-        if !self.sources.is_empty() {
-            (self.sources, self.source_bytes) = Default::default();
+        if !self.sources.is_empty() || !self.undoable.is_empty() {
+            (self.sources, self.source_bytes, self.undoable) = Default::default();
         }
         (self.inner, self.heavy) = (0, 0);
-        (self.condition, self.scope, self.only_whole) = (None, None, false);
+        if self.condition.take().is_some() {
+            self.watched_slots = Vec::new();
+        }
+        (self.scope, self.only_whole) = (None, false);
         self.wants_ends = false;
         self.is_part = false;
         self.ops.shrink_to(KEPT_BYTES_MAX / size_of::<Op>());

@@ -21,7 +21,7 @@ use crate::types::UnixMs;
 pub(crate) struct Conditional {
     pub(crate) log: Vec<u8>,
     pub(crate) watch: WatchId,
-    needs: Option<Needs>,
+    needs: Needs,
     local: Vec<u8>,
     ops: Vec<Op>,
     pub(crate) submitted: Submitted,
@@ -82,7 +82,8 @@ impl Queue {
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
-        let needs = self.needs(batch);
+        // The first lock may overtake it, so whether it gets a guard is seen when it is decided.
+        let needs = self.guard_of(batch);
         self.submit_deciding(batch.bytes(), |deciding| {
             deciding.conditional.push_back(Conditional {
                 log: batch.log.clone(),
@@ -186,7 +187,7 @@ impl Queue {
                 Verdict::Holds => {
                     entry.text_bytes += self.new_text_bytes(transaction.submitted.sources.iter());
                     let Conditional { log, needs, local, ops, submitted, .. } = transaction;
-                    entry.push(submitted, needs.as_ref(), (&log, &local, &ops));
+                    entry.push(submitted, self.guards.load(Ordering::Relaxed).then_some(&needs), (&log, &local, &ops));
                 }
             }
         }

@@ -3,35 +3,52 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::command_batch::Step;
+use super::command_batch::{Op, Step};
 use super::proposal::Proposal;
 use super::{Queue, Waiting};
 use crate::clock;
 use crate::command::events::Notification;
 use crate::level::Level;
 use crate::shard::log_entry::{
-    Encoder, FULL_KEYSPACES, Header, SCRIPT_TEXT, insert_settings, remove_guards, set_fence,
+    Encoder, FULL_KEYSPACES, Header, Marker, SCRIPT_TEXT, UNDOABLE, insert_settings, mark_for_sync, remove_guards,
+    set_fence,
 };
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::UnixMs;
 
+/// The markers of an entry. Replicas need none for a request that is behind all writes of its batch.
+fn encode_markers(proposal: &Proposal) -> Vec<u8> {
+    let (mut encoded, mut ops, mut before) = (Vec::new(), proposal.ops.iter(), 0);
+    for batch in &proposal.batches {
+        for (_, marker) in batch.markers.iter().filter(|(_, marker)| marker.writes + marker.rest > 0) {
+            Marker { before: before + marker.before, ..*marker }.encode(&mut encoded);
+        }
+        before += ops.by_ref().take(batch.ops).filter(|op| matches!(op, Op::Write { .. })).count() as u64;
+    }
+    encoded
+}
+
 impl Queue {
     /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as in flight. Answers its
-    /// payload. `header` is asked when nothing is added to the entry any more.
-    pub(crate) fn take(&self, header: impl FnOnce() -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
+    /// payload. `header` is asked when nothing is added to the entry any more, with the earliest time that it may have.
+    pub(crate) fn take(&self, header: impl FnOnce(UnixMs) -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
         let entry = self.waiting.lock().pop_front()?;
         self.in_flight.fetch_add(1, Ordering::AcqRel);
         self.room.notify_waiters();
-        Some(self.close(entry, header(), term))
+        let header = header(entry.not_before);
+        Some(self.close(entry, header, term))
     }
 
     pub(super) fn close(&self, entry: Waiting, (sequence, now, seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {
-        let Waiting { mut log, sweeps, mut proposal, .. } = entry;
+        let Waiting { mut log, sweeps, must_sync, mut proposal, .. } = entry;
         let sources = proposal.batches.iter().flat_map(|batch| &batch.sources);
         let new = sources.filter(|source| !self.texts.lock().will_have(&source.id));
         let new: Sources = new.map(|source| (source.id, Arc::clone(source))).collect();
         if !new.is_empty() {
             insert_settings(&mut log, SCRIPT_TEXT, new.values().map(|source| &*source.text));
+        }
+        if proposal.batches.iter().any(|batch| !batch.markers.is_empty()) {
+            insert_settings(&mut log, UNDOABLE, [&encode_markers(&proposal)[..]].into_iter());
         }
         let level = Level::in_force();
         if level >= Level::INTEGRITY && proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {
@@ -40,7 +57,9 @@ impl Queue {
                 insert_settings(&mut log, FULL_KEYSPACES, [&full[..]].into_iter());
             }
         }
-        if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
+        if self.knows_locks() {
+            self.append_forgets(&mut log);
+        } else if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
             let guarded = proposal.batches.iter_mut().map(|batch| std::mem::take(&mut batch.is_guarded));
             if guarded.filter(|&was_guarded| was_guarded).count() > 0 {
                 remove_guards(&mut log);
@@ -48,6 +67,9 @@ impl Queue {
         }
         Header { level, now, seed, origin: self.origin, sequence }.write(&mut log);
         set_fence(&mut log, term);
+        if must_sync {
+            mark_for_sync(&mut log);
+        }
         if sweeps {
             Encoder(&mut log).expire(now, self.sweep_max_keys.load(Ordering::Relaxed));
         }

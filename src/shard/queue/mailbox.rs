@@ -1,7 +1,7 @@
 //! The mailbox through which a connection gets its replies and is woken.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -26,6 +26,10 @@ pub struct Mailbox {
     worked_ns: AtomicU64,
     /// The client's [`TrackerId`].
     tracker: AtomicU64,
+    /// The last batch was not executed, perhaps because of a locked slot.
+    met_lock: AtomicBool,
+    /// So many requests at the end of the last batch have no reply.
+    handed_back: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -149,6 +153,32 @@ impl Mailbox {
         state.outcome = None;
         state.done = true;
         state.waker.take()
+    }
+
+    /// Notes that a lock may be why the batch is not executed; to be called before it is bounced.
+    pub(in crate::shard) fn note_lock(&self) {
+        self.met_lock.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a lock was [noted](Self::note_lock) since the last call.
+    #[inline]
+    pub(in crate::shard) fn take_met_lock(&self) -> bool {
+        self.met_lock.load(Ordering::Relaxed) && self.met_lock.swap(false, Ordering::Relaxed)
+    }
+
+    /// Notes how many requests at the end of a batch have no reply; to be called before the others are delivered.
+    #[inline]
+    pub(in crate::shard) fn hand_back(&self, requests: usize) {
+        self.handed_back.store(requests, Ordering::Relaxed);
+    }
+
+    /// How many requests at the end of the last batch were not executed, because a script has left its slots. It is 1 after
+    /// [`serve_read`](crate::shard::Shard::serve_read) of such a script.
+    #[inline]
+    pub fn take_handed_back(&self) -> usize {
+        let requests = self.handed_back.load(Ordering::Relaxed);
+        self.hand_back(0);
+        requests
     }
 
     /// Puts down where the replies end; to be called before they are delivered.

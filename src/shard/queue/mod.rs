@@ -8,6 +8,7 @@
 pub(super) mod command_batch;
 mod deciding;
 mod in_flight;
+mod lock_steps;
 pub(super) mod mailbox;
 mod proposal;
 pub(super) mod replies;
@@ -34,9 +35,11 @@ use crate::clock;
 use crate::limits::{ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::resp::Protocol;
 use crate::script::Source;
+use crate::types::UnixMs;
 use command_batch::{CommandBatch, Op};
 use deciding::Deciding;
 pub(crate) use deciding::{Conditional, CrossEngineWrite, Task, Verdict};
+use lock_steps::Forgets;
 use mailbox::Mailbox;
 use proposal::Done;
 pub(crate) use proposal::{Offer, Proposal};
@@ -51,6 +54,10 @@ struct Waiting {
     sweeps: bool,
     /// Texts of scripts that it will probably have to bring.
     text_bytes: usize,
+    /// The earliest time that it may have.
+    not_before: UnixMs,
+    /// It is synced under any `appendfsync`.
+    must_sync: bool,
     proposal: Proposal,
 }
 
@@ -76,6 +83,12 @@ pub(crate) struct Queue {
     fences: AtomicBool,
     /// The log shows that slots may migrate, although this node may not have heard of that level yet.
     knows_slots: AtomicBool,
+    /// A step of a transaction across shards has been submitted or applied.
+    knows_locks: AtomicBool,
+    /// Every batch has a guard: there are other replicas, or slots may be locked.
+    guards: AtomicBool,
+    /// What rides on the next entry.
+    forgets: Mutex<Forgets>,
     /// What the entries gathered here are executed with. To be locked after `waiting`.
     settings: Mutex<Settings>,
     /// The texts of scripts in the entries that are applied.
@@ -101,6 +114,9 @@ impl Queue {
             origin,
             fences: AtomicBool::new(fences),
             knows_slots: AtomicBool::new(false),
+            knows_locks: AtomicBool::new(false),
+            guards: AtomicBool::new(fences),
+            forgets: Mutex::default(),
             settings: Mutex::default(),
             texts: Mutex::default(),
             waiting: Mutex::default(),
@@ -179,6 +195,7 @@ impl Queue {
 
     /// Gives every entry that is begun from now on a fence.
     pub(super) fn fence_entries(&self) {
+        self.guards.store(true, Ordering::Relaxed);
         self.fences.store(true, Ordering::Relaxed);
     }
 
@@ -210,7 +227,14 @@ impl Queue {
     /// What the guard of a batch names. It is made at any level: the level of an entry is known when that is closed.
     #[inline]
     fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
-        self.fences.load(Ordering::Relaxed).then(|| batch.needs())
+        self.guards.load(Ordering::Relaxed).then(|| self.guard_of(batch))
+    }
+
+    #[inline]
+    fn guard_of(&self, batch: &CommandBatch) -> Needs {
+        let mut needs = batch.needs();
+        needs.is_standalone = !self.fences.load(Ordering::Relaxed);
+        needs
     }
 
     /// Copies a batch into the entry being gathered.
@@ -221,8 +245,12 @@ impl Queue {
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
-        let needs = self.needs(batch);
+        let mut needs = self.needs(batch);
         let mut waiting = self.waiting.lock();
+        if needs.is_none() && self.guards.load(Ordering::Relaxed) {
+            // The first lock was queued just now.
+            needs = Some(self.guard_of(batch));
+        }
         if self.closed.load(Ordering::Relaxed) {
             return Err(Refusal::Stopped);
         }
@@ -302,9 +330,9 @@ impl Queue {
         self.under_way.lock().is_empty() && self.is_empty()
     }
 
-    /// Number of batches that the next entry will have as things are.
+    /// Number of batches and calls of transactions that the next entry will have as things are.
     pub(crate) fn next_batches(&self) -> usize {
-        self.waiting.lock().front().map_or(0, |entry| entry.proposal.batches.len())
+        self.waiting.lock().front().map_or(0, |entry| entry.proposal.batches.len() + entry.proposal.calls.len())
     }
 
     /// Bytes that wait to be proposed.

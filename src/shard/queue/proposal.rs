@@ -1,5 +1,7 @@
 //! What the proposing node keeps of an entry: who waits for it, and for which replies.
 
+use std::collections::VecDeque;
+
 use tokio::sync::oneshot;
 
 use super::command_batch::{Op, Step};
@@ -7,6 +9,7 @@ use super::submitted::Submitted;
 use super::waits::Moments;
 use crate::command::events::Notification;
 use crate::shard::Replies;
+use crate::shard::locks::PendingSteps;
 use crate::shard::slots::Answer;
 
 /// Called when an entry was applied, or failed.
@@ -34,6 +37,8 @@ pub(crate) struct Proposal {
     pub(crate) messages: Vec<Step>,
     /// Who waits for the answer to its step of a migration.
     pub(crate) step: Option<oneshot::Sender<Answer>>,
+    /// Who waits for its records with steps of transactions, in their order. Records that nobody waits for come last.
+    pub(in crate::shard) calls: VecDeque<PendingSteps>,
     /// Called after the entry was applied or failed.
     pub(crate) done: Vec<Done>,
 }

@@ -8,7 +8,7 @@ use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 pub struct Replies {
     /// As the client is sent them.
     pub bytes: ReplyBuffer,
-    /// Where each ends.
+    /// Where each ends. If there are fewer than requests, the others are handed back: nothing of them was executed.
     pub ends: Vec<usize>,
     /// What became of the last command, or of the transaction that is the last.
     pub outcome: CommandOutcome,

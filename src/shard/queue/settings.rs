@@ -7,7 +7,8 @@ use crate::limits::{BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT};
 use crate::script::Source;
 use crate::shard::PlantedPanic;
 use crate::shard::log_entry::{
-    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, WAITERS, settings_of,
+    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, UNDOABLE, WAITERS,
+    settings_of,
 };
 use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::NodeId;
@@ -30,6 +31,8 @@ pub(crate) struct Settings {
     pub(crate) full_keyspaces: FullKeyspaces,
     /// The blocked clients that the entry may serve, encoded.
     pub(crate) waiters: Vec<u8>,
+    /// The markers of the requests that may be undone, encoded.
+    pub(crate) markers: Vec<u8>,
     /// A defect that tests plant.
     pub(crate) planted: Option<PlantedPanic>,
 }
@@ -44,6 +47,7 @@ impl Default for Settings {
             sources: Vec::new(),
             full_keyspaces: FullKeyspaces::default(),
             waiters: Vec::new(),
+            markers: Vec::new(),
             planted: None,
         }
     }
@@ -64,6 +68,8 @@ impl Settings {
                 full_keyspaces = FullKeyspaces::decode(value);
             } else if name == WAITERS {
                 settings.waiters = value.to_vec();
+            } else if name == UNDOABLE {
+                settings.markers = value.to_vec();
             } else if name == PLANTED_PANIC {
                 settings.planted = PlantedPanic::decode(value);
             } else if name == DATABASES {

@@ -10,6 +10,7 @@ use super::replies::failed;
 use crate::command::CommandOutcome;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::script::Source;
+use crate::shard::log_entry::Marker;
 
 /// The answer to commands that nobody has answered.
 const FORGOTTEN: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
@@ -30,13 +31,16 @@ pub(crate) struct Submitted {
     pub(crate) is_guarded: bool,
     /// See [`CommandBatch::be_part`].
     pub(crate) is_part: bool,
+    /// Its requests that may be undone, by their numbers.
+    pub(crate) markers: Vec<(usize, Marker)>,
     /// Number of its replies.
-    replies: usize,
+    pub(crate) replies: usize,
     is_answered: Cell<bool>,
 }
 
 impl Submitted {
     pub(crate) fn new(batch: &CommandBatch, mailbox: &Arc<Mailbox>, protocol: Protocol, touch: bool) -> Self {
+        mailbox.hand_back(0);
         Self {
             mailbox: Arc::clone(mailbox),
             protocol,
@@ -46,6 +50,7 @@ impl Submitted {
             sources: batch.sources.values().cloned().collect(),
             is_guarded: false,
             is_part: batch.is_part,
+            markers: if batch.may_be_handed_back() { batch.markers() } else { Vec::new() },
             replies: batch.len(),
             is_answered: Cell::new(false),
         }

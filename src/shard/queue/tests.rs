@@ -18,7 +18,7 @@ fn gathered(queue: &Queue) -> (Vec<u8>, Arc<Mailbox>) {
     let mailbox = Mailbox::new();
     queue.submit_sweep(Box::new(|_applied| ()));
     queue.submit(&set(), &mailbox, Protocol::Resp2, true).expect("there is room");
-    (queue.take(|| (1, UnixMs(77), 0), 5).expect("an entry"), mailbox)
+    (queue.take(|_| (1, UnixMs(77), 0), 5).expect("an entry"), mailbox)
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_batch_has_its_guard_if_slots_may_migrate_when_its_entry_is_closed() {
         let queue = Queue::new(7, fences);
         queue.submit(&set(), &Mailbox::new(), Protocol::Resp2, true).expect("there is room");
         queue.knows_slots.store(knows_slots, Ordering::Relaxed);
-        let entry = queue.take(|| (1, UnixMs(77), 0), 5).expect("an entry");
+        let entry = queue.take(|_| (1, UnixMs(77), 0), 5).expect("an entry");
         let (header, mut records) = Header::read(&entry).unwrap();
         let mut all = std::iter::from_fn(|| records.next(&mut Vec::new()).unwrap());
         let has_guard = all.any(|record| matches!(record, Record::Guard(_)));

@@ -14,15 +14,16 @@ use super::store_lock::READ_TIMEOUT;
 use crate::clock;
 use crate::command::CommandOutcome;
 use crate::command::error::OUT_OF_MEMORY;
-use crate::limits::{OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
+use crate::limits::{LOCK_WAIT_MAX, OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
 use crate::raft::{Leadership, MembershipError, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
+use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::queue::command_batch::{Op, Step};
 use crate::shard::write::{cross_engine, proposer};
-use crate::shard::{CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, wait_done};
+use crate::shard::{CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys, wait_done};
 use crate::stats::counters::{ReplicaUsage, Tally};
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
@@ -57,7 +58,7 @@ pub enum Executed {
     NotLeader(Option<NodeId>),
     /// Nothing was executed: the answer to every command.
     Refused(&'static str),
-    /// Nothing was executed and nothing will be: the shard does not own all slots of the batch.
+    /// Nothing was executed and nothing will be: the shard does not own all slots of the batch, or [turns it away](Shard::turns_away).
     Moved(Moved),
 }
 
@@ -219,15 +220,43 @@ impl Shard {
         steps.iter().any(|step| self.spans_engines(step.spec, step.db, &step.borrowed()))
     }
 
-    /// Executes a batch, on whatever replica this is, and waits for its replies.
+    /// Executes a batch, on whatever replica this is, and waits for its replies. On the leader, a batch that meets a locked slot
+    /// waits for its turn; on a follower it is not executed.
     pub async fn execute(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,
     ) -> Executed {
+        if let Some(watch) = batch.condition {
+            batch.watched_slots = self.watched_slots(watch);
+        }
+        // A write may have come through the log already, or be sure to be skipped there.
+        let was_skipped = mailbox.take_met_lock();
+        let mut must_wait = !batch.is_read_only() && (was_skipped || self.meets_lock(batch));
+        let mut deadline = None;
         loop {
-            let executed = self.execute_once(batch, mailbox, options).await;
+            let mut ticket = None;
+            if must_wait {
+                let until = *deadline.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
+                if clock::instant() < until {
+                    ticket = Box::pin(self.wait_in_line(batch.needs().to_vec(), Mode::Shared, until)).await;
+                }
+                if ticket.is_none() {
+                    return if self.is_leader() {
+                        Executed::Refused(SLOTS_LOCKED)
+                    } else {
+                        Executed::NotLeader(self.leader())
+                    };
+                }
+            }
+            let executed = self.execute_once(batch, mailbox, options, ticket).await;
+            let is_moved = matches!(&executed, Executed::Moved(moved) if !moved.slots.is_empty());
+            must_wait =
+                mailbox.take_met_lock() && !is_moved && !matches!(executed, Executed::Done(_)) && self.is_leader();
+            if must_wait {
+                continue;
+            }
             let Executed::Moved(moved) = &executed else { return executed };
             let slots: Vec<_> = moved.slots.iter().map(|&(slot, _)| slot).collect();
             if slots.is_empty() || !Box::pin(self.wait_for_take(&slots)).await {
@@ -238,7 +267,7 @@ impl Shard {
         }
     }
 
-    /// The answer to a batch that was not executed, for lack of leadership or of a slot.
+    /// The answer to a batch that was not executed, for lack of leadership or of a slot, or because of a lock.
     fn not_executed(&self, batch: &CommandBatch) -> Executed {
         match self.moved(batch) {
             Some(moved) => Executed::Moved(moved),
@@ -250,11 +279,13 @@ impl Shard {
         }
     }
 
+    /// The batch keeps its `ticket` until no lock can overtake it.
     async fn execute_once(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,
+        ticket: Option<Ticket>,
     ) -> Executed {
         if self.lifecycle.is_out_of_service() {
             return Executed::NotLeader(None);
@@ -275,6 +306,9 @@ impl Shard {
         }
         if !self.is_leader() {
             return Executed::NotLeader(self.leader());
+        }
+        if self.turns_away(batch) {
+            return Executed::Moved(Moved { shard: self.id, slots: Vec::new() });
         }
         if self.must_wait_for_eviction(batch) && !Box::pin(self.counters.budget.room()).await {
             return Executed::Refused(OUT_OF_MEMORY);
@@ -313,6 +347,8 @@ impl Shard {
                 Err(Refusal::Stopped) => return Executed::NotLeader(None),
             }
         }
+        // What the proposer decides has no place in the log yet.
+        let _ticket = ticket.filter(|_| steps.is_some() || batch.condition.is_some());
         let mut bytes = ReplyBuffer::default();
         match wait_done(mailbox, &mut bytes).await {
             Some(outcome) => Executed::Done(Replies { bytes, ends: mailbox.take_ends(), outcome }),
@@ -359,6 +395,11 @@ impl Shard {
                 replies.reply(options.protocol).null_array();
                 return Executed::Done(Replies::single(replies, CommandOutcome::Nothing));
             }
+            if store.has_locks() && !batch.watched_slots.iter().all(|&slot| store.serves(slot)) {
+                drop(store);
+                mailbox.note_lock();
+                return self.not_executed(batch);
+            }
             let mut args = Vec::new();
             let locked = clock::instant();
             let mut begun = locked;
@@ -378,10 +419,18 @@ impl Shard {
                     return Executed::Refused("ERR a forwarded command was damaged");
                 }
                 let scope = batch.scope.as_ref();
-                if !scope.map_or_else(|| owns_keys(&store, spec, &args, inner > 0), |it| it.is_subset(store.owned())) {
-                    // Reads can be repeated, so the replies so far are dropped.
-                    drop(store);
-                    return self.not_executed(batch);
+                if !scope.map_or_else(|| serves_keys(&store, spec, &args, inner > 0), |it| it.is_subset(store.owned()))
+                {
+                    let is_locked = scope.is_none() && owns_keys(&store, spec, &args, inner > 0);
+                    let is_stale = options.policy == ReadPolicy::Stale && batch.condition.is_none();
+                    if !(is_locked && is_stale) {
+                        // Reads can be repeated, so the replies so far are dropped.
+                        drop(store);
+                        if is_locked {
+                            mailbox.note_lock();
+                        }
+                        return self.not_executed(batch);
+                    }
                 }
                 let mut context = self.read_context(&store, &shared, db, now);
                 (context.touch, context.now, context.scope) = (options.touch, self.not_before_applied(now), scope);
@@ -389,6 +438,14 @@ impl Shard {
                 let reply = &mut replies.reply(options.protocol);
                 let (executed, ended) = self.serve_read(&read, &context, reply, &mut tally, mailbox);
                 begun = ended;
+                if executed.has_left() {
+                    // Its request is handed back with those behind it.
+                    let (start, is_cut) = (ends.last().copied().unwrap_or(0), replies.is_cut());
+                    replies.take_back(start, is_cut);
+                    mailbox.hand_back(batch.len() - ends.len());
+                    (ops, outcome) = (Default::default(), CommandOutcome::Done);
+                    break;
+                }
                 if inner == 0 {
                     outcome = executed;
                 }
@@ -405,7 +462,7 @@ impl Shard {
         }
         mailbox.note_work(worked);
         tally.flush(&self.counters);
-        self.counters.reads_of(options.policy).fetch_add(batch.len() as u64, Ordering::Relaxed);
+        self.counters.reads_of(options.policy).fetch_add(ends.len() as u64, Ordering::Relaxed);
         if has_due == Some(true) {
             self.sweep_due().await;
         }

@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
 use crate::clock;
-use crate::command::events::EventClass;
+use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
 use crate::level::Level;
 use crate::resp::Reply;
@@ -53,7 +53,8 @@ impl Shard {
         }
     }
 
-    /// Executes a read and counts it. Answers what became of it and when it ended.
+    /// Executes a read and counts it. Answers what became of it and when it ended. A script that leaves its slots has no reply,
+    /// and is [handed back](Mailbox::take_handed_back).
     #[inline]
     pub fn serve_read(
         &self,
@@ -70,6 +71,11 @@ impl Shard {
             fail(CommandError::Text(format!("ERR {error}")), reply, start)
         });
         let ended = clock::instant();
+        if outcome.has_left() {
+            reply.truncate(start);
+            mailbox.hand_back(1);
+            return (outcome, ended);
+        }
         let nanos = ended.duration_since(begun).as_nanos() as u64;
         let (spec, args) = as_sent(spec, args);
         self.counters.load.observe(spec, args, nanos, || self.is_leader());
@@ -80,6 +86,27 @@ impl Shard {
             tally.note(&self.counters, (spec, args), nanos, &outcome, || mailbox.origin());
         }
         (outcome, ended)
+    }
+
+    /// Executes a read that may be dropped. Its `keymiss` events are added to `missed` instead of being published.
+    #[inline]
+    pub(in crate::shard) fn execute_read_quietly(
+        &self,
+        spec: &'static CommandSpec,
+        context: &ReadContext<'_>,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+        (tally, missed): (&mut Tally, &mut Vec<Notification>),
+    ) -> StorageResult<CommandOutcome> {
+        if !context.shared.events.has(EventClass::KeyMiss) {
+            return self.execute_read(spec, context, args, reply, tally);
+        }
+        let shared = &Shared { events: EventFilter::OFF, ..*context.shared };
+        let (rng, hits, misses, found_nothing) = (context.rng.clone(), 0.into(), 0.into(), Cell::default());
+        let quiet = ReadContext { shared, rng, hits, misses, found_nothing, ..*context };
+        let outcome = self.execute_read(spec, &quiet, args, reply, tally);
+        missed.extend(misses_of_read(&quiet, spec, args));
+        outcome
     }
 
     /// Executes a read and counts its hits and misses.
@@ -109,7 +136,7 @@ impl Shard {
                 // It looks at all keys.
                 block_in_place(|| handler(context, args, reply))
             } else if spec.flags.has(Flags::SCRIPT) {
-                self.read_script(context, args, reply, tally)
+                self.read_script(context, (spec, args), reply, tally)
             } else {
                 handler(context, args, reply)
             }

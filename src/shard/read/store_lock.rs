@@ -14,7 +14,7 @@ use crate::clock;
 use crate::command::table;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
-use crate::shard::log_entry::{Header, Record};
+use crate::shard::log_entry::{Header, Record, must_sync};
 use crate::shard::queue::Proposal;
 use crate::shard::queue::command_batch::Op;
 use crate::stats::counters::Tally;
@@ -34,7 +34,8 @@ const BUSY_LOOK: Duration = Duration::from_millis(50);
 /// Whether an entry may take long: it has commands whose work depends on what their keys hold, or an engine may wait for the
 /// disk.
 pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Option<&Proposal>) -> bool {
-    if shard.has_row_engines() {
+    // An entry with a commit is synced, and does not show its work.
+    if shard.has_row_engines() || must_sync(payload) {
         return true;
     }
     if let Some(proposal) = proposal {

@@ -35,6 +35,8 @@
 //!      | 'r' number       the same, and the process before may have executed it
 //!      | 'w' number       the command of a blocked client that the entry carries, from 0 on
 //!      | 'rw' number      the same, and the process before may have executed it
+//!      | 't' number       an operation of the transactions that the entry commits, from 1 on
+//!      | 'rt' number      the same, and the process before may have executed it
 //!      | 's' number       a sweep
 //!      | '-'              anything else; 0 in old files
 //! ```
@@ -66,6 +68,8 @@ pub(in crate::shard) enum Part {
     Command(u64),
     /// A blocked client's command, by its position among the entry's waiters.
     Waiter(usize),
+    /// An operation of the transactions that it commits, from 1 on.
+    Operation(u64),
     /// A sweep of expired keys, from 1 on.
     Sweep(u64),
     /// Anything else.
@@ -174,7 +178,7 @@ impl Panics {
         let until = if self.replicated { " until another replica applies it and is copied" } else { "" };
         match noted[position] {
             ref known if known.may_be_left_out() => String::new(),
-            Known { part: Part::Command(_) | Part::Waiter(_), .. } => format!(
+            Known { part: Part::Command(_) | Part::Waiter(_) | Part::Operation(_), .. } => format!(
                 ". Its client may have been told that it was executed, so it is retried at every start{until}; to \
                  skip it, remove the 'r' from its line in {}",
                 self.path.display()
@@ -226,7 +230,7 @@ impl Known {
     /// Whether no client was told that it is done.
     fn may_be_left_out(&self) -> bool {
         match self.part {
-            Part::Command(_) | Part::Waiter(_) => !self.is_old,
+            Part::Command(_) | Part::Waiter(_) | Part::Operation(_) => !self.is_old,
             Part::Sweep(_) => true,
             Part::Other => false,
         }
@@ -238,6 +242,7 @@ impl Known {
         let (is_old, part) = part.strip_prefix('r').map_or((false, part), |rest| (true, rest));
         let part = match (part.strip_prefix('w'), part.strip_prefix('s')) {
             _ if matches!(part, "-" | "0") => Part::Other,
+            _ if part.starts_with('t') => Part::Operation(part[1..].parse().ok()?),
             (Some(waiter), _) => Part::Waiter(waiter.parse().ok()?),
             (_, Some(sweep)) => Part::Sweep(sweep.parse().ok()?),
             _ => Part::Command(part.parse().ok()?),
@@ -252,6 +257,7 @@ fn write(path: &Path, known: &[Known]) -> io::Result<()> {
         let part = match part {
             Part::Command(number) => format!("{}{number}", if *is_old { "r" } else { "" }),
             Part::Waiter(position) => format!("{}w{position}", if *is_old { "r" } else { "" }),
+            Part::Operation(number) => format!("{}t{number}", if *is_old { "r" } else { "" }),
             Part::Sweep(number) => format!("s{number}"),
             Part::Other => "-".to_owned(),
         };

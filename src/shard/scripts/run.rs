@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLockReadGuard;
+use smallvec::SmallVec;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::clock::{self, processor_time};
@@ -20,7 +21,7 @@ use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
 use crate::shard::apply::guard;
 use crate::shard::{CommandBatch, Shard};
-use crate::stats::counters::Tally;
+use crate::stats::counters::{CommandStats, Tally};
 use crate::stats::scripts::LongScript;
 use crate::storage::EngineKind;
 use crate::storage::store::Store;
@@ -38,6 +39,9 @@ pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
 const FOLLOWER_PATIENCE: u32 = 2;
 /// FUNCTION STATS shows so many arguments, and so many bytes of each.
 const SHOWN_MAX: usize = 128;
+
+/// A script's commands are counted at the latest when they are so many, even if it is handed back afterwards.
+const UNCOUNTED_MAX: usize = 1024;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const TOO_SLOW: &str = "ERR the script was stopped: it took far more time than script-max-steps should allow";
@@ -92,6 +96,11 @@ struct Run<'r> {
     interruption: Option<&'static str>,
     /// Once it is long: its entry in the list, and the thread's processor time at which it has escaped.
     long: Option<(Arc<LongScript>, Duration)>,
+    /// Its commands, with their times and whether they failed. They are not counted if the script is handed back.
+    executed: SmallVec<[(&'r CommandStats, u64, bool); 8]>,
+    /// The same for its refused commands, and for the errors that it has caught.
+    rejected: Vec<&'static CommandSpec>,
+    errors: Vec<String>,
 }
 
 impl Shard {
@@ -102,9 +111,23 @@ impl Shard {
         reply: &mut Reply<'_>,
         execute: &mut Execute<'_>,
     ) -> Ran {
-        let mut run =
-            Run { shard: self, args, occasion, execute, command_ns: 0, began: None, interruption: None, long: None };
+        let mut run = Run {
+            shard: self,
+            args,
+            occasion,
+            execute,
+            command_ns: 0,
+            began: None,
+            interruption: None,
+            long: None,
+            executed: SmallVec::new(),
+            rejected: Vec::new(),
+            errors: Vec::new(),
+        };
         let result = script::run(args, environment, &mut run, reply);
+        if !matches!(result, Err(CommandError::Left)) {
+            run.count();
+        }
         let took = run.began.map_or(Duration::ZERO, |(first, _)| first.elapsed());
         Ran { result, interruption: run.interruption, took }
     }
@@ -113,10 +136,12 @@ impl Shard {
     pub(in crate::shard) fn read_script(
         &self,
         context: &ReadContext<'_>,
-        args: &[&[u8]],
+        (spec, args): (&CommandSpec, &[&[u8]]),
         reply: &mut Reply<'_>,
         tally: &mut Tally,
     ) -> CommandResult {
+        // Only a stale read gets here while its own keys are locked.
+        let ignores_locks = context.store.has_locks() && !guard::serves_keys(context.store, spec, args, false);
         let seed = || context.with_rng(Rng::next_u64);
         let environment = Environment {
             db: context.db,
@@ -126,16 +151,21 @@ impl Shard {
             shared: *context.shared,
             full_keyspaces: FullKeyspaces::NONE,
         };
-        self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {
-            if let Some(error) = guard::refusal_in_script(context.store, spec, args) {
+        let (look_ups, mut missed) = ((tally.hits, tally.misses), Vec::new());
+        let ran = self.run_script(args, (environment, Occasion::Read), reply, &mut |spec, db, args, reply| {
+            if let Some(error) = guard::refusal_in_script(context.store, spec, args, ignores_locks) {
                 return Ok(CommandOutcome::Failed(error));
             }
             let (rng, hits, misses, found_nothing) = (Rng::new(seed()).into(), 0.into(), 0.into(), Cell::default());
             let context = ReadContext { db, rng, hits, misses, found_nothing, ..*context };
-            self.execute_read(spec, &context, args, reply, tally).map_err(Abort::Storage)
-        })
-        .result
-        .map_err(Fault::to_reply)
+            self.execute_read_quietly(spec, &context, args, reply, (&mut *tally, &mut missed)).map_err(Abort::Storage)
+        });
+        if matches!(ran.result, Err(CommandError::Left)) {
+            (tally.hits, tally.misses) = look_ups;
+        } else {
+            self.notify_all(context.shared.events, &missed);
+        }
+        ran.result.map_err(Fault::to_reply)
     }
 
     /// The store for a batch of reads. A batch with scripts also needs a permit, for which it waits without a lock or a thread.
@@ -172,6 +202,11 @@ impl Shard {
 pub(in crate::shard) struct OneEngine(Option<EngineKind>);
 
 impl OneEngine {
+    /// Whether an error of [`admit`](Self::admit) is about the engine.
+    pub(in crate::shard) fn has_refused(error: &CommandError) -> bool {
+        matches!(error, CommandError::Static(OTHER_ENGINE))
+    }
+
     /// The engine of a command, if that is the script's.
     pub(in crate::shard) fn admit(
         &mut self,
@@ -181,7 +216,7 @@ impl OneEngine {
     ) -> Result<EngineKind, CommandError> {
         let placement = store.placement();
         let used = || EngineKind::ALL.into_iter().filter(|&kind| placement.uses(kind));
-        let mut engines = smallvec::SmallVec::<[EngineKind; 8]>::new();
+        let mut engines = SmallVec::<[EngineKind; 8]>::new();
         if used().count() == 1 || matches!(spec.databases, Databases::Whole(_) | Databases::All) {
             engines.extend(used());
         } else {
@@ -201,6 +236,18 @@ impl OneEngine {
 }
 
 impl Run<'_> {
+    /// Adds its commands so far to the statistics.
+    fn count(&mut self) {
+        let counters = &self.shard.counters;
+        for (stats, nanos, has_failed) in self.executed.drain(..) {
+            stats.record(nanos, has_failed, counters.tracks_latency());
+        }
+        for spec in self.rejected.drain(..) {
+            counters.of(spec).rejected.fetch_add(1, Relaxed);
+        }
+        self.errors.drain(..).for_each(|text| counters.errors.count(&text));
+    }
+
     fn become_long(&self, begun: Instant) -> (Arc<LongScript>, Duration) {
         let (invocation, request) = Invocation::split(self.args).expect("it runs");
         let name = invocation.kind.spec().name.to_ascii_lowercase().into_bytes();
@@ -243,17 +290,21 @@ impl Host for Run<'_> {
     }
 
     fn note(&mut self, event: Event<'_>) {
-        let counters = &self.shard.counters;
+        let shard = self.shard;
+        let counters = &shard.counters;
         let Some(observer) = counters.scripts.observer.get().filter(|_| self.occasion.is_counted()) else { return };
         match event {
             Event::Executed(spec, db, args, has_failed) => {
                 let nanos = std::mem::take(&mut self.command_ns);
-                counters.of_request(spec, args).record(nanos, has_failed, counters.tracks_latency());
+                self.executed.push((counters.of_request(spec, args), nanos, has_failed));
                 observer.executed(spec, db, args);
             }
-            Event::Rejected(spec) => drop(counters.of(spec).rejected.fetch_add(1, Relaxed)),
+            Event::Rejected(spec) => self.rejected.push(spec),
             Event::Denied(user, denial) => observer.denied(user, denial),
-            Event::Error(text) => counters.errors.count(text),
+            Event::Error(text) => self.errors.push(text.to_owned()),
+        }
+        if self.executed.len() + self.rejected.len() >= UNCOUNTED_MAX {
+            self.count();
         }
     }
 

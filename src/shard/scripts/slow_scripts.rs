@@ -149,7 +149,13 @@ impl Shard {
             tracing::error!(shard = self.id.0, %error, "cannot record the completion of a slow script");
             // Later writes must not build on a script that a somewhat slower replay would cut off.
             let is_near_limit = ran.took >= ESCAPE_MIN / 10;
-            return Err(if is_near_limit { StorageError::Io(error).into() } else { CommandError::Static(NOT_NOTED) });
+            if is_near_limit {
+                return Err(StorageError::Io(error).into());
+            }
+            // One that has left its slots must be undone here as everywhere.
+            if !matches!(ran.result, Err(CommandError::Left)) {
+                return Err(CommandError::Static(NOT_NOTED));
+            }
         }
         ran.result
     }

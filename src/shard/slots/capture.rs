@@ -18,9 +18,11 @@ use smallvec::SmallVec;
 
 use crate::codec::push_sized;
 use crate::command::{Access, CommandSpec, Databases, Flags, Shards, keys_of};
+use crate::level::Level;
 use crate::limits::{
     MIGRATION_PART_BYTES, MIGRATION_SLOT_TAIL_MAX_BYTES, MIGRATION_SMALL_PART_ARGS, MIGRATION_TAIL_MAX_BYTES,
 };
+use crate::shard::events::key_events::{ChangedKeys, changed_keys};
 use crate::shard::log_entry::{Encoder, HEADER_BYTES, Header};
 use crate::shard::queue::Settings;
 use crate::storage::store::Store;
@@ -81,8 +83,10 @@ pub(in crate::shard) struct Capture {
     context: Vec<u8>,
     /// The last fragment has that context.
     has_context: bool,
-    /// The time of the last entry.
+    /// The time of the last entry, or of the transaction that it commits.
     now: UnixMs,
+    level: Level,
+    databases: u16,
     /// The time of the entry that has given the slots.
     given_at: Option<UnixMs>,
     end: Option<CopyEnded>,
@@ -103,6 +107,8 @@ impl Capture {
             context,
             has_context: false,
             now,
+            level: Level::FIRST,
+            databases: 0,
             given_at: None,
             end: None,
             scratch,
@@ -115,13 +121,49 @@ impl Capture {
             // A key that has expired for clients would live again at the target.
             self.overtake("the shard's clock moved backwards");
         }
-        self.now = header.now;
+        self.set_context(header, settings);
+        self.end.is_none() && self.given_at.is_none()
+    }
+
+    /// Notes how the next writes are executed. A commit has an earlier time than its entry, which is no step back: nobody has
+    /// seen its slots since then.
+    pub(in crate::shard) fn set_context(&mut self, header: &Header, settings: &Settings) {
+        (self.now, self.level, self.databases) = (header.now, header.level, settings.databases);
         self.context.clear();
         self.context.resize(HEADER_BYTES, 0);
         header.write(&mut self.context);
         settings.write(&mut Encoder(&mut self.context));
         self.has_context = false;
-        self.end.is_none() && self.given_at.is_none()
+    }
+
+    /// An empty capture for writes that may be undone. They count when it is [appended](Self::append).
+    pub(in crate::shard) fn stage(&self) -> Self {
+        let (slots, context) = (self.slots.clone(), self.context.clone());
+        Self { slots, context, fragments: VecDeque::new(), bytes: 0, has_context: false, scratch: Vec::new(), ..*self }
+    }
+
+    /// Takes over what was [staged](Self::stage).
+    pub(in crate::shard) fn append(&mut self, mut staged: Self) {
+        if let Some(why) = staged.end {
+            self.give_up(why);
+        } else if staged.bytes > 0 && self.bytes > self.max_bytes {
+            self.give_up(CopyEnded::TooSlow);
+        } else if self.end.is_none() && self.given_at.is_none() {
+            self.bytes += staged.bytes;
+            self.fragments.append(&mut staged.fragments);
+        }
+    }
+
+    /// Whether a command changes a key of the slots and depends on one outside of them, so that it cannot be captured as it is.
+    pub(super) fn is_straddled_by(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        let is_inside = |key: &[u8]| self.slots.contains(slot_of(key));
+        let keys = keys_of(spec, args).unwrap_or_default();
+        let mut changed = keys.iter().filter(|(_, access)| !matches!(access, Access::Read | Access::ReadMeta));
+        self.end.is_none()
+            && self.given_at.is_none()
+            && !matches!(spec.shards, Shards::ByKey { .. })
+            && keys.iter().any(|&(index, _)| !is_inside(args[index]))
+            && changed.any(|&(index, _)| is_inside(args[index]))
     }
 
     /// Captures a command that may have changed something.
@@ -148,7 +190,14 @@ impl Capture {
                 let narrowed: Vec<&[u8]> = args[..1].iter().chain(narrowed).copied().collect();
                 self.command(write, &narrowed);
             }
-            _ => self.overtake("a command used keys both inside and outside these slots"),
+            _ => match changed_keys(spec, db, self.databases, args) {
+                ChangedKeys::Keys(changed) if self.level >= Level::TRANSACTIONS && !store.owns_all() => {
+                    for (db, key) in changed {
+                        self.value(store, Address::new(db, key))?;
+                    }
+                }
+                _ => self.overtake("a command used keys both inside and outside these slots"),
+            },
         }
         Ok(())
     }

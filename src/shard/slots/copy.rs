@@ -8,9 +8,12 @@ use super::capture::{Capture, CopyEnded};
 use super::spool::Spool;
 use super::steps::{CAPTURED, CLOCKS, IMAGE};
 use crate::clock;
+use crate::command::{Flags, find};
 use crate::level::Level;
 use crate::limits::MIGRATION_PART_ARGS;
-use crate::shard::Shard;
+use crate::shard::log_entry::{Record, Records};
+use crate::shard::write::cross_engine::may_span_engines;
+use crate::shard::{CommandBatch, Shard};
 use crate::storage::hash::ClockCursor;
 use crate::storage::store::{SlotImage, Store};
 use crate::storage::{StorageResult, digest};
@@ -56,6 +59,31 @@ impl Shard {
     /// Whether this replica is copying slots. Another leader would have to begin again.
     pub fn is_copying(&self) -> bool {
         self.slots.is_copying.load(Relaxed)
+    }
+
+    /// Whether a batch has a write with keys both inside and outside the slots that are being copied. Its values would be captured
+    /// whole, so it is better executed as a transaction, whose writes have one key each.
+    #[inline]
+    pub fn turns_away(&self, batch: &CommandBatch) -> bool {
+        self.is_copying() && self.straddles_copy(batch)
+    }
+
+    #[cold]
+    fn straddles_copy(&self, batch: &CommandBatch) -> bool {
+        // A watch and a blocked client's place would be lost on the way.
+        if !self.takes_lock_steps() || batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
+            return false;
+        }
+        let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
+        while let Ok(Some(Record::Command { .. })) = records.next(&mut args) {
+            let spec = args.first().and_then(|name| find(name));
+            if let Some(spec) = spec.filter(|spec| may_span_engines(spec) && !spec.flags.has(Flags::BLOCKING))
+                && self.slots.with_capture(|capture| capture.is_straddled_by(spec, &args)) == Some(true)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// The list of keyspaces by which keys are kept, encoded; `None` while it changes or is to change.

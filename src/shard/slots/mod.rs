@@ -143,6 +143,7 @@ impl Shard {
             *self.slots.first.write() = first.clone();
             *holdings = first;
         }
+        store.join_cluster();
         self.show_holdings(&mut store);
     }
 

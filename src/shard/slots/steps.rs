@@ -15,9 +15,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::holdings::{Answer, MigrationId, Step};
 use super::redo::redo;
+use crate::clock;
 use crate::fail_point::FailPoint;
+use crate::limits::LOCK_WAIT_MAX;
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeyEvent;
+use crate::shard::locks::Mode;
 use crate::shard::log_entry::Encoder;
 use crate::storage::store::Store;
 use crate::storage::{KeyspaceRules, StorageError, StorageResult};
@@ -36,10 +39,21 @@ pub fn is_of_image(data: &[u8]) -> bool {
 impl Shard {
     /// Proposes a step as the leader of a term, behind all that is queued. Answers `None` if its outcome is unknown.
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
+        let mut ticket = None;
+        if let Step::Give { migration, .. } = step
+            && self.takes_lock_steps()
+        {
+            let slots = migration.slots.iter().collect();
+            ticket = self.wait_in_line(slots, Mode::Exclusive, clock::instant() + LOCK_WAIT_MAX).await;
+            if ticket.is_none() {
+                return Some(Answer::Refused);
+            }
+        }
         let step = crate::codec::encode(&(term, step)).ok()?;
         let (answer, answered) = tokio::sync::oneshot::channel();
         let (done, applied) = tokio::sync::oneshot::channel();
         let done = Box::new(move |is_applied| {
+            drop(ticket);
             // Who waited may be gone.
             let _ = done.send(is_applied);
         });
@@ -63,7 +77,7 @@ impl Shard {
     ) -> StorageResult<Answer> {
         let unknown = |error: std::io::Error| StorageError::TooNew { what: "log entry", detail: error.to_string() };
         let (term, step): (u64, Step) = crate::codec::decode(step).map_err(unknown)?;
-        if term != place.0 || !suits_engines(store, &step, data) {
+        if term != place.0 || !suits_engines(store, &step, data) || !self.suits_locks(store, &step) {
             return Ok(Answer::Refused);
         }
         self.queue.set_knows_slots(true);
@@ -97,6 +111,15 @@ impl Shard {
             self.tell(KeyEvent::Given(&lost));
         }
         Ok(answer)
+    }
+
+    /// Whether no transaction stands in a step's way. Transactions are named by shard, so they never move.
+    fn suits_locks(&self, store: &Store, step: &Step) -> bool {
+        match step {
+            Step::Give { migration, .. } => !store.has_locks() || migration.slots.is_subset(store.served()),
+            Step::Retire => !self.has_transactions(),
+            _ => true,
+        }
     }
 
     fn apply_part(

@@ -5,6 +5,7 @@
 //!         | version u8 = 4 | now_ms i64 | engines u8 | placement | chunk* | 0 u32 | rows* | 255 u8
 //!         | versions 5 and 6: as 3 and 4, with `chunk | 0 u32` of the `script_texts` behind the placement
 //!         | versions 7 and 8: as 5 and 6, with `chunk | 0 u32` of the holdings behind those; since level 4
+//!         | versions 9 and 10: as 7 and 8, with `chunk | 0 u32` of the locks behind those; since level 5
 //! engines = bit 1: the LSM engine can hold keys, bit 2: the B+ tree engine can
 //! placement = length u32 | bytes        which engine keeps which key, as `storage::placement` draws it
 //! chunk   = length u32 | bytes          as the hash engine writes them, one or a part of a slot
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use crate::level::Level;
 use crate::raft::SnapshotJob;
 use crate::shard::Shard;
+use crate::shard::locks::Locks;
 use crate::shard::scripts::script_texts::ScriptTexts;
 use crate::storage::hash::{HashSnapshot, SlotCursor};
 use crate::storage::rows::FrozenRows;
@@ -45,6 +47,9 @@ const SCRIPTED_WHOLE_BODY_VERSION: u8 = 6;
 /// The same with holdings. A shard whose slots have never changed writes the older ones.
 const MIGRATED_BODY_VERSION: u8 = 7;
 const MIGRATED_WHOLE_BODY_VERSION: u8 = 8;
+/// The same with locks. A shard that knows no transaction and is in its first lock epoch writes the older ones.
+const LOCKED_BODY_VERSION: u8 = 9;
+const LOCKED_WHOLE_BODY_VERSION: u8 = 10;
 /// The same without a placement.
 const UNPLACED_BODY_VERSION: u8 = 1;
 const UNPLACED_WHOLE_BODY_VERSION: u8 = 2;
@@ -68,6 +73,7 @@ pub(in crate::shard) struct Job {
     placement: Vec<u8>,
     texts: Option<Vec<u8>>,
     holdings: Option<Vec<u8>>,
+    locks: Option<Vec<u8>>,
     sync: Vec<SyncJob>,
     /// The rows of row engines, by the engine's number, if they are to be in the body.
     rows: Option<Vec<(u8, Box<dyn FrozenRows>)>>,
@@ -95,6 +101,7 @@ pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
         placement,
         texts: shard.queue.texts().encode(),
         holdings: shard.slots.encode()?,
+        locks: shard.locks.encode()?,
         sync,
         rows: None,
     })
@@ -126,6 +133,7 @@ pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
         placement,
         texts: shard.queue.texts().encode(),
         holdings: shard.slots.encode()?,
+        locks: shard.locks.encode()?,
         sync: Vec::new(),
         rows,
     })
@@ -133,12 +141,14 @@ pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
 
 impl SnapshotJob for Job {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        let Self { shard, snapshot, now_ms, engines, placement, texts, holdings, sync, rows } = *self;
+        let Self { shard, snapshot, now_ms, engines, placement, texts, holdings, locks, sync, rows } = *self;
         for job in sync {
             job().map_err(io::Error::other)?;
         }
         let mut written = HEADER_BYTES as u64;
         out.write_all(&[match (&rows, &texts) {
+            (None, _) if locks.is_some() => LOCKED_BODY_VERSION,
+            (Some(_), _) if locks.is_some() => LOCKED_WHOLE_BODY_VERSION,
             (None, _) if holdings.is_some() => MIGRATED_BODY_VERSION,
             (Some(_), _) if holdings.is_some() => MIGRATED_WHOLE_BODY_VERSION,
             (None, None) => BODY_VERSION,
@@ -150,12 +160,11 @@ impl SnapshotJob for Job {
         out.write_all(&[engines])?;
         out.write_all(&u32::try_from(placement.len()).map_err(io::Error::other)?.to_le_bytes())?;
         out.write_all(&placement)?;
-        if texts.is_some() || holdings.is_some() {
-            written += texts.map_or(Ok(0), |texts| write_chunk(out, &texts))?;
-            out.write_all(&0u32.to_le_bytes())?;
-        }
-        if let Some(holdings) = holdings {
-            written += write_chunk(out, &holdings)?;
+        // Each version has the sections of those before it, which may be empty.
+        let sections = [texts, holdings, locks];
+        let count = sections.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
+        for section in sections.into_iter().take(count) {
+            written += section.map_or(Ok(0), |section| write_chunk(out, &section))?;
             out.write_all(&0u32.to_le_bytes())?;
         }
         if let Some(snapshot) = snapshot {
@@ -234,8 +243,10 @@ fn read_length(input: &mut impl Read) -> io::Result<u64> {
 pub(in crate::shard) fn rests_on_files(body: &Path, body_offset: u64) -> io::Result<bool> {
     let mut header = [0u8; HEADER_BYTES];
     File::open(body)?.read_exact_at(&mut header, body_offset)?;
-    Ok(matches!(header[0], BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION | UNPLACED_BODY_VERSION)
-        && header[9] != 0)
+    Ok(matches!(
+        header[0],
+        BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION | LOCKED_BODY_VERSION | UNPLACED_BODY_VERSION
+    ) && header[9] != 0)
 }
 
 /// Replaces the contents of the hash engine by a snapshot's, and checks that the row engines reach as far.
@@ -251,12 +262,14 @@ pub(in crate::shard) fn restore(
     let mut header = [0u8; HEADER_BYTES];
     input.read_exact(&mut header)?;
     let (whole, is_placed) = match header[0] {
-        BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION => (false, true),
-        WHOLE_BODY_VERSION | SCRIPTED_WHOLE_BODY_VERSION | MIGRATED_WHOLE_BODY_VERSION => (true, true),
+        BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION | LOCKED_BODY_VERSION => (false, true),
+        WHOLE_BODY_VERSION | SCRIPTED_WHOLE_BODY_VERSION | MIGRATED_WHOLE_BODY_VERSION | LOCKED_WHOLE_BODY_VERSION => {
+            (true, true)
+        }
         UNPLACED_BODY_VERSION => (false, false),
         UNPLACED_WHOLE_BODY_VERSION => (true, false),
         other => {
-            let detail = format!("version {other}; this build supports 1 to {MIGRATED_WHOLE_BODY_VERSION}");
+            let detail = format!("version {other}; this build supports 1 to {LOCKED_WHOLE_BODY_VERSION}");
             return Err(io::Error::other(StorageError::TooNew { what: "snapshot", detail }));
         }
     };
@@ -269,9 +282,14 @@ pub(in crate::shard) fn restore(
     if header[0] >= MIGRATED_BODY_VERSION {
         read_chunks(&mut input, |chunk| Ok(crate::codec::decode(chunk).map(|read| holdings = Some(read))?))?;
     }
+    let mut locks = Locks::default();
+    if header[0] >= LOCKED_BODY_VERSION {
+        read_chunks(&mut input, |chunk| Ok(crate::codec::decode_large(chunk).map(|read| locks = read)?))?;
+    }
     *shard.queue.texts() = texts;
     let now_ms = i64::from_le_bytes(header[1..9].try_into().expect("eight bytes"));
     let mut store = shard.store.write();
+    shard.drop_trials();
     if let Some(placement) = placement {
         store.adopt_placement(placement).map_err(io::Error::other)?;
         shard.keyspaces.follow(store.placement());
@@ -291,6 +309,7 @@ pub(in crate::shard) fn restore(
     // Rows may be of later entries than the rest: their sender had them in its files when it started.
     store.note_files();
     shard.restore_holdings(&mut store, holdings);
+    shard.restore_locks(&mut store, locks);
     // Once the shard is open, its snapshots come from the leader.
     let is_all_new = has_new_rows || (header[9] == 0 && shard.group.get().is_some());
     if is_all_new {

@@ -27,6 +27,7 @@ use crate::storage::store::Store;
 use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, StorageResult};
 use crate::types::eviction::{Order, Policy};
 use crate::types::rng::Rng;
+use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
 /// Asks a leader for keys to evict.
@@ -162,6 +163,9 @@ impl Shard {
         let (now, rng) = (self.read_time(clock::now()), Rng::new(self.counters.next_read_seed()));
         let mut samples = store.hash_engine().sample(is_wanted, (order, stride), now, rng);
         samples.retain(|sample| configured.engine_for(sample.db, sample.key) == EngineKind::Hash);
+        if store.has_locks() {
+            samples.retain(|sample| store.serves(slot_of(sample.key)));
+        }
         let keys_max = keys_max.min(EVICTION_ROUND_MAX_KEYS);
         if samples.len() > keys_max {
             samples.select_nth_unstable_by_key(keys_max, |sample| Reverse(sample.rank));
@@ -210,8 +214,8 @@ impl Shard {
         now: UnixMs,
         events: EventFilter,
     ) -> StorageResult<bool> {
-        // The slot may have been given away since the offer.
-        if !store.owns(at.slot) {
+        // The slot may have been given away or locked since the offer.
+        if !store.serves(at.slot) {
             return Ok(false);
         }
         let engine = store.hash_engine_mut();

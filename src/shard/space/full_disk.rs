@@ -30,6 +30,11 @@ impl Shard {
         (!self.refuses_growth() && self.log.admit(batch.log.len())) || self.takes_batch_from_reserve(batch)
     }
 
+    /// The same for the locks or the work of a transaction. What adds no data is let through like a deletion.
+    pub(in crate::shard) fn admit_steps_to_disk(&self, bytes: usize, adds_data: bool) -> bool {
+        (!self.refuses_growth() && self.log.admit(bytes)) || (!adds_data && self.takes_deletions())
+    }
+
     /// Whether deletions can be logged: those of clients, expiry and eviction.
     pub(in crate::shard) fn takes_deletions(&self) -> bool {
         self.log.is_stalled().is_none() && self.log.reserve().covers_deletions()
@@ -71,6 +76,8 @@ impl Shard {
         if self.lifecycle.is_out_of_service() || self.lifecycle.is_stopped() {
             return;
         }
+        // Their forks have the files open.
+        self.drop_trials();
         if let Err(error) = store.shrink_files(room_bytes) {
             // An engine may be closed now: nobody must get to the store.
             self.stop();

@@ -40,6 +40,7 @@ use crate::shard::apply::guard::NOT_OWNED;
 use crate::shard::apply::outcome::conclude;
 use crate::shard::events::key_events::{ChangedKeys, KeyBefore, changed_keys};
 use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
+use crate::shard::locks::SLOTS_LOCKED;
 use crate::shard::log_entry::Encoder;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
@@ -91,6 +92,8 @@ enum Stop {
     Fails(String),
     /// Nothing is executed, and this is the reply.
     Refused(&'static str),
+    /// A script has left its slots. Nothing is executed, and there is no reply.
+    Left,
 }
 
 /// The values that a dry run works on.
@@ -114,6 +117,8 @@ pub(in crate::shard) struct Changes {
     messages: Vec<Step>,
     /// The error of a script that was killed or took too long. None of the changes counts then.
     interruption: Option<&'static str>,
+    /// A script has left its slots. None of the changes counts then either.
+    has_left: bool,
 }
 
 /// Whether a command may read one engine and change another. `databases` is how many there are.
@@ -186,14 +191,17 @@ impl Shard {
             return None;
         };
         if !waiting.is_empty() {
-            // Their effects are the next entry, so no hand-over comes between.
+            // Their effects are the next entry, so no hand-over and no lock comes between.
             let store = self.store.read();
             waiting.retain(|commands| {
-                let is_owned = commands.needs.are_owned(&store);
-                if !is_owned {
+                let is_served = commands.needs.are_served(&store);
+                if !is_served {
+                    if store.has_locks() {
+                        commands.submitted.mailbox.note_lock();
+                    }
                     commands.submitted.bounce();
                 }
-                is_owned
+                is_served
             });
         }
         while !waiting.is_empty() {
@@ -234,6 +242,11 @@ impl Shard {
                     let refusal = Replies::error(text, 1, waiting[0].submitted.protocol);
                     return Plan { replies: vec![refusal], ..Plan::default() };
                 }
+                Err((_, Stop::Left)) => {
+                    self.counters.cross_shard.undone_scripts.fetch_add(1, Ordering::Relaxed);
+                    waiting[0].submitted.mailbox.hand_back(1);
+                    return Plan { replies: vec![Replies::default()], ..Plan::default() };
+                }
                 Err((_, Stop::Fails(text))) => {
                     why = text;
                     break;
@@ -254,7 +267,10 @@ impl Shard {
         waiting: &[CrossEngineWrite],
         asked: &BTreeSet<Key>,
     ) -> Result<Plan, (usize, Stop)> {
-        let scratch = Store::scratch(store.encoding());
+        let mut scratch = Store::scratch(store.encoding());
+        if store.is_in_cluster() && store.owns_all() {
+            scratch.join_cluster();
+        }
         let mut scene = Scene { store, now, scratch, before: BTreeMap::new(), changed: BTreeSet::new() };
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
@@ -307,8 +323,14 @@ impl Shard {
             if more.iter().any(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(stops(Stop::Refused(NOT_OWNED)));
             }
+            if more.iter().any(|(_, key)| !store.serves(slot_of(key))) {
+                return Err(stops(Stop::Refused(SLOTS_LOCKED)));
+            }
             if !more.is_empty() {
                 return Err(stops(Stop::Asks(more)));
+            }
+            if changes.has_left {
+                return Err(stops(Stop::Left));
             }
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
             if self.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
@@ -347,6 +369,10 @@ impl Shard {
             let command = (step.spec, step.db, &step.borrowed()[..]);
             let executed =
                 self.run_step(scratch, (now, seed.wrapping_add(ordinal)), command, &mut changes, &mut reply)?;
+            if executed.has_left() {
+                changes.has_left = true;
+                break;
+            }
             if !is_transaction {
                 outcome = executed;
             }

@@ -32,11 +32,11 @@ impl Shard {
     }
 
     /// Lets the shard's time go back to that of the header, from the time of the last entry. Keys whose time had come by then
-    /// are removed: to reads they were gone. To be called by the proposer, with nothing under way.
+    /// are removed: to reads they were gone. It waits until no slot is locked. To be called by the proposer, with nothing under way.
     pub(super) fn decide_to_go_back(&self, header: Header) -> Option<Vec<u8>> {
         let leadership = *self.leadership().borrow();
         let may_write = leadership.role == Role::Leader && self.group().applied_term() == leadership.term;
-        if !may_write || self.expiry_is_paused() {
+        if !may_write || self.expiry_is_paused() || self.oldest_lock().is_some() {
             return None;
         }
         let from = self.time.applied();

@@ -104,8 +104,8 @@ pub(in crate::shard) async fn propose_forever(shard: Arc<Shard>) {
             }
             expected = shard.queue.next_batches();
             // Not before the commands are taken: none is executed at a time before it was sent.
-            let header = || {
-                last_now = choose(sequence, last_now);
+            let header = |not_before: UnixMs| {
+                last_now = choose(sequence, last_now.max(not_before));
                 (sequence, last_now, clock_seed(last_now, sequence))
             };
             let Some(mut payload) = shard.queue.take(header, term) else { break };
@@ -182,6 +182,9 @@ fn abandon(shard: &Shard, sequence: u64, error: &ProposeError) {
 pub(in crate::shard) fn bounce(mut proposal: Proposal) {
     for batch in proposal.clients() {
         batch.bounce();
+    }
+    for call in std::mem::take(&mut proposal.calls) {
+        call.bounce();
     }
     for done in proposal.done {
         done(false);

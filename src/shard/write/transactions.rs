@@ -7,12 +7,16 @@ use super::deciding::Header;
 use crate::clock;
 use crate::command::{CommandOutcome, Flags, find};
 use crate::shard::events::key_events::{ChangedKeys, changed_keys, is_there};
+use crate::shard::locks::Mode;
 use crate::shard::log_entry::{Record, Records};
 use crate::shard::queue::{Conditional, Verdict};
 use crate::shard::{SentTo, Shard, WatchId};
 use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, UnixMs};
+
+/// How long a WATCH waits for a locked slot. After that it begins all the same, and its transaction may be answered nil.
+const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What became of a WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +44,20 @@ impl Shard {
     /// the watch is kept.
     pub fn watch_now(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Option<Watched> {
         let term = self.leadership().borrow().term;
-        let store = self.read()?;
+        let store = self.read().filter(|store| !has_locked_key(store, keys))?;
         Some(self.watch_keys(&store, term, db, keys, to, lasts))
     }
 
     /// Watches keys, or adds them to a watch.
     pub async fn watch(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Watched {
+        // The commit would count as a change, although the client may have seen it on another shard already.
+        let is_locked = self.has_locks() && has_locked_key(&self.replica(), keys);
+        let _ticket = if is_locked {
+            let slots = keys.iter().map(|key| slot_of(key)).collect();
+            self.wait_in_line(slots, Mode::Shared, clock::instant() + WATCH_WAIT_MAX).await
+        } else {
+            None
+        };
         let term = self.leadership().borrow().term;
         if !self.read_barrier().await {
             return Watched::NotLeader(self.leader());
@@ -123,6 +135,10 @@ impl Shard {
         }
         payload
     }
+}
+
+fn has_locked_key(store: &Store, keys: &[&[u8]]) -> bool {
+    store.has_locks() && keys.iter().map(|key| slot_of(key)).any(|slot| store.owns(slot) && !store.serves(slot))
 }
 
 impl Changes {

@@ -1,10 +1,14 @@
 //! One logical database: a table for each slot that has keys, and what is known of all of them.
 
+mod journal;
+
 use std::sync::Arc;
 
+use self::journal::Journal;
 use super::access;
 use super::blob::Blob;
 use super::census::{Census, GROUP, GROUPS, Prefixes};
+use super::changes::Changes;
 use super::dense::{hash_of, record_bytes};
 use super::due_keys::DueKeys;
 use super::expiry::Due;
@@ -47,10 +51,11 @@ pub(super) struct Database {
     hidden: Hidden,
     /// Snapshots that still want the slots as they were.
     frozen: Vec<Arc<Part>>,
+    journal: Journal,
 }
 
 impl Database {
-    pub(super) fn new(prefixes: Prefixes, hidden: Hidden) -> Self {
+    pub(super) fn new(prefixes: Prefixes, hidden: Hidden, has_savepoint: bool) -> Self {
         Self {
             slots: (0..SLOTS).map(|_| None).collect(),
             occupied: [0; GROUPS],
@@ -63,6 +68,7 @@ impl Database {
             census: Census::new(prefixes),
             hidden,
             frozen: Vec::new(),
+            journal: Journal::new(has_savepoint),
         }
     }
 
@@ -279,6 +285,9 @@ impl Database {
         value: NewValue<'_>,
         clock: u32,
     ) {
+        if self.has_savepoint() {
+            self.before_put(slot, position, matches!(value, NewValue::Inline(_)));
+        }
         match position {
             Some(position) => self.replace((slot, hash, key), position, expires_at, value, clock),
             None => self.insert((slot, hash, key), expires_at, value, clock),
@@ -419,6 +428,9 @@ impl Database {
         position: usize,
         expires_at: Option<UnixMs>,
     ) {
+        if self.has_savepoint() {
+            self.before_set_expiry(slot, position);
+        }
         let table = self.slot_mut(slot).as_mut().expect("the position was found");
         let freed = table.key_bytes(&table.table.entries()[position]);
         let blob = table.table.blob_mut(position);
@@ -438,14 +450,14 @@ impl Database {
         access::touch(&self.slot(slot).expect("the position was found").table.entries()[position], clock);
     }
 
-    /// Changes a large value in place and answers what `change` did.
+    /// Changes a large value in place and answers what `change` did, which must tell [`Changes`] of it.
     pub(super) fn change_large<T>(
         &mut self,
         slot: Slot,
         position: usize,
         index: u32,
         clock: u32,
-        change: impl FnOnce(&mut Large) -> T,
+        change: impl FnOnce(&mut Large, &mut Changes) -> T,
     ) -> T {
         self.touch(slot, position, clock);
         self.change_large_untouched(slot, position, index, change)
@@ -458,12 +470,29 @@ impl Database {
         slot: Slot,
         position: usize,
         index: u32,
-        change: impl FnOnce(&mut Large) -> T,
+        change: impl FnOnce(&mut Large, &mut Changes) -> T,
     ) -> T {
-        let table = self.slot_mut(slot).as_mut().expect("the position was found");
+        if self.has_savepoint() {
+            self.before_change_large(slot, position);
+        }
+        self.alter_large(slot, position, index, change)
+    }
+
+    /// The same without an entry in the journal.
+    #[inline]
+    fn alter_large<T>(
+        &mut self,
+        slot: Slot,
+        position: usize,
+        index: u32,
+        change: impl FnOnce(&mut Large, &mut Changes) -> T,
+    ) -> T {
+        // The table is borrowed anew, apart from the journal.
+        self.slot_mut(slot);
+        let table = self.slots[usize::from(slot.0)].as_mut().expect("the position was found");
         let large = table.large_mut(index);
         let (freed, old_fields_due) = (large.bytes(), field_due(large));
-        let result = change(large);
+        let result = change(large, &mut self.journal.changes);
         let (added, fields_due) = (large.bytes(), field_due(large));
         self.note_resized(slot, position, freed, added);
         if old_fields_due != fields_due {
@@ -475,12 +504,16 @@ impl Database {
 
     /// Removes the key at `position`.
     pub(super) fn remove(&mut self, slot: Slot, hash: u64, position: usize) {
-        if let (_, Some(large)) = self.take(slot, hash, position) {
+        let (record, large) = self.take(slot, hash, position);
+        if self.has_savepoint() {
+            self.after_take(slot, position, record, large);
+        } else if let Some(large) = large {
             free(large);
         }
     }
 
     /// Removes the key at `position` and gives out its record, and its value where that stands beside the record.
+    /// Under a savepoint [`Self::after_take`] must follow.
     pub(super) fn take(&mut self, slot: Slot, hash: u64, position: usize) -> (Blob, Option<Large>) {
         let place = self.slot_mut(slot);
         let table = place.as_mut().expect("the position was found");

@@ -50,6 +50,7 @@ pub(super) fn record_bytes(blob: &Blob) -> usize {
 }
 
 /// Positions of the records by hash.
+#[derive(Clone)]
 enum Positions {
     /// A byte of each record's hash, by position: with 6 records in each slot (100,000 keys) this saves an allocation, which
     /// is 5 bytes a key, and a look-up reads one line of memory less.
@@ -198,6 +199,7 @@ fn hash_at(entries: &Paged<Blob>, position: usize) -> u64 {
 }
 
 /// Records in order, found by key.
+#[derive(Clone)]
 pub(super) struct DenseTable {
     entries: Paged<Blob>,
     positions: Positions,
@@ -289,6 +291,29 @@ impl DenseTable {
         let removed = self.entries.swap_remove(position);
         self.shrink(hash);
         removed
+    }
+
+    /// Exchanges the last record with that at a position. After a [`push`](Self::push) this undoes a removal.
+    pub(super) fn swap_with_last(&mut self, position: usize) {
+        let last = self.entries.len() - 1;
+        if position == last {
+            return;
+        }
+        let displaced = self.entries.swap_remove(position);
+        self.entries.push(displaced);
+        let entries = &self.entries;
+        with_table!(
+            &mut self.positions,
+            few => few.swap(position, last),
+            tags => tags.swap(position, last),
+            table => {
+                let hash = hash_at(entries, position);
+                table.find_entry(hash, |&other| other as usize == last).expect("every record has a position").remove();
+                let found = table.find_mut(hash_at(entries, last), |&other| other as usize == position);
+                *found.expect("every record has a position") = last as _;
+                table.insert_unique(hash, position as _, |&other| hash_at(entries, other as usize));
+            }
+        );
     }
 
     /// Makes positions that suit so many records.

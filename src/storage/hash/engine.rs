@@ -1,7 +1,7 @@
 //! The engine interface over the databases.
 
 use std::borrow::Cow;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use super::blob::Blob;
 use super::database::{Database, NewValue};
@@ -212,6 +212,46 @@ impl HashEngine {
             }
         };
         database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+    }
+
+    /// Edits a string. Of the bytes that it has, only those of `ranges` change, if these are known.
+    fn edit_bytes(
+        &mut self,
+        at: Address<'_>,
+        now: UnixMs,
+        ranges: Option<&[Range<usize>]>,
+        edit: &mut dyn FnMut(&mut Vec<u8>),
+    ) -> StorageResult<()> {
+        let hash = hash_of(at.key);
+        let clock = clock_of(now);
+        self.clock = clock;
+        let position = self.live_position(at, hash, now);
+        let database = database_mut(&mut self.databases, at.db);
+        let mut expires_at = None;
+        let mut bytes = Vec::new();
+        if let Some(position) = position {
+            let table = database.slot(at.slot).expect("the position was found");
+            let record = table.table.record(position);
+            expires_at = record.expires_at();
+            match record.payload() {
+                Payload::Bytes { bytes: old, .. } => bytes.extend_from_slice(old),
+                Payload::Int(number) => bytes = number.to_string().into_bytes(),
+                Payload::Large(index) if matches!(table.large(index), Large::String(_)) => {
+                    database.touch(at.slot, position, clock);
+                    database.edit_large_string(at.slot, position, index, ranges, edit);
+                    return Ok(());
+                }
+                _ => return Err(StorageError::WrongType),
+            }
+        }
+        edit(&mut bytes);
+        let value = if bytes.len() <= INLINE_EDITED_MAX_BYTES {
+            NewValue::Inline(Payload::Bytes { bytes: &bytes, edited: true })
+        } else {
+            NewValue::Large(Large::string(bytes))
+        };
+        database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+        Ok(())
     }
 
     /// Visits live keys from a cursor on until `visit` wants no more.
@@ -445,6 +485,7 @@ impl Engine for HashEngine {
     }
 
     fn flush_db(&mut self, db: Db) -> StorageResult<()> {
+        assert!(!self.has_savepoint(), "a flush cannot be rolled back");
         if let Some(database) = self.databases.get_mut(usize::from(db.0)).and_then(Option::take) {
             database.retire();
         }
@@ -452,6 +493,7 @@ impl Engine for HashEngine {
     }
 
     fn swap_db(&mut self, a: Db, b: Db) -> StorageResult<()> {
+        assert!(!self.has_savepoint(), "a swap cannot be rolled back");
         let (a, b) = (usize::from(a.0), usize::from(b.0));
         if self.databases.len() <= a.max(b) {
             self.databases.resize_with(a.max(b) + 1, || None);
@@ -493,35 +535,17 @@ impl Engine for HashEngine {
     }
 
     fn edit_string(&mut self, at: Address<'_>, now: UnixMs, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()> {
-        let hash = hash_of(at.key);
-        let clock = clock_of(now);
-        self.clock = clock;
-        let position = self.live_position(at, hash, now);
-        let database = database_mut(&mut self.databases, at.db);
-        let mut expires_at = None;
-        let mut bytes = Vec::new();
-        if let Some(position) = position {
-            let table = database.slot(at.slot).expect("the position was found");
-            let record = table.table.record(position);
-            expires_at = record.expires_at();
-            match record.payload() {
-                Payload::Bytes { bytes: old, .. } => bytes.extend_from_slice(old),
-                Payload::Int(number) => bytes = number.to_string().into_bytes(),
-                Payload::Large(index) if matches!(table.large(index), Large::String(_)) => {
-                    database.change_large(at.slot, position, index, clock, |large| large.edit_string(&mut *edit));
-                    return Ok(());
-                }
-                _ => return Err(StorageError::WrongType),
-            }
-        }
-        edit(&mut bytes);
-        let value = if bytes.len() <= INLINE_EDITED_MAX_BYTES {
-            NewValue::Inline(Payload::Bytes { bytes: &bytes, edited: true })
-        } else {
-            NewValue::Large(Large::string(bytes))
-        };
-        database.put((at.slot, hash, at.key), position, expires_at, value, clock);
-        Ok(())
+        self.edit_bytes(at, now, None, edit)
+    }
+
+    fn patch_string(
+        &mut self,
+        at: Address<'_>,
+        now: UnixMs,
+        ranges: &[Range<usize>],
+        edit: &mut dyn FnMut(&mut Vec<u8>),
+    ) -> StorageResult<()> {
+        self.edit_bytes(at, now, Some(ranges), edit)
     }
 
     fn hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<HashRead<'_>>> {

@@ -67,6 +67,7 @@ impl FieldDue {
 }
 
 /// The names that expire, in order. The names themselves stand in their records.
+#[derive(Clone)]
 pub(super) struct ExpiryIndex<D> {
     /// The keyed hash of one name for each place in the order.
     hashes: BTreeMap<D, u64>,
@@ -156,7 +157,7 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
 }
 
 /// The expiries of one hash's fields.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct FieldExpiries {
     pub(super) by_time: ExpiryIndex<FieldDue>,
     /// The hash reports `listpackex`.

@@ -50,8 +50,8 @@ impl FieldExpiryEngine for HashEngine {
                 Ok(found)
             }
             Payload::Large(index) if hashes::is_hash(database, at, index) => {
-                Ok(database.change_large(at.slot, position, index, clock, |large| match large {
-                    Large::Hash(hash) => hash.set_expiry(field, expires_at, now),
+                Ok(database.change_large(at.slot, position, index, clock, |large, changes| match large {
+                    Large::Hash(hash) => changes.set_field_expiry(hash, field, expires_at, now),
                     _ => unreachable!("it was a hash"),
                 }))
             }
@@ -122,12 +122,13 @@ fn expire_in(
     let key = record.key().to_vec();
     let Payload::Large(index) = record.payload() else { unreachable!("a hash with expiries is large") };
     let clock = database.clock(slot, position);
-    let (count, left) = database.change_large(slot, position, index, clock, |large| {
+    let (count, left) = database.change_large(slot, position, index, clock, |large, changes| {
         let Large::Hash(hash) = large else { unreachable!("only hashes have fields that expire") };
         let mut count = 0;
         while count < limit
-            && let Some(field) = hash.remove_first_due(now)
+            && let Some(field) = hash.first_due(now)
         {
+            changes.remove_field(hash, &field, now);
             removed(&key, &field);
             count += 1;
         }

@@ -25,6 +25,7 @@ pub(super) enum FieldExpiry {
 
 /// A hash with a table of its own. It reports the encoding `hashtable`, or `listpackex` while it is small and has
 /// this form only because of its fields' expiries.
+#[derive(Clone)]
 pub(super) struct LargeHash {
     table: DenseTable,
     /// Approximate bytes of all fields.
@@ -175,6 +176,22 @@ impl LargeHash {
         !record.is_expired(now)
     }
 
+    /// Puts back the record of a field that was removed from a position.
+    pub(super) fn restore(&mut self, position: usize, blob: Blob) {
+        self.load(blob);
+        self.table.swap_with_last(position);
+    }
+
+    /// Puts back an earlier record of the field at a position.
+    pub(super) fn restore_value(&mut self, position: usize, blob: Blob) {
+        let expires_at = Record::of(&blob).expires_at();
+        self.bytes += record_bytes(&blob);
+        let old = std::mem::replace(self.table.blob_mut(position), blob);
+        self.bytes -= record_bytes(&old);
+        let old = Record::of(&old);
+        self.change_expiry((hash_of(old.key()), old.key()), old.expires_at(), expires_at);
+    }
+
     /// Brings the index up to date after the record of a field has changed.
     fn change_expiry(&mut self, (hash, field): (u64, &[u8]), old: Option<UnixMs>, new: Option<UnixMs>) {
         if old == new {
@@ -193,15 +210,13 @@ impl LargeHash {
         self.expiries.as_ref()?.by_time.first().map(|due| due.at)
     }
 
-    /// Removes the field that expires first, if that is before `now`, and answers it.
-    pub(super) fn remove_first_due(&mut self, now: UnixMs) -> Option<Vec<u8>> {
+    /// The field that expires first, if that is before `now`.
+    pub(super) fn first_due(&self, now: UnixMs) -> Option<Vec<u8>> {
         let by_time = &self.expiries.as_ref()?.by_time;
         let due = by_time.first().filter(|due| due.at < now)?;
         let due_of = |record: Record<'_>| Some(FieldDue::of(record.expires_at()?, record.key()));
         let position = by_time.find_first(due, &self.table, due_of).expect("a field has every expiry of the index");
-        let field = self.table.record(position).key().to_vec();
-        self.remove(&field, now);
-        Some(field)
+        Some(self.table.record(position).key().to_vec())
     }
 }
 

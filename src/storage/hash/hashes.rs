@@ -35,9 +35,11 @@ pub(super) fn set(
                     scratch.extend_from_slice(bytes);
                 }
                 Payload::Large(index) if is_hash(database, at, index) => {
-                    return Ok(database.change_large(at.slot, position, index, clock, |large| match large {
+                    return Ok(database.change_large(at.slot, position, index, clock, |large, changes| match large {
                         Large::Hash(hash) => {
-                            let added = set_all(hash, pairs, expiry, now);
+                            changes.before_growth(hash);
+                            let added =
+                                pairs.iter().filter(|pair| changes.set_field(hash, **pair, expiry, now)).count();
                             hash.check_small(encoding, pairs);
                             added
                         }
@@ -80,8 +82,11 @@ pub(super) fn make_table(engine: &mut HashEngine, at: Address<'_>, hash: u64, no
             database.put((at.slot, hash, at.key), Some(position), expires_at, value, clock);
         }
         Payload::Large(index) if is_hash(database, at, index) => {
-            database.change_large_untouched(at.slot, position, index, |large| match large {
-                Large::Hash(hash) => hash.make_table(),
+            database.change_large_untouched(at.slot, position, index, |large, changes| match large {
+                Large::Hash(hash) => {
+                    changes.before_growth(hash);
+                    hash.make_table();
+                }
                 _ => unreachable!("it was a hash"),
             });
         }
@@ -119,8 +124,10 @@ pub(super) fn remove(
             }
         }
         Payload::Large(index) if is_hash(database, at, index) => {
-            (removed, left) = database.change_large(at.slot, position, index, clock, |large| match large {
-                Large::Hash(hash) => (fields.iter().filter(|field| hash.remove(field, now)).count(), hash.len()),
+            (removed, left) = database.change_large(at.slot, position, index, clock, |large, changes| match large {
+                Large::Hash(hash) => {
+                    (fields.iter().filter(|field| changes.remove_field(hash, field, now)).count(), hash.len())
+                }
                 _ => unreachable!("it was a hash"),
             });
         }

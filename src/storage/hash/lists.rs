@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::changes::Changes;
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
 use super::list_view::split;
@@ -40,7 +41,7 @@ enum Found {
 /// A list to be changed, in either form.
 enum ListMut<'l> {
     Small(&'l mut Chunk),
-    Large(&'l mut Quicklist),
+    Large(&'l mut Quicklist, &'l mut Changes),
 }
 
 impl HashEngine {
@@ -132,8 +133,8 @@ impl HashEngine {
             }
             Found::Large(index) => {
                 let database = database_mut(&mut self.databases, at.db);
-                let (result, left) = change_large(database, at, position, *index, self.clock, |list| {
-                    let result = change(ListMut::Large(list), limits);
+                let (result, left) = change_large(database, at, position, *index, self.clock, |list, changes| {
+                    let result = change(ListMut::Large(list, changes), limits);
                     (result, list.len())
                 });
                 if left == 0 {
@@ -168,10 +169,10 @@ fn change_large<T>(
     position: usize,
     index: u32,
     clock: u32,
-    change: impl FnOnce(&mut Quicklist) -> T,
+    change: impl FnOnce(&mut Quicklist, &mut Changes) -> T,
 ) -> T {
-    database.change_large(at.slot, position, index, clock, |large| match large {
-        Large::List(list) => change(list),
+    database.change_large(at.slot, position, index, clock, |large, changes| match large {
+        Large::List(list) => change(list, changes),
         _ => unreachable!("it was a list"),
     })
 }
@@ -223,7 +224,11 @@ impl ListEngine for HashEngine {
             Found::Large(index) => {
                 let (index, position) = (*index, place.position.expect("a large list is at a key"));
                 let database = database_mut(&mut self.databases, at.db);
-                return Ok(change_large(database, at, position, index, clock, |list| push_all(list, elements)));
+                return Ok(change_large(database, at, position, index, clock, |list, changes| {
+                    let start = if end == ListEnd::Head { 0 } else { list.len() };
+                    changes.before_splice(list, start..start, elements.len() as u64, limits);
+                    push_all(list, elements)
+                }));
             }
         };
         for (done, element) in elements.iter().enumerate() {
@@ -252,13 +257,18 @@ impl ListEngine for HashEngine {
         now: UnixMs,
         popped: &mut dyn FnMut(&[u8]),
     ) -> StorageResult<u64> {
-        let taken = self.change_list(at, now, |list, _| match list {
+        let taken = self.change_list(at, now, |list, limits| match list {
             ListMut::Small(chunk) => {
                 let taken = count.min(chunk.len() as u64);
                 chunk.pop(end, taken as usize, popped);
                 taken
             }
-            ListMut::Large(list) => list.pop(end, count, popped),
+            ListMut::Large(list, changes) => {
+                let taken = count.min(list.len());
+                let start = if end == ListEnd::Head { 0 } else { list.len() - taken };
+                changes.before_splice(list, start..start + taken, 0, limits);
+                list.pop(end, count, popped)
+            }
         })?;
         Ok(taken.unwrap_or(0))
     }
@@ -266,7 +276,10 @@ impl ListEngine for HashEngine {
     fn list_insert(&mut self, at: Address<'_>, index: u64, element: &[u8], now: UnixMs) -> StorageResult<()> {
         let done = self.change_list(at, now, |list, limits| match list {
             ListMut::Small(chunk) => chunk.splice(index as usize..index as usize, &pack(element), 1),
-            ListMut::Large(list) => list.insert(index, element, limits),
+            ListMut::Large(list, changes) => {
+                changes.before_splice(list, index..index, 1, limits);
+                list.insert(index, element, limits);
+            }
         })?;
         done.expect(WITHIN);
         Ok(())
@@ -275,7 +288,10 @@ impl ListEngine for HashEngine {
     fn list_set(&mut self, at: Address<'_>, index: u64, element: &[u8], now: UnixMs) -> StorageResult<()> {
         let done = self.change_list(at, now, |list, limits| match list {
             ListMut::Small(chunk) => chunk.splice(index as usize..index as usize + 1, &pack(element), 1),
-            ListMut::Large(list) => list.set(index, element, limits),
+            ListMut::Large(list, changes) => {
+                changes.before_splice(list, index..index + 1, 1, limits);
+                list.set(index, element, limits);
+            }
         })?;
         done.expect(WITHIN);
         Ok(())
@@ -286,7 +302,10 @@ impl ListEngine for HashEngine {
             ListMut::Small(chunk) => {
                 ranges.iter().rev().for_each(|range| chunk.splice(range.start as usize..range.end as usize, &[], 0))
             }
-            ListMut::Large(list) => list.remove(ranges, limits),
+            ListMut::Large(list, changes) => {
+                changes.before_list_removal(list, ranges, limits);
+                list.remove(ranges, limits);
+            }
         })?;
         done.expect(WITHIN);
         Ok(())

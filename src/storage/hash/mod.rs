@@ -35,6 +35,8 @@
 //! | `sets` | the engine's operations of sets |
 //! | `chunk`, `layout`, `snapshot` | serialised slots, beside writes |
 //! | `paged`, `shared_bytes` | vectors and bytes that snapshots share |
+//! | `savepoint`, `database/journal`, `changes` | undoing writes: of the engine, of keys, inside large values |
+//! | `fork` | private copies of keys |
 //! | `frozen`, `parts` | large values and crowded slots as they were, written in parts; the loading of parts |
 //!
 //! # Invariants
@@ -51,6 +53,7 @@ mod allocation;
 #[allow(unsafe_code, reason = "a header and bytes behind one thin pointer; see the module")]
 mod blob;
 mod census;
+mod changes;
 mod chunk;
 mod clocks;
 mod compact;
@@ -62,6 +65,7 @@ mod engine;
 mod expiry;
 mod field_expiry;
 mod fields;
+mod fork;
 mod frozen;
 mod hashes;
 mod layout;
@@ -75,6 +79,7 @@ mod quicklist;
 mod ranking;
 mod record;
 mod sampling;
+mod savepoint;
 mod segmented;
 mod set_members;
 mod sets;
@@ -112,6 +117,7 @@ pub(in crate::storage) use stream::MemoryStream;
 use self::access::clock_of;
 use self::census::Prefixes;
 use self::database::Database;
+use self::savepoint::Move;
 use self::snapshot::Part;
 use super::hidden::Hidden;
 use super::{EncodingSettings, StorageResult};
@@ -135,6 +141,8 @@ struct Databases {
     prefixes: Prefixes,
     /// The slots that each of them hides.
     hidden: Hidden,
+    /// Each of them keeps a journal.
+    has_savepoint: bool,
 }
 
 impl Deref for Databases {
@@ -161,12 +169,14 @@ pub struct HashEngine {
     clock: u32,
     /// Room to build compact hashes in.
     scratch: Vec<u8>,
+    /// The large values that went to another key under the savepoint.
+    moves: Vec<Move>,
 }
 
 impl HashEngine {
     /// An empty engine.
     pub fn new(encoding: EncodingSettings) -> Self {
-        Self { databases: Databases::default(), encoding, clock: 0, scratch: Vec::new() }
+        Self { databases: Databases::default(), encoding, clock: 0, scratch: Vec::new(), moves: Vec::new() }
     }
 
     /// The thresholds of the compact encodings.
@@ -243,7 +253,8 @@ fn database_mut(databases: &mut Databases, db: Db) -> &mut Database {
     if databases.len() <= index {
         databases.resize_with(index + 1, || None);
     }
-    let new = || Box::new(Database::new(Arc::clone(&databases.prefixes), databases.hidden.clone()));
+    let new =
+        || Box::new(Database::new(Arc::clone(&databases.prefixes), databases.hidden.clone(), databases.has_savepoint));
     databases.by_number[index].get_or_insert_with(new)
 }
 

@@ -24,8 +24,10 @@ pub(super) const FLAT_MAX: usize = 16 * PAGE_ITEMS;
 pub(super) const SHRINK_MIN: usize = 32;
 
 /// Items by position.
+#[derive(Clone)]
 pub(super) struct Paged<T: Keep>(Form<T>);
 
+#[derive(Clone)]
 enum Form<T: Keep> {
     Flat(Vec<T>),
     Pages(Box<Pages<T>>),
@@ -33,6 +35,7 @@ enum Form<T: Keep> {
 
 const _: () = assert!(size_of::<Paged<f64>>() == size_of::<Vec<f64>>());
 
+#[derive(Clone)]
 struct Pages<T: Keep> {
     full: Vec<Live<[T; PAGE_ITEMS]>>,
     /// Up to a page of items.

@@ -84,7 +84,7 @@ impl Position {
         let Payload::Large(index) = database.record(slot, position).payload() else {
             return Err(corrupt(reader, "a part whose key has another value"));
         };
-        database.change_large_untouched(slot, position, index, |value| self.extend_value(reader, value))?;
+        database.change_large_untouched(slot, position, index, |value, _| self.extend_value(reader, value))?;
         Ok(None)
     }
 

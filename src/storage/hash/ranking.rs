@@ -63,6 +63,7 @@ impl<'a> Items<'a> {
     }
 }
 
+#[derive(Clone)]
 struct Leaf {
     len: u32,
     items: [u32; LEAF_MAX],
@@ -93,11 +94,13 @@ impl Leaf {
     }
 }
 
+#[derive(Clone)]
 enum Node {
     Leaf(Box<Leaf>),
     Inner(Vec<Child>),
 }
 
+#[derive(Clone)]
 struct Child {
     /// Score of the lowest item.
     score: f64,
@@ -134,6 +137,7 @@ struct Edges {
 }
 
 /// The positions of a sorted set's members in order.
+#[derive(Clone)]
 pub(super) struct Ranking {
     root: Node,
 }

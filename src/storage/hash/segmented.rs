@@ -9,6 +9,7 @@ use hashbrown::hash_table::{AbsentEntry, OccupiedEntry};
 const SEGMENTS: usize = 1024;
 
 /// Positions by hash.
+#[derive(Clone)]
 pub(super) struct Segmented(Box<[HashTable<u32>; SEGMENTS]>);
 
 /// hashbrown takes the lowest and the highest bits of a hash.

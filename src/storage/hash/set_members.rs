@@ -10,6 +10,7 @@ use crate::storage::sets::{SetEncoding, VisitMember};
 use crate::types::rng::Rng;
 
 /// A set with a table of its own. It reports the encoding `hashtable`. A member is a record without a value.
+#[derive(Clone)]
 pub(super) struct LargeSet {
     table: DenseTable,
     /// Approximate bytes of all members.
@@ -81,6 +82,12 @@ impl LargeSet {
             self.table.push(hash, blob);
         }
         is_new
+    }
+
+    /// Puts back the record of a member that was removed from a position.
+    pub(super) fn restore(&mut self, position: usize, blob: Blob) {
+        self.load(blob);
+        self.table.swap_with_last(position);
     }
 
     /// Removes a member; answers whether it was there. The last one takes its place.

@@ -36,38 +36,43 @@ impl SetEngine for HashEngine {
         let HashEngine { databases, encoding: settings, scratch, .. } = self;
         let database = database_mut(databases, at.db);
         let mut expires_at = None;
-        let encoding = match position {
-            None => {
-                let Some(first) = members.first() else { return Ok(0) };
-                let encoding = SetEncoding::of_new(first, members.len(), settings);
-                small_set::clear(scratch, encoding);
-                encoding
-            }
-            Some(position) => {
-                let record = database.record(at.slot, position);
-                expires_at = record.expires_at();
-                match record.payload() {
-                    Payload::Set(bytes) => {
-                        let old = small_set::encoding(bytes);
-                        let encoding = old.before_adding(members.len(), settings);
-                        if encoding == old && members.iter().all(|member| small_set::contains(bytes, member)) {
-                            database.touch(at.slot, position, clock);
-                            return Ok(0);
-                        }
-                        scratch.clear();
-                        scratch.extend_from_slice(bytes);
-                        encoding
-                    }
-                    Payload::Large(index) if is_set(database, at, index) => {
-                        return Ok(database.change_large(at.slot, position, index, clock, |large| match large {
-                            Large::Set(set) => members.iter().filter(|member| set.add(member)).count(),
-                            _ => unreachable!("it was a set"),
-                        }));
-                    }
-                    _ => return Err(StorageError::WrongType),
+        let encoding =
+            match position {
+                None => {
+                    let Some(first) = members.first() else { return Ok(0) };
+                    let encoding = SetEncoding::of_new(first, members.len(), settings);
+                    small_set::clear(scratch, encoding);
+                    encoding
                 }
-            }
-        };
+                Some(position) => {
+                    let record = database.record(at.slot, position);
+                    expires_at = record.expires_at();
+                    match record.payload() {
+                        Payload::Set(bytes) => {
+                            let old = small_set::encoding(bytes);
+                            let encoding = old.before_adding(members.len(), settings);
+                            if encoding == old && members.iter().all(|member| small_set::contains(bytes, member)) {
+                                database.touch(at.slot, position, clock);
+                                return Ok(0);
+                            }
+                            scratch.clear();
+                            scratch.extend_from_slice(bytes);
+                            encoding
+                        }
+                        Payload::Large(index) if is_set(database, at, index) => {
+                            return Ok(database.change_large(at.slot, position, index, clock, |large, changes| {
+                                match large {
+                                    Large::Set(set) => {
+                                        members.iter().filter(|member| changes.add_member(set, member)).count()
+                                    }
+                                    _ => unreachable!("it was a set"),
+                                }
+                            }));
+                        }
+                        _ => return Err(StorageError::WrongType),
+                    }
+                }
+            };
         let (added, large) = add_all(scratch, encoding, members, settings);
         let value = match large {
             Some(set) => NewValue::Large(Large::Set(Box::new(set))),
@@ -100,10 +105,13 @@ impl SetEngine for HashEngine {
                 }
             }
             Payload::Large(index) if is_set(database, at, index) => {
-                (removed, left) = database.change_large(at.slot, position, index, clock, |large| match large {
-                    Large::Set(set) => (members.iter().filter(|member| set.remove(member)).count(), set.len()),
-                    _ => unreachable!("it was a set"),
-                });
+                (removed, left) =
+                    database.change_large(at.slot, position, index, clock, |large, changes| match large {
+                        Large::Set(set) => {
+                            (members.iter().filter(|member| changes.remove_member(set, member)).count(), set.len())
+                        }
+                        _ => unreachable!("it was a set"),
+                    });
             }
             _ => return Err(StorageError::WrongType),
         }

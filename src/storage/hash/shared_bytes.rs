@@ -66,6 +66,21 @@ impl SharedBytes {
     }
 }
 
+impl Clone for SharedBytes {
+    /// A copy keeps the room to spare, so that it has the same [`memory`](Self::memory).
+    fn clone(&self) -> Self {
+        match self {
+            Self::Own(bytes) => {
+                let mut copy = Vec::with_capacity(bytes.capacity());
+                copy.extend_from_slice(bytes);
+                Self::Own(copy)
+            }
+            Self::Shared(bytes) => Self::Shared(Live::clone(bytes)),
+            Self::Frozen(_) => self.freeze(),
+        }
+    }
+}
+
 impl Deref for SharedBytes {
     type Target = [u8];
 

@@ -2,11 +2,11 @@
 //!
 //! `maxmemory` does not count what only snapshots keep alive: to evict keys would not free it. What they share with the data
 //! is data. So a piece is counted from the moment in which the data lets go of it, by a copy on write or by a removal, until
-//! the last snapshot does.
+//! the last snapshot does. A fork or a savepoint that has the piece counts as data.
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicIsize, Ordering};
 
 use super::allocation::allocated_bytes;
 
@@ -93,8 +93,8 @@ impl<T: Keep> Keep for Box<[T]> {
 
 struct Inner<T> {
     value: T,
-    /// Bytes that are counted for it; none while the data has it.
-    counted: AtomicUsize,
+    /// Bytes that are counted for it. While the data has it, one less the number of its [`Live`] references.
+    counted: AtomicIsize,
 }
 
 /// A snapshot's reference to a piece. It is empty only while it is dropped.
@@ -122,18 +122,18 @@ impl<T: Keep> Drop for Frozen<T> {
             && let bytes @ 1.. = counted.into_inner()
         {
             value.release();
-            count(-(bytes as isize));
+            count(-bytes);
         }
     }
 }
 
-/// The data's reference to a piece. A piece has one at most.
+/// The data's reference to a piece. Clones share the piece until one of them changes it.
 pub(super) struct Live<T: Keep>(Frozen<T>);
 
 impl<T: Keep> Live<T> {
     /// A piece that no snapshot has yet.
     pub(super) fn new(value: T) -> Self {
-        Self(Frozen(Some(Arc::new(Inner { value, counted: AtomicUsize::new(0) }))))
+        Self(Frozen(Some(Arc::new(Inner { value, counted: AtomicIsize::new(0) }))))
     }
 
     /// The piece as it is now.
@@ -141,7 +141,7 @@ impl<T: Keep> Live<T> {
         Frozen(self.0.0.clone())
     }
 
-    /// What the piece is, if a snapshot has it too.
+    /// What the piece is, if a snapshot or a clone has it too.
     #[inline]
     fn shared(&self) -> Option<&Inner<T>> {
         self.0.0.as_ref().filter(|inner| Arc::strong_count(inner) > 1).map(Arc::as_ref)
@@ -168,6 +168,15 @@ impl<T: Keep> Live<T> {
     }
 }
 
+impl<T: Keep> Clone for Live<T> {
+    fn clone(&self) -> Self {
+        if let Some(inner) = &self.0.0 {
+            inner.counted.fetch_sub(1, Ordering::Relaxed);
+        }
+        Self(self.freeze())
+    }
+}
+
 impl<T: Keep + Default> Default for Live<T> {
     fn default() -> Self {
         Self::new(T::default())
@@ -186,10 +195,33 @@ impl<T: Keep> Deref for Live<T> {
 impl<T: Keep> Drop for Live<T> {
     fn drop(&mut self) {
         // If the snapshot lets go meanwhile, the reference in here is the last, and takes the bytes off again.
-        if let Some(inner) = self.shared() {
-            let bytes = allocated_bytes(ARC_BYTES + size_of::<Inner<T>>()) + inner.value.keep();
+        if let Some(inner) = self.shared()
+            && inner.counted.fetch_add(1, Ordering::Relaxed) == 0
+        {
+            let bytes = (allocated_bytes(ARC_BYTES + size_of::<Inner<T>>()) + inner.value.keep()) as isize;
             inner.counted.store(bytes, Ordering::Relaxed);
-            count(bytes as isize);
+            count(bytes);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_piece_is_counted_once_its_last_clone_has_let_go() {
+        let before = COUNTED_HERE.get();
+        let data = Live::new(vec![1_u8; 1000]);
+        let (mut changed, moved, frozen) = (data.clone(), data.clone(), data.freeze());
+        changed.make_mut()[0] = 2;
+        std::thread::spawn(move || drop(moved)).join().unwrap();
+        let last = data.clone();
+        drop(data);
+        assert_eq!((last[0], changed[0], COUNTED_HERE.get()), (1, 2, before));
+        drop(last);
+        assert!(COUNTED_HERE.get() > before + 1000);
+        drop(frozen);
+        assert_eq!(COUNTED_HERE.get(), before);
     }
 }

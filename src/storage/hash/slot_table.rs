@@ -17,7 +17,8 @@ pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
 /// Chunks of a list from which another thread frees it: each is an allocation of some kilobytes.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;
 
-/// A value that is too large for its key's record, or grows in place.
+/// A value that is too large for its key's record, or grows in place. A clone shares its pages, chunks and nodes.
+#[derive(Clone)]
 pub(super) enum Large {
     /// A string with room to grow.
     String(SharedBytes),

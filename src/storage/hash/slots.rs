@@ -62,6 +62,7 @@ impl HashEngine {
 
     /// Removes up to `limit` keys of some slots, in one database or in all. Answers how many.
     pub(in crate::storage) fn clear_slots(&mut self, slots: &SlotSet, only: Option<Db>, limit: usize) -> usize {
+        assert!(!self.has_savepoint(), "clearing slots cannot be rolled back");
         let (mut removed, mut values) = (0, Vec::new());
         for (number, database) in self.databases.iter_mut().enumerate() {
             let is_meant = only.is_none_or(|db| usize::from(db.0) == number);

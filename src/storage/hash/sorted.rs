@@ -18,6 +18,7 @@ const SCORE_BYTES: usize = 9;
 ///
 /// Members are records without a payload, in the order of their addition; scores stand beside them, at the same
 /// positions, so that comparing scores reads nothing else.
+#[derive(Clone)]
 pub(super) struct LargeZset {
     table: DenseTable,
     scores: Paged<f64>,
@@ -166,9 +167,33 @@ impl LargeZset {
         found.is_some()
     }
 
-    /// Removes the member with a rank, after `visit` has seen it.
-    pub(super) fn remove_nth(&mut self, rank: usize, visit: &mut dyn FnMut(&[u8], f64)) {
-        let position = self.ranking.nth(rank).expect("the rank is below the length") as usize;
+    /// Puts back a member that was removed from a position.
+    pub(super) fn restore(&mut self, position: usize, member: &[u8], score: f64) {
+        let last = self.len();
+        if position != last {
+            self.ranking.rename(Items { table: &self.table, scores: &self.scores }, position as u32, last as u32);
+        }
+        self.push(hash_of(member), member, score);
+        self.table.swap_with_last(position);
+        let displaced = std::mem::replace(&mut self.scores[position], score);
+        self.scores[last] = displaced;
+        self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position as u32);
+    }
+
+    /// Puts back an earlier score of the member at a position.
+    pub(super) fn restore_score(&mut self, position: usize, score: f64) {
+        self.ranking.remove(Items { table: &self.table, scores: &self.scores }, position as u32);
+        self.scores[position] = score;
+        self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position as u32);
+    }
+
+    /// The position of the member with a rank.
+    pub(super) fn position_of_rank(&self, rank: usize) -> usize {
+        self.ranking.nth(rank).expect("the rank is below the length") as usize
+    }
+
+    /// Removes the member at a position, after `visit` has seen it.
+    pub(super) fn remove_position(&mut self, position: usize, visit: &mut dyn FnMut(&[u8], f64)) {
         let member = self.table.record(position).key();
         visit(member, self.scores[position]);
         self.remove_at(hash_of(member), position);

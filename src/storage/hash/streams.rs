@@ -54,8 +54,8 @@ impl StreamEngine for HashEngine {
         let database = database_mut(databases, at.db);
         let table = database.slot(at.slot).expect("the position was found");
         let (index, _) = stream_of(table, table.table.record(position).payload())?;
-        let edited = database.change_large(at.slot, position, index, clock, |large| match large {
-            Large::Stream(stream) => edit(&mut stream.edit(encoding)),
+        let edited = database.change_large(at.slot, position, index, clock, |large, changes| match large {
+            Large::Stream(stream) => edit(&mut stream.edit_noting(encoding, changes.of_stream())),
             _ => unreachable!("it was a stream"),
         });
         edited.map(|_changed| true)

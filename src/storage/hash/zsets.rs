@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::changes::Changes;
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
 use super::record::Payload;
@@ -43,8 +44,8 @@ impl ZsetEngine for HashEngine {
                         scratch.extend_from_slice(bytes);
                     }
                     Payload::Large(index) if is_zset(database, at, index) => {
-                        database.change_large(at.slot, position, index, clock, |large| {
-                            zset_of(large).add(members, rule, &mut outcome);
+                        database.change_large(at.slot, position, index, clock, |large, changes| {
+                            changes.add_scored(zset_of(large), members, rule, &mut outcome);
                         });
                         return Ok(outcome);
                     }
@@ -79,7 +80,7 @@ impl ZsetEngine for HashEngine {
             at,
             now,
             |compact| members.iter().filter(|member| compact_zset::remove(compact, member)).count(),
-            |zset| members.iter().filter(|member| zset.remove(member)).count(),
+            |zset, changes| members.iter().filter(|member| changes.remove_scored(zset, member)).count(),
         )
     }
 
@@ -115,12 +116,12 @@ impl ZsetEngine for HashEngine {
                 }
                 members.len()
             },
-            |zset| {
+            |zset, changes| {
                 let ranks = wanted(zset.len());
                 let count = ranks.len();
                 for done in 0..count {
                     let rank = if reverse { ranks.end - 1 - done } else { ranks.start };
-                    zset.remove_nth(rank, &mut **removed.borrow_mut());
+                    changes.remove_rank(zset, rank, &mut **removed.borrow_mut());
                 }
                 count
             },
@@ -177,7 +178,7 @@ impl HashEngine {
         at: Address<'_>,
         now: UnixMs,
         compact: impl FnOnce(&mut Vec<u8>) -> usize,
-        large: impl FnOnce(&mut LargeZset) -> usize,
+        large: impl FnOnce(&mut LargeZset, &mut Changes) -> usize,
     ) -> StorageResult<u64> {
         let hash = hash_of(at.key);
         let Some(position) = self.live_position(at, hash, now) else { return Ok(0) };
@@ -201,9 +202,9 @@ impl HashEngine {
                 }
             }
             Payload::Large(index) if is_zset(database, at, index) => {
-                (removed, left) = database.change_large(at.slot, position, index, clock, |value| {
+                (removed, left) = database.change_large(at.slot, position, index, clock, |value, changes| {
                     let zset = zset_of(value);
-                    (large(zset), zset.len())
+                    (large(zset, changes), zset.len())
                 });
             }
             _ => return Err(StorageError::WrongType),

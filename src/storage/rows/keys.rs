@@ -69,51 +69,10 @@ impl RowEngine {
     /// the garbage in step. All changes of keys come through here.
     pub(super) fn replace(&mut self, at: Address<'_>, old: Option<Known>, new: Option<&Meta<'_>>) -> StorageResult<()> {
         let new_known = new.map(Known::of).transpose()?;
-        let database = self.databases.get_mut(at.db);
-        let physical = database.physical;
-        let old_expiry = old.and_then(|known| known.expires_at);
-        let new_expiry = new_known.and_then(|known| known.expires_at);
-        if old_expiry != new_expiry {
-            if let Some(expires_at) = old_expiry {
-                let row = expiry_row(physical, expires_at, at.key);
-                database.expiry_removed(expires_at, &row);
-                self.overlay.remove(row);
-            }
-            if let Some(expires_at) = new_expiry {
-                let (row, value) = (expiry_row(physical, expires_at, at.key), index_value(at.key));
-                database.expiry_added(at.slot, expires_at, &row, &value);
-                self.overlay.put(row, value);
-            }
+        if let Some(savepoint) = &mut self.savepoint {
+            savepoint.note_key(at, old, new_known);
         }
-        let old_due = old.and_then(|known| known.times?.due());
-        let new_due = new_known.and_then(|known| known.times?.due());
-        if old_due != new_due {
-            if let Some(due) = old_due {
-                let row = field_due_row(physical, due, at.key);
-                database.field_due_removed(due, &row);
-                self.overlay.remove(row);
-            }
-            if let Some(due) = new_due {
-                let (row, value) = (field_due_row(physical, due, at.key), index_value(at.key));
-                database.field_due_added(at.slot, due, &row, &value);
-                self.overlay.put(row, value);
-            }
-        }
-        let count = |known: Option<Known>| known.map(|it| SlotCount::one(it.expires_at.is_some())).unwrap_or_default();
-        if count(old) != count(new_known) {
-            database.counts.lock().change(at.slot, count(new_known) - count(old));
-        }
-        match (old.is_some(), new.is_some()) {
-            (false, true) => {
-                database.key_added(at.slot);
-                self.index_slot(physical, at, true);
-            }
-            (true, false) => {
-                database.key_removed();
-                self.index_slot(physical, at, false);
-            }
-            (true, true) | (false, false) => {}
-        }
+        let physical = self.index_key(at, old, new_known);
         let row = key_row(self.order, physical, at.slot, at.key);
         match new {
             Some(meta) => self.overlay.put(row, meta.encode()),
@@ -131,6 +90,57 @@ impl RowEngine {
             _ => {}
         }
         self.wrote()
+    }
+
+    /// Brings the indexes and the counters from one state of a key to another. Answers the physical number of its database.
+    #[inline]
+    pub(super) fn index_key(&mut self, at: Address<'_>, old: Option<Known>, new: Option<Known>) -> Physical {
+        let database = self.databases.get_mut(at.db);
+        let physical = database.physical;
+        let old_expiry = old.and_then(|known| known.expires_at);
+        let new_expiry = new.and_then(|known| known.expires_at);
+        if old_expiry != new_expiry {
+            if let Some(expires_at) = old_expiry {
+                let row = expiry_row(physical, expires_at, at.key);
+                database.expiry_removed(expires_at, &row);
+                self.overlay.remove(row);
+            }
+            if let Some(expires_at) = new_expiry {
+                let (row, value) = (expiry_row(physical, expires_at, at.key), index_value(at.key));
+                database.expiry_added(at.slot, expires_at, &row, &value);
+                self.overlay.put(row, value);
+            }
+        }
+        let old_due = old.and_then(|known| known.times?.due());
+        let new_due = new.and_then(|known| known.times?.due());
+        if old_due != new_due {
+            if let Some(due) = old_due {
+                let row = field_due_row(physical, due, at.key);
+                database.field_due_removed(due, &row);
+                self.overlay.remove(row);
+            }
+            if let Some(due) = new_due {
+                let (row, value) = (field_due_row(physical, due, at.key), index_value(at.key));
+                database.field_due_added(at.slot, due, &row, &value);
+                self.overlay.put(row, value);
+            }
+        }
+        let count = |known: Option<Known>| known.map(|it| SlotCount::one(it.expires_at.is_some())).unwrap_or_default();
+        if count(old) != count(new) {
+            database.counts.lock().change(at.slot, count(new) - count(old));
+        }
+        match (old.is_some(), new.is_some()) {
+            (false, true) => {
+                database.key_added(at.slot);
+                self.index_slot(physical, at, true);
+            }
+            (true, false) => {
+                database.key_removed();
+                self.index_slot(physical, at, false);
+            }
+            (true, true) | (false, false) => {}
+        }
+        physical
     }
 
     fn index_slot(&mut self, physical: Physical, at: Address<'_>, present: bool) {

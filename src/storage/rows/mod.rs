@@ -49,6 +49,7 @@ mod engine;
 mod field_expiry;
 mod field_times;
 mod fields;
+mod fork;
 mod format;
 mod front;
 mod frozen;
@@ -59,6 +60,7 @@ mod known;
 mod list_view;
 mod lists;
 mod lmdb;
+mod loans;
 mod long_rows;
 mod lsm;
 mod markers;
@@ -68,6 +70,7 @@ mod overlay;
 mod pinned;
 mod reclaim;
 mod renewal;
+mod savepoint;
 mod set_view;
 mod sets;
 mod slot_counts;
@@ -85,7 +88,7 @@ mod zsets;
 mod tests;
 
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 pub use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
@@ -103,9 +106,11 @@ use databases::Databases;
 use field_times::FirstTimes;
 use format::{Garbage, KeyOrder, RowRange, STATE_ROW, StateRow};
 use front::Front;
+use loans::{Borrowed, Lender};
 use lsm::LsmStore;
 use overlay::{Merged, Overlay};
 use renewal::RemovedElements;
+use savepoint::Savepoint;
 use store::{OrderedStore, Rows};
 
 use super::{EncodingSettings, Engine, StorageError, StorageResult};
@@ -144,7 +149,13 @@ const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
 /// A storage engine over an ordered key-value store.
 pub struct RowEngine {
-    files: Box<dyn OrderedStore>,
+    /// First, so that its pins go before `files`.
+    lender: Lender,
+    /// Nobody else has a strong reference, except during a read of a fork.
+    files: Arc<dyn OrderedStore>,
+    /// In a fork, the collections that `files` shows.
+    borrowed: Borrowed,
+    savepoint: Option<Savepoint>,
     directory: PathBuf,
     order: KeyOrder,
     flush: FlushLimits,
@@ -231,7 +242,10 @@ impl RowEngine {
     fn open(files: Box<dyn OrderedStore>, path: &Path, order: KeyOrder, flush: FlushLimits) -> StorageResult<Self> {
         let (state, databases) = read_state(&*files)?;
         Ok(Self {
-            files,
+            lender: Lender::default(),
+            files: Arc::from(files),
+            borrowed: Borrowed::default(),
+            savepoint: None,
             directory: path.to_owned(),
             order,
             flush,
@@ -310,6 +324,7 @@ impl RowEngine {
     /// When the files cannot be written.
     pub fn begin_copy(&mut self) -> StorageResult<()> {
         markers::begin_loading(&self.directory)?;
+        self.lender = Lender::default();
         self.overlay = Overlay::default();
         // The other's collections may have the same versions.
         (self.removed, self.first_times) = Default::default();
@@ -322,6 +337,7 @@ impl RowEngine {
     /// # Errors
     /// When it is damaged, or the files cannot be written.
     pub fn copy(&mut self, chunk: &[u8]) -> StorageResult<()> {
+        self.lender = Lender::default();
         self.files.write(&frozen::rows_of(chunk)?, &[])
     }
 
@@ -413,6 +429,7 @@ impl RowEngine {
             term: self.term,
         };
         self.overlay.put(STATE_ROW.to_vec(), state.encode());
+        self.lender.before_write(&*self.files);
         self.overlay.flush(&*self.files)?;
         self.backlog = None;
         self.file_bytes.take();
@@ -423,6 +440,9 @@ impl RowEngine {
 
     fn note_garbage(&mut self, garbage: Garbage, value: Vec<u8>) {
         let row = garbage.row();
+        if let Some(savepoint) = &mut self.savepoint {
+            savepoint.note_garbage(&row);
+        }
         self.garbage.added(&row, &value);
         self.overlay.put(row, value);
     }

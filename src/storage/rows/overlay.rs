@@ -5,6 +5,7 @@
 //! rewrites a path of pages, into one.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::format::{Meta, RowRange};
@@ -16,6 +17,9 @@ use crate::storage::StorageResult;
 /// Bytes a row in the overlay takes besides its key and value: two vectors and its share of a node.
 const ROW_OVERHEAD_BYTES: usize = 64;
 
+/// What each row that has changed was in the overlay before; `None` if the overlay did not have it.
+type Journal = BTreeMap<Vec<u8>, Option<Option<Vec<u8>>>>;
+
 /// Rows written or removed since the last flush.
 #[derive(Default)]
 pub(super) struct Overlay {
@@ -26,15 +30,54 @@ pub(super) struct Overlay {
     bytes: usize,
     /// Of the files as they are until the next flush.
     long: LongRows,
+    /// There while a savepoint is.
+    journal: Option<Journal>,
 }
 
 impl Overlay {
     fn set(&mut self, row: Vec<u8>, value: Option<Vec<u8>>) {
         let key_bytes = row.len();
         self.bytes += value.as_ref().map_or(0, Vec::len);
-        match self.rows.insert(row, value) {
-            Some(old) => self.bytes -= old.map_or(0, |bytes| bytes.len()),
+        let noted = self.journal.as_mut().map(|journal| journal.entry(row.clone()));
+        let old = self.rows.insert(row, value);
+        match &old {
+            Some(old) => self.bytes -= old.as_ref().map_or(0, Vec::len),
             None => self.bytes += key_bytes + ROW_OVERHEAD_BYTES,
+        }
+        if let Some(entry) = noted {
+            entry.or_insert(old);
+        }
+    }
+
+    /// Forgets a row, so that the files show through.
+    fn forget(&mut self, row: &[u8]) {
+        if let Some(value) = self.rows.remove(row) {
+            self.bytes -= row.len() + ROW_OVERHEAD_BYTES + value.map_or(0, |bytes| bytes.len());
+        }
+    }
+
+    /// Begins or ends a savepoint. Nothing is flushed and no range is removed under one.
+    pub(super) fn set_savepoint(&mut self, is_open: bool) {
+        self.journal = is_open.then(BTreeMap::new);
+    }
+
+    /// Ends the savepoint, and brings back the rows as they were at its beginning.
+    pub(super) fn roll_back(&mut self) {
+        for (row, old) in self.journal.take().unwrap_or_default() {
+            match old {
+                Some(value) => self.set(row, value),
+                None => self.forget(&row),
+            }
+        }
+        // It may describe a row that was written here.
+        self.long = LongRows::default();
+    }
+
+    /// Copies what another overlay has of a range, removals included.
+    pub(super) fn copy_from(&mut self, other: &Self, range: &RowRange) {
+        let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
+        for (row, value) in other.rows.range::<[u8], _>(bounds) {
+            self.set(row.clone(), value.clone());
         }
     }
 
@@ -53,8 +96,7 @@ impl Overlay {
         let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
         let rows: Vec<Vec<u8>> = self.rows.range::<[u8], _>(bounds).map(|(row, _)| row.clone()).collect();
         for row in rows {
-            let value = self.rows.remove(&row).flatten();
-            self.bytes -= row.len() + ROW_OVERHEAD_BYTES + value.map_or(0, |bytes| bytes.len());
+            self.forget(&row);
         }
         self.removed.push(range);
     }

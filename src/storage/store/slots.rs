@@ -1,10 +1,10 @@
-//! The slots of a store: those that its shard owns, and those whose keys are hidden.
+//! The slots of a store: those that its shard owns, those that transactions have locked, and those whose keys are hidden.
 
 use super::Store;
 use crate::storage::hidden::Hidden;
 use crate::storage::rows::RowEngine;
 use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult};
-use crate::types::{Db, SLOT_COUNT, Slot, SlotSet};
+use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
 /// Called with a key and the engine that keeps it.
 type VisitAddress<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> StorageResult<()> + 'v;
@@ -13,11 +13,19 @@ type VisitAddress<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> StorageResult<()>
 pub(super) struct Visibility {
     owned: SlotSet,
     owns_all: bool,
+    /// Owned and not locked.
+    served: SlotSet,
+    serves_all: bool,
+    locked: SlotSet,
+    locked_count: usize,
+    /// The time of the oldest lock.
+    locked_since: Option<UnixMs>,
     hidden: SlotSet,
     /// Number of slots that are owned or hidden.
     held: u64,
     has_given: bool,
     has_arrivals: bool,
+    is_in_cluster: bool,
 }
 
 impl Default for Visibility {
@@ -25,10 +33,16 @@ impl Default for Visibility {
         Self {
             owned: SlotSet::all(),
             owns_all: true,
+            served: SlotSet::all(),
+            serves_all: true,
+            locked: SlotSet::new(),
+            locked_count: 0,
+            locked_since: None,
             hidden: SlotSet::new(),
             held: SLOT_COUNT.into(),
             has_given: false,
             has_arrivals: false,
+            is_in_cluster: false,
         }
     }
 }
@@ -42,8 +56,58 @@ impl Store {
             self.hash.hide(&hidden);
             self.row_engines().for_each(|engine| engine.hide(&hidden));
         }
-        let held = (owned.len() + hidden.len()) as u64;
-        self.slots = Visibility { owns_all: owned.is_all(), owned, hidden, held, has_given, ..self.slots };
+        let slots = &mut self.slots;
+        slots.held = (owned.len() + hidden.len()) as u64;
+        slots.served = owned.difference(&slots.locked);
+        (slots.owns_all, slots.serves_all) = (owned.is_all(), slots.served.is_all());
+        (slots.owned, slots.hidden, slots.has_given) = (owned, hidden, has_given);
+    }
+
+    /// Says which locked slots were freed, which free ones were taken after that, and the time of the oldest lock.
+    pub fn set_locked(&mut self, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
+        let slots = &mut self.slots;
+        for &slot in freed {
+            slots.locked.remove(slot);
+            if slots.owned.contains(slot) {
+                slots.served.insert(slot);
+            }
+        }
+        for &slot in taken {
+            slots.locked.insert(slot);
+            slots.served.remove(slot);
+        }
+        slots.locked_count = slots.locked_count + taken.len() - freed.len();
+        slots.serves_all = slots.owns_all && slots.locked_count == 0;
+        slots.locked_since = oldest;
+    }
+
+    /// Whether the shard executes commands on a slot now: it owns it, and no transaction has locked it.
+    #[inline]
+    pub fn serves(&self, slot: Slot) -> bool {
+        self.slots.served.contains(slot)
+    }
+
+    /// Whether the shard serves every slot.
+    #[inline]
+    pub fn serves_all(&self) -> bool {
+        self.slots.serves_all
+    }
+
+    /// The slots that the shard serves.
+    pub fn served(&self) -> &SlotSet {
+        &self.slots.served
+    }
+
+    /// Whether any slot is locked.
+    #[inline]
+    pub fn has_locks(&self) -> bool {
+        self.slots.locked_count > 0
+    }
+
+    /// The time up to which keys may be swept. A transaction executes at the time of its locks, so it may still see later ones.
+    #[inline]
+    pub fn sweep_limit(&self, now: UnixMs) -> UnixMs {
+        self.slots.locked_since.map_or(now, |since| since.min(now))
     }
 
     /// Says whether some hidden slots are arriving from another shard.
@@ -54,6 +118,16 @@ impl Store {
     /// Whether some hidden slots are arriving. A flush must leave their keys alone.
     pub fn has_arrivals(&self) -> bool {
         self.slots.has_arrivals
+    }
+
+    /// Notes that the shard is one of a cluster.
+    pub fn join_cluster(&mut self) {
+        self.slots.is_in_cluster = true;
+    }
+
+    /// Whether no other shard owns a slot that this one owns. Each shard of a standalone server owns them all.
+    pub fn is_in_cluster(&self) -> bool {
+        self.slots.is_in_cluster
     }
 
     /// The slots that the shard owns.

@@ -51,9 +51,6 @@ layers = {
     name: [layer(hosts=[{"address": url, "socket_timeout": None}], prefix=f"{TAG}asgi") for url in (URL, OTHER_URL)]
     for name, layer in {"queues": RedisChannelLayer, "pubsub": RedisPubSubChannelLayer}.items()
 }
-if TAG:
-    # One of its scripts has its keys in ARGV, so it needs a single shard.
-    del layers["queues"]
 steps = run(step)
 assert cache.get_many(stored) == stored
 cache.delete_many(stored)

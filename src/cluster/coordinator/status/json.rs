@@ -6,6 +6,7 @@ use super::facts::Facts;
 use super::problems::problems;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::reports::StuckLocks;
 use crate::types::{NodeId, ShardId};
 
 pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
@@ -27,6 +28,7 @@ pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
         },
         "automatic_shards": facts.has_automatic_shards(),
         "slots_to_migrate": facts.slots_to_migrate(),
+        "stuck_locks": Value::from_iter(facts.reports().stuck_locks().map(|(id, stuck)| stuck_locks(id, stuck))),
         "routing": facts.routing,
         "node": asked.name,
         "keyspaces": {
@@ -40,6 +42,16 @@ pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
 
 pub(super) fn jobs(facts: &Facts) -> Value {
     facts.jobs.iter().map(|job| job.json()).collect()
+}
+
+fn stuck_locks(shard: ShardId, stuck: &StuckLocks) -> Value {
+    json!({
+        "shard": shard.0,
+        "transactions": stuck.transactions,
+        "slots": Value::from_iter(stuck.slots.iter().map(|slot| slot.0)),
+        "waits_for": Value::from_iter(stuck.waits_for.iter().map(|other| other.0)),
+        "age_ms": stuck.age_ms,
+    })
 }
 
 fn name(facts: &Facts, node: NodeId) -> Option<&str> {

@@ -7,13 +7,15 @@ use super::network::{BrokenLinks, describe_identities};
 use super::sample::leaders_of;
 use crate::cluster::coordinator::progress::describe_shortfalls;
 use crate::cluster::metadata::METADATA_GROUP;
-use crate::cluster::node::reports::{Report, WriteRefusal};
+use crate::cluster::node::reports::{Report, StuckLocks, WriteRefusal};
 use crate::cluster::plan::plan_voters;
 use crate::level::Level;
 use crate::types::{NodeId, ShardId, human};
 
 /// The most groups that one line names.
 const GROUPS_NAMED_MAX: usize = 4;
+/// The most slots that one line names.
+const SLOTS_NAMED_MAX: usize = 8;
 
 /// All problems. A cluster without any is healthy.
 pub(super) fn problems(facts: &Facts) -> Vec<String> {
@@ -23,6 +25,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<String> {
     lines.extend(links.describe(state, reports));
     lines.extend(facts.groups_in_use().filter_map(|(group, _)| leadership(facts, &links, *group)));
     lines.extend(unowned_slots(facts));
+    lines.extend(reports.stuck_locks().map(|(shard, stuck)| stuck_locks(facts, shard, stuck)));
     for node in state.nodes.keys() {
         match reports.nodes.get(node) {
             Some(report) => lines.extend(of_node(facts, *node, report)),
@@ -73,6 +76,26 @@ fn unowned_slots(facts: &Facts) -> Option<String> {
         None => "no shard claims them; see the logs of the shards' leaders".to_owned(),
     };
     Some(format!("{} slots are not served by any shard: {cause}", unowned.slots))
+}
+
+/// Slots that transactions across shards keep locked, and what those wait for.
+fn stuck_locks(facts: &Facts, shard: ShardId, stuck: &StuckLocks) -> String {
+    let named: Vec<String> = stuck.slots.iter().take(SLOTS_NAMED_MAX).map(|slot| slot.0.to_string()).collect();
+    let slots = match stuck.slots.len().saturating_sub(SLOTS_NAMED_MAX) {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    };
+    let others: Vec<ShardId> = stuck.waits_for.iter().copied().collect();
+    let leaderless: Vec<ShardId> = others.iter().copied().filter(|it| facts.reports().leader(*it).is_none()).collect();
+    let cause = if !leaderless.is_empty() {
+        format!("they wait for a leader of {}; start the nodes that are down", names(&leaderless))
+    } else if !others.is_empty() {
+        format!("they wait for the vote of {}; check the links between the leaders", names(&others))
+    } else {
+        "they wait for this shard's log; see the log of its leader".to_owned()
+    };
+    let age = human::duration(stuck.age_ms as f64 / 1e3);
+    format!("{} has slots that stuck transactions have locked for {age} ({slots}): {cause}", name(shard))
 }
 
 /// What a node reports about itself.

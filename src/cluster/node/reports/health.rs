@@ -3,7 +3,7 @@
 //! It is the last field of a report. Older builds ignore the bytes after the fields that they know, and their own reports
 //! end before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::Space;
@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use crate::shard::slots::MigrationId;
 use crate::stats::counters::ReplicaUsage;
 use crate::stats::machine;
-use crate::types::ShardId;
+use crate::types::{ShardId, Slot};
 
 /// A node's resources and findings. The default means that they are unknown, and is encoded as no bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,13 +37,39 @@ pub(in crate::cluster) struct Slots {
     pub(in crate::cluster) owned: usize,
     /// Its open hand-overs, with their targets.
     pub(in crate::cluster) given: Vec<(ShardId, MigrationId)>,
+    pub(in crate::cluster) stuck: Option<StuckLocks>,
+}
+
+/// The transactions across shards that hold slots of a shard and have not been settled in time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(in crate::cluster) struct StuckLocks {
+    pub(in crate::cluster) transactions: usize,
+    pub(in crate::cluster) slots: BTreeSet<Slot>,
+    /// The other shards whose votes decide them.
+    pub(in crate::cluster) waits_for: BTreeSet<ShardId>,
+    /// The longest time for which one of them has not advanced.
+    pub(in crate::cluster) age_ms: u64,
+}
+
+impl StuckLocks {
+    fn of(node: &ClusterNode, shard: &Shard) -> Option<Self> {
+        let (mut stuck, age_min) = (Self::default(), node.factory.counters.cross_shard.stuck_after());
+        for transaction in shard.open_transactions(age_min).into_iter().filter(|it| !it.slots.is_empty()) {
+            stuck.transactions += 1;
+            stuck.slots.extend(transaction.slots);
+            stuck.waits_for.extend(transaction.shards.iter().map(|(id, _)| *id).filter(|id| *id != shard.id()));
+            stuck.age_ms = stuck.age_ms.max(u64::try_from(transaction.age.as_millis()).unwrap_or(u64::MAX));
+        }
+        (stuck.transactions > 0).then_some(stuck)
+    }
 }
 
 impl Slots {
-    fn of(shard: &Shard) -> Self {
+    fn of(node: &ClusterNode, shard: &Shard) -> Self {
+        let stuck = StuckLocks::of(node, shard);
         let holdings = shard.holdings();
         let given = holdings.given().iter().map(|(target, migration)| (*target, migration.id));
-        Self { owned: holdings.owned().len(), given: given.collect() }
+        Self { owned: holdings.owned().len(), given: given.collect(), stuck }
     }
 }
 
@@ -108,7 +134,7 @@ impl Health {
             replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
             reserved: node.capacity.reserved(&shards),
             network: node.reachability.lock().findings(is_known),
-            slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(it))).collect(),
+            slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(node, it))).collect(),
         }
     }
 }

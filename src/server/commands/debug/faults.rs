@@ -82,6 +82,16 @@ pub(super) fn plant(call: &mut Call<'_>) -> Executed {
         Defect::PanicsInReads
     } else if call.is_word(2, "PROPOSER-PANICS") {
         Defect::ProposerPanics
+    } else if call.is_word(2, "SWEEP-PAST-LOCK") {
+        Defect::SweepsPastLocks
+    } else if call.is_word(2, "GUARD-WITHOUT-WATCHES") {
+        Defect::GuardsWithoutWatches
+    } else if call.is_word(2, "VALIDATE-IGNORES-LOCKS") {
+        Defect::ValidationIgnoresLocks
+    } else if call.is_word(2, "NO-WAKE-AFTER-UNLOCK") {
+        Defect::NoWakeAfterUnlock
+    } else if call.is_word(2, "UNSYNCED-PREPARE") {
+        Defect::UnsyncedPrepare
     } else {
         return Err(SYNTAX);
     };

@@ -27,6 +27,10 @@ const HELP: &[(&str, &str)] = &[
         "Inject a bug that makes this node lose data or fail until it restarts. For testing only.",
     ),
     (
+        "PLANT (SWEEP-PAST-LOCK|GUARD-WITHOUT-WATCHES|VALIDATE-IGNORES-LOCKS|NO-WAKE-AFTER-UNLOCK|UNSYNCED-PREPARE)",
+        "Inject a bug into this node's part in transactions across shards. For testing only.",
+    ),
+    (
         "PLANT (TAKE-EARLY|TAKE-BACK-ON-TIMEOUT|TAKE-BACK-ON-NO)",
         "Inject a bug into the slot hand-over. For testing only.",
     ),

@@ -69,7 +69,7 @@ fn not_negative(arg: &[u8]) -> Result<i64, CommandError> {
 }
 
 struct Writer<'s> {
-    server: &'s Server,
+    server: &'s Arc<Server>,
     router: Arc<Router>,
     spec: &'static CommandSpec,
     db: Db,
@@ -100,6 +100,8 @@ impl Writer<'_> {
         let mut replies = ReplyBuffer::default();
         let options = ExecuteOptions { protocol: Protocol::Resp2, touch: true, policy: ReadPolicy::Lease, count: true };
         let how = How {
+            server: self.server,
+            may_transact: false,
             router: &self.router,
             cluster: self.server.cluster.as_deref(),
             mailbox: &self.mailbox,

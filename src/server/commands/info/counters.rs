@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Writer;
 use crate::pubsub::Subscription;
 use crate::server::Server;
+use crate::server::health::HeldLocks;
 use crate::settings::Setting;
 use crate::stats::counters::{BUCKETS, bucket_bound};
 
@@ -78,6 +79,13 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     out.field("acl_access_denied_key", stats.denied_keys.load(Relaxed));
     out.field("acl_access_denied_channel", stats.denied_channels.load(Relaxed));
     out.field("acl_access_denied_db", stats.denied_databases.load(Relaxed));
+    for (name, counter) in shard.cross_shard.named() {
+        out.field(format_args!("cross_shard_{name}"), counter.load(Relaxed));
+    }
+    let held = HeldLocks::of(server);
+    out.field("cross_shard_locked_slots", held.slots);
+    out.field("cross_shard_stuck_transactions", held.stuck_transactions);
+    out.field("cross_shard_oldest_lock_ms", held.oldest.as_millis());
 }
 
 pub(super) fn commandstats(out: &mut Writer, server: &Server) {

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::{BlockedClients, Stage, State};
 use crate::command::ReadContext;
 use crate::command::streams::has_news;
-use crate::shard::Shard;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
+use crate::shard::{Shard, serves_keys};
 use crate::storage::Kind;
 use crate::types::Db;
 
@@ -32,9 +32,11 @@ impl BlockedClients {
                 let Some(client) = clients.get_mut(order).filter(|it| it.is_read && it.stage == Stage::Idle) else {
                     continue;
                 };
-                let Some(step) =
-                    client.batch.single().filter(|it| matches!(has_news(&context, &it.borrowed()), Ok(true)))
-                else {
+                let is_ready = |step: &Step| {
+                    let args = step.borrowed();
+                    serves_keys(context.store, step.spec, &args, false) && matches!(has_news(&context, &args), Ok(true))
+                };
+                let Some(step) = client.batch.single().filter(is_ready) else {
                     is_drained = false;
                     continue;
                 };

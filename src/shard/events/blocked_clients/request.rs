@@ -11,9 +11,10 @@ use crate::clock;
 use crate::command::error::CROSS_SLOT;
 use crate::command::streams::stream_wait;
 use crate::command::{CommandOutcome, Flags, Waiting};
-use crate::limits::FORWARD_TIMEOUT;
+use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::raft::{Leadership, Role};
-use crate::resp::ReplyBuffer;
+use crate::resp::{Protocol, ReplyBuffer};
+use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::queue::command_batch::{CommandBatch, Step};
 use crate::shard::queue::mailbox::Mailbox;
 use crate::shard::{ExecuteOptions, Executed, SentTo, Shard, wait_done};
@@ -144,7 +145,7 @@ impl Shard {
             return Some(Blocked::Refused("ERR this command cannot wait"));
         };
         if waiting.kind != Kind::Stream
-            && let Some(error) = self.wrong_arguments(&step, options)
+            && let Some(error) = self.wrong_arguments(&step, options.protocol)
         {
             return Some(Blocked::Served(error));
         }
@@ -155,6 +156,18 @@ impl Shard {
         if let Some(slot) = keys.first().map(|(_, key)| slot_of(key)).filter(|&slot| !self.owns(slot)) {
             arriving = self.events.blocked.arriving.try_read().ok();
             self.wait_for_take(&[slot]).await;
+        }
+        let mut ticket = None;
+        if order.is_none() && self.meets_lock(batch) {
+            // Its keys may seem empty although other shards show the transaction that fills them.
+            let turn = self.wait_in_line(batch.needs().to_vec(), Mode::Shared, clock::instant() + LOCK_WAIT_MAX);
+            ticket = tokio::select! {
+                ticket = turn => ticket,
+                () = call_off.wait() => None,
+            };
+            if ticket.is_none() && !call_off.is_off() {
+                return Some(if self.is_leader() { Blocked::Refused(SLOTS_LOCKED) } else { self.not_leader() });
+            }
         }
         if call_off.is_off() {
             // It went while nobody knew whether this replica leads.
@@ -173,7 +186,7 @@ impl Shard {
             }
         }
         self.events.blocked.settle(place.order);
-        drop(arriving);
+        drop((arriving, ticket));
         let blocked = self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await;
         if makes_consumer && !place.has_run.load(Ordering::Relaxed) {
             // With a place it would not make the consumer at its next shard or leader either.
@@ -196,10 +209,10 @@ impl Shard {
     }
 
     /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
-    fn wrong_arguments(&self, step: &Step, options: ExecuteOptions) -> Option<ReplyBuffer> {
+    pub(super) fn wrong_arguments(&self, step: &Step, protocol: Protocol) -> Option<ReplyBuffer> {
         let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.read_time(clock::now()));
         let mut replies = ReplyBuffer::default();
-        let reply = replies.reply(options.protocol);
+        let reply = replies.reply(protocol);
         let tried = self.run_steps(&mut nothing, now, 0, std::slice::from_ref(step), false, reply);
         matches!(tried, Ok((_, CommandOutcome::Failed(_)))).then_some(replies)
     }
@@ -288,12 +301,22 @@ impl Shard {
         let options = ExecuteOptions { policy: ReadPolicy::Lease, ..options };
         let mut replies = ReplyBuffer::default();
         let mut end: Option<Unserved> = None;
+        // With a ticket it counts as being served, but its command is not in flight.
+        let mut ticket: Option<Ticket> = None;
+        // There may be something for a client that has met a lock, so its time does not run out before this.
+        let mut held_until: Option<Instant> = None;
         loop {
-            if let Some(end) = end.filter(|_| self.events.blocked.leave_at_rest(place.order)) {
+            if let Some(end) = end.filter(|_| ticket.is_some() || self.events.blocked.leave_at_rest(place.order)) {
                 return Some(Blocked::Unserved(end));
             }
+            let its_turn = async {
+                match &ticket {
+                    Some(ticket) => ticket.granted().await,
+                    None => std::future::pending().await,
+                }
+            };
             let due = async {
-                match deadline {
+                match deadline.map(|at| held_until.map_or(at, |until| until.max(at))) {
                     Some(at) if end.is_none() => tokio::time::sleep_until(at.into()).await,
                     _ => std::future::pending().await,
                 }
@@ -319,6 +342,10 @@ impl Shard {
                         replies = done.bytes;
                         Some(done.outcome)
                     }
+                    Executed::Refused(SLOTS_LOCKED) => {
+                        place.mailbox.note_lock();
+                        None
+                    }
                     Executed::Refused(text) => return Some(Blocked::Refused(text)),
                     Executed::NotLeader(_) | Executed::Moved(_) => None,
                 },
@@ -338,15 +365,32 @@ impl Shard {
                     end = Some(Unserved::NotLeader(self.leader()));
                     continue;
                 }
+                () = its_turn => {
+                    if self.serve_in_turn(place.order) {
+                        ticket = None;
+                    } else if self.lifecycle.is_out_of_service() {
+                        return Some(self.not_leader());
+                    } else {
+                        self.room().await;
+                    }
+                    continue;
+                }
             };
             let Some(outcome) = outcome else {
                 let is_moved = self.moved(batch).is_some();
+                if place.mailbox.take_met_lock() && !is_moved && self.is_leader() {
+                    let until = *held_until.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
+                    end = end.filter(|&end| end != Unserved::TimedOut || clock::instant() >= until);
+                    ticket = Some(self.take_ticket(batch.needs().to_vec(), Mode::Shared));
+                    continue;
+                }
                 return Some(if is_moved {
                     Blocked::Unserved(self.moved_away(&place.keys, true))
                 } else {
                     self.not_leader()
                 });
             };
+            held_until = None;
             place.has_run.store(true, Ordering::Relaxed);
             // A value of another kind is no answer then, unless it still is one when it is looked at.
             let is_refused = self.events.blocked.was_speculative(place.order) && outcome.is_wrong_type();

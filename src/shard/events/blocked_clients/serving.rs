@@ -119,6 +119,12 @@ impl Shard {
         true
     }
 
+    /// Lets the command of a client that has met a lock run again; answers whether there was room for it.
+    pub(super) fn serve_in_turn(&self, order: u64) -> bool {
+        let mut state = self.events.blocked.state.lock();
+        state.clients.get_mut(&order).is_some_and(|client| self.serve(client))
+    }
+
     /// Whether a client's own task runs its command: it is a read, or reads one engine and changes another.
     pub(super) fn has_own_task(&self, client: &BlockedClient) -> bool {
         client.is_read || self.executes_alone(&client.batch)
@@ -126,7 +132,7 @@ impl Shard {
 }
 
 /// The kind of a key's value, and how many clients it has something for.
-fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
+pub(super) fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
     let kind = context.meta(key).ok().flatten().map(|meta| meta.kind);
     let len = match kind {
         Some(Kind::List) => context.list(key).map(|list| list.map_or(0, |list| list.len())),

@@ -39,7 +39,7 @@ impl ChunkLimits {
 const SHARED_BYTES: usize = 48;
 
 /// A run of elements with room before and behind them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::storage::hash) struct Chunk {
     /// Room, then the elements; behind them is the room that the vector has. Shared with snapshots: what changes it makes
     /// a copy first if one has it.

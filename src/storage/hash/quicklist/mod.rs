@@ -22,6 +22,7 @@ use super::packed::{self, Elements};
 use crate::storage::lists::{ListEnd, VisitElement};
 
 /// A list of chunks. It is not empty but while it is made or emptied.
+#[derive(Clone)]
 pub(super) struct Quicklist {
     chunks: VecDeque<Chunk>,
     len: u64,
@@ -132,7 +133,53 @@ impl Quicklist {
         }
     }
 
+    /// The elements of a range within the list. Whole chunks are shared, not copied.
+    pub(super) fn copy_range(&self, range: Range<u64>) -> Vec<Chunk> {
+        let mut copies = Vec::new();
+        if range.is_empty() {
+            return copies;
+        }
+        let (mut at, mut within) = self.find(range.start);
+        let mut left = (range.end - range.start) as usize;
+        while left > 0 {
+            let chunk = &self.chunks[at];
+            let here = left.min(chunk.len() - within);
+            copies.push(if here == chunk.len() {
+                chunk.clone()
+            } else {
+                let offsets = packed::offsets_of(chunk.packed(), &(within..within + here), chunk.len());
+                Chunk::of(chunk.packed()[offsets].to_vec(), here)
+            });
+            (at, within, left) = (at + 1, 0, left - here);
+        }
+        copies
+    }
+
     // ---- changing ----
+
+    /// Inserts what [`copy_range`](Self::copy_range) gave before the element at an index, or at the end.
+    pub(super) fn insert_chunks(&mut self, index: u64, chunks: Vec<Chunk>, limits: ChunkLimits) {
+        if chunks.is_empty() {
+            return;
+        }
+        let (mut at, within) = if index == self.len { (self.chunks.len(), 0) } else { self.find(index) };
+        if within > 0 {
+            let tail = self.change(at, |chunk| chunk.split_off(within));
+            at += 1;
+            self.add_chunk(at, tail);
+        }
+        let end = at + chunks.len();
+        self.len += chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
+        self.chunk_bytes += chunks.iter().map(Chunk::memory).sum::<usize>();
+        // Rotating moves the other chunks twice, not once for each new one.
+        self.chunks.rotate_left(at);
+        self.chunks.extend(chunks);
+        self.chunks.rotate_right(end);
+        self.join(end - 1, limits);
+        if at > 0 {
+            self.join(at - 1, limits);
+        }
+    }
 
     fn add_chunk(&mut self, at: usize, chunk: Chunk) {
         self.chunk_bytes += chunk.memory();
@@ -272,9 +319,11 @@ impl Quicklist {
             let end = start + chunk.len() as u64;
             let here = ranges.partition_point(|range| range.start < end);
             let within = |index: u64| (index.clamp(start, end) - start) as usize;
-            let cuts: Vec<_> = ranges[..here].iter().map(|range| within(range.start)..within(range.end)).collect();
-            chunk.remove(&cuts);
-            if chunk.len() > 0 {
+            let cuts: Vec<Range<usize>> =
+                ranges[..here].iter().map(|range| within(range.start)..within(range.end)).collect();
+            // A chunk that goes whole is not changed: that would copy one that is shared.
+            if cuts.iter().map(Range::len).sum::<usize>() < chunk.len() {
+                chunk.remove(&cuts);
                 if kept > 0 && fit_together(&self.chunks[kept - 1], &chunk, limits) {
                     self.change(kept - 1, |last| last.append(&chunk));
                 } else {

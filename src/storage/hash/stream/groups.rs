@@ -16,6 +16,7 @@ pub(super) const fn tree_item_bytes(bytes: usize) -> usize {
 const PENDING_BYTES: usize = tree_item_bytes(size_of::<(StreamId, Pending)>()) + tree_item_bytes(size_of::<StreamId>());
 
 /// Things by number, which have names.
+#[derive(Clone)]
 pub(super) struct Named<T> {
     items: BTreeMap<u64, T>,
     names: BTreeMap<Box<[u8]>, u64>,
@@ -48,10 +49,15 @@ impl<T> Named<T> {
     pub(super) fn add(&mut self, name: &[u8], item: T) -> u64 {
         let number = self.next;
         self.next += 1;
+        self.put(name, number, item);
+        number
+    }
+
+    /// Adds something under a name and a number that are free.
+    pub(super) fn put(&mut self, name: &[u8], number: u64, item: T) {
         self.names.insert(name.into(), number);
         self.items.insert(number, item);
         self.bytes += Self::item_bytes(name);
-        number
     }
 
     /// Removes a thing.
@@ -83,6 +89,7 @@ impl<T> Named<T> {
 }
 
 /// A consumer.
+#[derive(Clone)]
 pub(super) struct Consumer {
     /// Its name, once more, to be found by its number.
     pub(super) name: Box<[u8]>,
@@ -101,7 +108,7 @@ impl Consumer {
 }
 
 /// A group.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Group {
     pub(super) last: StreamId,
     pub(super) entries_read: Option<u64>,
@@ -215,7 +222,7 @@ impl Group {
 }
 
 /// The groups of a stream.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Groups {
     named: Named<Group>,
     /// Bytes of memory of what the groups own.
@@ -241,10 +248,16 @@ impl Groups {
         GroupId(self.named.add(name, Group { last, entries_read, ..Group::default() }))
     }
 
-    pub(super) fn destroy(&mut self, name: &[u8]) {
-        if let Some(group) = self.named.remove(name) {
-            self.owned -= group.bytes();
-        }
+    pub(super) fn destroy(&mut self, name: &[u8]) -> Option<Group> {
+        let group = self.named.remove(name)?;
+        self.owned -= group.bytes();
+        Some(group)
+    }
+
+    /// Puts back a group that was destroyed.
+    pub(super) fn restore(&mut self, name: &[u8], GroupId(number): GroupId, group: Group) {
+        self.owned += group.bytes();
+        self.named.put(name, number, group);
     }
 
     pub(super) fn find(&self, name: &[u8]) -> Option<(GroupId, &Group)> {

@@ -5,6 +5,7 @@ mod node;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod view;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,8 @@ use std::collections::BTreeMap;
 use groups::{Groups, tree_item_bytes};
 use node::{Node, Packed};
 pub(super) use snapshot::FrozenStream;
+pub(super) use undo::Journal as StreamJournal;
+use undo::StreamChange;
 pub(super) use view::MemoryView;
 
 use super::allocation::allocated_bytes;
@@ -26,7 +29,7 @@ use crate::types::{StreamId, UnixMs};
 const NODE_OVERHEAD_BYTES: usize = size_of::<(StreamId, Node)>() * 4 / 3;
 
 /// A stream in memory.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::storage) struct MemoryStream {
     head: StreamHead,
     nodes: BTreeMap<StreamId, Node>,
@@ -99,7 +102,18 @@ impl MemoryStream {
 
     /// This stream with the thresholds of nodes, to change it.
     pub(in crate::storage) fn edit<'e>(&'e mut self, settings: &'e EncodingSettings) -> MemoryEdit<'e> {
-        MemoryEdit { stream: self, settings }
+        self.edit_noting(settings, None)
+    }
+
+    /// The same, with a journal that gets what [`undo`](Self::undo) needs.
+    pub(super) fn edit_noting<'e>(
+        &'e mut self,
+        settings: &'e EncodingSettings,
+        journal: Option<&'e mut StreamJournal>,
+    ) -> MemoryEdit<'e> {
+        let mut edit = MemoryEdit { stream: self, settings, journal };
+        edit.note(|stream| StreamChange::Head(stream.head));
+        edit
     }
 
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
@@ -120,11 +134,11 @@ impl MemoryStream {
         self.head.nodes = self.nodes.len() as u64;
     }
 
-    fn remove_node(&mut self, master: StreamId) {
-        if let Some(node) = self.nodes.remove(&master) {
-            self.node_bytes -= node_bytes(&node);
-        }
+    fn remove_node(&mut self, master: StreamId) -> Option<Node> {
+        let node = self.nodes.remove(&master)?;
+        self.node_bytes -= node_bytes(&node);
         self.head.nodes = self.nodes.len() as u64;
+        Some(node)
     }
 
     fn append(&mut self, settings: &EncodingSettings, id: StreamId, fields: &[&[u8]]) {
@@ -160,22 +174,6 @@ impl MemoryStream {
         self.nodes.range(..=id).next_back().map(|(master, node)| (*master, node))
     }
 
-    fn remove(&mut self, id: StreamId) -> bool {
-        let Some((&master, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
-        if !node.remove(master, id) {
-            return false;
-        }
-        if node.live() == 0 {
-            self.remove_node(master);
-        }
-        self.head.len -= 1;
-        self.head.max_deleted = self.head.max_deleted.max(id);
-        if id == self.head.first {
-            self.find_first();
-        }
-        true
-    }
-
     /// Brings the first id up to date.
     fn find_first(&mut self) {
         let first = self.nodes.first_key_value().and_then(|(master, node)| node.packed(*master).find(Packed::is_live));
@@ -183,25 +181,25 @@ impl MemoryStream {
     }
 }
 
-impl TrimSteps for MemoryStream {
+impl TrimSteps for MemoryEdit<'_> {
     fn trimmed_head(&self) -> StreamHead {
-        self.head
+        self.stream.head
     }
 
     fn first_node(&mut self) -> StorageResult<Option<NodeMark>> {
-        Ok(self.nodes.first_key_value().map(|(master, node)| node.mark(*master)))
+        Ok(self.stream.nodes.first_key_value().map(|(master, node)| node.mark(*master)))
     }
 
     fn drop_first_node(&mut self, node: &NodeMark) -> StorageResult<()> {
-        self.remove_node(node.master);
-        self.head.len -= u64::from(node.live);
+        self.drop_node(node.master);
+        self.stream.head.len -= u64::from(node.live);
         Ok(())
     }
 
     fn trim_first_node(&mut self, mark: &NodeMark, threshold: Threshold) -> StorageResult<u64> {
-        let node = self.nodes.get_mut(&mark.master).expect("the node was just found");
-        let mut left = self.head.len;
-        let removed = node.remove_front(mark.master, |id| {
+        let mut left = self.stream.head.len;
+        let node = self.stream.nodes.get_mut(&mark.master).expect("the node was just found");
+        let offsets = node.remove_front(mark.master, |id| {
             let goes = match threshold {
                 Threshold::MaxLen(max) => left > max,
                 Threshold::MinId(min) => id < min,
@@ -209,11 +207,13 @@ impl TrimSteps for MemoryStream {
             left -= u64::from(goes);
             goes
         });
-        self.head.len -= u64::from(removed);
-        if node.live() == 0 {
-            self.remove_node(mark.master);
+        let (removed, is_emptied) = (offsets.len() as u64, node.live() == 0);
+        self.stream.head.len -= removed;
+        self.note(|_| StreamChange::Removed(mark.master, offsets));
+        if is_emptied {
+            self.drop_node(mark.master);
         }
-        Ok(u64::from(removed))
+        Ok(removed)
     }
 }
 
@@ -221,20 +221,36 @@ impl TrimSteps for MemoryStream {
 pub(in crate::storage) struct MemoryEdit<'e> {
     stream: &'e mut MemoryStream,
     settings: &'e EncodingSettings,
+    journal: Option<&'e mut StreamJournal>,
 }
 
 impl StreamEdit for MemoryEdit<'_> {
     fn append(&mut self, id: StreamId, fields: &[&[u8]]) -> StorageResult<()> {
+        self.before_append();
         self.stream.append(self.settings, id, fields);
         Ok(())
     }
 
     fn remove(&mut self, id: StreamId) -> StorageResult<bool> {
-        Ok(self.stream.remove(id))
+        let Some((&master, node)) = self.stream.nodes.range_mut(..=id).next_back() else { return Ok(false) };
+        let Some(offset) = node.remove(master, id) else { return Ok(false) };
+        let is_emptied = node.live() == 0;
+        self.note(|_| StreamChange::Removed(master, vec![offset]));
+        if is_emptied {
+            self.drop_node(master);
+        }
+        let head = &mut self.stream.head;
+        head.len -= 1;
+        head.max_deleted = head.max_deleted.max(id);
+        if id == head.first {
+            self.stream.find_first();
+        }
+        Ok(true)
     }
 
     fn trim(&mut self, trim: &Trim) -> StorageResult<u64> {
-        let removed = trim::run(self.stream, trim, self.settings)?;
+        let settings = self.settings;
+        let removed = trim::run(self, trim, settings)?;
         if removed > 0 {
             self.stream.find_first();
         }
@@ -248,23 +264,28 @@ impl StreamEdit for MemoryEdit<'_> {
     }
 
     fn create_group(&mut self, name: &[u8], last: StreamId, entries_read: Option<u64>) -> StorageResult<GroupId> {
+        self.note(|_| StreamChange::CreatedGroup(name.into()));
         let id = self.stream.groups.create(name, last, entries_read);
         self.stream.head.groups = self.stream.groups.len() as u64;
         Ok(id)
     }
 
     fn set_group(&mut self, group: GroupId, last: StreamId, entries_read: Option<u64>) -> StorageResult<()> {
+        self.before_set_group(group);
         self.stream.groups.change(group, |group| (group.last, group.entries_read) = (last, entries_read));
         Ok(())
     }
 
-    fn destroy_group(&mut self, _: GroupId, name: &[u8]) -> StorageResult<()> {
-        self.stream.groups.destroy(name);
+    fn destroy_group(&mut self, id: GroupId, name: &[u8]) -> StorageResult<()> {
+        if let Some(group) = self.stream.groups.destroy(name) {
+            self.note(|_| StreamChange::DestroyedGroup(name.into(), id, Box::new(group)));
+        }
         self.stream.head.groups = self.stream.groups.len() as u64;
         Ok(())
     }
 
     fn create_consumer(&mut self, group: GroupId, name: &[u8], seen_at: UnixMs) -> StorageResult<ConsumerId> {
+        self.note(|_| StreamChange::CreatedConsumer(group, name.into()));
         Ok(self.stream.groups.change(group, |group| group.create_consumer(name, seen_at)))
     }
 
@@ -275,6 +296,7 @@ impl StreamEdit for MemoryEdit<'_> {
         seen_at: Option<UnixMs>,
         active_at: Option<UnixMs>,
     ) -> StorageResult<()> {
+        self.before_touch_consumer(group, consumer);
         self.stream.groups.change(group, |group| {
             if let Some(consumer) = group.consumers.get_mut(consumer) {
                 consumer.seen_at = seen_at.unwrap_or(consumer.seen_at);
@@ -284,16 +306,19 @@ impl StreamEdit for MemoryEdit<'_> {
         Ok(())
     }
 
-    fn remove_consumer(&mut self, group: GroupId, _: ConsumerId, name: &[u8]) -> StorageResult<u64> {
+    fn remove_consumer(&mut self, group: GroupId, consumer: ConsumerId, name: &[u8]) -> StorageResult<u64> {
+        self.before_remove_consumer(group, consumer.0);
         Ok(self.stream.groups.change(group, |group| group.remove_consumer(name)))
     }
 
     fn put_pending(&mut self, group: GroupId, id: StreamId, pending: Pending) -> StorageResult<()> {
+        self.before_pending(group, id);
         self.stream.groups.change(group, |group| group.put_pending(id, pending));
         Ok(())
     }
 
     fn remove_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<bool> {
+        self.before_pending(group, id);
         Ok(self.stream.groups.change(group, |group| group.remove_pending(id)))
     }
 
@@ -303,11 +328,13 @@ impl StreamEdit for MemoryEdit<'_> {
     }
 
     fn unindex_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<()> {
+        self.before_pending(group, id);
         self.stream.groups.change(group, |group| group.unindex_pending(id));
         Ok(())
     }
 
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.note(|stream| StreamChange::Producer(key.clone(), stream.producers.get(&key[..]).map(|old| old.to_vec())));
         self.stream.set_producer_row(key, value);
     }
 }
@@ -315,6 +342,12 @@ impl StreamEdit for MemoryEdit<'_> {
 impl MemoryEdit<'_> {
     fn view(&self) -> &MemoryStream {
         self.stream
+    }
+
+    fn drop_node(&mut self, master: StreamId) {
+        if let Some(node) = self.stream.remove_node(master) {
+            self.note(|_| StreamChange::DroppedNode(master, node));
+        }
     }
 }
 

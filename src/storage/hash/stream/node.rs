@@ -28,6 +28,7 @@ const GROWTH_MIN_BYTES: usize = 64;
 const SHARED_MIN_BYTES: usize = 512;
 
 /// Entries of a stream that lie together.
+#[derive(Clone)]
 pub(super) struct Node {
     /// While they are shared they have no room to spare, so a copy takes the same memory.
     bytes: SharedBytes,
@@ -193,16 +194,16 @@ impl Node {
         self.packed(master).filter(Packed::is_live).take_while(|entry| entry.id <= id).find(|entry| entry.id == id)
     }
 
-    /// Removes an entry, if it is there.
-    pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> bool {
-        let Some(at) = self.find(master, id).map(|entry| entry.at) else { return false };
+    /// Removes an entry, if it is there; answers its offset.
+    pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> Option<usize> {
+        let at = self.find(master, id)?.at;
         self.bytes.make_mut()[at] |= DELETED;
         self.live -= 1;
-        true
+        Some(at)
     }
 
-    /// Removes entries from the front as long as `goes` says so; answers how many.
-    pub(super) fn remove_front(&mut self, master: StreamId, mut goes: impl FnMut(StreamId) -> bool) -> u32 {
+    /// Removes entries from the front as long as `goes` says so; answers their offsets.
+    pub(super) fn remove_front(&mut self, master: StreamId, mut goes: impl FnMut(StreamId) -> bool) -> Vec<usize> {
         let gone: Vec<usize> = self
             .packed(master)
             .filter(Packed::is_live)
@@ -212,9 +213,22 @@ impl Node {
         for &at in &gone {
             self.bytes.make_mut()[at] |= DELETED;
         }
-        let count = gone.len() as u32;
-        self.live -= count;
-        count
+        self.live -= gone.len() as u32;
+        gone
+    }
+
+    /// Brings back the removed entries at these offsets.
+    pub(super) fn restore(&mut self, offsets: &[usize]) {
+        for &at in offsets {
+            self.bytes.make_mut()[at] &= !DELETED;
+        }
+        self.live += offsets.len() as u32;
+    }
+
+    /// Drops the entries that were appended since the node had this mark and this length.
+    pub(super) fn truncate(&mut self, mark: &NodeMark, packed_bytes: usize) {
+        self.bytes.make_own().truncate(packed_bytes);
+        (self.last, self.live, self.total, self.weight) = (mark.last, mark.live, mark.total, mark.weight);
     }
 
     /// The node of an object.

@@ -15,7 +15,7 @@ fn read(bytes: &[u8]) -> StorageResult<MemoryStream> {
 #[test]
 fn snapshots_bring_back_everything() {
     let mut stream = MemoryStream::from_object(&level_5_sample());
-    assert!(stream.remove(StreamId::new(3, 9)));
+    assert!(stream.edit(&EncodingSettings::default()).remove(StreamId::new(3, 9)).unwrap());
     let mut bytes = Vec::new();
     stream.write(&mut bytes);
     let again = read(&bytes).unwrap();

@@ -1,0 +1,77 @@
+//! Carries a [`Probe`] to a leader on another node. The frame's group is the shard. Only sent from level 5 on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+
+use crate::bus::{Body, BusError, Class};
+use crate::cluster::node::router::Target;
+use crate::cluster::node::{ClusterNode, errors, services};
+use crate::codec;
+use crate::limits::{BUS_REQUESTS_IN_FLIGHT_MAX, FORWARD_TIMEOUT, LOCK_WAIT_MAX, REMOTE_WAITS_MAX};
+use crate::shard::{Probe, Probed};
+use crate::types::ShardId;
+
+/// Probes of other nodes that may wait here; more are answered at once. They leave room on the bus for other requests.
+const WAITING_MAX: usize = (BUS_REQUESTS_IN_FLIGHT_MAX - REMOTE_WAITS_MAX) / 4 * 3;
+/// How often the sender checks whether another node leads by now.
+const LEADER_CHECK: Duration = Duration::from_millis(500);
+
+/// Answers the probes of other nodes.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let room = Arc::new(Semaphore::new(WAITING_MAX));
+    node.bus.serve(
+        services::KEY_PROBE,
+        node.frame_handler(move |node, incoming| {
+            let room = Arc::clone(&room);
+            async move {
+                let shard = node.shard(ShardId(incoming.group));
+                let answering = async move {
+                    let mut probe: Probe = codec::decode_large(&incoming.payload).map_err(|error| error.to_string())?;
+                    let permit = if probe.wait_ms > 0 { room.try_acquire().ok() } else { None };
+                    if permit.is_none() {
+                        probe.wait_ms = 0;
+                    }
+                    let probed = match shard {
+                        Some(shard) => shard.probe(&probe).await,
+                        None => Probed::NotLeader(None),
+                    };
+                    codec::encode(&probed).map(Body::from).map_err(|error| error.to_string())
+                };
+                node.on_workers(answering).await
+            }
+        }),
+    );
+}
+
+/// Asks the node that is thought to lead a shard. A lost answer counts as [`Probed::NotLeader`].
+///
+/// # Errors
+/// The text for the client, if the probe is too large for the bus.
+pub(crate) async fn ask(node: &ClusterNode, target: &Target, probe: &Probe) -> Result<Probed, &'static str> {
+    let Some(leader) = target.leader(node.number, None) else { return Ok(Probed::NotLeader(None)) };
+    let payload = codec::encode(probe).map_err(|_| errors::TOO_LARGE)?;
+    let (peer, known) = (leader.into(), target.known_leader());
+    let timeout = Duration::from_millis(probe.wait_ms) + LOCK_WAIT_MAX + FORWARD_TIMEOUT;
+    // A leader that is cut off does not say that it was replaced.
+    let other_leads = async {
+        while target.known_leader().is_none_or(|now| now == leader || Some(now) == known) {
+            tokio::time::sleep(LEADER_CHECK).await;
+        }
+    };
+    let answered = tokio::select! {
+        answered = node.bus.call(&peer, Class::Forward, services::KEY_PROBE, target.id().0, payload, timeout) => answered,
+        () = other_leads => return Ok(Probed::NotLeader(None)),
+    };
+    let probed = match answered {
+        Ok(bytes) => codec::decode(&bytes).unwrap_or(Probed::NotLeader(None)),
+        Err(BusError::TooLarge) => return Err(errors::TOO_LARGE),
+        Err(_) => Probed::NotLeader(None),
+    };
+    match probed {
+        Probed::NotLeader(_) => target.heard().note_in_vain(leader),
+        _ => target.heard().note(leader),
+    }
+    Ok(probed)
+}

@@ -1,0 +1,275 @@
+//! Carries the calls of a transaction across shards to a shard's leader or to one of its replicas, and serves those of other nodes.
+//!
+//! A call that was certainly not executed goes to whoever leads next. After a lost answer only a call that is safe to repeat does:
+//! never a `Lock`, a `Prepare` or a part of a trial. A standalone server has no node, and calls its shards directly.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::bus::{Answer, BusError, Class, Urgency};
+use crate::cluster::node::router::{Router, Target};
+use crate::cluster::node::{ClusterNode, services};
+use crate::command::{CommandSpec, find};
+use crate::limits::{FORWARD_RETRY, LOG_PAYLOAD_MAX_BYTES};
+use crate::raft::Leadership;
+use crate::shard::Shard;
+use crate::shard::locks::{Action, Call, Response, Step, Try};
+use crate::types::{NodeId, ShardId};
+use crate::{clock, codec};
+
+/// How long a former leader may take to answer once another is known.
+const GRACE: Duration = Duration::from_millis(500);
+/// The first pause before a call is sent again.
+const FIRST_RETRY: Duration = Duration::from_millis(1);
+/// Most bytes of a call that is executed where the connections between nodes are served.
+const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
+
+/// How long a call may take.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// The search for a leader ends then. One attempt is made in any case.
+    pub search_until: Instant,
+    /// An answer that has not come by then is lost.
+    pub answer_by: Instant,
+}
+
+/// The replica that has answered a call.
+#[derive(Clone)]
+pub enum Replica {
+    /// The one in this process.
+    Here(Arc<Shard>),
+    /// That of another node.
+    At(NodeId),
+}
+
+/// The shards, as this process reaches them.
+#[derive(Clone, Copy)]
+pub struct Participants<'a> {
+    /// `None` on a standalone server.
+    pub node: Option<&'a ClusterNode>,
+    /// A recent table of routes.
+    pub router: &'a Router,
+}
+
+/// Whether a call may be sent again although it may have been executed.
+fn is_repeatable(call: &Call) -> bool {
+    match call {
+        Call::Steps(call) => !call.steps.iter().any(|step| matches!(step, Step::Lock { .. } | Step::Prepare { .. })),
+        Call::Try(_) => false,
+        Call::Holds { .. } | Call::Observe { .. } | Call::Validate { .. } | Call::Forget { .. } => true,
+    }
+}
+
+impl<'a> Participants<'a> {
+    fn target(self, shard: ShardId) -> Option<Cow<'a, Target>> {
+        self.router.find(shard).map(Cow::Borrowed).or_else(|| self.node?.newest_target(shard).map(Cow::Owned))
+    }
+
+    /// This process's replica of a shard, unless it is coming or going.
+    pub fn local(self, shard: ShardId) -> Option<&'a Arc<Shard>> {
+        self.router.find(shard).filter(|target| !target.heard().is_in_transit())?.local()
+    }
+
+    /// Whether a shard has a leader, as far as is known without asking.
+    pub fn has_leader(self, shard: ShardId) -> bool {
+        let Some(node) = self.node else { return true };
+        let is_other = |leader: NodeId| leader != node.number && !node.is_down(leader);
+        let target = self.target(shard);
+        target.is_some_and(|target| target.serving().is_some() || target.known_leader().is_some_and(is_other))
+    }
+
+    /// Calls a shard's leader, and names the replica that has answered.
+    ///
+    /// [`Response::NotLeader`] means that no leader was found and nothing was executed. A deleted shard responds with
+    /// [`Response::Moved`] without slots.
+    pub async fn call_leader(self, shard: ShardId, call: &Call, patience: Patience) -> (Response, Option<Replica>) {
+        let (mut target, mut encoded) = (self.target(shard), None);
+        let (mut avoid, mut pause, mut failure) = (None, Duration::ZERO, Response::NotLeader(None));
+        loop {
+            let replica = target.as_deref().and_then(|target| self.likely_leader(target, avoid));
+            avoid = None;
+            if let (Some(target), Some(replica)) = (target.as_deref(), replica) {
+                let response = self.deliver(target, &replica, call, &mut encoded, patience.answer_by).await;
+                let has_failed = matches!(response, Response::NotLeader(_) | Response::Unknown);
+                match replica {
+                    Replica::At(node) if has_failed => {
+                        target.heard().note_in_vain(node);
+                        avoid = Some(node);
+                    }
+                    // Any replica answers a trial.
+                    Replica::At(node) if !matches!(call, Call::Try(_)) => target.heard().note(node),
+                    Replica::At(_) | Replica::Here(_) => {}
+                }
+                match response {
+                    Response::NotLeader(Some(leader)) => target.heard().note(leader),
+                    Response::NotLeader(None) => {}
+                    Response::Unknown if is_repeatable(call) => failure = Response::Unknown,
+                    response => return (response, Some(replica)),
+                }
+            }
+            // Not `ClusterNode::is_deleted`: a shard that is newer than this node's metadata may have voted.
+            if self.node.and_then(ClusterNode::state).is_some_and(|state| state.is_retired(shard)) {
+                return (Response::Moved(Vec::new()), None);
+            }
+            if clock::instant() >= patience.search_until.min(patience.answer_by) {
+                return (failure, None);
+            }
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
+            pause = (pause * 2).clamp(FIRST_RETRY, FORWARD_RETRY);
+            target = self.node.and_then(|node| node.newest_target(shard)).map(Cow::Owned).or(target);
+        }
+    }
+
+    /// Calls one replica, once.
+    pub async fn call_replica(self, shard: ShardId, replica: &Replica, call: &Call, answer_by: Instant) -> Response {
+        match self.target(shard) {
+            Some(target) => self.deliver(&target, replica, call, &mut None, answer_by).await,
+            None => Response::NotLeader(None),
+        }
+    }
+
+    fn likely_leader(self, target: &Target, avoid: Option<NodeId>) -> Option<Replica> {
+        match target.local().filter(|shard| shard.is_leader()) {
+            Some(shard) => Some(Replica::Here(Arc::clone(shard))),
+            None => target.leader(self.node?.number, avoid).map(Replica::At),
+        }
+    }
+
+    async fn deliver(
+        self,
+        target: &Target,
+        replica: &Replica,
+        call: &Call,
+        encoded: &mut Option<Bytes>,
+        answer_by: Instant,
+    ) -> Response {
+        let responding = async {
+            match (replica, self.node) {
+                (Replica::Here(shard), _) => shard.participate(call.clone()).await,
+                (Replica::At(peer), Some(node)) => {
+                    if encoded.is_none() {
+                        *encoded = codec::encode(call).ok().map(Bytes::from);
+                    }
+                    let Some(payload) = encoded.clone() else { return Response::TooLarge };
+                    send(node, target, *peer, payload).await
+                }
+                (Replica::At(_), None) => Response::NotLeader(None),
+            }
+        };
+        tokio::time::timeout_at(answer_by.into(), responding).await.unwrap_or(Response::Unknown)
+    }
+}
+
+/// Sends a call to a node; gives up soon after another is elected.
+async fn send(node: &ClusterNode, target: &Target, to: NodeId, payload: Bytes) -> Response {
+    let (bus, peer) = (&node.bus, to.into());
+    let asked = async {
+        std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context)).await;
+        bus.start_call(&peer, Class::Forward, services::TRANSACT, target.id().0, payload.into(), Urgency::Now)?.await
+    };
+    let other_leads = async {
+        let Some(shard) = target.local() else { return std::future::pending::<()>().await };
+        let mut leadership = shard.leadership();
+        let term = leadership.borrow().term;
+        let elected = |now: &Leadership| now.term > term && now.leader.is_some_and(|other| other != to);
+        let is_elected = leadership.wait_for(elected).await.is_ok();
+        if !is_elected {
+            std::future::pending::<()>().await;
+        }
+        tokio::time::sleep(GRACE).await;
+    };
+    let answer: Result<Bytes, BusError> = tokio::select! {
+        biased;
+        answer = asked => answer,
+        () = other_leads => Err(BusError::Timeout),
+    };
+    match answer {
+        Ok(bytes) => codec::decode_large(&bytes).unwrap_or_else(|error| {
+            tracing::error!(%error, "invalid response to a call of a transaction");
+            Response::Unknown
+        }),
+        Err(BusError::TooLarge) => Response::TooLarge,
+        Err(error) if error.is_unsent() => Response::NotLeader(None),
+        Err(error) => {
+            tracing::debug!(%error, shard = target.id().0, "the response to a call of a transaction was lost");
+            Response::Unknown
+        }
+    }
+}
+
+/// Executes the calls that other nodes send.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let handler = node.frame_handler(|node, incoming| async move {
+        let Some(shard) = node.shard(ShardId(incoming.group)) else { return respond(Response::NotLeader(None)) };
+        if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
+            // It may be empty.
+            return respond(Response::NotLeader(None));
+        }
+        let payload = incoming.payload;
+        if payload.len() <= QUICK_CALL_MAX_BYTES {
+            let call = decode(&payload)?;
+            if is_quick(&shard, &call) {
+                return respond(shard.participate(call).await);
+            }
+        }
+        let executing = async move {
+            let call = decode(&payload)?;
+            respond(shard.participate(call).await)
+        };
+        node.on_workers(executing).await
+    });
+    node.bus.serve(services::TRANSACT, handler);
+}
+
+fn decode(payload: &[u8]) -> Result<Call, String> {
+    codec::decode_large(payload).map_err(|error| error.to_string())
+}
+
+/// Raft's threads have no time for actions that wait for a disk, or take as long as their values are large.
+fn is_quick(shard: &Shard, call: &Call) -> bool {
+    let (Call::Try(Try { actions, .. }) | Call::Observe { actions, .. }) = call else { return true };
+    let is_short = |action: &Action| match action {
+        Action::Command { args, .. } => args.first().and_then(|name| find(name)).is_some_and(CommandSpec::is_short),
+        Action::Fetch { .. } | Action::Put { .. } => false,
+    };
+    !shard.has_row_engines() && actions.iter().all(is_short)
+}
+
+fn respond(response: Response) -> Answer {
+    let encoded = codec::encode(&response).map_err(|error| error.to_string())?;
+    if encoded.len() <= LOG_PAYLOAD_MAX_BYTES {
+        return Ok(encoded.into());
+    }
+    // The answers to steps count although no frame can hold their replies.
+    let shorter = match response {
+        Response::Stepped { answers, index, .. } => Response::Stepped { answers, index, replies: Vec::new() },
+        _ => Response::TooLarge,
+    };
+    codec::encode(&shorter).map(Into::into).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::locks::{Basis, Steps, TransactionId, Work};
+    use crate::types::UnixMs;
+
+    #[test]
+    fn no_call_that_takes_locks_is_repeated() {
+        let (id, time) = (TransactionId { origin: 1, number: 2 }, UnixMs(3));
+        let basis = Basis { epoch: 0, is_locked: false };
+        let work = Work::default();
+        let prepare = Step::Prepare { id, slots: Vec::new(), basis, shards: Vec::new(), work, not_before: time };
+        let at_once = Steps { steps: vec![prepare, Step::Commit { id, time }], ..Steps::default() };
+        assert!(!is_repeatable(&Call::Steps(at_once)));
+        assert!(!is_repeatable(&Step::Lock { id, slots: Vec::new() }.into()));
+        for step in [Step::Commit { id, time }, Step::Abort { id }, Step::Settle { id, basis }] {
+            assert!(is_repeatable(&step.into()));
+        }
+    }
+}

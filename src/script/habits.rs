@@ -1,0 +1,97 @@
+//! What this process has seen of scripts: whether they stay in the slots of their declared keys.
+//!
+//! It only chooses the way of a call, never its result. The table has a fixed size, so a script may displace another, which is
+//! new again then.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::invocation::Invocation;
+use crate::command::split_keys;
+use crate::types::slot::hash_tag;
+
+const PLACES: usize = 1 << 14;
+/// The lowest bits of a place. The others are those of its [`HabitKey`].
+const STAYS: u64 = 1;
+const LEAVES: u64 = 2;
+const STATE: u64 = STAYS | LEAVES;
+
+static TABLE: [AtomicU64; PLACES] = [const { AtomicU64::new(0) }; PLACES];
+
+/// What to expect of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Habit {
+    /// Nothing is known.
+    New,
+    /// The last call has stayed in its slots, or this one will not be undone.
+    Stays,
+    /// The last call has left them, or this one declares no keys and may use some.
+    Leaves,
+}
+
+impl Habit {
+    /// The habit of a request that ends with an [`Invocation`].
+    pub fn of(args: &[&[u8]]) -> Self {
+        let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.is_undoable) else {
+            return Self::Stays;
+        };
+        match split_keys(request) {
+            Ok(([], _)) | Err(_) => Self::Leaves,
+            Ok((keys, _)) => HabitKey::new(&invocation, keys).habit(),
+        }
+    }
+}
+
+/// A script or a function, with or without a hash tag in its keys.
+#[derive(Clone, Copy, Debug)]
+pub struct HabitKey(u64);
+
+impl HabitKey {
+    /// The key of a call with these declared keys.
+    pub fn new(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
+        const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+        let has_tag = keys.first().is_some_and(|key| hash_tag(key).len() < key.len());
+        let digest = u64::from_le_bytes(std::array::from_fn(|at| invocation.source[at]));
+        let variant = ((invocation.function as u64) << 1) | u64::from(has_tag);
+        Self((digest ^ variant.wrapping_mul(SPREAD)) & !STATE)
+    }
+
+    fn place(self) -> &'static AtomicU64 {
+        &TABLE[(self.0 >> (u64::BITS - PLACES.ilog2())) as usize]
+    }
+
+    fn habit(self) -> Habit {
+        match self.place().load(Relaxed) ^ self.0 {
+            STAYS => Habit::Stays,
+            LEAVES => Habit::Leaves,
+            _ => Habit::New,
+        }
+    }
+
+    /// Notes how a call has ended.
+    pub fn note(self, has_left: bool) {
+        let noted = self.0 | if has_left { LEAVES } else { STAYS };
+        // A store would take the line out of the other processors' caches.
+        if self.place().load(Relaxed) != noted {
+            self.place().store(noted, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_with_a_hash_tag_have_a_habit_of_their_own() {
+        let invocation = Invocation { is_undoable: true, source: [7; 32], ..Invocation::default() };
+        let encoded = invocation.encode();
+        let habit = |key: &[u8]| Habit::of(&[b"EVAL", b"name", b"1", key, &encoded]);
+        assert_eq!(habit(b"a"), Habit::New);
+        HabitKey::new(&invocation, &[b"b"]).note(true);
+        assert_eq!((habit(b"a"), habit(b"{a}b")), (Habit::Leaves, Habit::New));
+        HabitKey::new(&invocation, &[b"b"]).note(false);
+        assert_eq!(habit(b"a"), Habit::Stays);
+        assert_eq!(Habit::of(&[b"EVAL", b"name", b"0", &encoded]), Habit::Leaves);
+    }
+}

@@ -1,0 +1,106 @@
+//! Routes the commands with keys in several slots, for clients that may cross shards.
+
+use smallvec::SmallVec;
+
+use super::dispatcher::{Dispatcher, Outcome, full};
+use super::pending::{DRIVER, Routed};
+use super::request::Request;
+use crate::cluster::node::router::Router;
+use crate::command::error::OUT_OF_MEMORY;
+use crate::command::{CommandError, CommandSpec, Growth, Handler, Waiting, keys_of};
+use crate::server::connection::session::Session;
+use crate::shard::is_heavy;
+use crate::types::ReadPolicy;
+
+/// The positions of the shards that a command names keys of, or of all if it is about all keys. The table must not be empty.
+pub(super) fn positions_of(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> SmallVec<[usize; 4]> {
+    if spec.is_about_all_keys() {
+        return (0..router.len()).collect();
+    }
+    let mut positions = SmallVec::<[usize; 4]>::new();
+    for (index, _) in keys_of(spec, args).unwrap_or_default() {
+        let position = router.position_of_key(args[index]);
+        if !positions.contains(&position) {
+            positions.push(position);
+        }
+    }
+    positions
+}
+
+impl Dispatcher<'_> {
+    /// Whether a client's requests may use any slots, and the table of this turn divides them among shards.
+    #[inline]
+    pub(super) fn crosses_shards(&self, session: &Session) -> bool {
+        !self.router.is_undivided() && !self.router.is_empty() && self.server.may_transact(session)
+    }
+
+    /// Whether a command that divides by key over several shards runs as a transaction.
+    pub(super) fn is_atomic(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
+        !request.spec.keys.is_empty()
+            && policy != ReadPolicy::Stale
+            && !self.server.splits_commands()
+            && self.crosses_shards(request.session)
+    }
+
+    /// Routes a command with several slots that does not divide by key.
+    pub(super) fn route_across_slots(
+        &mut self,
+        request: &mut Request<'_>,
+        writes: bool,
+        policy: ReadPolicy,
+    ) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        if let Some(waiting) = Waiting::of(spec, args) {
+            if !request.batches.is_empty() {
+                return Outcome::FlushFirst;
+            }
+            return match self.refusal_across(spec, args) {
+                Some(error) => self.reject_write(request, &error),
+                None => self.wait_across_slots(request, waiting),
+            };
+        }
+        match positions_of(self.router, spec, args)[..] {
+            [position] => self.route_to_shard(request, Routed { position, slot: None }, writes, policy),
+            _ => self.to_driver(request),
+        }
+    }
+
+    /// Adds a command, or a prepared script, to the connection's batch for the driver of transactions.
+    #[allow(clippy::wrong_self_convention)]
+    pub(super) fn to_driver(&mut self, request: &mut Request<'_>) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        let has_enough = request.batches.heavy() >= request.session.batch_heavy_max
+            && (!spec.is_write() || is_heavy(spec, args.len()));
+        if request.batches.exclude_driver() || has_enough {
+            return Outcome::FlushFirst;
+        }
+        if self.server.pause_concerns(spec) {
+            return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
+        }
+        if self.server.counters.budget.refuses(spec, request.session.db, args) {
+            return self.reject_write(request, &CommandError::Static(OUT_OF_MEMORY));
+        }
+        if let Some(error) = self.refusal_across(spec, args) {
+            return self.reject_write(request, &error);
+        }
+        let policy = self.policy(request);
+        self.begin(request);
+        self.release();
+        request.batches.push(Routed { position: DRIVER, slot: None }, spec, request.session.db, args);
+        request.batches.demand(DRIVER, policy);
+        if spec.growth != Growth::Arguments && self.may_use_up_memory(request.batches, spec, args) {
+            return Outcome::Submit;
+        }
+        full(request.batches)
+    }
+
+    /// Why this node or one of a write's shards refuses it now, if any does.
+    pub(super) fn refusal_across(&self, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<CommandError> {
+        if !matches!(spec.handler, Handler::Write(_)) {
+            return None;
+        }
+        let targets = positions_of(self.router, spec, args).into_iter().map(|at| Some(self.router.target(at)));
+        let judged = spec.judged_as(args);
+        targets.chain([None]).find_map(|target| self.server.write_refusal(judged, target))
+    }
+}

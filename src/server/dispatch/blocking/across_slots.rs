@@ -1,0 +1,240 @@
+//! Blocking commands with keys in several slots. The client waits on its own node, and holds no lock meanwhile.
+//!
+//! It probes its keys when it arrives, when it is woken and when its time is over. If one has something for it, it makes an
+//! *attempt*: the command itself, which tries once, as an ordinary batch or as a transaction. Only attempts change anything, and
+//! only one that found nothing is repeated. So probes and queues decide when a client runs, but cannot lose or duplicate an element.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use futures_util::future::join_all;
+
+use super::command::BlockingCommand;
+use super::polling::{poll, probe_owner};
+use super::queues::Place;
+use super::{Blocking, End};
+use crate::clock;
+use crate::cluster::node::errors;
+use crate::command::{CommandOutcome, Waiting, keys_of};
+use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed};
+use crate::server::dispatch::gather::{as_one_reply, execute_limited};
+use crate::server::dispatch::request::Request;
+use crate::server::transaction::Job;
+use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
+
+/// Probes of one client that are in flight at a time.
+const PROBES_IN_FLIGHT_MAX: usize = 64;
+
+impl Dispatcher<'_> {
+    /// Executes a request that may wait and has keys in several slots. The connection's batches must be flushed.
+    pub(in crate::server::dispatch) fn wait_across_slots(
+        &mut self,
+        request: &mut Request<'_>,
+        waiting: Waiting,
+    ) -> Outcome {
+        let Request { spec, args, .. } = *request;
+        if let Some(error) = self.server.write_refusal(spec, None) {
+            self.note_rejection(args);
+            self.refuse(request.session, &error, request.out);
+            return Outcome::Done;
+        }
+        let blocking = self.begin_blocking(request, waiting);
+        let step = Step { spec, db: request.session.db, args: blocking.waiter.request.clone() };
+        let command = BlockingCommand::new(step, waiting);
+        Outcome::Wait(Box::pin(async move { blocking.reply(blocking.run_across_slots(command)).await }))
+    }
+}
+
+/// What the probes of a client's keys have shown.
+#[derive(Default)]
+struct Survey {
+    /// The keys for an attempt. Those whose elements will all go to earlier clients are left out.
+    keys: Vec<usize>,
+    /// The first key that has something for the client, and whether earlier clients wait for it.
+    ready: Option<(usize, bool)>,
+    /// A `$` or `+` was replaced.
+    has_resolved: bool,
+}
+
+/// The reply to an attempt.
+struct Attempt {
+    bytes: Vec<u8>,
+    /// A shard has counted the command.
+    is_counted: bool,
+    started: Instant,
+}
+
+impl Blocking {
+    async fn run_across_slots(&self, mut command: BlockingCommand) -> End {
+        let (server, call_off) = (&self.server, &self.waiter.call_off);
+        let mut place = server.wait_queues.enter(command.topics());
+        let mut is_first = true;
+        // XREADGROUP creates its consumer whether or not there is anything to read.
+        let mut must_run = command.reads_in_group();
+        // A type error after the client has waited. It counts only if a key is still ready.
+        let mut wrong_type: Option<Attempt> = None;
+        loop {
+            let is_last = self.deadline.is_some_and(|at| at <= clock::instant());
+            let surveyed = tokio::select! {
+                biased;
+                surveyed = self.survey(&mut command, &place, is_first) => surveyed,
+                () = call_off.wait() => return End::CalledOff,
+            };
+            let Survey { mut keys, ready, has_resolved } = match surveyed {
+                Ok(survey) => survey,
+                Err(text) => return End::Failed(text.to_owned()),
+            };
+            if has_resolved {
+                place = server.wait_queues.enter(command.topics());
+            }
+            if let Some(attempt) = wrong_type.take().filter(|_| ready.is_some()) {
+                return self.deliver(attempt);
+            }
+            let is_deferred = is_first && !is_last && matches!(ready, Some((_, true)));
+            if !is_deferred && (ready.is_some() || must_run) {
+                if let Some(end) = self.wait_until_allowed(is_first).await {
+                    return end;
+                }
+                // If the first key has an element, the others do not matter.
+                let is_shortened = command.is_divisible && ready.map(|(key, _)| key) == keys.first().copied();
+                if is_shortened {
+                    keys.truncate(1);
+                }
+                let attempt = self.attempt(command.with_keys(&keys)).await;
+                must_run = false;
+                if !is_first && !command.reads_in_group() && attempt.bytes.starts_with(b"-WRONGTYPE") {
+                    wrong_type = Some(attempt);
+                    continue;
+                }
+                if !matches!(Replies::outcome_of(&attempt.bytes), CommandOutcome::Nothing) {
+                    return self.deliver(attempt);
+                }
+                if is_shortened && !is_last {
+                    continue;
+                }
+            }
+            if is_last {
+                return End::TimedOut;
+            }
+            is_first = false;
+            for topic in place.rest(is_deferred) {
+                tokio::spawn(poll(Arc::clone(server), topic));
+            }
+            tokio::select! {
+                biased;
+                () = call_off.wait() => return End::CalledOff,
+                () = place.woken() => {}
+                () = self.time_is_over() => {}
+            }
+        }
+    }
+
+    /// Probes the keys. The error is the text for the client.
+    async fn survey(
+        &self,
+        command: &mut BlockingCommand,
+        place: &Place<'_>,
+        is_first: bool,
+    ) -> Result<Survey, &'static str> {
+        let (mut survey, mut next, count) = (Survey::default(), 0, command.key_count());
+        while next < count {
+            if command.is_divisible && survey.ready.is_some() {
+                survey.keys.extend(next..count);
+                break;
+            }
+            let width = if command.is_divisible && next == 0 { 1 } else { PROBES_IN_FLIGHT_MAX };
+            let positions = next..count.min(next + width);
+            next = positions.end;
+            let probing = positions.clone().map(|position| {
+                let (slot, probe) = (command.slot(position), command.probe(position, is_first));
+                async move { probe_owner(&self.server, slot, &probe).await }
+            });
+            let findings = join_all(probing).await;
+            for (position, finding) in positions.zip(findings) {
+                match finding? {
+                    Finding::Nothing => {}
+                    Finding::NothingAfter(id) => survey.has_resolved |= command.resolve(position, id),
+                    Finding::Error => survey.ready = survey.ready.or(Some((position, false))),
+                    Finding::Elements(elements) => {
+                        let ahead = place.ahead(position, elements);
+                        if ahead == elements {
+                            continue;
+                        }
+                        survey.ready = survey.ready.or(Some((position, ahead > 0)));
+                    }
+                }
+                survey.keys.push(position);
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Waits until an attempt may start. Answers how the wait ends if none may.
+    async fn wait_until_allowed(&self, is_first: bool) -> Option<End> {
+        if !is_first {
+            // This lets the connection notice that its client has gone.
+            tokio::task::yield_now().await;
+        }
+        while self.server.pause_concerns(self.spec) {
+            tokio::select! {
+                biased;
+                () = self.waiter.call_off.wait() => return Some(End::CalledOff),
+                () = self.time_is_over() => return Some(End::TimedOut),
+                () = self.server.wait_unpaused() => {}
+            }
+        }
+        if self.client.is_killed() {
+            // Its connection ends the wait, and sends no reply.
+            self.waiter.call_off.wait().await;
+        }
+        self.waiter.has_ended().then_some(End::CalledOff)
+    }
+
+    async fn time_is_over(&self) {
+        match self.deadline {
+            Some(at) => tokio::time::sleep_until(at.into()).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Executes the command once. Nothing interrupts this: what it pops would be nobody's.
+    async fn attempt(&self, step: Step) -> Attempt {
+        let (server, router, started) = (&self.server, self.server.router(), clock::instant());
+        let (mailbox, options) = (self.client.mailbox.sibling(), ExecuteOptions { count: false, ..self.options });
+        mailbox.limit_replies(server.limits.replies_max_bytes.load(Ordering::Relaxed));
+        let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
+        let positions: Vec<usize> = keys.iter().map(|&(at, _)| router.position_of_key(&step.args[at])).collect();
+        if let Some(&position) = positions.first().filter(|&first| positions.iter().all(|other| other == first)) {
+            let mut batch = CommandBatch::default();
+            batch.push(step.spec, step.db, &step.borrowed());
+            let replies = execute_limited(server, router.target(position), &mut batch, &mailbox, options, true).await;
+            let bytes = as_one_reply(server, replies, options).bytes.into_vec();
+            // Without a reply it was handed back: its slots are on several shards by now.
+            if !bytes.is_empty() {
+                // Shards count writes whatever the options say, and the error is counted too.
+                return Attempt { is_counted: step.spec.is_write() || bytes.starts_with(b"-"), bytes, started };
+            }
+        }
+        let requests = vec![shard::Request { steps: vec![step], is_transaction: false }];
+        let mut replies = server.transact(Job { requests, watches: Vec::new(), mailbox, options }).await;
+        if replies.bytes.is_cut() {
+            replies = Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol);
+        }
+        Attempt { bytes: replies.bytes.into_vec(), is_counted: false, started }
+    }
+
+    /// Ends the wait with the reply to an attempt.
+    fn deliver(&self, Attempt { bytes, is_counted, started }: Attempt) -> End {
+        if !is_counted {
+            let outcome = Replies::outcome_of(&bytes);
+            let args: Vec<&[u8]> = self.waiter.request.iter().map(Vec::as_slice).collect();
+            let timed = Timed { spec: self.spec, started, server: &self.server, client: &self.client };
+            timed.over(&args, outcome.error().is_some());
+            if let Some(error) = outcome.error() {
+                self.server.counters.errors.count(&error.to_string());
+            }
+        }
+        End::Served(bytes)
+    }
+}

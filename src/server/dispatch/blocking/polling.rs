@@ -1,0 +1,78 @@
+//! Finds out what keys have, wherever they are led, and wakes the clients that wait for them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::queues::{PATIENCE, Topic};
+use crate::clock;
+use crate::cluster::forwarding::remote_probe;
+use crate::cluster::forwarding::reroute::Hints;
+use crate::cluster::node::errors;
+use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::server::Server;
+use crate::server::replies::CANNOT_SERVE_TEXT;
+use crate::shard::locks::SLOTS_LOCKED;
+use crate::shard::{Finding, Moved, PROBE_WAIT_MAX, Probe, Probed, SentTo};
+use crate::types::Slot;
+
+/// The longest pause between two attempts to find a leader.
+const RETRY_MAX: Duration = Duration::from_millis(160);
+/// The shortest time between two probes of an empty key. It matters when the leader has no room for a probe to wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// That time grows by this for each queue of the node, which bounds the rate of all probes.
+const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
+
+/// Sends a probe to the leader that owns a slot. The error is the text for a client.
+pub(super) async fn probe_owner(server: &Server, slot: Slot, probe: &Probe) -> Result<Finding, &'static str> {
+    let (until, mut hints, mut pause) = (clock::instant() + FORWARD_TIMEOUT, Hints::default(), FORWARD_RETRY);
+    loop {
+        hints.next_round().await;
+        let router = server.router();
+        let target = &*server.likely_owner(&router, &hints, slot);
+        let probed = match (target.local().filter(|shard| shard.is_leader()), server.cluster.as_ref()) {
+            (Some(shard), _) => shard.probe(probe).await,
+            (None, Some(node)) => remote_probe::ask(node, target, probe).await?,
+            (None, None) => return Err(CANNOT_SERVE_TEXT),
+        };
+        let failure = match probed {
+            Probed::Found(finding) => return Ok(finding),
+            Probed::Locked => return Err(SLOTS_LOCKED),
+            Probed::Moved(SentTo(sent_to)) => {
+                hints.learn(&Moved { shard: target.id(), slots: vec![(slot, sent_to)] });
+                errors::STILL_MIGRATING
+            }
+            Probed::NotLeader(leader) => {
+                if let Some(leader) = leader {
+                    target.heard().note(leader);
+                }
+                tokio::time::sleep(pause).await;
+                pause = RETRY_MAX.min(pause * 2);
+                errors::NO_LEADER
+            }
+        };
+        if clock::instant() >= until {
+            return Err(failure);
+        }
+    }
+}
+
+/// Serves the queue of a topic until nobody waits in it. The last probe outlasts its clients, so those that repeat a short
+/// timeout find it still there.
+pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
+    let (db, args) = (topic.name.0, topic.name.1.clone());
+    let probe = Probe { db, args, is_first: false, wait_ms: PROBE_WAIT_MAX.as_millis() as u64 };
+    while server.wait_queues.needs_poller(&topic) {
+        let asked = clock::instant();
+        let Ok(Finding::Elements(elements)) = probe_owner(&server, topic.slot, &probe).await else {
+            let queues = u32::try_from(server.wait_queues.count()).unwrap_or(u32::MAX);
+            let interval = POLL_INTERVAL.max(POLL_INTERVAL_PER_QUEUE * queues);
+            tokio::time::sleep(interval.saturating_sub(asked.elapsed())).await;
+            continue;
+        };
+        if server.pause_concerns(topic.spec) {
+            server.wait_unpaused().await;
+        } else if let Some(settled) = server.wait_queues.wake(&topic, elements) {
+            let _ = tokio::time::timeout(PATIENCE, settled.notified()).await;
+        }
+    }
+}

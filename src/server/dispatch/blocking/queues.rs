@@ -1,0 +1,195 @@
+//! The order of this node's clients that wait for keys in several slots.
+//!
+//! Each [`Topic`] has a queue, and at most one poller. When the poller finds something, it wakes the first client, waits until
+//! that has finished, and probes again. So elements go out in order of arrival, and one element wakes one client.
+//!
+//! A newcomer does not overtake those who wait. If there is enough for it too, it is *deferred*: it waits for them, and then runs
+//! together with the other deferred clients. Otherwise the workers of a full list would take turns for ever.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::clock;
+use crate::command::CommandSpec;
+use crate::types::{Db, Slot};
+
+/// A client whose attempt takes longer, perhaps because of another shard, does not hold up those behind it.
+pub(super) const PATIENCE: Duration = Duration::from_secs(1);
+
+/// What clients wait for at one key.
+pub(super) struct Topic {
+    /// The database, and a blocking command that waits for just that. It is the same for all clients that compete.
+    pub(super) name: Name,
+    pub(super) spec: &'static CommandSpec,
+    pub(super) slot: Slot,
+}
+
+type Name = Arc<(Db, Vec<Vec<u8>>)>;
+
+struct Member {
+    topics: Vec<Arc<Topic>>,
+    wake: Arc<Notify>,
+    /// Since when it probes or makes an attempt; `None` while it waits.
+    busy_since: Option<Instant>,
+    /// There was nothing for it once.
+    has_slept: bool,
+}
+
+impl Member {
+    fn is_overdue(&self, now: Instant) -> bool {
+        self.busy_since.is_some_and(|since| now.saturating_duration_since(since) >= PATIENCE)
+    }
+}
+
+#[derive(Default)]
+struct Queue {
+    /// By order of arrival.
+    members: BTreeSet<u64>,
+    /// Those that newcomers must not overtake: they have slept, or are deferred.
+    waiters: BTreeSet<u64>,
+    /// Tells the poller that a member has left or waits again.
+    settled: Arc<Notify>,
+    has_poller: bool,
+}
+
+#[derive(Default)]
+struct State {
+    last_order: u64,
+    members: BTreeMap<u64, Member>,
+    queues: BTreeMap<Name, Queue>,
+}
+
+/// The queues of a node.
+#[derive(Default)]
+pub(in crate::server) struct WaitQueues(Mutex<State>);
+
+impl WaitQueues {
+    /// Enters a client behind all others. It counts as busy.
+    pub(super) fn enter(&self, topics: Vec<Arc<Topic>>) -> Place<'_> {
+        let (mut state, wake) = (self.0.lock(), Arc::new(Notify::new()));
+        state.last_order += 1;
+        let order = state.last_order;
+        for topic in &topics {
+            state.queues.entry(Arc::clone(&topic.name)).or_default().members.insert(order);
+        }
+        let member = Member { topics, wake: Arc::clone(&wake), busy_since: Some(clock::instant()), has_slept: false };
+        state.members.insert(order, member);
+        Place { queues: self, order, wake }
+    }
+
+    /// Number of queues.
+    pub(super) fn count(&self) -> usize {
+        self.0.lock().queues.len()
+    }
+
+    /// Whether the poller of a topic has to go on. If not, it counts as ended.
+    pub(super) fn needs_poller(&self, topic: &Topic) -> bool {
+        let mut state = self.0.lock();
+        let Some(queue) = state.queues.get_mut(&topic.name) else { return false };
+        let is_needed = !queue.waiters.is_empty();
+        queue.has_poller = is_needed;
+        if queue.members.is_empty() {
+            state.queues.remove(&topic.name);
+        }
+        is_needed
+    }
+
+    /// Wakes those whose turn it is at a key with so many elements. Answers what the poller then waits for, if there is anybody.
+    pub(super) fn wake(&self, topic: &Topic, elements: usize) -> Option<Arc<Notify>> {
+        let (mut state, now) = (self.0.lock(), clock::instant());
+        let State { members, queues, .. } = &mut *state;
+        let queue = queues.get(&topic.name).filter(|queue| !queue.waiters.is_empty())?;
+        let settled = Arc::clone(&queue.settled);
+        let (mut rank, mut deferred) = (0, Vec::new());
+        for order in &queue.members {
+            let Some(member) = members.get_mut(order).filter(|member| !member.is_overdue(now)) else { continue };
+            // Readers take nothing from each other.
+            let runs_alone = member.has_slept && topic.spec.is_write();
+            if rank == elements || (runs_alone && rank > 0) {
+                break;
+            }
+            if member.busy_since.is_none() {
+                member.busy_since = Some(now);
+                member.wake.notify_one();
+                if !member.has_slept {
+                    deferred.extend(member.topics.iter().map(|topic| (Arc::clone(&topic.name), *order)));
+                }
+            }
+            if runs_alone {
+                break;
+            }
+            rank += 1;
+        }
+        for (name, order) in deferred {
+            if let Some(queue) = queues.get_mut(&name) {
+                queue.waiters.remove(&order);
+            }
+        }
+        Some(settled)
+    }
+}
+
+/// A client's place in the queues of its keys. Dropped, it passes its turn on.
+pub(super) struct Place<'a> {
+    queues: &'a WaitQueues,
+    order: u64,
+    wake: Arc<Notify>,
+}
+
+impl Place<'_> {
+    /// How many clients wait before it for the key at a position among its keys, counted up to `most`.
+    pub(super) fn ahead(&self, position: usize, most: usize) -> usize {
+        let (state, now) = (self.queues.0.lock(), clock::instant());
+        let topic = &state.members[&self.order].topics[position];
+        if !topic.spec.is_write() {
+            return 0;
+        }
+        let earlier = state.queues[&topic.name].waiters.range(..self.order);
+        earlier.filter(|&order| !state.members[order].is_overdue(now)).take(most).count()
+    }
+
+    /// Begins to wait. Answers the topics for which the caller has to start a poller.
+    pub(super) fn rest(&self, is_deferred: bool) -> Vec<Arc<Topic>> {
+        let mut state = self.queues.0.lock();
+        let State { members, queues, .. } = &mut *state;
+        let mut unpolled = Vec::new();
+        let Some(member) = members.get_mut(&self.order) else { return unpolled };
+        (member.busy_since, member.has_slept) = (None, !is_deferred);
+        for topic in &member.topics {
+            let Some(queue) = queues.get_mut(&topic.name) else { continue };
+            queue.waiters.insert(self.order);
+            if std::mem::replace(&mut queue.has_poller, true) {
+                queue.settled.notify_one();
+            } else {
+                unpolled.push(Arc::clone(topic));
+            }
+        }
+        unpolled
+    }
+
+    /// Waits for its turn.
+    pub(super) async fn woken(&self) {
+        self.wake.notified().await;
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut state = self.queues.0.lock();
+        let Some(member) = state.members.remove(&self.order) else { return };
+        for topic in &member.topics {
+            let Some(queue) = state.queues.get_mut(&topic.name) else { continue };
+            queue.members.remove(&self.order);
+            queue.waiters.remove(&self.order);
+            if queue.has_poller {
+                queue.settled.notify_one();
+            } else if queue.members.is_empty() {
+                state.queues.remove(&topic.name);
+            }
+        }
+    }
+}

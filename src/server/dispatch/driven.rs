@@ -1,0 +1,59 @@
+//! Executes one request, a command or a MULTI block, at its shard or at the driver of transactions.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::gather::{as_one_reply, execute_limited};
+use crate::cluster::node::router::Target;
+use crate::resp::ReplyBuffer;
+use crate::server::Server;
+use crate::server::transaction::{Job, Watched};
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Replies};
+use crate::types::ReadPolicy;
+
+/// Whether `ends` accounts for all replies. Only then does a missing end mean that a request was not executed.
+#[inline]
+pub(super) fn is_whole(replies: &ReplyBuffer, ends: &[usize]) -> bool {
+    !replies.is_cut() && replies.len() == ends.last().copied().unwrap_or(0)
+}
+
+/// A request that is executed by itself.
+pub(in crate::server) struct Single {
+    /// It has one reply.
+    pub(in crate::server) batch: CommandBatch,
+    /// What a MULTI block depends on. For a shard, the batch also has it as its condition.
+    pub(in crate::server) watches: Vec<Watched>,
+    pub(in crate::server) mailbox: Arc<Mailbox>,
+    pub(in crate::server) options: ExecuteOptions,
+}
+
+impl Single {
+    /// Executes it at a shard, and at the driver if the shard hands it back. An error becomes its reply and is counted.
+    pub(in crate::server) async fn at_shard(
+        mut self,
+        server: &Arc<Server>,
+        target: &Target,
+        may_transact: bool,
+    ) -> Replies {
+        self.mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
+        let replies = execute_limited(server, target, &mut self.batch, &self.mailbox, self.options, may_transact).await;
+        if replies.ends.is_empty() && is_whole(&replies.bytes, &replies.ends) {
+            return Box::pin(self.at_driver(server)).await;
+        }
+        as_one_reply(server, replies, self.options)
+    }
+
+    /// Executes it as a transaction across shards.
+    pub(in crate::server) async fn at_driver(self, server: &Arc<Server>) -> Replies {
+        // The batch keeps the sources of its scripts until the end.
+        let Self { batch, watches, mailbox, options } = self;
+        mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
+        let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };
+        let mut replies = server.transact(Job { requests: batch.requests(), watches, mailbox, options }).await;
+        if replies.bytes.is_cut() {
+            return as_one_reply(server, replies, options);
+        }
+        replies.outcome = Replies::outcome_of(replies.bytes.first());
+        replies
+    }
+}

@@ -1,0 +1,76 @@
+//! Gives the driver the requests of a pipeline that no shard has executed.
+
+use smallvec::SmallVec;
+
+use super::{How, Item, PendingBatches};
+use crate::resp::ReplyBuffer;
+use crate::server::transaction::Job;
+use crate::shard::{ExecuteOptions, Replies, Request};
+use crate::types::ReadPolicy;
+
+impl PendingBatches {
+    /// Executes the last `count` requests of the only part, and appends their replies to `out`.
+    pub(super) async fn drive_last(&self, how: &How<'_>, count: usize, out: &mut ReplyBuffer) {
+        let mut requests = self.parts[0].batch.requests();
+        requests.drain(..requests.len().saturating_sub(count));
+        // After replies that were cut the connection ends, but the requests that it has sent are executed.
+        let mut replies = self.drive(how, requests).await;
+        out.append(&mut replies.bytes);
+    }
+
+    /// Executes what the parts have handed back, in the order of the pipeline, and completes their replies.
+    pub(super) async fn drive_handed_back(&mut self, how: &How<'_>) {
+        let mut of_parts: Vec<_> = Vec::with_capacity(self.active);
+        for part in &self.parts[..self.active] {
+            let requests = if part.is_handed_back() { part.batch.requests() } else { Vec::new() };
+            of_parts.push(requests.into_iter().enumerate());
+        }
+        let (mut requests, mut origins) = (Vec::new(), Vec::new());
+        for index in self.parts_in_order() {
+            if let Some((number, request)) = of_parts[index].next()
+                && number >= self.parts[index].ends.len()
+            {
+                requests.push(request);
+                origins.push(index);
+            }
+        }
+        let Replies { bytes, ends, .. } = self.drive(how, requests).await;
+        if bytes.is_cut() {
+            self.parts[0].replies = bytes;
+            return;
+        }
+        let (bytes, mut start) = (bytes.into_vec(), 0);
+        for (index, end) in origins.into_iter().zip(ends) {
+            let part = &mut self.parts[index];
+            super::push(&mut part.replies, &bytes[std::mem::replace(&mut start, end)..end]);
+            part.ends.push(part.replies.len());
+        }
+    }
+
+    /// The part of each request, in the order of the pipeline. A command that was split has a request in several.
+    fn parts_in_order(&self) -> Vec<usize> {
+        let (mut all, mut routes) = (Vec::with_capacity(self.order.len()), &self.routes[..]);
+        for item in &self.order {
+            match *item {
+                Item::ShardBatch(index) => all.push(index),
+                Item::Held(_) => {}
+                Item::Merged { keys, .. } => {
+                    let (mine, rest) = routes.split_at(keys);
+                    routes = rest;
+                    let mut parts: SmallVec<[u16; 16]> = SmallVec::from_slice(mine);
+                    parts.sort_unstable();
+                    parts.dedup();
+                    all.extend(parts.into_iter().map(usize::from));
+                }
+            }
+        }
+        all
+    }
+
+    async fn drive(&self, how: &How<'_>, requests: Vec<Request>) -> Replies {
+        let policy =
+            self.parts[..self.active].iter().map(|part| part.policy).fold(ReadPolicy::Lease, ReadPolicy::stricter);
+        let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
+        how.server.transact(Job { requests, watches: Vec::new(), mailbox, options }).await
+    }
+}

@@ -1,0 +1,152 @@
+//! One shard's part of a connection's pending commands, and its way to that shard.
+
+use std::sync::Arc;
+
+use super::{DRIVER, How};
+use crate::cluster::forwarding;
+use crate::cluster::node::router::Target;
+use crate::command::error::OUT_OF_MEMORY;
+use crate::resp::ReplyBuffer;
+use crate::server::dispatch::driven::is_whole;
+use crate::server::replies::CANNOT_SERVE_TEXT;
+use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Executed, Mailbox, Refusal};
+use crate::types::ReadPolicy;
+
+/// Where a part's commands are.
+#[derive(Clone, Copy, Default)]
+pub(super) enum State {
+    /// In the queue of the shard's replica here.
+    Submitted,
+    /// The shard's replica here cannot execute them now; another may.
+    #[default]
+    Elsewhere,
+    /// Nowhere: the answer to each.
+    Refused(&'static str),
+}
+
+/// One shard's part.
+pub(super) struct ShardBatch {
+    /// Position of the shard, or [`DRIVER`].
+    pub(super) position: usize,
+    pub(super) batch: CommandBatch,
+    /// What its reads need: the strictest of what they asked for.
+    pub(super) policy: ReadPolicy,
+    /// Where the replies arrive; the first part uses the client's own mailbox.
+    pub(super) mailbox: Option<Arc<Mailbox>>,
+    pub(super) state: State,
+    pub(super) replies: ReplyBuffer,
+    /// Where each reply ends.
+    pub(super) ends: Vec<usize>,
+    /// Replies that were taken.
+    pub(super) taken: usize,
+}
+
+impl Default for ShardBatch {
+    fn default() -> Self {
+        Self {
+            position: 0,
+            batch: CommandBatch::default(),
+            policy: ReadPolicy::Stale,
+            mailbox: None,
+            state: State::default(),
+            replies: ReplyBuffer::default(),
+            ends: Vec::new(),
+            taken: 0,
+        }
+    }
+}
+
+impl ShardBatch {
+    /// The range of the next reply in the part's replies.
+    pub(super) fn next(&mut self) -> std::ops::Range<usize> {
+        let start = if self.taken == 0 { 0 } else { self.ends[self.taken - 1] };
+        self.taken += 1;
+        start..self.ends[self.taken - 1]
+    }
+
+    /// Whether it has answered, and its last requests have no reply because they were not executed.
+    #[inline]
+    pub(super) fn is_handed_back(&self) -> bool {
+        self.ends.len() < self.batch.len() && is_whole(&self.replies, &self.ends)
+    }
+
+    /// Brings about the replies to commands that the replica here did not take. The driver's part gets none here: it is
+    /// treated like a batch that was handed back whole.
+    pub(super) async fn finish(&mut self, how: &How<'_>, mailbox: &Arc<Mailbox>) {
+        if self.position == DRIVER {
+            return;
+        }
+        let refusal = match (self.state, how.cluster) {
+            (State::Refused(text), _) => text,
+            (State::Submitted | State::Elsewhere, Some(cluster)) => {
+                let target = how.router.target(self.position);
+                let options = ExecuteOptions { policy: self.policy, ..how.options };
+                // A batch that its guard has stopped need not go through the log again.
+                let bounced_by = target.local().filter(|_| matches!(self.state, State::Submitted));
+                let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
+                    Some(moved) => {
+                        Box::pin(forwarding::reroute(cluster, &moved, &self.batch, mailbox, options, how.may_transact))
+                            .await
+                    }
+                    None => {
+                        forwarding::execute(cluster, target, &mut self.batch, mailbox, options, how.may_transact).await
+                    }
+                };
+                (self.replies, self.ends) = (delivered.bytes, delivered.ends);
+                return;
+            }
+            (State::Submitted | State::Elsewhere, None) => match how.router.target(self.position).local() {
+                // It may have met a lock, for which it waits there.
+                Some(shard) => {
+                    let options = ExecuteOptions { policy: ReadPolicy::Lease, ..how.options };
+                    match Box::pin(shard.execute(&mut self.batch, mailbox, options)).await {
+                        Executed::Done(replies) => {
+                            (self.replies, self.ends) = (replies.bytes, replies.ends);
+                            return;
+                        }
+                        Executed::Refused(text) => text,
+                        Executed::NotLeader(_) | Executed::Moved(_) => CANNOT_SERVE_TEXT,
+                    }
+                }
+                None => CANNOT_SERVE_TEXT,
+            },
+        };
+        for _ in 0..self.batch.len() {
+            how.counters.errors.count(refusal);
+            self.replies.reply(how.options.protocol).error(refusal);
+            self.ends.push(self.replies.len());
+        }
+    }
+}
+
+/// Gives a batch to the shard's replica here, if it leads.
+pub(super) async fn submit(
+    batch: &mut CommandBatch,
+    how: &How<'_>,
+    position: usize,
+    mailbox: &Arc<Mailbox>,
+    want_ends: bool,
+) -> State {
+    let Some(shard) = how.router.targets().get(position).and_then(Target::serving) else { return State::Elsewhere };
+    // Reads alone would make an empty log entry.
+    if batch.is_read_only() || shard.executes_alone(batch) || shard.turns_away(batch) {
+        return State::Elsewhere;
+    }
+    if shard.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {
+        return State::Refused(OUT_OF_MEMORY);
+    }
+    if want_ends {
+        batch.want_ends();
+    }
+    loop {
+        match shard.submit(batch, mailbox, how.options.protocol, how.options.touch) {
+            Ok(()) => return State::Submitted,
+            Err(Refusal::Full) => shard.room().await,
+            Err(Refusal::DiskFull) => return State::Refused(DISK_FULL),
+            Err(Refusal::Stopped) if how.cluster.is_some() => return State::Elsewhere,
+            Err(Refusal::Stopped) => {
+                return State::Refused("ERR the server is shutting down or the shard has stopped");
+            }
+        }
+    }
+}

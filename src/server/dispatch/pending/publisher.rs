@@ -1,0 +1,34 @@
+//! The order of the messages that a connection and its scripts publish.
+
+use crate::cluster::node::ClusterNode;
+use crate::shard::CommandBatch;
+
+/// Keeps the messages of a connection in order. PUBLISH sends from the client's node, a script from its shard's leader. So when
+/// a client changes between the two, its earlier messages have to arrive first.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum LastPublisher {
+    /// No message is in flight.
+    #[default]
+    Nobody,
+    /// PUBLISH or SPUBLISH.
+    Client,
+    /// A script that may have published.
+    Script,
+}
+
+impl LastPublisher {
+    /// Waits until the scripts of a batch may publish.
+    pub async fn before_batch(&mut self, node: &ClusterNode, batch: &CommandBatch) {
+        if batch.may_publish() && std::mem::replace(self, Self::Script) == Self::Client {
+            Box::pin(node.flush_messages()).await;
+        }
+    }
+
+    /// Waits until the client may publish.
+    pub async fn before_publish(&mut self, node: &ClusterNode) {
+        if std::mem::replace(self, Self::Client) == Self::Script {
+            Box::pin(node.flush_messages_of_peers()).await;
+            Box::pin(node.flush_messages()).await;
+        }
+    }
+}

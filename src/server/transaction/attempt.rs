@@ -1,0 +1,98 @@
+//! One attempt of a transaction: an id, the locks that it holds, and its end.
+
+mod committing;
+mod locking;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+pub(super) use committing::Proposal;
+
+use super::failure::Failure;
+use super::routes::{Routes, until};
+use crate::clock;
+use crate::limits::FORWARD_TIMEOUT;
+use crate::shard::locks::{Answer, Call, Step, TransactionId};
+use crate::types::{LogIndex, ShardId, Slot, SlotSet, UnixMs};
+
+/// How long the next attempt waits for the locks of this one to be dropped.
+const ABORT_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// The locks on one shard.
+#[derive(Default)]
+struct Held {
+    slots: Vec<Slot>,
+    time: UnixMs,
+    epoch: u64,
+    /// The entry of the last `Lock`.
+    index: LogIndex,
+}
+
+/// It ends with a commit, a release or [`abort`](Self::abort). If it is dropped instead, the shards' leaders settle it.
+pub(super) struct Attempt {
+    pub(super) routes: Routes,
+    pub(super) id: TransactionId,
+    pub(super) deadline: Instant,
+    held: BTreeMap<ShardId, Held>,
+    /// The shards that may have a record which the driver may still abort.
+    abortable: BTreeSet<ShardId>,
+}
+
+impl Attempt {
+    pub(super) fn new(routes: Routes, deadline: Instant) -> Self {
+        let id = routes.server.driver.next_id();
+        Self { routes, id, deadline, held: BTreeMap::new(), abortable: BTreeSet::new() }
+    }
+
+    /// The latest time at which one of its locks was taken.
+    pub(super) fn time(&self) -> Option<UnixMs> {
+        self.held.values().map(|held| held.time).max()
+    }
+
+    pub(super) fn locked_slots(&self) -> SlotSet {
+        self.held.values().flat_map(|held| held.slots.iter().copied()).collect()
+    }
+
+    /// For each shard with locks, the entry that a replica must have applied to have them.
+    pub(super) fn lock_entries(&self) -> BTreeMap<ShardId, LogIndex> {
+        self.held.iter().map(|(&shard, held)| (shard, held.index)).collect()
+    }
+
+    /// Gives the id up. A shard without a leader gets its `Abort` later, and holds up nobody.
+    pub(super) async fn abort(self) {
+        let Self { routes, id, abortable, .. } = self;
+        if abortable.is_empty() {
+            return;
+        }
+        let calls: Vec<(ShardId, Call)> = abortable.into_iter().map(|it| (it, Step::Abort { id }.into())).collect();
+        let aborting = tokio::spawn(async move {
+            routes.call_all(calls, until(clock::instant() + FORWARD_TIMEOUT), None).await;
+        });
+        let _ = tokio::time::timeout(ABORT_WAIT_MAX, aborting).await;
+    }
+
+    /// How long a step may wait in a shard's line. Locks that are held meanwhile must not become overdue.
+    fn wait_ms(&self, holding_max: Duration) -> u64 {
+        let left = self.deadline.saturating_duration_since(clock::instant());
+        let wait = if self.held.is_empty() { left } else { left.min(holding_max) };
+        u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Takes note of why a shard has not given these slots.
+    fn refusal(&self, shard: ShardId, slots: &[Slot], answer: Answer) -> Failure {
+        let server = &self.routes.server;
+        if let Answer::Busy { epoch } | Answer::Refused { epoch } = answer {
+            server.driver.epochs.lock().insert(shard, epoch);
+        }
+        if !matches!(answer, Answer::Busy { .. }) {
+            return Failure::Void;
+        }
+        server.driver.note_contention(slots);
+        Failure::Conflict
+    }
+
+    fn count_conflict(&self) {
+        self.routes.server.counters.cross_shard.conflicts.fetch_add(1, Relaxed);
+    }
+}

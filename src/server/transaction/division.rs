@@ -1,0 +1,185 @@
+//! Divides requests that need no trial among their shards, and puts the replies together.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::node::merge::{Merge, Part, merge};
+use crate::command::{CommandSpec, Databases, Flags, Shards, keys_of};
+use crate::resp::{Protocol, Reply};
+use crate::shard::locks::Operation;
+use crate::shard::{Request, Step};
+use crate::types::slot::slot_of;
+use crate::types::{ShardId, Slot};
+
+/// The replies of each shard, one for each of its operations. A shard is missing if its replies were lost.
+pub(super) type ShardReplies = BTreeMap<ShardId, Vec<Vec<u8>>>;
+
+/// Whether each shard can execute its part of a command without the others.
+pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usize) -> bool {
+    match spec.shards {
+        Shards::ByKey { .. } => key_count > 0 && !spec.lacks_a_value(arg_count),
+        // The patterns of SORT name further keys.
+        Shards::One => {
+            key_count == 1
+                && matches!(spec.databases, Databases::Selected)
+                && !spec.flags.has(Flags::SCRIPT)
+                && !matches!(spec.name, "SORT" | "SORT_RO")
+        }
+        Shards::All(_) | Shards::InTurn | Shards::AnyOne => false,
+    }
+}
+
+/// Where the parts of one command are.
+struct Divided {
+    /// The shard of each part, and its position among that shard's operations.
+    parts: Vec<(ShardId, usize)>,
+    /// By key, the position of its part.
+    routes: Vec<u16>,
+    /// `None` if it has one part.
+    how: Option<Merge>,
+    /// Its reply is known without the shards'.
+    is_always_ok: bool,
+}
+
+/// One request, divided.
+pub(super) struct Assembly {
+    commands: Vec<Divided>,
+    is_transaction: bool,
+}
+
+/// The operations of each shard, in the order of the requests.
+#[derive(Default)]
+pub(super) struct Division {
+    pub(super) operations: BTreeMap<ShardId, Vec<Operation>>,
+}
+
+impl Division {
+    /// Adds a request whose commands are all [divisible](is_divisible).
+    pub(super) fn add(&mut self, request: &Request, shard_of: &impl Fn(Slot) -> ShardId) -> Assembly {
+        let commands = request.steps.iter().map(|step| self.add_command(step, shard_of)).collect();
+        Assembly { commands, is_transaction: request.is_transaction }
+    }
+
+    fn add_command(&mut self, step: &Step, shard_of: &impl Fn(Slot) -> ShardId) -> Divided {
+        let (args, name) = (step.borrowed(), step.spec.name.as_bytes());
+        let (mut parts, mut routes) = (Vec::<(ShardId, Vec<Vec<u8>>)>::new(), Vec::new());
+        let how = if let Shards::ByKey { width, combine } = step.spec.shards {
+            let mut positions = BTreeMap::new();
+            for of_key in step.args[1..].chunks(width) {
+                let shard = shard_of(slot_of(&of_key[0]));
+                let position = *positions.entry(shard).or_insert_with(|| {
+                    parts.push((shard, vec![name.to_vec()]));
+                    parts.len() - 1
+                });
+                parts[position].1.extend_from_slice(of_key);
+                routes.push(position as u16);
+            }
+            Some(Merge::of(combine, &args))
+        } else {
+            let keys = keys_of(step.spec, &args).unwrap_or_default();
+            let slot = keys.first().map_or(Slot(0), |&(at, _)| slot_of(args[at]));
+            parts.push((shard_of(slot), step.args.clone()));
+            None
+        };
+        let is_always_ok = how == Some(Merge::Ok) || (step.spec.name == "SET" && args.len() == 3);
+        let place = |(shard, args): (ShardId, Vec<Vec<u8>>)| {
+            let operations = self.operations.entry(shard).or_default();
+            operations.push(Operation::Command { db: step.db, args });
+            (shard, operations.len() - 1)
+        };
+        let parts: Vec<(ShardId, usize)> = parts.into_iter().map(place).collect();
+        Divided { how: how.filter(|_| parts.len() > 1), parts, routes, is_always_ok }
+    }
+}
+
+impl Assembly {
+    /// The request's reply; `None` if a reply that it needs was lost.
+    pub(super) fn reply(&self, replies: &ShardReplies, protocol: Protocol) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        if self.is_transaction {
+            Reply::new(&mut out, protocol).array(self.commands.len());
+        }
+        for command in &self.commands {
+            let mut parts: Vec<Part<'_>> = Vec::with_capacity(command.parts.len());
+            for (number, (shard, position)) in (0..).zip(&command.parts) {
+                match replies.get(shard).and_then(|replies| replies.get(*position)) {
+                    Some(reply) => parts.push((number, reply.as_slice())),
+                    None if command.is_always_ok => parts.push((number, b"+OK\r\n".as_slice())),
+                    None => return None,
+                }
+            }
+            if let Some(how) = command.how {
+                merge(how, &command.routes, &parts, protocol, &mut out);
+            } else {
+                out.extend_from_slice(parts.first()?.1);
+            }
+        }
+        Some(out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::find;
+    use crate::types::Db;
+
+    const OF_A: ShardId = ShardId(1);
+    const OTHER: ShardId = ShardId(2);
+
+    fn step(command: &str) -> Step {
+        let args: Vec<Vec<u8>> = command.split(' ').map(|arg| arg.as_bytes().to_vec()).collect();
+        Step { spec: find(&args[0]).unwrap(), db: Db(0), args }
+    }
+
+    fn add(division: &mut Division, commands: &[&str]) -> Assembly {
+        let steps = commands.iter().map(|command| step(command)).collect();
+        let request = Request { steps, is_transaction: commands.len() > 1 };
+        division.add(&request, &|slot| if slot == slot_of(b"a") { OF_A } else { OTHER })
+    }
+
+    fn reply(assembly: &Assembly, of_a: &[&str], of_other: &[&str]) -> Option<String> {
+        let bytes = |replies: &[&str]| replies.iter().map(|reply| reply.as_bytes().to_vec()).collect::<Vec<_>>();
+        let replies = ShardReplies::from([(OF_A, bytes(of_a)), (OTHER, bytes(of_other))]);
+        assembly.reply(&replies, Protocol::Resp2).map(|reply| String::from_utf8(reply).unwrap())
+    }
+
+    #[test]
+    fn commands_that_combine_keys_need_a_trial() {
+        let divides = |command: &str| {
+            let step = step(command);
+            let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
+            is_divisible(step.spec, step.args.len(), keys.len())
+        };
+        for command in ["GET a", "SPOP a", "MSET a 1 b 2", "DEL a b", "MGET a", "BLPOP a 0"] {
+            assert!(divides(command), "{command}");
+        }
+        for command in ["MOVE a 1", "COPY a b", "RENAME a a", "MSET a 1 b", "SORT a BY w*", "EVAL x 1 a", "DBSIZE"] {
+            assert!(!divides(command), "{command}");
+        }
+    }
+
+    #[test]
+    fn each_request_gets_the_replies_of_its_own_parts() {
+        let mut division = Division::default();
+        let block = add(&mut division, &["INCR b", "MGET b a c"]);
+        let delete = add(&mut division, &["DEL a b"]);
+        let commands = |all: &[&str]| -> Vec<Operation> {
+            all.iter().map(|command| Operation::Command { db: Db(0), args: step(command).args }).collect()
+        };
+        assert_eq!(division.operations[&OF_A], commands(&["MGET a", "DEL a"]));
+        assert_eq!(division.operations[&OTHER], commands(&["INCR b", "MGET b c", "DEL b"]));
+        let of_a = ["*1\r\n$1\r\nA\r\n", ":1\r\n"];
+        let of_other = [":7\r\n", "*2\r\n$1\r\n7\r\n$-1\r\n", ":1\r\n"];
+        assert_eq!(reply(&block, &of_a, &of_other).unwrap(), "*2\r\n:7\r\n*3\r\n$1\r\n7\r\n$1\r\nA\r\n$-1\r\n");
+        assert_eq!(reply(&delete, &of_a, &of_other).unwrap(), ":2\r\n");
+    }
+
+    #[test]
+    fn only_replies_that_are_certain_replace_lost_ones() {
+        let lost = |commands: &[&str]| reply(&add(&mut Division::default(), commands), &[], &[":1\r\n"]);
+        assert_eq!(reply(&add(&mut Division::default(), &["MSET a 1 b 2"]), &[], &[]).unwrap(), "+OK\r\n");
+        assert_eq!(lost(&["SET a 1", "INCR b"]).unwrap(), "*2\r\n+OK\r\n:1\r\n");
+        assert_eq!(lost(&["SET a 1 NX", "INCR b"]), None);
+        assert_eq!(lost(&["DEL a b"]), None);
+    }
+}

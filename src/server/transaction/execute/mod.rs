@@ -1,0 +1,205 @@
+//! Executes commands and scripts for one run of a transaction, and collects what it has to write.
+//!
+//! | commands | file | method |
+//! |---|---|---|
+//! | one key, divisible by key, reads on one shard, XREAD | `plan.rs` | parts that the shards execute |
+//! | moves of an element, pops over several keys, XREADGROUP | `recipes.rs` | probes, then parts |
+//! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
+//! | about all keys | `all_keys.rs` | the shards' stores, corrected by `overlay.rs` |
+//! | scripts and functions | `script.rs` | each of their commands as above |
+
+mod all_keys;
+mod calls;
+mod overlay;
+mod parts;
+mod plan;
+mod recipes;
+mod script;
+mod whole;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+pub(super) use calls::Calls;
+
+use super::access::{Access, Stop};
+use crate::clock;
+use crate::command::{CommandSpec, Flags, Shared};
+use crate::resp::{Protocol, Reply};
+use crate::server::Server;
+use crate::shard::locks::{Action, Client, Event, Operation};
+use crate::shard::{Request, Step};
+use crate::types::rng::Rng;
+use crate::types::{Db, Slot};
+use overlay::Overlay;
+use plan::{Direct, Plan};
+
+const TOO_LARGE: &str = "ERR the transaction across shards needs more data than cross-shard-max-bytes allows; nothing was \
+                         written; give its keys one hash tag";
+const TOO_SLOW: &str = "ERR the transaction across shards took longer than cross-shard-max-ms allows; nothing was written; \
+                        give its keys one hash tag";
+const REPLY_TOO_LONG: &str = "ERR the reply is longer than client-output-buffer-limit allows; nothing was written";
+
+/// A key with its database.
+type Key = (Db, Vec<u8>);
+/// A command with its database and its arguments, the name first.
+type Command<'c> = (&'static CommandSpec, Db, &'c [&'c [u8]]);
+
+/// What a run leaves to the commit.
+#[derive(Default)]
+pub(super) struct Results {
+    /// The operations to prepare, in order.
+    pub writes: Vec<(Slot, Operation)>,
+    /// The keyspace events, in order.
+    pub events: Vec<(Slot, Event)>,
+    /// The PUBLISH and SPUBLISH commands of scripts.
+    pub messages: Vec<Step>,
+    /// A write outside of scripts may add data.
+    pub needs_memory: bool,
+    /// The commands of scripts, for the statistics and MONITOR.
+    pub calls: Calls,
+}
+
+/// The keys as one run of a transaction sees them. After an error, nothing of it counts.
+pub(super) struct Scene {
+    server: Arc<Server>,
+    access: Access,
+    shared: Shared,
+    /// Who gets the replies of the current command.
+    client: Client,
+    /// Gives each script its seed.
+    seeds: Rng,
+    results: Results,
+    /// The keys that have changed, as WATCH counts it.
+    changed: BTreeSet<Key>,
+    /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
+    noted: BTreeMap<Key, Action>,
+    overlay: Overlay,
+    fetched_bytes: u64,
+    written_bytes: u64,
+}
+
+impl Scene {
+    pub(super) fn new(server: Arc<Server>, access: Access) -> Self {
+        Self {
+            shared: server.shared(),
+            seeds: Rng::new(server.counters.next_read_seed()),
+            server,
+            access,
+            client: Client::default(),
+            results: Results::default(),
+            changed: BTreeSet::new(),
+            noted: BTreeMap::new(),
+            overlay: Overlay::default(),
+            fetched_bytes: 0,
+            written_bytes: 0,
+        }
+    }
+
+    /// Decides the numbers of `math.random` in the requests that follow.
+    pub(super) fn set_seed(&mut self, seed: u64) {
+        self.seeds = Rng::new(seed);
+    }
+
+    /// Executes a request and answers its reply. Later requests see its writes.
+    pub(super) async fn run(&mut self, request: &Request, client: Client) -> Result<Vec<u8>, Stop> {
+        self.set_client(client);
+        let mut out = Vec::new();
+        if request.is_transaction {
+            Reply::new(&mut out, client.protocol()).array(request.steps.len());
+        }
+        let (writes_before, mut may_add_data) = (self.results.writes.len(), false);
+        // A shard keeps the order of its actions, so consecutive direct commands share one round trip.
+        let mut waiting: Vec<Direct> = Vec::new();
+        for step in &request.steps {
+            let args = step.borrowed();
+            let command = (step.spec, step.db, args.as_slice());
+            if step.spec.flags.has(Flags::SCRIPT) {
+                self.run_direct(std::mem::take(&mut waiting), &mut out).await?;
+                out.extend(self.script(step.db, &args).await?);
+            } else {
+                may_add_data |= step.spec.judged_as(&args).flags.has(Flags::DENYOOM);
+                match self.plan(command) {
+                    Plan::Direct(direct) => waiting.push(direct),
+                    plan => {
+                        self.run_direct(std::mem::take(&mut waiting), &mut out).await?;
+                        out.extend(self.follow(plan, command).await?);
+                    }
+                }
+            }
+            self.check_reply(&out)?;
+        }
+        self.run_direct(waiting, &mut out).await?;
+        self.check_reply(&out)?;
+        self.results.needs_memory |= may_add_data && self.results.writes.len() > writes_before;
+        Ok(out)
+    }
+
+    /// Whether a request of this run has changed a key.
+    pub(super) fn has_changed(&self, db: Db, key: &[u8]) -> bool {
+        self.changed.contains(&(db, key.to_vec()))
+    }
+
+    /// Ends the run.
+    pub(super) fn finish(self) -> (Access, Results) {
+        (self.access, self.results)
+    }
+
+    /// Executes a command that is no script. Answers its reply.
+    async fn follow(&mut self, plan: Plan, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        match plan {
+            Plan::Direct(direct) => {
+                let mut out = Vec::new();
+                self.run_direct(vec![direct], &mut out).await?;
+                Ok(out)
+            }
+            Plan::MoveElement => self.move_element(command).await,
+            Plan::MoveMember => self.move_member(command).await,
+            Plan::PopFirst => self.pop_first(command).await,
+            Plan::ReadGroup => self.read_group(command).await,
+            Plan::Whole => self.on_whole_values(command).await,
+            Plan::Malformed => self.reply_without_keys(command),
+            Plan::AllKeys => self.about_all_keys(command).await,
+        }
+    }
+
+    fn set_client(&mut self, client: Client) {
+        self.client = client;
+        self.access.set_client(client);
+    }
+
+    fn check_deadline(&self) -> Result<(), Stop> {
+        if clock::instant() > self.access.deadline() { Err(Stop::Failed(TOO_SLOW.to_owned())) } else { Ok(()) }
+    }
+
+    fn check_bytes(&self, bytes: u64) -> Result<(), Stop> {
+        if bytes > self.access.max_bytes() { Err(Stop::Failed(TOO_LARGE.to_owned())) } else { Ok(()) }
+    }
+
+    /// Most bytes of a reply; 0 is no limit.
+    fn reply_max_bytes(&self) -> usize {
+        self.server.limits.replies_max_bytes.load(Relaxed)
+    }
+
+    fn check_reply(&self, reply: &[u8]) -> Result<(), Stop> {
+        let max_bytes = self.reply_max_bytes();
+        if max_bytes > 0 && reply.len() > max_bytes { Err(Stop::Failed(REPLY_TOO_LONG.to_owned())) } else { Ok(()) }
+    }
+}
+
+/// The bytes of a reply.
+fn encoded(protocol: Protocol, write: impl FnOnce(&mut Reply<'_>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    write(&mut Reply::new(&mut out, protocol));
+    out
+}
+
+fn is_error(reply: &[u8]) -> bool {
+    reply.starts_with(b"-")
+}
+
+/// Ends a request with an error that is not its command's own.
+fn failed(error: impl std::fmt::Display) -> Stop {
+    Stop::Failed(format!("ERR {error}; nothing was written"))
+}

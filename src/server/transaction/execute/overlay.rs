@@ -1,0 +1,78 @@
+//! How the keys of a run differ from those in the shards' stores, for commands about all keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Key;
+use crate::storage::Kind;
+use crate::storage::placement::{Position, position};
+use crate::types::Db;
+
+/// The kinds of a written key; `None` where it is absent.
+#[derive(Clone, Copy)]
+struct Kinds {
+    stored: Option<Kind>,
+    current: Option<Kind>,
+}
+
+/// The written keys of a run that holds all slots.
+#[derive(Default)]
+pub(super) struct Overlay {
+    written: BTreeMap<Key, Kinds>,
+    /// Keys that were written since their current kind was learned.
+    stale: BTreeSet<Key>,
+    /// Keys that exist now and are not stored with that kind, in the order of SCAN.
+    added: BTreeMap<(Db, Position, Vec<u8>), Kind>,
+    /// How many keys each database has gained.
+    gains: BTreeMap<Db, i64>,
+}
+
+impl Overlay {
+    /// Answers true before the first write of a key. Its stored kind must then be [told](Self::learn_stored).
+    pub(super) fn is_first_write(&mut self, key: &Key) -> bool {
+        let is_first = !self.written.contains_key(key);
+        if is_first {
+            self.written.insert(key.clone(), Kinds { stored: None, current: None });
+        }
+        is_first
+    }
+
+    pub(super) fn learn_stored(&mut self, key: Key, kind: Option<Kind>) {
+        self.written.insert(key, Kinds { stored: kind, current: kind });
+    }
+
+    pub(super) fn note_write(&mut self, key: Key) {
+        self.stale.insert(key);
+    }
+
+    /// The keys whose current kind must be [told](Self::learn_current) before the overlay is read.
+    pub(super) fn take_stale(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.stale)
+    }
+
+    pub(super) fn learn_current(&mut self, key: Key, kind: Option<Kind>) {
+        let Some(kinds) = self.written.get_mut(&key) else { return };
+        *self.gains.entry(key.0).or_default() += i64::from(kind.is_some()) - i64::from(kinds.current.is_some());
+        kinds.current = kind;
+        let place = (key.0, position(&key.1), key.1);
+        match kind.filter(|_| kind != kinds.stored) {
+            Some(kind) => self.added.insert(place, kind),
+            None => self.added.remove(&place),
+        };
+    }
+
+    /// Whether a stored key is gone, or has another kind now.
+    pub(super) fn hides(&self, db: Db, key: &[u8]) -> bool {
+        self.written.get(&(db, key.to_vec())).is_some_and(|kinds| kinds.stored != kinds.current)
+    }
+
+    /// The added keys of a database, from a position on.
+    pub(super) fn added_from(&self, db: Db, from: Position) -> impl Iterator<Item = (Position, &[u8], Kind)> {
+        let of_database = self.added.range((db, from, Vec::new())..).take_while(move |(place, _)| place.0 == db);
+        of_database.map(|(place, &kind)| (place.1, place.2.as_slice(), kind))
+    }
+
+    /// How many keys a database has gained; `None` if the run has written none of it.
+    pub(super) fn gain(&self, db: Db) -> Option<i64> {
+        self.gains.get(&db).copied()
+    }
+}

@@ -1,0 +1,107 @@
+//! Why an attempt ends without a commit, and what its clients are told.
+
+use std::time::Duration;
+
+use crate::cluster::node::errors::{NO_LEADER, STILL_MIGRATING};
+use crate::shard::Moved;
+use crate::shard::locks::{Response, SLOTS_LOCKED};
+use crate::types::{ShardId, Slot};
+
+pub(super) const UNDECIDED: &str = "ERR outcome unknown: a shard of the transaction has not answered; the transaction \
+    may or may not be executed, but not in part";
+pub(super) const INTERRUPTED: &str = "ERR outcome unknown: the transaction was interrupted by an internal error or a \
+    shutdown; it may or may not be executed, but not in part";
+pub(super) const REPLY_LOST: &str =
+    "ERR outcome unknown: the transaction across shards was committed, but a shard's reply was lost";
+pub(super) const ENDING: &str = "TRYAGAIN the server is shutting down; the command was not executed";
+pub(super) const ENTRY_TOO_LARGE: &str =
+    "ERR a shard's part of the transaction is too large for one log entry; it was not executed";
+pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks or its trial; the command was not executed";
+
+const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";
+
+/// The error of a request that copies or writes too much.
+pub(super) fn too_large(max_bytes: u64) -> String {
+    format!("ERR the transaction across shards exceeds cross-shard-max-bytes ({max_bytes}); {ADVICE}")
+}
+
+/// The error of a request whose trial takes too long.
+pub(super) fn too_slow(time_max: Duration) -> String {
+    format!("ERR the transaction across shards exceeds cross-shard-max-ms ({}); {ADVICE}", time_max.as_millis())
+}
+
+/// Whether an error names one of the two limits of transactions.
+pub(super) fn names_limit(text: &str) -> bool {
+    text.contains("cross-shard-max-")
+}
+
+/// Whether an error is about a limit that all members of a group use up together.
+pub(super) fn is_shared_limit(text: &str) -> bool {
+    names_limit(text) || text.contains("client-output-buffer-limit")
+}
+
+/// The end of an attempt. After all but [`Unknown`](Self::Unknown), nothing is or will be written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// Another transaction was in the way.
+    Conflict,
+    /// A lock, a trial or an epoch is gone.
+    Void,
+    /// A shard lacks slots, or is deleted.
+    Moved(Moved),
+    /// A shard's leader was not found, or has not answered.
+    NoLeader(ShardId),
+    /// A run has used these slots without their locks; with `None` it needs all.
+    Strayed(Option<Vec<Slot>>),
+    /// The transaction as a whole gets this error.
+    Refused(String),
+    /// The member at this position gets this error.
+    Stopped(usize, String),
+    /// It may be committed, now or later.
+    Unknown,
+}
+
+impl Failure {
+    /// What an unwanted response means, provided that the call cannot have led to a commit.
+    pub(super) fn of(shard: ShardId, response: Response, max_bytes: u64) -> Self {
+        match response {
+            Response::NotLeader(_) | Response::Unknown => Self::NoLeader(shard),
+            Response::Moved(slots) => Self::Moved(Moved { shard, slots }),
+            Response::Refused(text) if text == SLOTS_LOCKED => Self::Conflict,
+            Response::Refused(text) => Self::Refused(text),
+            Response::TooLarge => Self::Refused(too_large(max_bytes)),
+            _ => Self::Void,
+        }
+    }
+
+    /// Whether another attempt may succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        !matches!(self, Self::Refused(_) | Self::Stopped(..) | Self::Unknown)
+    }
+
+    /// Of the failures of two shards, the one that tells more about the next attempt.
+    pub(super) fn or_worse(self, other: Option<Self>) -> Self {
+        let rank = |failure: &Self| match failure {
+            Self::Void => 0,
+            Self::Conflict | Self::Strayed(_) => 1,
+            Self::Moved(_) => 2,
+            Self::NoLeader(_) => 3,
+            Self::Refused(_) | Self::Stopped(..) => 4,
+            Self::Unknown => 5,
+        };
+        other.filter(|other| rank(other) >= rank(&self)).unwrap_or(self)
+    }
+
+    /// The error for a client, if no attempt follows.
+    pub(super) fn text(&self) -> &str {
+        match self {
+            Self::Conflict | Self::Strayed(_) => SLOTS_LOCKED,
+            Self::Void => UNSTEADY,
+            Self::Moved(_) => STILL_MIGRATING,
+            Self::NoLeader(_) => NO_LEADER,
+            Self::Refused(text) | Self::Stopped(_, text) => text,
+            Self::Unknown => UNDECIDED,
+        }
+    }
+}

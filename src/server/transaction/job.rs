@@ -1,0 +1,37 @@
+//! Takes a job of a client, and collects its replies.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::failure::INTERRUPTED;
+use super::member::{Member, error_reply};
+use super::{Job, running, validated};
+use crate::server::Server;
+use crate::shard::Replies;
+
+impl Server {
+    /// Executes requests whose keys are on any shards, and answers one reply for each. Writes go on if the future is dropped.
+    pub(in crate::server) async fn transact(self: &Arc<Self>, job: Job) -> Replies {
+        let (mailbox, protocol) = (Arc::clone(&job.mailbox), job.options.protocol);
+        let (mut members, answers) = Member::all_of(self, job);
+        if members.iter().all(Member::only_reads) {
+            members = Box::pin(validated::read(self, members)).await;
+        }
+        running::submit(self, members);
+        let (mut replies, count) = (Replies { bytes: mailbox.take_buffer(), ..Replies::default() }, answers.len());
+        for answer in answers {
+            let reply = answer.await.unwrap_or_else(|_| {
+                self.counters.cross_shard.unknown_outcomes.fetch_add(1, Relaxed);
+                self.counters.errors.count(INTERRUPTED);
+                error_reply(INTERRUPTED)
+            });
+            if replies.ends.len() + 1 == count {
+                replies.outcome = Replies::outcome_of(&reply);
+            }
+            replies.bytes.reply(protocol).raw(&reply);
+            replies.bytes.close_large();
+            replies.ends.push(replies.bytes.len());
+        }
+        replies
+    }
+}

@@ -1,0 +1,132 @@
+//! The driver of transactions across shards. It runs on the client's node and stores nothing durable.
+//!
+//! | way | for | steps |
+//! |---|---|---|
+//! | validated | reads | read and watch at the leaders, then check that nothing has changed |
+//! | direct | commands that have one key or divide by key | `Prepare` takes the locks; `Commit` yields the replies |
+//! | locked | all else, and the others after a conflict | `Lock`, a trial if one is needed, `Prepare`, `Commit` |
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `job.rs` | takes a job and collects its replies |
+//! | `member.rs`, `division.rs` | a request, what it needs, and its parts on each shard |
+//! | `groups.rs`, `running.rs` | one transaction in flight for each slot, and the task that runs a group |
+//! | `validated.rs`, `ways.rs` | the ways, and their retries |
+//! | `attempt.rs`, `attempt/` | the steps of one transaction id |
+//! | `trial.rs`, `access.rs`, `execute/` | commands and scripts that run before anything is written |
+//! | `routes.rs`, `failure.rs` | where calls go, and why an attempt ends |
+//! | `settling.rs` | leaders finish what drivers have left |
+//!
+//! # Invariants
+//! - A request is tried again only if it is certain that nothing of it was written.
+//! - `Abort` is sent only before any `Prepare`, or after the votes have ruled the commit out.
+//! - A transaction waits at a shard only while all its locks are on shards with lower numbers.
+
+mod access;
+mod attempt;
+mod division;
+mod execute;
+mod failure;
+mod groups;
+mod job;
+mod member;
+mod routes;
+mod running;
+mod settling;
+mod trial;
+mod validated;
+mod ways;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+pub(in crate::server) use settling::settle_forever;
+
+use crate::clock;
+use crate::shard::locks::TransactionId;
+use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
+use crate::types::{ShardId, Slot, SlotSet};
+use groups::Groups;
+use member::Member;
+
+/// How long a conflict on a slot is remembered at most.
+const CONTENTION_LASTS: Duration = Duration::from_millis(250);
+/// How long a shutdown waits for the transactions in flight, and how often it looks.
+const FINISH_MAX: Duration = Duration::from_secs(1);
+const FINISH_POLL: Duration = Duration::from_millis(5);
+
+/// A client's watch at one shard.
+pub(in crate::server) struct Watched {
+    pub(in crate::server) shard: ShardId,
+    pub(in crate::server) watch: WatchId,
+    /// The slots of its keys.
+    pub(in crate::server) slots: Vec<Slot>,
+}
+
+/// Requests of one client. They are executed in order, each atomically.
+pub(in crate::server) struct Job {
+    pub(in crate::server) requests: Vec<Request>,
+    /// With watches there is exactly one request, a MULTI block.
+    pub(in crate::server) watches: Vec<Watched>,
+    pub(in crate::server) mailbox: Arc<Mailbox>,
+    pub(in crate::server) options: ExecuteOptions,
+}
+
+/// What a process keeps for the transactions that it drives.
+pub(in crate::server) struct Driver {
+    origin: u64,
+    attempts: AtomicU64,
+    groups: Mutex<Groups<Vec<Member>>>,
+    /// The lock epoch that each shard has told last.
+    epochs: Mutex<BTreeMap<ShardId, u64>>,
+    /// The slots that were found locked, and since when they are collected.
+    contended: Mutex<Option<(Instant, SlotSet)>>,
+    is_ending: AtomicBool,
+}
+
+impl Default for Driver {
+    fn default() -> Self {
+        Self {
+            origin: clock::entropy(),
+            attempts: AtomicU64::default(),
+            groups: Mutex::new(Groups::new()),
+            epochs: Mutex::default(),
+            contended: Mutex::default(),
+            is_ending: AtomicBool::default(),
+        }
+    }
+}
+
+impl Driver {
+    fn next_id(&self) -> TransactionId {
+        TransactionId { origin: self.origin, number: self.attempts.fetch_add(1, Relaxed) }
+    }
+
+    fn note_contention(&self, slots: &[Slot]) {
+        let mut contended = self.contended.lock();
+        contended.take_if(|(since, _)| since.elapsed() >= CONTENTION_LASTS);
+        contended.get_or_insert_with(|| (clock::instant(), SlotSet::new())).1.extend(slots.iter().copied());
+    }
+
+    /// Whether an attempt that does not wait for these slots would probably fail, and only hold up the others.
+    fn is_contended(&self, slots: &[Slot]) -> bool {
+        self.contended.lock().as_ref().is_some_and(|(since, contended)| {
+            slots.iter().any(|&slot| contended.contains(slot)) && since.elapsed() < CONTENTION_LASTS
+        })
+    }
+
+    /// Begins no more transactions, and waits briefly for those in flight.
+    pub(in crate::server) async fn finish(&self) {
+        self.is_ending.store(true, Relaxed);
+        let until = clock::instant() + FINISH_MAX;
+        let is_idle = || self.groups.lock().is_idle();
+        while !is_idle() && clock::instant() < until {
+            tokio::time::sleep(FINISH_POLL).await;
+        }
+    }
+}

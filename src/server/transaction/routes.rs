@@ -1,0 +1,162 @@
+//! Which shard an attempt asks for each slot, and its calls to several shards at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+
+use super::failure::Failure;
+use crate::clock;
+use crate::cluster::forwarding::reroute::Hints;
+use crate::cluster::node::router::Router;
+use crate::cluster::participants::{Participants, Patience};
+use crate::fail_point::FailPoint;
+use crate::server::Server;
+use crate::shard::locks::{Call, Response};
+use crate::types::{ShardId, Slot, UnixMs};
+
+/// How long an attempt that may hold locks searches for a leader. That is enough for a hand-over, but not for an election.
+const SHORT_SEARCH: Duration = Duration::from_millis(50);
+/// How long a leader is searched for with one table of routes.
+const LONG_SEARCH: Duration = Duration::from_millis(500);
+/// How much later than a request's deadline an answer may come.
+const ANSWER_GRACE: Duration = Duration::from_secs(1);
+
+/// For calls of a request with this deadline whose failure only ends the attempt.
+pub(super) fn brief(deadline: Instant) -> Patience {
+    let now = clock::instant();
+    Patience { search_until: now + SHORT_SEARCH, answer_by: deadline.max(now) + ANSWER_GRACE }
+}
+
+/// For calls that wait for an election.
+pub(super) fn until(deadline: Instant) -> Patience {
+    Patience { search_until: deadline, answer_by: deadline }
+}
+
+/// The owners of all slots, as one attempt assumes them.
+#[derive(Clone)]
+pub(super) struct Routes {
+    pub(super) server: Arc<Server>,
+    router: Arc<Router>,
+    /// The slots for which the table has turned out wrong.
+    moved: BTreeMap<Slot, ShardId>,
+}
+
+impl Routes {
+    pub(super) fn new(server: &Arc<Server>) -> Self {
+        Self { server: Arc::clone(server), router: server.router(), moved: BTreeMap::new() }
+    }
+
+    pub(super) fn participants(&self) -> Participants<'_> {
+        Participants { node: self.server.cluster.as_deref(), router: &self.router }
+    }
+
+    /// Without a table, a shard that does not exist and so has no leader.
+    pub(super) fn shard_of(&self, slot: Slot) -> ShardId {
+        match self.moved.get(&slot) {
+            Some(shard) => *shard,
+            None if self.router.is_empty() => ShardId(u32::MAX),
+            None => self.router.target(self.router.position_of(slot)).id(),
+        }
+    }
+
+    /// Some slots by their shards.
+    pub(super) fn divide(&self, slots: impl IntoIterator<Item = Slot>) -> BTreeMap<ShardId, Vec<Slot>> {
+        let mut shards = BTreeMap::<ShardId, Vec<Slot>>::new();
+        for slot in slots {
+            shards.entry(self.shard_of(slot)).or_default().push(slot);
+        }
+        shards
+    }
+
+    /// What an unwanted response means.
+    pub(super) fn failure(&self, shard: ShardId, response: Response) -> Failure {
+        Failure::of(shard, response, self.server.cross_shard_limits().1)
+    }
+
+    /// Calls several leaders at once, and answers in the order of the calls. The fail point is reached at the first response.
+    pub(super) async fn call_all(
+        &self,
+        calls: Vec<(ShardId, Call)>,
+        patience: Patience,
+        fail_point: Option<FailPoint>,
+    ) -> Vec<(ShardId, Response)> {
+        let mut calling = Vec::with_capacity(calls.len());
+        for (shard, call) in calls {
+            calling.push(async move {
+                let (response, _) = self.participants().call_leader(shard, &call, patience).await;
+                if let Some(fail_point) = fail_point {
+                    fail_point.reach();
+                }
+                (shard, response)
+            });
+        }
+        join_all(calling).await
+    }
+
+    /// The shards of some slots of which no leader is known.
+    pub(super) fn doubtful(&self, slots: &[Slot]) -> BTreeSet<ShardId> {
+        let mut shards: BTreeSet<ShardId> = slots.iter().map(|&slot| self.shard_of(slot)).collect();
+        shards.retain(|&shard| !self.participants().has_leader(shard));
+        shards
+    }
+
+    /// Searches for the leaders of some shards for a while, and answers the shards that still have none.
+    pub(super) async fn leaderless(&self, shards: BTreeSet<ShardId>, deadline: Instant) -> BTreeSet<ShardId> {
+        // Only a leader that a majority follows answers this, and it changes nothing.
+        let probe = |shard| (shard, Call::Holds { watches: Vec::new(), time: UnixMs::default() });
+        let probes: Vec<(ShardId, Call)> = shards.into_iter().map(probe).collect();
+        let patience = Patience { search_until: deadline.min(clock::instant() + LONG_SEARCH), ..brief(deadline) };
+        let responses = self.call_all(probes, patience, None).await;
+        let silent = responses.into_iter().filter(|(_, it)| matches!(it, Response::NotLeader(_) | Response::Unknown));
+        silent.map(|(shard, _)| shard).collect()
+    }
+}
+
+/// What the attempts of a request have learnt about slots and leaders.
+#[derive(Default)]
+pub(super) struct Rounds {
+    hints: Hints,
+    moved: BTreeSet<Slot>,
+    suspect: Option<ShardId>,
+}
+
+impl Rounds {
+    pub(super) fn learn(&mut self, failure: &Failure) {
+        match failure {
+            Failure::Moved(moved) => {
+                self.hints.learn(moved);
+                self.moved.extend(moved.slots.iter().map(|&(slot, _)| slot));
+            }
+            Failure::NoLeader(shard) => self.suspect = Some(*shard),
+            _ => {}
+        }
+    }
+
+    /// The routes of the next attempt, once the shards of these slots have leaders. Only repeated attempts pause.
+    pub(super) async fn next(
+        &mut self,
+        server: &Arc<Server>,
+        slots: &[Slot],
+        deadline: Instant,
+    ) -> Result<Routes, Failure> {
+        self.hints.next_round().await;
+        let mut routes = Routes::new(server);
+        if !self.moved.is_empty()
+            && let Some(state) = server.cluster.as_ref().and_then(|node| node.state())
+        {
+            let owner = |&slot: &Slot| self.hints.shard_of(&state, slot).map(|shard| (slot, shard));
+            routes.moved = self.moved.iter().filter_map(owner).collect();
+        }
+        let mut doubtful = routes.doubtful(slots);
+        doubtful.extend(self.suspect.take());
+        if !doubtful.is_empty() {
+            let leaderless = routes.leaderless(doubtful, deadline).await;
+            if let Some(&shard) = leaderless.first() {
+                return Err(Failure::NoLeader(shard));
+            }
+        }
+        Ok(routes)
+    }
+}

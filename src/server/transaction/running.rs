@@ -1,0 +1,164 @@
+//! The task that runs a group, and what becomes of its members when their transaction fails.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use super::failure::{ENDING, Failure, is_shared_limit};
+use super::groups::{Group, Size};
+use super::member::{Member, deadline_of, size_of_all, slots_of};
+use super::routes::Routes;
+use super::ways::drive;
+use crate::clock;
+use crate::cluster::node::errors::NO_LEADER;
+use crate::limits::LOCK_WAIT_MAX;
+use crate::server::Server;
+use crate::types::Slot;
+
+/// A member with less time left fails together with the one whose time is up.
+const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
+
+/// Has the members of one job executed, in order.
+pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
+    let slots = slots_of(&members);
+    if Routes::new(server).doubtful(&slots).is_empty() {
+        enter(server, members, slots);
+    } else {
+        tokio::spawn(enter_with_leaders(Arc::clone(server), members));
+    }
+}
+
+fn enter(server: &Arc<Server>, members: Vec<Member>, slots: Vec<Slot>) {
+    if members.is_empty() {
+        return;
+    }
+    let size = size_of_all(&members);
+    let group = server.driver.groups.lock().enter(members, slots, size);
+    if let Some(group) = group {
+        start(server, group);
+    }
+}
+
+/// Waits for an election outside of the groups, so that requests for the same slots of healthy shards go on.
+async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
+    let (slots, deadline) = (slots_of(&members), deadline_of(&members));
+    let (routes, leaderless) = loop {
+        let routes = Routes::new(&server);
+        let leaderless = routes.leaderless(routes.doubtful(&slots), deadline).await;
+        if leaderless.is_empty() || clock::instant() >= deadline {
+            break (routes, leaderless);
+        }
+    };
+    let mut able = Vec::new();
+    for member in members {
+        if member.slots.iter().any(|&slot| leaderless.contains(&routes.shard_of(slot))) {
+            member.refuse(&server, NO_LEADER);
+        } else {
+            able.push(member);
+        }
+    }
+    let slots = slots_of(&able);
+    enter(&server, able, slots);
+}
+
+/// The slots of a group in flight. However its task ends, they pass to the next groups.
+struct Turn {
+    server: Arc<Server>,
+    slots: Vec<Slot>,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let next = self.server.driver.groups.lock().finish(&self.slots);
+        for group in next {
+            start(&self.server, group);
+        }
+    }
+}
+
+fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
+    // The runtime is gone only when the process ends.
+    let Ok(runtime) = Handle::try_current() else { return };
+    let (server, Group { items, slots, .. }) = (Arc::clone(server), group);
+    let members: VecDeque<Member> = items.into_iter().flatten().collect();
+    runtime.spawn(async move {
+        let turn = Turn { server, slots };
+        run(&turn.server, members).await;
+    });
+}
+
+/// The first members that make one transaction, `count_max` at most.
+pub(super) fn take_batch(pending: &mut VecDeque<Member>, count_max: usize) -> Vec<Member> {
+    let mut size = Size::default();
+    for member in pending.iter().take(count_max) {
+        if !size.has_room_for(member.size()) {
+            break;
+        }
+        size = size.plus(member.size());
+    }
+    pending.drain(..size.requests).collect()
+}
+
+/// Returns members that were not executed to their places.
+pub(super) fn put_back(pending: &mut VecDeque<Member>, batch: Vec<Member>) {
+    for member in batch.into_iter().rev() {
+        pending.push_front(member);
+    }
+}
+
+/// Gives members their full time again: the time in which those before them were executed was no wait for a lock.
+pub(super) fn renew_deadlines(pending: &mut VecDeque<Member>) {
+    let deadline = clock::instant() + LOCK_WAIT_MAX;
+    for member in pending {
+        member.deadline = deadline;
+    }
+}
+
+async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
+    // Bounds on the next batches, the last one first, after a failure that may be due to their company.
+    let mut counts_max: Vec<usize> = Vec::new();
+    let mut is_first = true;
+    while !pending.is_empty() {
+        if server.driver.is_ending.load(Relaxed) {
+            pending.into_iter().for_each(|member| member.refuse(server, ENDING));
+            return;
+        }
+        let mut batch = take_batch(&mut pending, counts_max.pop().unwrap_or(usize::MAX));
+        let may_grow = std::mem::take(&mut is_first) && pending.is_empty();
+        let driven = drive(server, &mut batch, may_grow).await;
+        let has_advanced = driven.as_ref().err().is_none_or(|it| !it.is_transient() && *it != Failure::Unknown);
+        match driven {
+            Ok(answers) => {
+                for (member, answered) in batch.drain(..answers.len()).zip(answers) {
+                    member.answer(server, answered);
+                }
+            }
+            Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {
+                counts_max.push(position)
+            }
+            // On its own it needs no trial, and so is not bound by a trial's limits.
+            Err(Failure::Stopped(0, text)) if batch.len() > 1 && batch[0].is_divisible && is_shared_limit(&text) => {
+                counts_max.push(1)
+            }
+            Err(Failure::Stopped(position, text)) => batch.remove(position).refuse(server, &text),
+            Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
+            Err(failure) => {
+                let soon = clock::instant() + TIME_LEFT_MIN;
+                for member in std::mem::take(&mut batch) {
+                    if failure.is_transient() && member.deadline > soon {
+                        batch.push(member);
+                    } else {
+                        member.refuse(server, failure.text());
+                    }
+                }
+            }
+        }
+        put_back(&mut pending, batch);
+        if has_advanced {
+            renew_deadlines(&mut pending);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Finishes the transactions that have stopped advancing on the shards that this process leads.
+//!
+//! Timers only choose when to ask. What happens follows from the votes of the transaction's shards.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use super::routes::Routes;
+use crate::clock;
+use crate::cluster::participants::Patience;
+use crate::limits::FORWARD_TIMEOUT;
+use crate::server::Server;
+use crate::shard::Shard;
+use crate::shard::locks::{Answer, Basis, Call, OpenTransaction, Phase, Response, Step, TransactionId, settle};
+use crate::types::ShardId;
+
+/// How often the leaders look for overdue transactions.
+const LOOK: Duration = Duration::from_millis(200);
+/// However small `cross-shard-max-ms` is, a driver gets this long for a step.
+const OVERDUE_MIN: Duration = Duration::from_millis(500);
+/// A commit is remembered for this long, in which its driver may still ask for the outcome.
+const FORGET_AFTER: Duration = Duration::from_secs(30);
+/// How long another shard's leader is searched for before the votes of the rest are looked at.
+const SEARCH: Duration = Duration::from_millis(500);
+
+/// The answer to the first step of a call.
+pub(super) fn first_answer(response: &Response) -> Option<Answer> {
+    if let Response::Stepped { answers, .. } = response { answers.first().copied() } else { None }
+}
+
+/// Sends `Settle` to some shards, and answers their votes.
+pub(super) async fn ask_votes(
+    routes: &Routes,
+    id: TransactionId,
+    shards: &[(ShardId, Basis)],
+    patience: Patience,
+) -> BTreeMap<ShardId, Option<Answer>> {
+    let mut calls = Vec::with_capacity(shards.len());
+    for &(shard, basis) in shards {
+        calls.push((shard, Call::from(Step::Settle { id, basis })));
+    }
+    let mut votes = BTreeMap::new();
+    for (shard, response) in routes.call_all(calls, patience, None).await {
+        // A deleted shard may have committed, forgotten and retired.
+        let is_deleted = matches!(&response, Response::Moved(slots) if slots.is_empty());
+        votes.insert(shard, if is_deleted { Some(Answer::Forgotten) } else { first_answer(&response) });
+    }
+    votes
+}
+
+/// Runs until the process ends. Each transaction has a task of its own, so that a dead shard holds up only its own.
+pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
+    let mut running = BTreeMap::<(ShardId, TransactionId), JoinHandle<()>>::new();
+    while !server.driver.is_ending.load(Relaxed) {
+        running.retain(|_, task| !task.is_finished());
+        let overdue_after = server.counters.cross_shard.overdue_after().max(OVERDUE_MIN);
+        for shard in server.replicas() {
+            let mut overdue = shard.open_transactions(overdue_after);
+            overdue.retain(|it| (it.phase != Phase::Committed || it.age >= FORGET_AFTER) && shard.is_leader());
+            for transaction in overdue {
+                running
+                    .entry((shard.id(), transaction.id))
+                    .or_insert_with(|| tokio::spawn(settle_one(Routes::new(&server), Arc::clone(&shard), transaction)));
+            }
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    running.values().for_each(JoinHandle::abort);
+}
+
+async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransaction) {
+    let OpenTransaction { id, phase, time, shards: mut others, .. } = transaction;
+    others.retain(|&(other, _)| other != shard.id());
+    let now = clock::instant();
+    let patience = Patience { search_until: now + SEARCH, answer_by: now + FORWARD_TIMEOUT };
+    let votes = ask_votes(&routes, id, &others, patience).await;
+    let Some(step) = settle(id, phase, time, votes.into_values()) else { return };
+    let is_commit = matches!(step, Step::Commit { .. });
+    let response = shard.participate(step.into()).await;
+    if phase != Phase::Committed
+        && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten))
+    {
+        routes.server.counters.cross_shard.settled.fetch_add(1, Relaxed);
+        tracing::info!(shard = shard.id().0, committed = is_commit, "settled an overdue transaction across shards");
+    }
+}

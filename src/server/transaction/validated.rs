@@ -1,0 +1,144 @@
+//! Reads without locks, and checks afterwards that all values were there at one moment.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::access::{Access, Stop};
+use super::division::{Assembly, Division, ShardReplies};
+use super::failure::{Failure, is_shared_limit};
+use super::member::{Answered, Member, deadline_of, slots_of};
+use super::routes::{Rounds, Routes};
+use super::running::{put_back, renew_deadlines, take_batch};
+use super::trial;
+use crate::clock;
+use crate::server::Server;
+use crate::shard::locks::{Action, Client, Operation, Outcome, REPLIES_TOO_LONG, WatchedKeys};
+use crate::types::ShardId;
+
+/// After so many failed validations the reads take locks.
+const CONFLICTS_MAX: u32 = 2;
+
+/// Answers members that only read. Returns those that need locks after all, and all behind them.
+pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>) -> Vec<Member> {
+    let mut pending = VecDeque::from(members);
+    while !pending.is_empty() {
+        let mut batch = take_batch(&mut pending, usize::MAX);
+        let read = read_batch(server, &batch).await;
+        match read {
+            Ok(answers) => {
+                server.counters.cross_shard.validated.fetch_add(answers.len() as u64, Relaxed);
+                for (member, answered) in batch.drain(..answers.len()).zip(answers) {
+                    member.answer(server, answered);
+                }
+            }
+            Err(Failure::Stopped(position, text)) if position == 0 || !is_shared_limit(&text) => {
+                batch.remove(position).refuse(server, &text);
+            }
+            Err(_) => {
+                put_back(&mut pending, batch);
+                break;
+            }
+        }
+        put_back(&mut pending, batch);
+        renew_deadlines(&mut pending);
+    }
+    pending.into()
+}
+
+async fn read_batch(server: &Arc<Server>, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
+    let (slots, deadline) = (slots_of(batch), deadline_of(batch));
+    let (mut rounds, mut conflicts) = (Rounds::default(), 0);
+    loop {
+        let read = match rounds.next(server, &slots, deadline).await {
+            Ok(routes) if batch.iter().all(|member| member.is_divisible) => read_divided(routes, batch).await,
+            Ok(routes) => read_on_scene(server, routes, batch).await,
+            Err(failure) => Err(failure),
+        };
+        let failure = match read {
+            Ok(answers) => return Ok(answers),
+            Err(failure) => failure,
+        };
+        if failure == Failure::Conflict {
+            server.counters.cross_shard.conflicts.fetch_add(1, Relaxed);
+        }
+        conflicts += u32::from(matches!(failure, Failure::Conflict | Failure::Void));
+        let needs_locks = conflicts >= CONFLICTS_MAX || matches!(failure, Failure::Strayed(_));
+        if needs_locks || !failure.is_transient() || clock::instant() >= deadline {
+            return Err(failure);
+        }
+        rounds.learn(&failure);
+    }
+}
+
+async fn read_on_scene(server: &Arc<Server>, routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
+    let watched = vec![Some(WatchedKeys::new()); batch.len()];
+    let ran = trial::run(server, Access::unlocked(routes, deadline_of(batch)), batch, &watched, None).await?;
+    ran.access.validate().await?;
+    // The misses of commands that ran here, on fetched values.
+    ran.results.events.iter().for_each(|(_, event)| event.publish(&server.pubsub, server.shared().events));
+    trial::conclude(server, &ran.results.calls, &ran.results.messages);
+    Ok(ran.answers)
+}
+
+/// Reads all members with one call to each shard. They are of one client.
+async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
+    let (division, assemblies) = divide(&routes, batch);
+    let (client, deadline) = (batch[0].client, deadline_of(batch));
+    let mut access = Access::unlocked(routes.clone(), deadline);
+    // Each shard has its share of the client's limit. If one needs more, they are read in turn, each with what is left.
+    access.set_client(client.with_share(division.len()));
+    let mut read = access.act_on_shards(division).await.map(replies_of);
+    if matches!(&read, Err(Stop::Failed(text)) if text == REPLIES_TOO_LONG) {
+        let (division, _) = divide(&routes, batch);
+        access = Access::unlocked(routes, deadline);
+        read = read_in_turn(&mut access, client, division).await;
+    }
+    let replies = match read {
+        Ok(replies) => replies,
+        Err(Stop::Failed(text)) if batch.len() == 1 => return Err(Failure::Stopped(0, text)),
+        Err(Stop::Failed(text)) => return Err(Failure::Refused(text)),
+        Err(Stop::Retry | Stop::NeedsLocks) => return Err(access.take_failure().unwrap_or(Failure::Void)),
+    };
+    access.validate().await?;
+    let answers = assemblies.iter().map(|assembly| assembly.reply(&replies, client.protocol()).map(Answered::from));
+    answers.collect::<Option<Vec<Answered>>>().ok_or(Failure::Void)
+}
+
+/// The reads of each shard, and how each member's reply is made of theirs.
+fn divide(routes: &Routes, batch: &[Member]) -> (BTreeMap<ShardId, Vec<Action>>, Vec<Assembly>) {
+    let mut division = Division::default();
+    let assemblies = batch.iter().map(|member| division.add(&member.request, &|slot| routes.shard_of(slot))).collect();
+    let action = |operation: Operation| match operation {
+        Operation::Command { db, args } => Some(Action::Command { db, args }),
+        Operation::Put { .. } => None,
+    };
+    let shares = division.operations.into_iter();
+    (
+        shares.map(|(shard, operations)| (shard, operations.into_iter().filter_map(action).collect())).collect(),
+        assemblies,
+    )
+}
+
+async fn read_in_turn(
+    access: &mut Access,
+    client: Client,
+    shares: BTreeMap<ShardId, Vec<Action>>,
+) -> Result<ShardReplies, Stop> {
+    let (mut all, mut bytes) = (ShardReplies::new(), 0);
+    for share in shares {
+        access.set_client(client.behind(bytes));
+        let replies = replies_of(access.act_on_shards(BTreeMap::from([share])).await?);
+        bytes += replies.values().flatten().map(Vec::len).sum::<usize>();
+        all.extend(replies);
+    }
+    Ok(all)
+}
+
+fn replies_of(outcomes: BTreeMap<ShardId, Vec<Outcome>>) -> ShardReplies {
+    let reply = |outcome: Outcome| match outcome {
+        Outcome::Replied { reply, .. } => Some(reply),
+        Outcome::Fetched(_) | Outcome::Stored => None,
+    };
+    outcomes.into_iter().map(|(shard, outcomes)| (shard, outcomes.into_iter().filter_map(reply).collect())).collect()
+}

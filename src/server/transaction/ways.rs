@@ -1,0 +1,268 @@
+//! Takes a batch of members the direct or the locked way, and tries again while nothing is written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::access::Access;
+use super::attempt::{Attempt, Proposal};
+use super::division::Division;
+use super::failure::{Failure, REPLY_LOST, too_large};
+use super::member::{Answered, Member, client_of, deadline_of, error_reply, size_of_all, slots_of};
+use super::routes::Rounds;
+use super::trial::{self, Ran};
+use crate::clock;
+use crate::fail_point::FailPoint;
+use crate::server::Server;
+use crate::shard::locks::Client;
+use crate::types::{ShardId, Slot, SlotSet};
+
+/// After so many runs that have left their locks, all slots are locked.
+const RUNS_MAX: u32 = 4;
+/// After so many failed attempts no `Prepare` takes locks by itself.
+const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
+
+/// The least that a batch needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    Nothing,
+    Locks,
+    Trial,
+}
+
+impl Need {
+    /// From whether each member is divisible, whether it has watches, and its client.
+    fn of(members: impl Iterator<Item = (bool, bool, Client)>) -> Self {
+        let (mut need, mut first) = (Self::Nothing, None);
+        for (position, (is_divisible, has_watches, client)) in members.enumerate() {
+            // A commit answers one kind of client, and cannot tell whether an earlier member has changed a watched key.
+            let kind = (client.protocol(), client.touch());
+            if !is_divisible || *first.get_or_insert(kind) != kind || (has_watches && position > 0) {
+                return Self::Trial;
+            }
+            if has_watches {
+                need = Self::Locks;
+            }
+        }
+        need
+    }
+
+    fn of_batch(batch: &[Member]) -> Self {
+        Self::of(batch.iter().map(|member| (member.is_divisible, !member.watches.is_empty(), member.client)))
+    }
+}
+
+/// The shards that are locked before `Prepare`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Locking {
+    Direct,
+    /// The lower of two. Transactions on hot keys queue there, and hold the slots for one round less than with both.
+    Lower,
+    All,
+}
+
+impl Locking {
+    fn choose(need: Need, shards: usize, is_contended: bool, failed_attempts: u32) -> Self {
+        match shards {
+            _ if need != Need::Nothing || failed_attempts >= OPTIMISTIC_ATTEMPTS_MAX => Self::All,
+            _ if !is_contended => Self::Direct,
+            // The `Prepare` on an only shard waits for its turn.
+            0 | 1 => Self::Direct,
+            2 => Self::Lower,
+            _ => Self::All,
+        }
+    }
+}
+
+/// What lasts from one attempt of a batch to the next.
+struct Transaction<'a> {
+    server: &'a Arc<Server>,
+    batch: &'a mut Vec<Member>,
+    /// Whether waiters for the same slots may still join.
+    may_grow: bool,
+    /// The declared slots, and those that runs have found; in ascending order.
+    slots: Vec<Slot>,
+    has_conflicted: bool,
+    failed_attempts: u32,
+    strayed_runs: u32,
+}
+
+/// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
+/// failure is returned only after the earliest deadline. With `may_grow`, members may be appended.
+pub(super) async fn drive(
+    server: &Arc<Server>,
+    batch: &mut Vec<Member>,
+    may_grow: bool,
+) -> Result<Vec<Answered>, Failure> {
+    let (slots, deadline, counters) = (slots_of(batch), deadline_of(batch), &server.counters.cross_shard);
+    let mut transaction =
+        Transaction { server, batch, may_grow, slots, has_conflicted: false, failed_attempts: 0, strayed_runs: 0 };
+    let mut rounds = Rounds::default();
+    loop {
+        let routes = rounds.next(server, &transaction.slots, deadline).await;
+        let failure = match routes {
+            Ok(routes) => {
+                let mut attempt = Attempt::new(routes, deadline);
+                let failure = match transaction.attempt(&mut attempt).await {
+                    Ok(answers) => return Ok(answers),
+                    Err(failure) => failure,
+                };
+                counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
+                attempt.abort().await;
+                failure
+            }
+            Err(failure) => failure,
+        };
+        if failure == Failure::Conflict {
+            counters.conflicts.fetch_add(1, Relaxed);
+            transaction.has_conflicted = true;
+        }
+        if !failure.is_transient() || clock::instant() >= deadline {
+            return Err(failure);
+        }
+        transaction.failed_attempts += 1;
+        rounds.learn(&failure);
+    }
+}
+
+impl Transaction<'_> {
+    async fn attempt(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
+        let (server, wanted) = (self.server, attempt.routes.divide(self.slots.iter().copied()));
+        let mut need = Need::of_batch(self.batch);
+        let is_contended = self.has_conflicted || server.driver.is_contended(&self.slots);
+        let locking = Locking::choose(need, wanted.len(), is_contended, self.failed_attempts);
+        if locking != Locking::Direct {
+            if is_contended {
+                let lowest: BTreeMap<_, _> = wanted.clone().pop_first().into_iter().collect();
+                attempt.lock(&lowest).await?;
+            } else {
+                attempt.lock(&wanted).await?;
+            }
+            self.grow();
+            need = Need::of_batch(self.batch);
+            if locking == Locking::All || need != Need::Nothing {
+                attempt.lock(&wanted).await?;
+            }
+            FailPoint::DriverLocked.reach();
+        }
+        let answers = match need {
+            Need::Trial => self.commit_tried(attempt).await?,
+            Need::Nothing | Need::Locks => self.commit_untried(attempt, wanted).await?,
+        };
+        let counters = &server.counters.cross_shard;
+        let way = if locking == Locking::Direct { &counters.direct } else { &counters.locked };
+        way.fetch_add(answers.len() as u64, Relaxed);
+        Ok(answers)
+    }
+
+    /// Takes in the requests that have come for the same slots while the batch has waited for its locks.
+    fn grow(&mut self) {
+        let size = size_of_all(self.batch);
+        if std::mem::take(&mut self.may_grow) {
+            let joined = self.server.driver.groups.lock().take_within(&slots_of(self.batch), size);
+            self.batch.extend(joined.into_iter().flatten());
+        }
+    }
+
+    /// The shards execute the commands as they are, and yield the replies. Nothing is copied between shards, so
+    /// `cross-shard-max-bytes` does not apply.
+    async fn commit_untried(
+        &self,
+        attempt: &mut Attempt,
+        slots: BTreeMap<ShardId, Vec<Slot>>,
+    ) -> Result<Vec<Answered>, Failure> {
+        let batch = self.batch.as_slice();
+        let watched = attempt.check_watches(batch, attempt.time().unwrap_or_default()).await?;
+        let (mut division, mut assemblies) = (Division::default(), Vec::with_capacity(batch.len()));
+        for (member, keys) in batch.iter().zip(&watched) {
+            let shard_of = |slot| attempt.routes.shard_of(slot);
+            assemblies.push(keys.is_some().then(|| division.add(&member.request, &shard_of)));
+        }
+        let client = client_of(self.server, batch);
+        let proposal =
+            Proposal { operations: division.operations, slots, client, answers: true, ..Proposal::default() };
+        let replies = attempt.commit(proposal).await?;
+        let answers = batch.iter().zip(assemblies).map(|(member, assembly)| match assembly {
+            Some(assembly) => assembly.reply(&replies, client.protocol()).unwrap_or_else(|| error_reply(REPLY_LOST)),
+            None => member.nil(),
+        });
+        Ok(answers.map(Answered::from).collect())
+    }
+
+    /// A trial yields the replies, and the shards execute its writes.
+    async fn commit_tried(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
+        let Ran { answers, results, .. } = self.run_within_locks(attempt).await?;
+        FailPoint::DriverTried.reach();
+        let max_bytes = self.server.cross_shard_limits().1;
+        if results.writes.iter().map(|(_, operation)| operation.bytes() as u64).sum::<u64>() > max_bytes {
+            return Err(Failure::Refused(too_large(max_bytes)));
+        }
+        let client = client_of(self.server, &self.batch[..answers.len()]);
+        let mut proposal = Proposal { client, is_admitted: !results.needs_memory, ..Proposal::default() };
+        for (slot, operation) in results.writes {
+            proposal.operations.entry(attempt.routes.shard_of(slot)).or_default().push(operation);
+        }
+        for (slot, event) in results.events {
+            proposal.events.entry(attempt.routes.shard_of(slot)).or_default().push(event);
+        }
+        attempt.commit(proposal).await?;
+        trial::conclude(self.server, &results.calls, &results.messages);
+        Ok(answers)
+    }
+
+    /// Runs the batch, with more locks each time, until a run stays within them.
+    async fn run_within_locks(&mut self, attempt: &mut Attempt) -> Result<Ran, Failure> {
+        let (server, batch) = (self.server, self.batch.as_slice());
+        let has_script = batch.iter().any(Member::has_script);
+        loop {
+            let access = Access::locked(attempt, self.strayed_runs, has_script || batch.len() > 1);
+            let watched = attempt.check_watches(batch, access.time()).await?;
+            let locked = attempt.locked_slots();
+            let found = match trial::run(server, access, batch, &watched, Some(&locked)).await {
+                Err(Failure::Strayed(found)) if !locked.is_all() => found,
+                other => return other,
+            };
+            self.strayed_runs += 1;
+            server.counters.cross_shard.reruns.fetch_add(u64::from(has_script), Relaxed);
+            let found = found.filter(|_| self.strayed_runs < RUNS_MAX);
+            let found = found.unwrap_or_else(|| SlotSet::all().difference(&locked).iter().collect());
+            self.slots.extend_from_slice(&found);
+            self.slots.sort_unstable();
+            self.slots.dedup();
+            let doubtful = attempt.routes.doubtful(&found);
+            if let Some(&shard) = doubtful.first() {
+                return Err(Failure::NoLeader(shard));
+            }
+            attempt.extend(found).await?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pubsub::TrackerId;
+    use crate::resp::Protocol;
+
+    #[test]
+    fn a_trial_is_needed_for_what_a_commit_cannot_answer() {
+        let (plain, resp3) = (Client::default(), Client::new(Protocol::Resp3, true, TrackerId::NONE, 0));
+        let tracking = Client::new(Protocol::Resp2, true, TrackerId(7), 0);
+        let need = |members: &[(bool, bool, Client)]| Need::of(members.iter().copied());
+        assert_eq!(need(&[(true, false, plain), (true, false, tracking)]), Need::Nothing);
+        assert_eq!(need(&[(true, true, plain), (true, false, plain)]), Need::Locks);
+        assert_eq!(need(&[(true, false, plain), (true, true, plain)]), Need::Trial);
+        assert_eq!(need(&[(true, false, plain), (true, false, resp3)]), Need::Trial);
+        assert_eq!(need(&[(true, false, plain), (false, false, plain)]), Need::Trial);
+    }
+
+    #[test]
+    fn conflicts_lead_to_locks() {
+        assert_eq!(Locking::choose(Need::Nothing, 8, false, 1), Locking::Direct);
+        assert_eq!(Locking::choose(Need::Nothing, 1, true, 1), Locking::Direct);
+        assert_eq!(Locking::choose(Need::Nothing, 2, true, 0), Locking::Lower);
+        assert_eq!(Locking::choose(Need::Nothing, 3, true, 1), Locking::All);
+        assert_eq!(Locking::choose(Need::Nothing, 2, true, 2), Locking::All);
+        assert_eq!(Locking::choose(Need::Locks, 2, false, 0), Locking::All);
+    }
+}

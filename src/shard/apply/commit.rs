@@ -1,0 +1,151 @@
+//! Applies the steps of transactions across shards, and executes the work of a commit.
+//!
+//! The work takes the ordinary write path, at the transaction's time. Nothing that it answers reaches the locks.
+
+use std::sync::atomic::Ordering;
+
+use super::guard::{NOT_OWNED, owns_keys};
+use super::outcome::LEFT_OUT;
+use super::{Execution, UNREAD_REPLY_MAX_BYTES};
+use crate::clock;
+use crate::command::Shared;
+use crate::command::events::EventFilter;
+use crate::fail_point::FailPoint;
+use crate::level::Level;
+use crate::limits::BULK_MAX_BYTES_MAX;
+use crate::pubsub::TrackerId;
+use crate::resp::{Reply, ReplyBuffer};
+use crate::shard::Defect;
+use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, Work};
+use crate::shard::log_entry::{Header, Record};
+use crate::shard::queue::Settings;
+use crate::shard::recovery::panics::Part;
+use crate::storage::hash::IgnoredAccesses;
+use crate::storage::{StorageError, StorageResult};
+use crate::types::UnixMs;
+use crate::types::slot::slot_of;
+
+/// Stands for a reply of a commit that its client may not be sent.
+const REPLY_OVER_LIMIT: &[u8] =
+    b"-ERR the reply is longer than client-output-buffer-limit allows; the command was executed all the same\r\n";
+
+fn too_new(detail: String) -> StorageError {
+    StorageError::TooNew { what: "log entry", detail }
+}
+
+impl Execution<'_, '_> {
+    /// Executes a record with steps of transactions.
+    #[inline(never)]
+    pub(super) fn lock_steps(&mut self, encoded: &[u8]) -> StorageResult<()> {
+        let steps: Vec<Step> = crate::codec::decode_large(encoded).map_err(|error| too_new(error.to_string()))?;
+        let mut call = self.calls.pop_front();
+        for step in steps {
+            let is_forget = matches!(step, Step::Forget { .. });
+            let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
+            let (answer, committed) = self.shard.apply_lock_step(self.store, step, self.header.now);
+            if let Some((work, time)) = committed {
+                self.commit(&work, time, call.as_mut())?;
+            }
+            if is_forget && answer == Answer::Done && self.shard.queue.is_own(&self.header) {
+                FailPoint::TransactionForgotten.reach();
+            }
+            if let Some(call) = &mut call {
+                if takes_effect && answer == Answer::Done {
+                    self.shard.publish_events(&std::mem::take(&mut call.events));
+                }
+                call.answers.push(answer);
+            }
+        }
+        self.executed_calls.extend(call);
+        self.begun = clock::instant();
+        Ok(())
+    }
+
+    fn commit(&mut self, work: &Work, time: UnixMs, call: Option<&mut PendingSteps>) -> StorageResult<()> {
+        let (header, shared) = (self.header, self.shared);
+        let client = call.as_ref().map_or_else(Client::default, |call| call.client);
+        self.shard.events.invalidations().report(TrackerId::NONE);
+        self.send_effects();
+        // A new leader may commit before it has heard of the level.
+        let at_its_time = Header { now: time, level: header.level.max(Level::TRANSACTIONS), ..header };
+        let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
+        self.set_context(at_its_time, if work.answers { shared } else { as_tried });
+        let result = self.operate_all(work, client, call.filter(|_| work.answers).map(|call| &mut call.replies));
+        self.set_context(header, shared);
+        result?;
+        self.send_effects();
+        self.shard.events.invalidations().report(client.tracker());
+        if self.shard.defects.has(Defect::NoWakeAfterUnlock) {
+            self.shard.events.blocked().take_changed();
+        }
+        Ok(())
+    }
+
+    fn set_context(&mut self, header: Header, shared: Shared) {
+        (self.header, self.shared) = (header, shared);
+        if self.is_captured {
+            let settings = Settings { bulk_max_bytes: shared.bulk_max_bytes, ..self.settings.clone() };
+            self.shard.slots.with_capture(|capture| capture.set_context(&header, &settings));
+        }
+    }
+
+    /// Executes the operations in order. Without `replies` nobody waits for them, and reads are skipped.
+    fn operate_all(
+        &mut self,
+        work: &Work,
+        client: Client,
+        mut replies: Option<&mut Vec<Vec<u8>>>,
+    ) -> StorageResult<()> {
+        let _ignored = (!client.touch()).then(IgnoredAccesses::begin);
+        let mut reply_bytes = 0;
+        for operation in &work.operations {
+            let mut buffer = ReplyBuffer::default();
+            buffer.limit(if replies.is_some() { client.room_behind(reply_bytes) } else { UNREAD_REPLY_MAX_BYTES });
+            self.operate(operation, replies.is_some().then_some(client), &mut buffer.reply(client.protocol()))?;
+            if let Some(replies) = &mut replies {
+                let reply = if buffer.is_cut() { REPLY_OVER_LIMIT.to_vec() } else { buffer.into_vec() };
+                reply_bytes += reply.len();
+                replies.push(reply);
+            }
+        }
+        Ok(())
+    }
+
+    /// `reader` is the client that waits for the reply.
+    fn operate(&mut self, operation: &Operation, reader: Option<Client>, reply: &mut Reply<'_>) -> StorageResult<()> {
+        self.operations += 1;
+        let part = Part::Operation(self.operations);
+        if self.shard.recovery.panics().leave_out(self.index, part) {
+            self.shard.note_left_out(self.index);
+            reply.error(LEFT_OUT);
+            return Ok(());
+        }
+        // Only a shard that has lost entries of its log can lose a locked slot.
+        match operation {
+            Operation::Command { db, args } => {
+                let command = Command::parse(*db, args).ok_or_else(|| too_new("a prepared command".to_owned()))?;
+                let (spec, args) = (command.spec, &command.args[..]);
+                if !owns_keys(self.store, spec, args, false) {
+                    reply.error(NOT_OWNED);
+                } else if command.is_write() {
+                    // The entry's own commands count upwards from its seed.
+                    let seed = self.header.seed.wrapping_sub(self.operations);
+                    self.change(part, spec, *db, args, seed, reply)?;
+                } else if let Some(client) = reader {
+                    self.read(spec, *db, args, client.touch(), reply)?;
+                }
+            }
+            Operation::Put { key, .. } if !self.store.owns(slot_of(key)) => {
+                reply.error(NOT_OWNED);
+            }
+            Operation::Put { db, key, expires_at, object } => {
+                self.part = part;
+                self.internal(Record::Put { db: *db, key, expires_at: *expires_at, object })?;
+                self.part = Part::Other;
+                self.shard.stats.dirty.fetch_add(1, Ordering::Relaxed);
+                reply.ok();
+            }
+        }
+        Ok(())
+    }
+}

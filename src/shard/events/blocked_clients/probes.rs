@@ -1,0 +1,228 @@
+//! Probes: whether a key has something for a blocking command whose keys are in several slots.
+//!
+//! Such a client waits on its own node. A probe takes nothing, reserves nothing and is not logged. It may wait until there is
+//! something, and it answers the state of the key, not a change. So a probe that was lost can simply be repeated, at any leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::may_claim;
+use super::serving::available;
+use crate::clock;
+use crate::codec::{Decode, Encode};
+use crate::command::streams::{has_work, stream_wait};
+use crate::command::{Waiting, find};
+use crate::limits::LOCK_WAIT_MAX;
+use crate::raft::Role;
+use crate::resp::Protocol;
+use crate::shard::events::key_events::{KeyEvent, KeyIndex, KeySubscriber};
+use crate::shard::locks::Mode;
+use crate::shard::queue::command_batch::Step;
+use crate::shard::{SentTo, Shard};
+use crate::storage::Kind;
+use crate::storage::store::Store;
+use crate::types::slot::slot_of;
+use crate::types::{Db, NodeId};
+
+/// The longest wait of a probe.
+pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How often a key is checked that may become ready without a change.
+const RECHECK: Duration = Duration::from_millis(100);
+
+/// A question to the leader of a key's shard. It crosses the bus, as its answer does.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Probe {
+    /// The database.
+    pub db: Db,
+    /// A blocking command that waits for one key.
+    pub args: Vec<Vec<u8>>,
+    /// The client does not wait yet: wrong arguments and a value of another type are errors, and `$` is resolved.
+    pub is_first: bool,
+    /// How long to wait while there is nothing.
+    pub wait_ms: u64,
+}
+
+/// What a key has for a command.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Finding {
+    /// Nothing.
+    Nothing,
+    /// Nothing at the first probe of a stream. The command is to wait with this id.
+    NothingAfter(Vec<u8>),
+    /// So many elements, at least one. A stream has `usize::MAX`, also if reading it fails.
+    Elements(usize),
+    /// The command would fail.
+    Error,
+}
+
+/// The answer to a [`Probe`].
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum Probed {
+    /// The key was checked while its slot was unlocked.
+    Found(Finding),
+    /// This replica does not lead. Who does, if known.
+    NotLeader(Option<NodeId>),
+    /// The shard does not own the key's slot.
+    Moved(SentTo),
+    /// The slot has stayed locked for too long.
+    Locked,
+}
+
+/// The probes that wait at a shard.
+#[derive(Default)]
+pub(in crate::shard) struct Probes {
+    count: AtomicUsize,
+    last_number: AtomicU64,
+    keys: Mutex<KeyIndex<BTreeMap<u64, Arc<Notify>>>>,
+}
+
+impl Probes {
+    fn subscribe<'a>(&'a self, db: Db, key: &'a [u8], changed: &Arc<Notify>) -> Subscription<'a> {
+        let number = self.last_number.fetch_add(1, Ordering::Relaxed);
+        self.keys.lock().entry(db, key).insert(number, Arc::clone(changed));
+        self.count.fetch_add(1, Ordering::Relaxed);
+        Subscription { probes: self, db, key, number }
+    }
+
+    fn wake(&self, db: Db, key: &[u8]) {
+        if let Some(probes) = self.keys.lock().get(db, key) {
+            probes.values().for_each(|changed| changed.notify_one());
+        }
+    }
+}
+
+impl KeySubscriber for Probes {
+    #[inline]
+    fn any(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
+    }
+
+    fn has(&self, db: Db, key: &[u8]) -> bool {
+        self.any() && self.keys.lock().get(db, key).is_some()
+    }
+
+    fn keys_of(&self, wanted: &dyn Fn(Db) -> bool) -> Vec<(Db, Vec<u8>)> {
+        self.keys.lock().keys_of(wanted)
+    }
+
+    fn hear(&self, event: KeyEvent<'_>) {
+        match event {
+            KeyEvent::Changed(db, key) | KeyEvent::Expired(db, key) | KeyEvent::Evicted(db, key) => self.wake(db, key),
+            KeyEvent::Given(_) | KeyEvent::Restored => {
+                self.keys_of(&|_| true).iter().for_each(|(db, key)| self.wake(*db, key));
+            }
+        }
+    }
+}
+
+/// While it lives, a probe is told of the changes of its key.
+struct Subscription<'a> {
+    probes: &'a Probes,
+    db: Db,
+    key: &'a [u8],
+    number: u64,
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        self.probes.count.fetch_sub(1, Ordering::Relaxed);
+        self.probes.keys.lock().remove(self.db, self.key, |probes| {
+            probes.remove(&self.number);
+            probes.is_empty()
+        });
+    }
+}
+
+/// The command of a probe, with its key and the type that it waits for.
+fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
+    let spec = find(probe.args.first()?).filter(|spec| spec.arity.accepts(probe.args.len()))?;
+    let step = Step { spec, db: probe.db, args: probe.args.clone() };
+    let waiting = Waiting::of(spec, &step.borrowed())?;
+    let key = waiting.keys(spec, &step.borrowed()).first()?.to_vec();
+    Some((step, key, waiting.kind))
+}
+
+impl Shard {
+    /// Answers a probe. The future may be dropped at any time.
+    pub async fn probe(self: &Arc<Self>, probe: &Probe) -> Probed {
+        let Some((step, key, kind)) = parse(probe) else { return Probed::Found(Finding::Error) };
+        if probe.is_first && kind != Kind::Stream && self.wrong_arguments(&step, Protocol::Resp2).is_some() {
+            return Probed::Found(Finding::Error);
+        }
+        let until = clock::instant() + Duration::from_millis(probe.wait_ms).min(PROBE_WAIT_MAX);
+        let (slot, changed, mut leadership) = (slot_of(&key), Arc::new(Notify::new()), self.leadership());
+        // It begins before the store is read, so no change is missed.
+        let _subscription = (probe.wait_ms > 0).then(|| self.events.probes.subscribe(step.db, &key, &changed));
+        let mut ticket = None;
+        loop {
+            if !self.is_leader() || !self.read_barrier().await {
+                return Probed::NotLeader(self.leader().filter(|_| !self.is_leader()));
+            }
+            let (is_owned, finding) = {
+                let store = self.wait_for_read().await;
+                if self.lifecycle.is_out_of_service() {
+                    return Probed::NotLeader(None);
+                }
+                let finding = store.serves(slot).then(|| self.examine(&store, &step, (&key, kind), probe.is_first));
+                (store.owns(slot), finding)
+            };
+            drop(ticket.take());
+            if !is_owned {
+                return Probed::Moved(SentTo(self.sent_to(slot)));
+            }
+            let Some(finding) = finding else {
+                // The key may seem empty although other shards show the transaction that fills it.
+                ticket = self.wait_in_line(vec![slot], Mode::Shared, clock::instant() + LOCK_WAIT_MAX).await;
+                if ticket.is_none() && self.is_leader() {
+                    return Probed::Locked;
+                }
+                continue;
+            };
+            let now = clock::instant();
+            if finding != Finding::Nothing || now >= until {
+                return Probed::Found(finding);
+            }
+            let needs_no_change = may_claim(&step) || self.counters.import.is_held();
+            let next = if needs_no_change { until.min(now + RECHECK) } else { until };
+            let other_leads = async {
+                let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
+            };
+            tokio::select! {
+                () = changed.notified() => {}
+                () = other_leads => {}
+                () = tokio::time::sleep_until(next.into()) => {}
+            }
+        }
+    }
+
+    /// What a key has for a command. It counts no hit and no miss.
+    fn examine(&self, store: &Store, step: &Step, (key, kind): (&[u8], Kind), is_first: bool) -> Finding {
+        if !is_first && step.spec.is_write() && self.counters.import.is_held() {
+            // A pop would take an element that the source still has.
+            return Finding::Nothing;
+        }
+        let (shared, args) = (self.shared(), step.borrowed());
+        let mut context = self.read_context(store, &shared, step.db, clock::now());
+        context.touch = false;
+        if kind != Kind::Stream {
+            return match available(&context, key) {
+                (Some(found), count) if found == kind && count > 0 => Finding::Elements(count),
+                (Some(found), _) if found != kind && is_first => Finding::Error,
+                _ => Finding::Nothing,
+            };
+        }
+        if is_first {
+            let id = stream_wait(&context, &args).ok().flatten().and_then(|mut wait| wait.args.pop());
+            id.map_or(Finding::Elements(usize::MAX), Finding::NothingAfter)
+        } else if has_work(&context, &args) {
+            Finding::Elements(usize::MAX)
+        } else {
+            Finding::Nothing
+        }
+    }
+}

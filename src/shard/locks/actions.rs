@@ -1,0 +1,245 @@
+//! Runs actions outside of the log: reads on the store, writes on a fork of their keys.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use super::call::{Action, Client, Event, Outcome, Response, Value};
+use super::command::{Command, INVALID};
+use crate::clock;
+use crate::command::events::{EventClass, EventFilter};
+use crate::command::{Growth, Handler, ReadContext, Shared, WriteContext};
+use crate::level::Level;
+use crate::resp::{Reply, ReplyBuffer};
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+use crate::shard::apply::outcome::{LEFT_OUT, conclude};
+use crate::shard::events::key_events::is_there;
+use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
+use crate::stats::counters::Tally;
+use crate::storage::store::{Fork, Store};
+use crate::storage::{Address, Object, StorageError};
+use crate::types::rng::Rng;
+use crate::types::slot::slot_of;
+use crate::types::{Db, UnixMs};
+
+/// Elements by which the size of a value is estimated before it is fetched.
+const SIZE_SAMPLES: usize = 64;
+/// A value may take so many times as much in its engine as it does encoded.
+const STORED_OVERHEAD_MAX: u64 = 8;
+/// So many short actions run without handing the thread's other tasks over.
+const QUICK_ACTIONS_MAX: usize = 64;
+
+fn failed(error: StorageError) -> Response {
+    Response::Refused(format!("ERR {error}"))
+}
+
+/// What holds for all actions of a call, while the store is locked.
+pub(super) struct Setting<'a> {
+    pub(super) shard: &'a Shard,
+    pub(super) store: &'a Store,
+    pub(super) shared: Shared,
+    pub(super) time: UnixMs,
+    pub(super) client: Client,
+    pub(super) max_bytes: u64,
+}
+
+impl Setting<'_> {
+    /// Checks that the shard owns the slots of some keys.
+    fn check_owned(&self, keys: &[(Db, &[u8])]) -> Result<(), Response> {
+        let lacking: Vec<_> = keys.iter().map(|(_, key)| slot_of(key)).filter(|&slot| !self.store.owns(slot)).collect();
+        if lacking.is_empty() { Ok(()) } else { Err(self.shard.moved_slots(lacking)) }
+    }
+
+    /// Whether actions may wait for a disk, or take as long as their values are large.
+    fn take_long(&self, actions: &[Action]) -> bool {
+        let is_short = |action: &Action| match action {
+            Action::Command { db, args } => {
+                Command::parse(*db, args).is_none_or(|command| command.spec.is_short() && !command.spec.pops_a_count())
+            }
+            Action::Fetch { .. } | Action::Put { .. } => false,
+        };
+        actions.len() > QUICK_ACTIONS_MAX || self.shard.has_row_engines() || !actions.iter().all(is_short)
+    }
+}
+
+/// The level of a trial, which is also that of its commit.
+fn level() -> Level {
+    Level::in_force().max(Level::TRANSACTIONS)
+}
+
+/// What the actions of a run have written and fetched.
+#[derive(Default)]
+pub(super) struct Trial {
+    /// Made at the first write.
+    fork: Option<Fork>,
+    fetched_bytes: u64,
+    /// Of the current call.
+    reply_bytes: usize,
+}
+
+impl Trial {
+    /// Runs the actions that have no outcome yet, one at least, for about `turn` at most. After an error the trial is useless.
+    pub(super) fn run(
+        &mut self,
+        setting: &Setting<'_>,
+        actions: &[Action],
+        turn: Duration,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<(), Response> {
+        if outcomes.is_empty() {
+            self.reply_bytes = 0;
+        }
+        let (left, begun, mut tally) = (&actions[outcomes.len()..], clock::instant(), Tally::default());
+        let run = AssertUnwindSafe(|| -> Result<(), Response> {
+            for action in left {
+                outcomes.push(self.act(setting, action, &mut tally)?);
+                if self.bytes() > setting.max_bytes {
+                    return Err(Response::TooLarge);
+                }
+                if begun.elapsed() >= turn {
+                    break;
+                }
+            }
+            Ok(())
+        });
+        let ran = if setting.take_long(left) { block_in_place(|| catch_unwind(run)) } else { catch_unwind(run) };
+        tally.flush(&setting.shard.counters);
+        ran.unwrap_or_else(|_| {
+            // It may be half changed, and dropping it may panic again.
+            std::mem::forget(self.fork.take());
+            tracing::error!(shard = setting.shard.id().0, "a command panicked in a trial; this is a bug in kvorum");
+            Err(Response::refused(LEFT_OUT))
+        })
+    }
+
+    fn bytes(&self) -> u64 {
+        self.fetched_bytes + self.fork.as_ref().map_or(0, |fork| fork.bytes() as u64)
+    }
+
+    fn act(&mut self, setting: &Setting<'_>, action: &Action, tally: &mut Tally) -> Result<Outcome, Response> {
+        match action {
+            Action::Command { db, args } => {
+                let command = Command::parse(*db, args).ok_or_else(|| Response::refused(INVALID))?;
+                let mut buffer = ReplyBuffer::default();
+                buffer.limit(setting.client.room_behind(self.reply_bytes));
+                let mut reply = buffer.reply(setting.client.protocol());
+                let (has_changed, must_prepare, events) = if command.is_write() {
+                    self.write(setting, &command, &mut reply, tally)?
+                } else {
+                    (false, false, self.read(setting, &command, &mut reply, tally)?)
+                };
+                if buffer.is_cut() {
+                    return Err(Response::refused(super::REPLIES_TOO_LONG));
+                }
+                self.reply_bytes += buffer.len();
+                Ok(Outcome::Replied { reply: buffer.into_vec(), has_changed, must_prepare, events })
+            }
+            Action::Fetch { db, key } => self.fetch(setting, Address::new(*db, key)).map(Outcome::Fetched),
+            Action::Put { db, key, expires_at, object } => {
+                let object = Object::decode(object).map_err(failed)?;
+                let engine = self.fork_of(setting, &[(*db, key.as_slice())])?.store_mut().engine_mut(*db, key);
+                engine.put_object(Address::new(*db, key), object, *expires_at).map_err(failed)?;
+                Ok(Outcome::Stored)
+            }
+        }
+    }
+
+    /// The fork, with these keys in it.
+    fn fork_of(&mut self, setting: &Setting<'_>, keys: &[(Db, &[u8])]) -> Result<&mut Fork, Response> {
+        setting.check_owned(keys)?;
+        let fork = self.fork.get_or_insert_with(|| Fork::new(setting.store));
+        for &(db, key) in keys {
+            fork.include(setting.store, db, key).map_err(failed)?;
+            if fork.bytes() as u64 > setting.max_bytes {
+                return Err(Response::TooLarge);
+            }
+        }
+        Ok(fork)
+    }
+
+    /// The store that has some keys as the trial sees them.
+    fn store_of<'s>(&'s mut self, setting: &Setting<'s>, keys: &[(Db, &[u8])]) -> Result<&'s Store, Response> {
+        if self.fork.as_ref().is_some_and(|fork| keys.iter().any(|&(db, key)| fork.has(db, key))) {
+            return Ok(self.fork_of(setting, keys)?.store());
+        }
+        setting.check_owned(keys)?;
+        Ok(setting.store)
+    }
+
+    /// Answers the read's events.
+    fn read(
+        &mut self,
+        setting: &Setting<'_>,
+        command: &Command<'_>,
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+    ) -> Result<Vec<Event>, Response> {
+        let Setting { shard, shared, time, client, .. } = *setting;
+        let store = self.store_of(setting, &command.keys(shared.databases))?;
+        let silent = Shared { events: EventFilter::OFF, ..shared };
+        let context = ReadContext {
+            now: time,
+            level: level(),
+            touch: client.touch(),
+            ..shard.read_context(store, &silent, command.db, time)
+        };
+        shard.execute_read(command.spec, &context, &command.args, reply, tally).map_err(failed)?;
+        if !shared.events.has(EventClass::KeyMiss) {
+            return Ok(Vec::new());
+        }
+        Ok(Event::all_of(shared.events, misses_of_read(&context, command.spec, &command.args)))
+    }
+
+    /// Answers whether the write has changed its keys, whether it must be prepared, and its events.
+    fn write(
+        &mut self,
+        setting: &Setting<'_>,
+        command: &Command<'_>,
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+    ) -> Result<(bool, bool, Vec<Event>), Response> {
+        let Setting { shard, shared, time, max_bytes, .. } = *setting;
+        let (spec, args, keys) = (command.spec, &command.args[..], command.keys(shared.databases));
+        let (Handler::Write(handler), false) = (spec.handler, command.combines(&keys)) else {
+            return Err(Response::refused(INVALID));
+        };
+        // The handler refuses an offset beyond `proto-max-bulk-len` itself. BITFIELD's estimate takes values for offsets.
+        let offset_bytes = if matches!(spec.growth, Growth::Offset(_)) { spec.growth.bytes(args) } else { 0 };
+        let bulk_max_bytes = shared.bulk_max_bytes.unsigned_abs();
+        if offset_bytes > max_bytes && offset_bytes < bulk_max_bytes && spec.name != "BITFIELD" {
+            return Err(Response::TooLarge);
+        }
+        let store = self.fork_of(setting, &keys)?.store_mut();
+        let mut rng = Rng::new(shard.counters.next_read_seed());
+        let mut context = WriteContext::new(store, command.db, time, level(), &shared, &mut rng);
+        context.store.begin_command();
+        let absent = AbsentKeys::before(&context, spec, args);
+        let result = handler(&mut context, args, reply);
+        let has_succeeded = result.is_ok();
+        let notifications = absent.map(|absent| absent.events(&context, has_succeeded)).unwrap_or_default();
+        tally.hits += context.hits;
+        tally.misses += context.misses;
+        conclude(result, false, reply, 0).map_err(failed)?;
+        // Redis does not count every change, and a key whose `expired` is published has to go.
+        let has_uncounted_change = context.store.may_have_changed()
+            && (keys.iter().any(|&(db, key)| is_there(context.store, time, db, key))
+                || notifications.iter().any(|notification| notification.class == EventClass::Expired));
+        let has_changed = context.dirty > 0;
+        let must_prepare = has_changed || (has_succeeded && has_uncounted_change);
+        Ok((has_changed, must_prepare, Event::all_of(shared.events, notifications)))
+    }
+
+    fn fetch(&mut self, setting: &Setting<'_>, at: Address<'_>) -> Result<Option<Value>, Response> {
+        let engine = self.store_of(setting, &[(at.db, at.key)])?.engine(at.db, at.key);
+        // A value that is far too large is not copied to find that out.
+        let stored_bytes = engine.memory_usage(at, SIZE_SAMPLES, setting.time).map_err(failed)?.unwrap_or(0);
+        if stored_bytes as u64 / STORED_OVERHEAD_MAX > setting.max_bytes {
+            return Err(Response::TooLarge);
+        }
+        let Some((value, expires_at)) = engine.object(at, setting.time).map_err(failed)? else { return Ok(None) };
+        let mut object = Vec::new();
+        value.encode(&mut object);
+        self.fetched_bytes += object.len() as u64;
+        Ok(Some(Value { object, expires_at }))
+    }
+}

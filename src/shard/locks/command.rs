@@ -1,0 +1,56 @@
+//! A command of a transaction, checked and with its keys.
+
+use crate::command::{CommandSpec, Databases, Flags, Handler, Shards, find, keys_of};
+use crate::shard::events::key_events::{ChangedKeys, changed_keys};
+use crate::types::Db;
+
+/// The answer to a call that no driver should make.
+pub(super) const INVALID: &str = "ERR a shard cannot execute this part of a transaction; this is a bug in kvorum";
+
+/// A read, or a write that names its keys.
+pub(in crate::shard) struct Command<'a> {
+    pub(in crate::shard) spec: &'static CommandSpec,
+    pub(in crate::shard) db: Db,
+    pub(in crate::shard) args: Vec<&'a [u8]>,
+}
+
+impl<'a> Command<'a> {
+    /// `None` for anything else, and for a wrong number of arguments.
+    pub(in crate::shard) fn parse(db: Db, args: &'a [Vec<u8>]) -> Option<Self> {
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let spec = find(args.first()?)?.for_shard(&args);
+        let is_allowed = match spec.handler {
+            Handler::Read(_) => true,
+            Handler::Write(_) => !matches!(spec.databases, Databases::Whole(_) | Databases::All),
+            Handler::Server(_) => false,
+        };
+        (is_allowed && !spec.flags.has(Flags::SCRIPT) && spec.arity.accepts(args.len())).then_some(Self {
+            spec,
+            db,
+            args,
+        })
+    }
+
+    pub(in crate::shard) fn is_write(&self) -> bool {
+        matches!(self.spec.handler, Handler::Write(_))
+    }
+
+    /// The keys that it reads or writes, each once.
+    pub(super) fn keys(&self, databases: u16) -> Vec<(Db, &'a [u8])> {
+        let named = keys_of(self.spec, &self.args).unwrap_or_default();
+        let mut keys: Vec<(Db, &'a [u8])> = named.iter().map(|&(index, _)| (self.db, self.args[index])).collect();
+        if matches!(self.spec.databases, Databases::Destination(_))
+            && let ChangedKeys::Keys(changed) = changed_keys(self.spec, self.db, databases, &self.args)
+        {
+            keys.extend(changed);
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+
+    /// Whether it reads one of its `keys` to write another. These may be in different engines, which no log entry may combine.
+    pub(super) fn combines(&self, keys: &[(Db, &[u8])]) -> bool {
+        self.is_write() && keys.len() > 1 && !matches!(self.spec.shards, Shards::ByKey { .. })
+    }
+}

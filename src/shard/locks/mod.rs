@@ -1,0 +1,243 @@
+//! A shard's part in transactions across shards. A transaction's driver reaches it through [`Shard::participate`].
+//!
+//! Slots are locked by steps in the log, and guards enforce the locks. A transaction is committed exactly when all its shards
+//! have prepared it.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `step.rs`, `state.rs`, `decision.rs` | the steps, the pure state that they change, and what their answers mean |
+//! | `call.rs` | what a driver may ask, and the responses |
+//! | `proposing.rs`, `pending.rs` | the leader checks steps, proposes them and answers |
+//! | `line.rs`, `waiting.rs` | the order in which waiters get unlocked slots |
+//! | `trials.rs`, `observing.rs`, `actions.rs`, `command.rs` | commands that run outside of the log and change nothing |
+//!
+//! # Invariants
+//! - The locks follow from the log alone. The line and the trials are in memory, and only advisory.
+//! - Nothing but its `Commit` changes the keys of a locked slot that are alive at the transaction's time.
+//! - Only `stale` reads, reads about all keys, and trials read past a lock.
+//! - The shard's time does not go back while a slot is locked, and no key moves to another engine.
+
+mod actions;
+mod call;
+mod command;
+mod decision;
+mod line;
+#[cfg(test)]
+mod model;
+mod observing;
+mod pending;
+mod proposing;
+mod state;
+mod step;
+#[cfg(test)]
+mod tests;
+mod trials;
+mod waiting;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::RwLock;
+
+pub use call::{
+    Action, Call, Client, Event, Outcome, REPLIES_TOO_LONG, Response, SLOTS_LOCKED, Steps, Try, Value, WatchedKeys,
+};
+pub(super) use command::Command;
+pub use decision::{Decision, decide, may_forget, settle};
+pub(super) use line::{Mode, Ticket};
+pub(super) use pending::PendingSteps;
+pub use state::{Applied, Locks, Phase, Transaction};
+pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
+
+use super::{Defect, Shard};
+use crate::clock;
+use crate::level::Level;
+use crate::storage::store::Store;
+use crate::types::{ShardId, Slot, UnixMs};
+use line::Line;
+use trials::Trials;
+
+/// What a replica keeps for transactions across shards.
+#[derive(Default)]
+pub(super) struct Locking {
+    /// Only the machine changes it, with the store's write lock.
+    known: RwLock<Known>,
+    line: Arc<Line>,
+    trials: Trials,
+}
+
+#[derive(Default)]
+struct Known {
+    locks: Locks,
+    /// When this replica applied the last step that advanced each transaction.
+    advanced_at: BTreeMap<TransactionId, Instant>,
+}
+
+/// A transaction that a replica has not finished.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenTransaction {
+    /// Its name.
+    pub id: TransactionId,
+    /// How far it has come.
+    pub phase: Phase,
+    /// All its shards, this one included. Empty until it is prepared.
+    pub shards: Vec<(ShardId, Basis)>,
+    /// The earliest time at which it may commit, or the time at which it has.
+    pub time: UnixMs,
+    /// The slots that it holds.
+    pub slots: Vec<Slot>,
+    /// How long ago it last took a lock or changed its phase, as far as this process has seen.
+    pub age: Duration,
+}
+
+impl Locking {
+    /// The locks, for a snapshot; `None` while they are those of a new shard.
+    pub(super) fn encode(&self) -> std::io::Result<Option<Vec<u8>>> {
+        let known = self.known.read();
+        (known.locks != Locks::default()).then(|| crate::codec::encode(&known.locks)).transpose()
+    }
+}
+
+impl Shard {
+    /// Does what a transaction's driver asks, or the leader of another shard that settles one.
+    ///
+    /// The future may be dropped at any time. Steps that it has queued are still proposed then.
+    pub async fn participate(self: &Arc<Self>, call: Call) -> Response {
+        if self.lifecycle.is_out_of_service() {
+            return Response::NotLeader(None);
+        }
+        match call {
+            Call::Steps(steps) => self.propose_steps(steps).await,
+            Call::Holds { watches, time } => self.check_watches(&watches, time).await,
+            Call::Try(call) => self.try_actions(&call).await,
+            Call::Observe { watch, client, max_bytes, actions } => {
+                self.observe(watch, client, max_bytes, &actions).await
+            }
+            Call::Validate { watch } => self.validate(watch).await,
+            Call::Forget { id } if self.forget_soon(id, false) => Response::Queued,
+            Call::Forget { .. } => self.not_leading(),
+        }
+    }
+
+    /// Has a `Forget` ride on the next entry, or go alone after a short while. Answers false if this replica does not lead.
+    pub fn forget_soon(&self, id: TransactionId, is_by_leader: bool) -> bool {
+        let is_leader = self.is_leader();
+        if is_leader && self.queue.knows_locks() {
+            self.queue.submit_forget(id, is_by_leader);
+        }
+        is_leader
+    }
+
+    /// The transactions that have not advanced on this replica for at least so long.
+    pub fn open_transactions(&self, age_min: Duration) -> Vec<OpenTransaction> {
+        let (known, now) = (self.locks.known.read(), clock::instant());
+        let ages = known.advanced_at.iter().map(|(&id, &at)| (id, now.saturating_duration_since(at)));
+        let open = ages.filter(|&(_, age)| age >= age_min).filter_map(|(id, age)| {
+            let Transaction { phase, shards, time, slots, .. } = known.locks.get(id)?;
+            Some(OpenTransaction { id, phase: *phase, shards: shards.clone(), time: *time, slots: slots.clone(), age })
+        });
+        open.collect()
+    }
+
+    /// Number of locked slots, as far as this replica has applied its log.
+    pub fn locked_slots(&self) -> usize {
+        self.locks.known.read().locks.locked_slots().len()
+    }
+
+    /// The lock epoch, as far as this replica has applied its log.
+    pub fn lock_epoch(&self) -> u64 {
+        self.locks.known.read().locks.epoch()
+    }
+
+    /// Whether there is any transaction, even a committed one.
+    pub(super) fn has_transactions(&self) -> bool {
+        !self.locks.known.read().locks.is_empty()
+    }
+
+    /// The time of the oldest lock.
+    pub(super) fn oldest_lock(&self) -> Option<UnixMs> {
+        self.locks.known.read().locks.oldest()
+    }
+
+    /// Whether steps may be logged. If the log has one, their level is in force, although this node may not have heard of it.
+    pub(super) fn takes_lock_steps(&self) -> bool {
+        Level::TRANSACTIONS.is_in_force() || self.queue.knows_locks()
+    }
+
+    /// Takes a step in an entry of the time `now`. A `Commit` also yields its work, with the transaction's time.
+    pub(super) fn apply_lock_step(
+        &self,
+        store: &mut Store,
+        step: Step,
+        now: UnixMs,
+    ) -> (Answer, Option<(Work, UnixMs)>) {
+        self.queue.note_locks();
+        let id = step.id();
+        if !matches!(step, Step::Lock { .. }) {
+            self.locks.trials.remove(id);
+        }
+        let mut known = self.locks.known.write();
+        let before = known.locks.get(id).map(|transaction| transaction.phase);
+        let Applied { answer, taken, freed, work } = known.locks.apply(step, now, store.owned());
+        let (phase, time) = known.locks.get(id).map(|transaction| (transaction.phase, transaction.time)).unzip();
+        if phase.is_none() {
+            known.advanced_at.remove(&id);
+        } else if phase != before || matches!(answer, Answer::Locked { .. }) {
+            known.advanced_at.insert(id, clock::instant());
+        }
+        self.show_locks(store, &taken, &freed, known.locks.oldest());
+        (answer, work.zip(time))
+    }
+
+    /// Takes over the locks of a snapshot.
+    pub(super) fn restore_locks(&self, store: &mut Store, locks: Locks) {
+        if locks != Locks::default() {
+            self.queue.note_locks();
+        }
+        let (mut known, now) = (self.locks.known.write(), clock::instant());
+        let freed: Vec<Slot> = known.locks.locked_slots().collect();
+        let taken: Vec<Slot> = locks.locked_slots().collect();
+        self.show_locks(store, &taken, &freed, locks.oldest());
+        let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).collect();
+        *known = Known { locks, advanced_at };
+    }
+
+    /// Tells the store and the line which slots have changed.
+    fn show_locks(&self, store: &mut Store, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
+        store.set_locked(taken, freed, oldest.filter(|_| !self.defects.has(Defect::SweepsPastLocks)));
+        self.locks.line.set_locked(taken, freed, store.has_locks());
+    }
+
+    /// Ends all trials, because the engines' files are replaced. To be called with the store's write lock.
+    pub(super) fn drop_trials(&self) {
+        self.locks.trials.clear();
+    }
+
+    /// The ticker's work: notes overdue locks, ends abandoned trials, and sends off `Forget` steps.
+    pub(super) fn maintain_locks(&self) {
+        let overdue_after = self.counters.cross_shard.overdue_after();
+        self.locks.trials.remove_idle(overdue_after);
+        if self.queue.knows_locks() {
+            let overdue = self.open_transactions(overdue_after);
+            self.locks.line.set_overdue(overdue.into_iter().flat_map(|transaction| transaction.slots));
+            self.queue.flush_forgets();
+        }
+    }
+
+    /// Publishes keyspace notifications of a transaction.
+    pub(super) fn publish_events(&self, events: &[Event]) {
+        for event in events {
+            event.publish(&self.pubsub, self.shared().events);
+        }
+    }
+
+    fn not_leading(&self) -> Response {
+        Response::NotLeader(self.leader().filter(|_| !self.is_leader()))
+    }
+
+    /// The response to a call for slots that the shard does not own.
+    fn moved_slots(&self, lacking: impl IntoIterator<Item = Slot>) -> Response {
+        Response::Moved(lacking.into_iter().map(|slot| (slot, self.sent_to(slot))).collect())
+    }
+}

@@ -1,0 +1,176 @@
+//! The drivers of the model.
+
+use super::super::decision::{Decision, decide, may_forget};
+use super::super::step::{Answer, Basis};
+use super::search::Search;
+use super::world::{COUNT, Client, Mistake, Plan, Request, Set, Stage, Violation, Way, World, members};
+
+impl Client {
+    fn shards(&self) -> Set {
+        self.attempts[self.number].shards
+    }
+
+    fn answers(&self) -> impl Iterator<Item = Option<Answer>> {
+        members(self.shards()).map(|shard| self.answers[shard])
+    }
+
+    fn shards_with(&self, wanted: impl Fn(Option<Answer>) -> bool) -> Set {
+        members(self.shards()).filter(|shard| wanted(self.answers[*shard])).map(|shard| 1 << shard).sum()
+    }
+
+    fn send(&mut self, shards: Set, request: Request) {
+        members(shards).for_each(|shard| (self.awaited[shard], self.answers[shard]) = (Some(request), None));
+    }
+
+    /// Sends a request to all shards, and awaits no answer.
+    fn post(&mut self, request: Request) {
+        members(self.shards()).for_each(|shard| self.attempts[self.number].late[shard] |= request.bit());
+    }
+
+    /// Stops waiting for an answer. The request may still be executed.
+    fn abandon(&mut self, shard: usize) {
+        self.attempts[self.number].late[shard] |= match self.awaited[shard].take() {
+            Some(Request::Queue) => Request::Lock.bit(),
+            Some(request) if Request::LATE.contains(&request) => request.bit(),
+            _ => 0,
+        };
+    }
+
+    fn enter(&mut self, stage: Stage) {
+        (0..COUNT).for_each(|shard| self.abandon(shard));
+        (self.stage, self.answers) = (stage, [None; COUNT]);
+    }
+
+    fn ask_all(&mut self, stage: Stage, request: Request) {
+        self.enter(stage);
+        self.send(self.shards(), request);
+    }
+
+    /// Gives the id up, in the belief that nothing was written.
+    fn retry(&mut self, plan: Plan) {
+        self.post(Request::Abort);
+        let has_more = self.number + 1 < plan.attempts;
+        self.enter(if has_more { Stage::Idle } else { Stage::Failed });
+        self.number += usize::from(has_more);
+    }
+}
+
+impl Search {
+    /// Routes by the owners and epochs of this moment. They may have changed when a request arrives.
+    pub(super) fn begin(&self, world: &World, client: &mut Client, plan: Plan) {
+        let (attempt, is_direct) =
+            (&mut client.attempts[client.number], plan.way == Way::Direct && !client.met_conflict);
+        for shard in 0..COUNT {
+            let facts = self.facts(world, shard);
+            attempt.slots[shard] = facts.owned & plan.slots;
+            if attempt.slots[shard] != 0 {
+                attempt.shards |= 1 << shard;
+                attempt.bases[shard] = is_direct.then_some(Basis { epoch: facts.epoch, is_locked: false });
+            }
+        }
+        match plan.way {
+            _ if is_direct => client.ask_all(Stage::Preparing, Request::Prepare),
+            Way::ValidatedRead => client.ask_all(Stage::Reading, Request::Observe),
+            _ => client.ask_all(Stage::Locking, Request::Lock),
+        }
+    }
+
+    pub(super) fn time_out(&self, client: &mut Client, plan: Plan, shard: usize) {
+        if client.stage != Stage::Preparing {
+            return client.retry(plan);
+        }
+        client.abandon(shard);
+        client.send(1 << shard, if self.has(Mistake::PrepareIsRepeated) { Request::Prepare } else { Request::Settle });
+    }
+
+    pub(super) fn hear(
+        &self,
+        world: &World,
+        client: &mut Client,
+        plan: Plan,
+        (shard, answer): (usize, Answer),
+    ) -> Result<(), Violation> {
+        let request = client.awaited[shard].take();
+        // The answers to `Lock` are kept until they become the bases.
+        if request != Some(Request::Try) || answer != Answer::Done {
+            client.answers[shard] = Some(answer);
+        }
+        let is_complete = client.awaited == [None; COUNT];
+        let has_failed = client.answers().any(|answer| matches!(answer, Some(Answer::No | Answer::Refused { .. })));
+        let is_moved = client.answers.contains(&Some(Answer::NotOwned));
+        match client.stage {
+            // An `Abort` that overtakes a `Lock` or `Prepare` is safe, but leaves locks that only a timer frees.
+            _ if !is_complete && !plan.has_faults => {}
+            Stage::Preparing => return self.decide(client, plan),
+            Stage::Reading | Stage::Confirming { .. } if has_failed => client.retry(plan),
+            Stage::Locking if is_moved => client.retry(plan),
+            _ if !is_complete => {}
+            Stage::Locking => self.go_on_locking(client),
+            Stage::Reading => {
+                let attempt = &mut client.attempts[client.number];
+                let confirming = Stage::Confirming { is_serial: attempt.has_read(&world.serial) };
+                match plan.way {
+                    Way::ValidatedRead => client.ask_all(confirming, Request::Validate),
+                    Way::LockedRead => client.ask_all(confirming, Request::Release),
+                    Way::Direct | Way::Locked => {
+                        for shard in members(attempt.shards) {
+                            let Some(Answer::Locked { time, epoch }) = client.answers[shard] else { unreachable!() };
+                            attempt.bases[shard] = Some(Basis { epoch, is_locked: true });
+                            attempt.time = attempt.time.max(Some(time));
+                        }
+                        client.ask_all(Stage::Preparing, Request::Prepare);
+                    }
+                }
+            }
+            Stage::Confirming { is_serial: false } => return Err(Violation::NotSerial),
+            Stage::Confirming { is_serial: true } => client.enter(Stage::Succeeded),
+            Stage::Committing => {
+                if may_forget(client.answers()) {
+                    client.post(Request::Forget);
+                }
+                client.enter(Stage::Succeeded);
+            }
+            Stage::Idle | Stage::Succeeded | Stage::Failed | Stage::Unknown => unreachable!("nothing is awaited"),
+        }
+        Ok(())
+    }
+
+    /// A driver waits at a shard only while all its locks are on lower ones.
+    fn go_on_locking(&self, client: &mut Client) {
+        let held = client.shards_with(|answer| matches!(answer, Some(Answer::Locked { .. })));
+        let busy = client.shards_with(|answer| matches!(answer, Some(Answer::Busy { .. })));
+        match members(busy).next() {
+            Some(lowest) if held >> lowest != 0 && !self.has(Mistake::WaitsWithHigherShard) => {
+                client.send(held >> lowest << lowest, Request::Release);
+            }
+            Some(lowest) => {
+                members(client.shards() & !held).for_each(|shard| client.answers[shard] = None);
+                client.send(1 << lowest, Request::Queue);
+            }
+            None if held != client.shards() => client.send(client.shards() & !held, Request::Lock),
+            None => {
+                client.stage = Stage::Reading;
+                members(held).for_each(|shard| client.awaited[shard] = Some(Request::Try));
+            }
+        }
+    }
+
+    fn decide(&self, client: &mut Client, plan: Plan) -> Result<(), Violation> {
+        match decide(client.answers()) {
+            Decision::Commit(time) => {
+                client.attempts[client.number].commit_at(time)?;
+                client.ask_all(Stage::Committing, Request::Commit);
+            }
+            Decision::Unknown if !self.has(Mistake::RetriesAfterForgotten) => {
+                client.post(Request::Abort);
+                client.enter(Stage::Unknown);
+            }
+            Decision::Retry | Decision::Unknown => {
+                client.met_conflict |= client.shards_with(|answer| matches!(answer, Some(Answer::Busy { .. }))) != 0;
+                client.retry(plan);
+            }
+            Decision::AskAgain => {}
+        }
+        Ok(())
+    }
+}

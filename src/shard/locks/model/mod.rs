@@ -1,0 +1,116 @@
+//! Transactions across shards in all orders of events, over the real `Locks`, `Holdings` and decisions.
+//!
+//! Up to three shards are plain values, and each owns one slot at first. The data of a slot is the list of those who wrote it.
+//! A transaction takes effect in the serial order when its first shard commits, and a reader at its last read. Both moments lie
+//! between request and reply, so data and reads that agree with that order are strictly serializable.
+//!
+//! - A request is executed and answered in one event. A late answer is the same as a driver that acts late.
+//! - After a timeout the request stays in the network, and is executed at any later time or never. That includes a lost answer.
+//! - Timers fire at any moment. A `Settle` may arrive at any time after the first `Prepare` was sent, any number of times.
+//! - A driver or leader that dies is one that never acts again, and whose proposals are late or lost. So the way to a state
+//!   without locks may use only what a new leader does by itself.
+//! - Faults strike only the clients that a scenario marks, which keeps it small.
+//!
+//! The search is breadth first, so a violation is shown with a shortest way to it.
+
+mod drivers;
+mod search;
+mod shards;
+mod world;
+
+use search::explore;
+use world::{Mistake, Plan, Scenario, Violation, Way};
+
+/// A client of the first two slots that meets no fault, and does not retry.
+const fn healthy(way: Way) -> Plan {
+    Plan { way, slots: 0b11, attempts: 1, has_faults: false }
+}
+
+const fn faulty(way: Way, attempts: usize) -> Plan {
+    Plan { attempts, has_faults: true, ..healthy(way) }
+}
+
+const fn only(clients: &'static [Plan]) -> Scenario {
+    Scenario { clients, writes: 0, migrates: false }
+}
+
+const DIRECT_RETRY: Scenario = only(&[faulty(Way::Direct, 2)]);
+const LOCKED_RETRY: Scenario = only(&[faulty(Way::Locked, 2)]);
+const THREE_SHARDS: Scenario = only(&[Plan { slots: 0b111, ..faulty(Way::Direct, 1) }]);
+const TWO_LOCKERS: Scenario = only(&[healthy(Way::Locked), healthy(Way::Locked)]);
+const BOTH_BASES: Scenario = only(&[faulty(Way::Locked, 1), healthy(Way::Direct)]);
+const CONFLICT: Scenario = only(&[Plan { attempts: 2, ..healthy(Way::Direct) }, healthy(Way::Direct)]);
+const VALIDATED_READ: Scenario = only(&[faulty(Way::Direct, 1), healthy(Way::ValidatedRead)]);
+const LOCKED_READ: Scenario = only(&[faulty(Way::LockedRead, 1), healthy(Way::Direct)]);
+const LOCKED_MIGRATION: Scenario = Scenario { writes: 1, migrates: true, ..only(&[faulty(Way::Locked, 1)]) };
+const DIRECT_MIGRATION: Scenario = Scenario { writes: 1, migrates: true, ..only(&[faulty(Way::Direct, 1)]) };
+
+fn assert_holds(scenario: Scenario) {
+    let explored = explore(scenario, None).unwrap_or_else(|(violation, way)| panic!("{violation:?} after {way:?}"));
+    println!("{} states in {scenario:?}", explored.states);
+    assert!(explored.all_succeed, "every client succeeds at its last attempt on some way");
+}
+
+#[test]
+fn a_driver_retries_with_a_new_id() {
+    assert_holds(DIRECT_RETRY);
+    assert_holds(LOCKED_RETRY);
+}
+
+#[test]
+fn three_leaders_settle() {
+    assert_holds(THREE_SHARDS);
+}
+
+#[test]
+fn two_transactions_want_the_same_slots() {
+    assert_holds(TWO_LOCKERS);
+    assert_holds(BOTH_BASES);
+    assert_holds(CONFLICT);
+}
+
+#[test]
+fn readers_see_whole_transactions() {
+    assert_holds(VALIDATED_READ);
+    assert_holds(LOCKED_READ);
+}
+
+#[test]
+fn a_slot_migrates_and_is_written_beside_a_transaction() {
+    assert_holds(LOCKED_MIGRATION);
+    assert_holds(DIRECT_MIGRATION);
+}
+
+#[test]
+#[ignore = "a long search; run it optimised"]
+fn larger_scenarios_hold() {
+    const BOTH_FAULTY: &[Plan] = &[faulty(Way::Locked, 1), faulty(Way::Direct, 1)];
+    const EVERYONE: &[Plan] =
+        &[faulty(Way::Locked, 1), Plan { slots: 0b101, ..healthy(Way::Direct) }, healthy(Way::ValidatedRead)];
+    assert_holds(only(BOTH_FAULTY));
+    assert_holds(Scenario { clients: EVERYONE, writes: 1, migrates: true });
+}
+
+#[test]
+fn planted_mistakes_are_found() {
+    for (mistake, scenario, expected) in [
+        (Mistake::TimerAborts, DIRECT_RETRY, Violation::PartialCommit),
+        (Mistake::ForgetsEarly, DIRECT_RETRY, Violation::PartialCommit),
+        (Mistake::NoKeepsTheEpoch, DIRECT_RETRY, Violation::NoIsNotFinal),
+        (Mistake::NoKeepsTheLocks, LOCKED_RETRY, Violation::NoIsNotFinal),
+        (Mistake::EpochIsReadForEachPrepare, DIRECT_RETRY, Violation::NoIsNotFinal),
+        (Mistake::PrepareIsRepeated, DIRECT_RETRY, Violation::DoubledWrite),
+        (Mistake::PrepareIgnoresLostLock, LOCKED_RETRY, Violation::NoIsNotFinal),
+        (Mistake::ReleaseIgnoresLostLock, LOCKED_READ, Violation::NotSerial),
+        (Mistake::RetriesAfterForgotten, DIRECT_RETRY, Violation::WrongReply),
+        (Mistake::WaitsWithHigherShard, TWO_LOCKERS, Violation::Deadlock),
+        (Mistake::GiveIgnoresLocks, DIRECT_MIGRATION, Violation::WrongData),
+        (Mistake::WriteIgnoresLocks, DIRECT_MIGRATION, Violation::LockedSlotChanged),
+        (Mistake::ReadIgnoresLocks, VALIDATED_READ, Violation::NotSerial),
+        (Mistake::LeaderWaitsForTheDriver, THREE_SHARDS, Violation::StuckLocks),
+    ] {
+        let Err((violation, way)) = explore(scenario, Some(mistake)) else { panic!("{mistake:?} is not found") };
+        println!("{mistake:?}: {violation:?} after {way:?}");
+        assert_eq!(violation, expected, "{mistake:?}");
+    }
+}

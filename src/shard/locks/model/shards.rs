@@ -1,0 +1,301 @@
+//! The shards of the model: their logs, and their leaders' settling.
+
+use hashbrown::HashMap;
+
+use super::super::decision::settle;
+use super::super::state::{Locks, Phase, Transaction};
+use super::super::step::{Answer, Basis, Operation, Step, TransactionId, Work};
+use super::search::Search;
+use super::world::{
+    ATTEMPTS, Attempt, COUNT, Data, Id, Migration, Mistake, Numbered, PLAIN_WRITER, Request, Set, Violation, World,
+    members,
+};
+use crate::shard::slots::{self, Holdings, MigrationId};
+use crate::types::{Db, ShardId, Slot, SlotSet, UnixMs};
+
+const MIGRATION: MigrationId = MigrationId(1, 1);
+
+fn transaction_id(id: Id) -> TransactionId {
+    TransactionId { origin: id.client as u64, number: id.number as u64 }
+}
+
+fn only(slot: usize) -> SlotSet {
+    SlotSet::range(Slot(slot as u16), Slot(slot as u16))
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Shard {
+    locks: Locks,
+    holdings: u32,
+    data: [Data; COUNT],
+}
+
+/// What the search asks of a shard.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Facts {
+    pub(super) data: [Data; COUNT],
+    pub(super) owned: Set,
+    pub(super) locked: Set,
+    pub(super) holders: [Option<Id>; COUNT],
+    /// By client and attempt.
+    pub(super) phases: [[Option<Phase>; ATTEMPTS]; COUNT],
+    pub(super) epoch: u64,
+    pub(super) is_empty: bool,
+}
+
+/// All states of shards so far. Each step on one is computed once.
+pub(super) struct Shards {
+    states: Numbered<Shard>,
+    holdings: Numbered<Holdings>,
+    pub(super) facts: Vec<Facts>,
+    steps: HashMap<(u32, Step), (u32, Answer)>,
+    hand_overs: HashMap<(u32, Migration, bool), u32>,
+}
+
+impl Shards {
+    /// Each shard begins in the state with its own number.
+    pub(super) fn new() -> Self {
+        let (facts, steps, hand_overs) = Default::default();
+        let mut shards = Self { states: Numbered::new(), holdings: Numbered::new(), facts, steps, hand_overs };
+        for shard in 0..COUNT {
+            let holdings = shards.holdings.number(Holdings::new(ShardId(shard as u32), only(shard)));
+            shards.number(Shard { locks: Locks::default(), holdings, data: Default::default() });
+        }
+        shards
+    }
+
+    fn number(&mut self, shard: Shard) -> u32 {
+        let number = self.states.number(shard);
+        if number as usize == self.facts.len() {
+            let Shard { locks, holdings, data } = &self.states.values[number as usize];
+            let id = |id: TransactionId| Id { client: id.origin as usize, number: id.number as usize };
+            let mut facts = Facts { data: *data, epoch: locks.epoch(), is_empty: locks.is_empty(), ..Facts::default() };
+            for index in 0..COUNT {
+                let slot = Slot(index as u16);
+                facts.owned |= Set::from(self.holdings.values[*holdings as usize].owned().contains(slot)) << index;
+                facts.locked |= Set::from(locks.is_locked(slot)) << index;
+                facts.holders[index] = locks.holder(slot).map(id);
+            }
+            locks.transactions().for_each(|it| facts.phases[id(it.id).client][id(it.id).number] = Some(it.phase));
+            self.facts.push(facts);
+        }
+        number
+    }
+
+    fn change(&mut self, state: &mut u32, change: impl FnOnce(&mut Shard)) {
+        let mut shard = self.states.values[*state as usize].clone();
+        change(&mut shard);
+        *state = self.number(shard);
+    }
+
+    fn transaction(&self, world: &World, shard: usize, id: Id) -> &Transaction {
+        self.states.values[world.shards[shard] as usize].locks.get(transaction_id(id)).unwrap()
+    }
+
+    /// The clock of each shard stands still at its index.
+    fn apply(&mut self, world: &mut World, shard: usize, step: Step) -> Answer {
+        let key = (world.shards[shard], step);
+        let (next, answer) = self.steps.get(&key).copied().unwrap_or_else(|| {
+            let mut next = self.states.values[key.0 as usize].clone();
+            let owned = self.holdings.values[next.holdings as usize].owned();
+            let applied = next.locks.apply(key.1.clone(), UnixMs(shard as i64), owned);
+            for operation in applied.work.into_iter().flat_map(|work| work.operations) {
+                let Operation::Put { key, object, .. } = operation else { unreachable!() };
+                next.data[usize::from(key[0])] = next.data[usize::from(key[0])].with(object[0].into());
+            }
+            let result = (self.number(next), applied.answer);
+            self.steps.insert(key, result);
+            result
+        });
+        world.shards[shard] = next;
+        answer
+    }
+
+    pub(super) fn write(&mut self, world: &mut World, shard: usize) {
+        self.change(&mut world.shards[shard], |shard| shard.data[0] = shard.data[0].with(PLAIN_WRITER));
+        world.serial[0] = world.serial[0].with(PLAIN_WRITER);
+    }
+
+    /// Takes the migration of the first slot to its next stage. The model of migrations covers the orders within one.
+    pub(super) fn migrate(&mut self, world: &mut World, is_taken: bool) {
+        let (source, target, id, stage) = (ShardId(0), ShardId(1), MIGRATION, world.migration);
+        let image = self.facts[world.shards[0] as usize].data[0];
+        for shard in [0, 1] {
+            let before = self.states.values[world.shards[shard] as usize].holdings;
+            let after = *self.hand_overs.entry((before, stage, is_taken)).or_insert_with(|| {
+                let migration = slots::Migration { id, slots: only(0), generation: 1 };
+                let step = match (stage, shard) {
+                    (Migration::Planned, 0) => slots::Step::Give { target, migration },
+                    (Migration::Planned, _) => slots::Step::Expect { source, slots: migration.slots, generation: 1 },
+                    (_, 0) => slots::Step::Close { target, id, is_taken },
+                    _ if is_taken => slots::Step::Take { source, id, parts: 0 },
+                    _ => slots::Step::Settle { source, id },
+                };
+                let mut holdings = self.holdings.values[before as usize].clone();
+                assert_ne!(holdings.apply(&step, id), slots::Answer::Refused);
+                self.holdings.number(holdings)
+            });
+            self.change(&mut world.shards[shard], |shard| {
+                shard.holdings = after;
+                if stage == Migration::Planned {
+                    shard.data[0] = image;
+                }
+            });
+        }
+        world.migration = if stage == Migration::Planned { Migration::Given } else { Migration::Closed };
+    }
+}
+
+impl Attempt {
+    /// Notes a decision to commit.
+    pub(super) fn commit_at(&mut self, time: UnixMs) -> Result<(), Violation> {
+        if *self.time.get_or_insert(time) == time { Ok(()) } else { Err(Violation::TwoTimes) }
+    }
+
+    pub(super) fn has_read(&self, serial: &[Data; COUNT]) -> bool {
+        self.reads.iter().zip(serial).all(|(read, data)| read.is_none_or(|read| read == *data))
+    }
+
+    fn step(&self, shard: usize, name: Id, request: Request) -> Step {
+        let (id, time) = (transaction_id(name), self.time.unwrap_or_default());
+        let slots = || members(self.slots[shard]).map(|slot| Slot(slot as u16)).collect();
+        let basis = |shard: usize| self.bases[shard].unwrap();
+        match request {
+            Request::Lock | Request::Queue => Step::Lock { id, slots: slots() },
+            Request::Release => Step::Release { id, time, slots: slots() },
+            Request::Prepare => {
+                let put = |slot| {
+                    let (key, object) = (vec![slot as u8], vec![name.client as u8]);
+                    Operation::Put { db: Db(0), key, expires_at: None, object }
+                };
+                let work = Work { operations: members(self.slots[shard]).map(put).collect(), answers: false };
+                let shards = members(self.shards).map(|shard| (ShardId(shard as u32), basis(shard))).collect();
+                Step::Prepare { id, slots: slots(), basis: basis(shard), shards, work, not_before: time }
+            }
+            Request::Commit => Step::Commit { id, time },
+            Request::Abort => Step::Abort { id },
+            Request::Settle => Step::Settle { id, basis: basis(shard) },
+            Request::Forget => Step::Forget { id, is_by_leader: false },
+            Request::ForgetByLeader => Step::Forget { id, is_by_leader: true },
+            Request::Try | Request::Observe | Request::Validate => unreachable!("{request:?} is not logged"),
+        }
+    }
+}
+
+/// One attempt at one shard.
+pub(super) struct Place<'a> {
+    pub(super) world: &'a mut World,
+    pub(super) attempt: &'a mut Attempt,
+    pub(super) id: Id,
+    pub(super) shard: usize,
+}
+
+impl Search {
+    /// Executes a request. Those outside the log answer `Done` or `No`.
+    pub(super) fn execute(&mut self, at: &mut Place<'_>, request: Request) -> Result<Answer, Violation> {
+        let (facts, slots) = (self.facts(at.world, at.shard), at.attempt.slots[at.shard]);
+        if matches!(request, Request::Try | Request::Observe | Request::Validate) {
+            let mut holds = facts.owned & slots == slots;
+            if request == Request::Validate {
+                holds &= facts.locked & slots == 0 || self.has(Mistake::ReadIgnoresLocks);
+                holds &= members(slots).all(|slot| at.attempt.reads[slot] == Some(facts.data[slot]));
+            } else {
+                members(slots).for_each(|slot| at.attempt.reads[slot] = Some(facts.data[slot]));
+            }
+            return Ok(if holds { Answer::Done } else { Answer::No });
+        }
+        let mut step = at.attempt.step(at.shard, at.id, request);
+        match (&mut step, self.mistake) {
+            (Step::Prepare { basis, .. }, Some(Mistake::EpochIsReadForEachPrepare)) => basis.epoch = facts.epoch,
+            (Step::Prepare { .. }, Some(Mistake::PrepareIgnoresLostLock))
+            | (Step::Release { .. }, Some(Mistake::ReleaseIgnoresLostLock)) => _ = self.execute(at, Request::Lock)?,
+            _ => {}
+        }
+        let answer = self.log(at, step)?;
+        // A single shard gets both steps in one entry.
+        if request == Request::Prepare
+            && at.attempt.shards == 1 << at.shard
+            && self.execute(at, Request::Commit)? == Answer::Done
+        {
+            return Ok(Answer::Committed { time: self.shards.transaction(at.world, at.shard, at.id).time });
+        }
+        Ok(answer)
+    }
+
+    /// Applies a step, and checks it against the history of its attempt.
+    fn log(&mut self, at: &mut Place<'_>, step: Step) -> Result<Answer, Violation> {
+        let (before, bit) = (at.world.shards[at.shard], 1 << at.shard);
+        let is_commit = matches!(step, Step::Commit { .. });
+        let does_nothing = match step {
+            Step::Settle { basis: Basis { is_locked, .. }, .. } => {
+                self.has(if is_locked { Mistake::NoKeepsTheLocks } else { Mistake::NoKeepsTheEpoch })
+            }
+            _ => false,
+        };
+        let answer = self.shards.apply(at.world, at.shard, step);
+        if does_nothing {
+            at.world.shards[at.shard] = before;
+        }
+        match answer {
+            Answer::No | Answer::Forgotten if at.attempt.bases[at.shard].is_some() => at.attempt.said_no |= bit,
+            Answer::Prepared { .. } if at.attempt.said_no & bit != 0 => return Err(Violation::NoIsNotFinal),
+            Answer::Done if is_commit => {
+                if at.attempt.executed & bit != 0 {
+                    return Err(Violation::DoubledWrite);
+                }
+                at.attempt.commit_at(self.shards.transaction(at.world, at.shard, at.id).time)?;
+                if at.attempt.executed == 0 {
+                    if !at.attempt.has_read(&at.world.serial) {
+                        return Err(Violation::NotSerial);
+                    }
+                    for slot in members(self.scenario.clients[at.id.client].slots) {
+                        at.world.serial[slot] = at.world.serial[slot].with(at.id.client);
+                    }
+                }
+                at.attempt.executed |= bit;
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// A leader's timer fires.
+    pub(super) fn settle(&mut self, at: &mut Place<'_>, asks: Option<usize>, is_late: bool) -> Result<(), Violation> {
+        let (shard, own) = (at.shard, self.shards.transaction(at.world, at.shard, at.id));
+        let (id, phase, time, shards) = (own.id, own.phase, own.time, own.shards.clone());
+        let mut answers = [None; COUNT];
+        if let Some((other, answer)) = at.attempt.heard[shard].take() {
+            answers[other] = Some(answer);
+        }
+        if let Some((other, &(_, basis))) = asks.zip(shards.iter().find(|it| Some(it.0.0 as usize) == asks)) {
+            let there = &mut Place { world: at.world, attempt: at.attempt, id: at.id, shard: other };
+            answers[other] = Some(self.log(there, Step::Settle { id, basis })?);
+        }
+        let others = shards.iter().map(|(other, _)| other.0 as usize).filter(|other| *other != shard);
+        let step = match (phase, self.mistake) {
+            (Phase::Prepared, Some(Mistake::TimerAborts)) => Some(Step::Abort { id }),
+            (Phase::Prepared, Some(Mistake::LeaderWaitsForTheDriver)) => None,
+            (Phase::Committed, Some(Mistake::ForgetsEarly)) => Some(Step::Forget { id, is_by_leader: true }),
+            _ => settle(id, phase, time, others.clone().map(|other| answers[other])),
+        };
+        let Some(step) = step else {
+            at.attempt.heard[shard] = asks.filter(|_| others.count() > 1).and_then(|it| Some((it, answers[it]?)));
+            return Ok(());
+        };
+        if let Step::Commit { time, .. } = step {
+            at.attempt.commit_at(time)?;
+        }
+        if !is_late {
+            return self.log(at, step).map(drop);
+        }
+        at.attempt.late[shard] |= match step {
+            Step::Commit { .. } => Request::Commit.bit(),
+            Step::Abort { .. } => Request::Abort.bit(),
+            Step::Forget { is_by_leader: true, .. } => Request::ForgetByLeader.bit(),
+            // It may arrive at any time anyway.
+            Step::Settle { .. } => 0,
+            _ => unreachable!("a leader proposes {step:?}"),
+        };
+        Ok(())
+    }
+}

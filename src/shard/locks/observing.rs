@@ -1,0 +1,143 @@
+//! Reads without locks that are validated afterwards, and the watches of locked transactions.
+//!
+//! If the keys on all shards were unchanged and unlocked after the last of them was read, they all had those values at that moment,
+//! and no transaction on them was half committed.
+
+use std::time::Duration;
+
+use super::actions::{Setting, Trial};
+use super::call::{Action, Client, Outcome, Response, SLOTS_LOCKED};
+use super::command::{Command, INVALID};
+use super::line::Mode;
+use crate::clock;
+use crate::limits::LOCK_WAIT_MAX;
+use crate::shard::events::key_events::is_there;
+use crate::shard::{Defect, Shard, WatchId};
+use crate::types::slot::slot_of;
+use crate::types::{Db, Slot, UnixMs};
+
+/// How long the watch of an observation is kept. Its driver may wait for locks on other shards meanwhile.
+const OBSERVATION_LASTS: Duration = LOCK_WAIT_MAX.saturating_mul(2);
+
+/// The keys of actions; `None` unless all are fetches or reads that name their keys.
+fn keys_read(actions: &[Action], databases: u16) -> Option<Vec<(Db, &[u8])>> {
+    let mut keys = Vec::new();
+    for action in actions {
+        match action {
+            Action::Command { db, args } => {
+                let command = Command::parse(*db, args).filter(|it| !it.is_write() && !it.spec.is_about_all_keys())?;
+                keys.extend(command.keys(databases));
+            }
+            Action::Fetch { db, key } => keys.push((*db, key.as_slice())),
+            Action::Put { .. } => return None,
+        }
+    }
+    Some(keys)
+}
+
+impl Shard {
+    pub(super) async fn check_watches(&self, watches: &[WatchId], time: UnixMs) -> Response {
+        let term = self.leadership().borrow().term;
+        if !self.read_barrier().await {
+            return self.not_leading();
+        }
+        let store = self.wait_for_read().await;
+        if self.lifecycle.is_out_of_service() {
+            return Response::NotLeader(None);
+        }
+        let held = watches.iter().map(|&watch| {
+            // A watch that ends in between does not hold.
+            let keys = self.events.watches().keys(watch);
+            self.events.watches().holds(watch, term, |db, key| is_there(&store, time, db, key)).then_some(keys)
+        });
+        Response::Held(held.collect())
+    }
+
+    pub(super) async fn observe(
+        &self,
+        watch: Option<WatchId>,
+        client: Client,
+        max_bytes: u64,
+        actions: &[Action],
+    ) -> Response {
+        let shared = *self.shared();
+        let Some(keys) = keys_read(actions, shared.databases) else { return Response::refused(INVALID) };
+        let slots: Vec<Slot> = keys.iter().map(|(_, key)| slot_of(key)).collect();
+        let (until, mut ticket) = (clock::instant() + LOCK_WAIT_MAX, None);
+        loop {
+            let term = self.leadership().borrow().term;
+            let asked_at = clock::now();
+            if !self.read_barrier().await {
+                return self.not_leading();
+            }
+            {
+                let store = self.wait_for_read().await;
+                if self.lifecycle.is_out_of_service() {
+                    return Response::NotLeader(None);
+                }
+                if slots.iter().all(|&slot| store.serves(slot)) {
+                    let time = self.read_time(asked_at);
+                    let setting = Setting { shard: self, store: &store, shared, time, client, max_bytes };
+                    return self.read_and_watch(&setting, (watch, term), &keys, actions);
+                }
+                if !slots.iter().all(|&slot| store.owns(slot)) {
+                    return self.moved_slots(slots.iter().copied().filter(|&slot| !store.owns(slot)));
+                }
+            }
+            drop(ticket.take());
+            if clock::instant() < until {
+                ticket = self.wait_in_line(slots.clone(), Mode::Shared, until).await;
+            }
+            if ticket.is_none() {
+                return if self.is_leader() { Response::refused(SLOTS_LOCKED) } else { self.not_leading() };
+            }
+        }
+    }
+
+    fn read_and_watch(
+        &self,
+        setting: &Setting<'_>,
+        (watch, term): (Option<WatchId>, u64),
+        keys: &[(Db, &[u8])],
+        actions: &[Action],
+    ) -> Response {
+        let names: Vec<&[u8]> = keys.iter().map(|&(_, key)| key).collect();
+        if !self.events.watches().has_room(watch, &names) {
+            return Response::TooLarge;
+        }
+        let mut outcomes = Vec::with_capacity(actions.len());
+        if let Err(failure) = Trial::default().run(setting, actions, Duration::MAX, &mut outcomes) {
+            return failure;
+        }
+        let keys = keys.iter().map(|&(db, key)| (db, key, is_there(setting.store, setting.time, db, key)));
+        let Some(watch) = self.events.watches().watch(watch, term, Some(OBSERVATION_LASTS), keys) else {
+            return Response::Lost;
+        };
+        for outcome in &mut outcomes {
+            if let Outcome::Replied { events, .. } = outcome {
+                self.publish_events(&std::mem::take(events));
+            }
+        }
+        Response::Observed { watch, time: setting.time, outcomes }
+    }
+
+    pub(super) async fn validate(&self, watch: WatchId) -> Response {
+        let term = self.leadership().borrow().term;
+        let asked_at = clock::now();
+        if !self.read_barrier().await {
+            return self.not_leading();
+        }
+        let store = self.wait_for_read().await;
+        if self.lifecycle.is_out_of_service() {
+            return Response::NotLeader(None);
+        }
+        // A slot that was given away has marked the watch.
+        let is_unlocked = !store.has_locks()
+            || self.defects.has(Defect::ValidationIgnoresLocks)
+            || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot));
+        let is_valid = is_unlocked && self.watch_holds(watch, &store, asked_at, term);
+        drop(store);
+        self.unwatch(watch);
+        Response::Validated(is_valid)
+    }
+}

@@ -1,0 +1,230 @@
+//! The leader checks the steps of a call, waits for their slots, and proposes them.
+//!
+//! Only `Lock` and `Prepare` can be refused for lack of room. The steps that finish a transaction never are.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::call::{Response, Steps};
+use super::command::{Command, INVALID};
+use super::line::{Mode, Ticket};
+use super::pending::PendingSteps;
+use super::step::{Answer, Operation, Step, Work};
+use crate::clock;
+use crate::command::error::OUT_OF_MEMORY;
+use crate::command::{Flags, find};
+use crate::fail_point::FailPoint;
+use crate::limits::{LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
+use crate::runtime::block_in_place;
+use crate::shard::time::TICK;
+use crate::shard::{DISK_FULL, Defect, Shard};
+use crate::storage::Object;
+use crate::types::slot::slot_of;
+use crate::types::{SLOT_COUNT, Slot, SlotSet, UnixMs};
+
+/// Larger work is checked and encoded without holding up the other tasks of the thread.
+const QUICK_WORK_MAX_BYTES: usize = 64 * 1024;
+/// The longest wait that a call can ask for.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+/// How long a `Lock` waits for eviction. The transaction may add no data, so it is never refused for that.
+const LOCK_EVICTION_WAIT_MAX: Duration = Duration::from_millis(100);
+
+const BELOW_LEVEL: &str =
+    "TRYAGAIN transactions across shards need feature level 5, which is not in force on this node";
+
+/// What the work of a call needs.
+#[derive(Default)]
+struct Demand {
+    adds_data: bool,
+    adds_to_full_keyspace: bool,
+}
+
+/// The earliest time of an entry with these steps.
+fn not_before(steps: &[Step]) -> UnixMs {
+    let commits = steps.iter().any(|step| matches!(step, Step::Commit { .. }));
+    let times = steps.iter().filter_map(|step| match *step {
+        Step::Commit { time, .. } | Step::Release { time, .. } => Some(time),
+        Step::Prepare { not_before, .. } if commits => Some(not_before),
+        _ => None,
+    });
+    times.max().unwrap_or_default()
+}
+
+/// The fail point behind a step that is taken.
+fn fail_point(step: &Step) -> Option<FailPoint> {
+    match step {
+        Step::Lock { .. } => Some(FailPoint::TransactionLocked),
+        Step::Prepare { .. } => Some(FailPoint::TransactionPrepared),
+        Step::Commit { .. } => Some(FailPoint::TransactionCommitted),
+        Step::Settle { .. } => Some(FailPoint::TransactionSettling),
+        Step::Release { .. } | Step::Abort { .. } | Step::Forget { .. } => None,
+    }
+}
+
+impl Shard {
+    pub(super) async fn propose_steps(self: &Arc<Self>, call: Steps) -> Response {
+        let Steps { steps, wait_ms, client, events, is_admitted } = call;
+        if !self.is_leader() {
+            return self.not_leading();
+        }
+        if !self.takes_lock_steps() {
+            return Response::refused(BELOW_LEVEL);
+        }
+        let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
+        let encoded = match self.admit_steps(&steps, is_admitted).await {
+            Ok(encoded) => encoded,
+            Err(refusal) => return refusal,
+        };
+        let ticket = match self.wait_for_slots(&steps, until).await {
+            Ok(ticket) => ticket,
+            Err(refusal) => return refusal,
+        };
+        if steps.iter().any(|step| matches!(step, Step::Commit { .. })) {
+            FailPoint::TransactionDecided.reach();
+        }
+        let must_sync = steps.iter().any(|step| match step {
+            Step::Prepare { .. } => !self.defects.has(Defect::UnsyncedPrepare),
+            other => matches!(other, Step::Commit { .. } | Step::Settle { .. }),
+        });
+        let points: Vec<Option<FailPoint>> = steps.iter().map(fail_point).collect();
+        let (pending, response) = PendingSteps::new(client, events, ticket);
+        self.queue.submit_lock_steps(&encoded, not_before(&steps), must_sync, pending);
+        drop((steps, encoded));
+        let response = match response.await {
+            Ok(Response::NotLeader(_)) => self.not_leading(),
+            Ok(response) => response,
+            Err(_) => Response::Unknown,
+        };
+        if let Response::Stepped { answers, .. } = &response {
+            let is_taken =
+                |answer: &Answer| !matches!(answer, Answer::Busy { .. } | Answer::NotOwned | Answer::Refused { .. });
+            let reached =
+                points.into_iter().zip(answers).filter_map(|(point, answer)| point.filter(|_| is_taken(answer)));
+            reached.for_each(FailPoint::reach);
+        }
+        response
+    }
+
+    /// Checks steps and waits until there is room for them. Answers them encoded.
+    async fn admit_steps(&self, steps: &[Step], is_admitted: bool) -> Result<Vec<u8>, Response> {
+        let work_bytes = |step: &Step| if let Step::Prepare { work, .. } = step { work.bytes() } else { 0 };
+        let work_bytes: usize = steps.iter().map(work_bytes).sum();
+        let check = || Some((self.check_steps(steps)?, crate::codec::encode(&steps).ok()?));
+        let checked = if work_bytes > QUICK_WORK_MAX_BYTES { block_in_place(check) } else { check() };
+        let (demand, encoded) = checked.ok_or_else(|| Response::refused(INVALID))?;
+        if encoded.len() > LOCK_STEPS_MAX_BYTES {
+            return Err(Response::TooLarge);
+        }
+        if !steps.iter().any(|step| matches!(step, Step::Lock { .. } | Step::Prepare { .. })) {
+            return Ok(encoded);
+        }
+        let (budget, adds_data) = (&self.counters.budget, demand.adds_data && !is_admitted);
+        if (adds_data && budget.is_full()) || (demand.adds_to_full_keyspace && !is_admitted) {
+            return Err(Response::refused(OUT_OF_MEMORY));
+        }
+        if budget.holds_writers() && !self.is_full() {
+            // Keys in locked slots cannot be evicted, so a transaction waits before it takes its locks and not under them.
+            let is_direct = steps.iter().any(|step| matches!(step, Step::Prepare { basis, .. } if !basis.is_locked));
+            if steps.iter().any(|step| matches!(step, Step::Lock { .. })) {
+                let _ = tokio::time::timeout(LOCK_EVICTION_WAIT_MAX, budget.room()).await;
+            } else if adds_data && is_direct && !budget.room().await {
+                return Err(Response::refused(OUT_OF_MEMORY));
+            }
+        }
+        while work_bytes > 0 && self.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
+            self.room().await;
+        }
+        if self.admit_steps_to_disk(encoded.len(), adds_data) { Ok(encoded) } else { Err(Response::refused(DISK_FULL)) }
+    }
+
+    /// `None` if a step must not get into the log. No replica could refuse its work later.
+    fn check_steps(&self, steps: &[Step]) -> Option<Demand> {
+        let mut demand = Demand::default();
+        for step in steps {
+            if let Step::Lock { slots, .. } | Step::Prepare { slots, .. } = step
+                && slots.iter().any(|slot| slot.0 >= SLOT_COUNT)
+            {
+                return None;
+            }
+            if let Step::Prepare { slots, work, .. } = step {
+                self.check_work(work, &slots.iter().copied().collect(), &mut demand)?;
+            }
+        }
+        Some(demand)
+    }
+
+    fn check_work(&self, work: &Work, slots: &SlotSet, demand: &mut Demand) -> Option<()> {
+        let (budget, databases) = (&self.counters.budget, self.shared().databases);
+        for operation in &work.operations {
+            let is_valid = match operation {
+                Operation::Command { db, args } => {
+                    let command = Command::parse(*db, args)?;
+                    let keys = command.keys(databases);
+                    demand.adds_data |= command.spec.judged_as(&command.args).flags.has(Flags::DENYOOM);
+                    demand.adds_to_full_keyspace |= budget.refuses(command.spec, *db, &command.args);
+                    (work.answers || command.is_write())
+                        && !command.spec.is_about_all_keys()
+                        && !command.combines(&keys)
+                        && keys.iter().all(|(_, key)| slots.contains(slot_of(key)))
+                }
+                Operation::Put { db, key, object, .. } => {
+                    let as_set: [&[u8]; 3] = [b"SET", key, b""];
+                    demand.adds_data = true;
+                    demand.adds_to_full_keyspace |= budget.refuses(find(b"SET")?, *db, &as_set);
+                    slots.contains(slot_of(key)) && Object::decode(object).is_ok()
+                }
+            };
+            if !is_valid {
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Waits until it is the turn of steps that take new locks. Others need no ticket.
+    async fn wait_for_slots(self: &Arc<Self>, steps: &[Step], until: Instant) -> Result<Option<Ticket>, Response> {
+        let wanted = self.wanted_slots(steps);
+        if wanted.is_empty() {
+            return Ok(None);
+        }
+        let lacking = || wanted.iter().copied().filter(|&slot| !self.owns(slot)).collect::<Vec<Slot>>();
+        let arriving = lacking();
+        if !arriving.is_empty() && !self.wait_for_take(&arriving).await {
+            return Err(self.moved_slots(arriving));
+        }
+        // The shard's time can go back only while nothing is locked.
+        while self.is_ahead_of_time(clock::now()) {
+            if clock::instant() >= until || !self.is_leader() {
+                return Err(self.busy(steps));
+            }
+            tokio::time::sleep(TICK).await;
+        }
+        let ticket = self.wait_in_line(wanted.clone(), Mode::Exclusive, until).await.ok_or_else(|| self.busy(steps))?;
+        // A hand-over may have had its turn first.
+        let given = lacking();
+        if given.is_empty() { Ok(Some(ticket)) } else { Err(self.moved_slots(given)) }
+    }
+
+    /// The slots that steps would take, without those that their transactions hold.
+    fn wanted_slots(&self, steps: &[Step]) -> Vec<Slot> {
+        let (known, mut wanted) = (self.locks.known.read(), Vec::new());
+        for step in steps {
+            let slots = match step {
+                Step::Lock { slots, .. } => slots,
+                Step::Prepare { slots, basis, .. } if !basis.is_locked => slots,
+                _ => continue,
+            };
+            wanted.extend(slots.iter().copied().filter(|&slot| known.locks.holder(slot) != Some(step.id())));
+        }
+        wanted
+    }
+
+    /// The response to steps whose turn has not come.
+    fn busy(&self, steps: &[Step]) -> Response {
+        if !self.is_leader() {
+            return self.not_leading();
+        }
+        let answers = vec![Answer::Busy { epoch: self.lock_epoch() }; steps.len()];
+        Response::Stepped { answers, index: self.applied_index(), replies: Vec::new() }
+    }
+}

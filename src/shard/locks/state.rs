@@ -1,0 +1,278 @@
+//! The transactions that a shard knows, and the slots that they lock.
+//!
+//! ```text
+//!          Lock            Prepare             Commit              Forget
+//! absent ───────► locked ─────────► prepared ─────────► committed ───────► absent
+//!    └───── Prepare in an epoch ──────┘
+//! ```
+//!
+//! `Release`, `Settle` and `Abort` remove a locked transaction; only `Abort` removes a prepared one. Nothing is kept of an absent
+//! transaction. Two numbers stand in for all of them: the epoch bars a late `Prepare`, and the epoch in which a leader last forgot a
+//! commit tells a driver whether absence proves that nothing was written.
+//!
+//! The state follows from the log alone. Nothing here depends on the engines, whose files may be ahead in a replay.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use super::step::{Answer, Basis, Step, TransactionId, Work};
+use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
+use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
+
+/// How far a transaction has come on one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub enum Phase {
+    /// It holds slots, and may lose them at any time.
+    Locked,
+    /// It holds slots until the votes of all its shards have decided.
+    Prepared,
+    /// It is executed and holds nothing. Other shards may still ask about it.
+    Committed,
+}
+
+/// What a shard knows of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Transaction {
+    /// Its name.
+    pub id: TransactionId,
+    /// How far it has come.
+    pub phase: Phase,
+    /// The slots that it holds, each once.
+    pub slots: Vec<Slot>,
+    /// All its shards, this one included. Empty until it is prepared.
+    pub shards: Vec<(ShardId, Basis)>,
+    /// The time of its first lock on this shard.
+    pub since: UnixMs,
+    /// The earliest time at which it may commit, or the time at which it has.
+    pub time: UnixMs,
+    /// Empty unless it is prepared.
+    pub work: Work,
+}
+
+/// What a step has done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// Its answer.
+    pub answer: Answer,
+    /// The slots that were free and are locked now.
+    pub taken: Vec<Slot>,
+    /// The slots that were locked and are free now.
+    pub freed: Vec<Slot>,
+    /// The work that a `Commit` has to execute, at the [`Transaction::time`] that the transaction has now.
+    pub work: Option<Work>,
+}
+
+impl From<Answer> for Applied {
+    fn from(answer: Answer) -> Self {
+        Self { answer, taken: Vec::new(), freed: Vec::new(), work: None }
+    }
+}
+
+/// The transactions of one shard. Locks are exclusive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Locks {
+    epoch: u64,
+    /// The last epoch in which a leader forgot a commit by itself.
+    forgot_in: Option<u64>,
+    transactions: BTreeMap<TransactionId, Transaction>,
+    // The other fields follow from `transactions`, and are not encoded.
+    holders: BTreeMap<Slot, TransactionId>,
+    /// The transactions that have not committed, by [`Transaction::since`].
+    by_age: BTreeSet<(UnixMs, TransactionId)>,
+    prepared_bytes: usize,
+}
+
+impl Locks {
+    /// Whether there is no transaction, not even a committed one. The epoch may still differ from that of a new shard.
+    pub fn is_empty(&self) -> bool {
+        self.transactions.is_empty()
+    }
+
+    /// The epoch, which only grows.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The time of the oldest lock.
+    pub fn oldest(&self) -> Option<UnixMs> {
+        self.by_age.first().map(|(since, _)| *since)
+    }
+
+    /// The bytes of all prepared work.
+    pub fn prepared_bytes(&self) -> usize {
+        self.prepared_bytes
+    }
+
+    /// Whether a transaction holds a slot.
+    pub fn is_locked(&self, slot: Slot) -> bool {
+        self.holders.contains_key(&slot)
+    }
+
+    /// The transaction that holds a slot.
+    pub fn holder(&self, slot: Slot) -> Option<TransactionId> {
+        self.holders.get(&slot).copied()
+    }
+
+    /// The locked slots in ascending order.
+    pub fn locked_slots(&self) -> impl ExactSizeIterator<Item = Slot> + '_ {
+        self.holders.keys().copied()
+    }
+
+    /// One transaction.
+    pub fn get(&self, id: TransactionId) -> Option<&Transaction> {
+        self.transactions.get(&id)
+    }
+
+    /// All transactions, by id.
+    pub fn transactions(&self) -> impl ExactSizeIterator<Item = &Transaction> {
+        self.transactions.values()
+    }
+
+    /// Takes a step. `now` is the time of its entry, and `owned` are the shard's slots.
+    pub fn apply(&mut self, step: Step, now: UnixMs, owned: &SlotSet) -> Applied {
+        let refused = Answer::Refused { epoch: self.epoch };
+        let known = self.get(step.id()).map(|transaction| (transaction.phase, transaction.time));
+        match (step, known) {
+            (Step::Lock { id, slots }, None | Some((Phase::Locked, _))) => {
+                if let Some(obstacle) = self.obstacle(id, &slots, owned) {
+                    return obstacle.into();
+                }
+                let (taken, transaction) = self.take(id, slots, now);
+                Applied { taken, ..Answer::Locked { time: transaction.time, epoch: self.epoch }.into() }
+            }
+            (Step::Release { id, slots, .. }, Some((Phase::Locked, _))) => {
+                let has_held = self.holds(id, &slots) && are_owned(&slots, owned);
+                self.remove(id, if has_held { Answer::Done } else { refused })
+            }
+            (Step::Prepare { id, slots, basis, shards, work, not_before }, None | Some((Phase::Locked, _))) => {
+                if let Some(obstacle) = self.obstacle(id, &slots, owned) {
+                    return obstacle.into();
+                }
+                let (has_basis, taken_at) = match known {
+                    Some((_, time)) => (basis.is_locked && self.holds(id, &slots), time),
+                    // The last epoch cannot be raised, so it could not bar anything.
+                    None => (!basis.is_locked && basis.epoch == self.epoch && self.epoch < u64::MAX, now),
+                };
+                if !has_basis {
+                    return refused.into();
+                }
+                self.prepared_bytes += work.bytes();
+                let time = taken_at.max(not_before);
+                let (taken, transaction) = self.take(id, slots, taken_at);
+                (transaction.phase, transaction.time) = (Phase::Prepared, time);
+                (transaction.shards, transaction.work) = (shards, work);
+                Applied { taken, ..Answer::Prepared { time }.into() }
+            }
+            (Step::Prepare { .. } | Step::Settle { .. }, Some((Phase::Prepared, time))) => {
+                Answer::Prepared { time }.into()
+            }
+            (
+                Step::Prepare { .. } | Step::Commit { .. } | Step::Abort { .. } | Step::Settle { .. },
+                Some((Phase::Committed, time)),
+            ) => Answer::Committed { time }.into(),
+            (Step::Commit { id, time }, Some((Phase::Prepared, _))) => self.commit(id, time).unwrap_or(refused.into()),
+            (Step::Abort { id }, _) => self.remove(id, Answer::Done),
+            (Step::Settle { id, basis }, None | Some((Phase::Locked, _))) => {
+                if !basis.is_locked {
+                    self.epoch = self.epoch.max(basis.epoch.saturating_add(1));
+                }
+                let may_have_committed = known.is_none() && self.forgot_in >= Some(basis.epoch);
+                self.remove(id, if may_have_committed { Answer::Forgotten } else { Answer::No })
+            }
+            (Step::Forget { id, is_by_leader }, Some((Phase::Committed, _))) => {
+                if is_by_leader {
+                    self.forgot_in = Some(self.epoch);
+                    self.epoch = self.epoch.saturating_add(1);
+                }
+                self.remove(id, Answer::Done)
+            }
+            (Step::Lock { .. } | Step::Release { .. } | Step::Commit { .. } | Step::Forget { .. }, _) => refused.into(),
+        }
+    }
+
+    /// Why a transaction cannot have slots.
+    fn obstacle(&self, id: TransactionId, slots: &[Slot], owned: &SlotSet) -> Option<Answer> {
+        if !are_owned(slots, owned) {
+            return Some(Answer::NotOwned);
+        }
+        let is_busy = slots.iter().any(|slot| self.holder(*slot).is_some_and(|holder| holder != id));
+        is_busy.then_some(Answer::Busy { epoch: self.epoch })
+    }
+
+    fn holds(&self, id: TransactionId, slots: &[Slot]) -> bool {
+        slots.iter().all(|slot| self.holder(*slot) == Some(id))
+    }
+
+    /// Locks slots that no other transaction holds, and returns those that were free.
+    fn take(&mut self, id: TransactionId, mut slots: Vec<Slot>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
+        slots.retain(|slot| self.holders.insert(*slot, id).is_none());
+        let transaction = self.transactions.entry(id).or_insert_with(|| {
+            self.by_age.insert((now, id));
+            let (slots, shards, work) = Default::default();
+            Transaction { id, phase: Phase::Locked, slots, shards, since: now, time: now, work }
+        });
+        transaction.slots.extend(&slots);
+        transaction.time = transaction.time.max(now);
+        (slots, transaction)
+    }
+
+    fn commit(&mut self, id: TransactionId, time: UnixMs) -> Option<Applied> {
+        let mut transaction = self.transactions.remove(&id)?;
+        let (freed, work) = self.unlock(&mut transaction);
+        // A `Commit` in the same entry as its `Prepare` cannot know the time of the vote.
+        let time = time.max(transaction.time);
+        self.transactions.insert(id, Transaction { phase: Phase::Committed, time, ..transaction });
+        Some(Applied { freed, work: Some(work), ..Answer::Done.into() })
+    }
+
+    fn remove(&mut self, id: TransactionId, answer: Answer) -> Applied {
+        let freed = self.transactions.remove(&id).map(|mut transaction| self.unlock(&mut transaction).0);
+        Applied { freed: freed.unwrap_or_default(), ..answer.into() }
+    }
+
+    /// Takes the slots and the work from a transaction.
+    fn unlock(&mut self, transaction: &mut Transaction) -> (Vec<Slot>, Work) {
+        for slot in &transaction.slots {
+            self.holders.remove(slot);
+        }
+        self.by_age.remove(&(transaction.since, transaction.id));
+        self.prepared_bytes -= transaction.work.bytes();
+        (mem::take(&mut transaction.slots), mem::take(&mut transaction.work))
+    }
+}
+
+fn are_owned(slots: &[Slot], owned: &SlotSet) -> bool {
+    slots.iter().all(|slot| slot.0 < SLOT_COUNT && owned.contains(*slot))
+}
+
+impl Encode for Locks {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        (self.epoch, self.forgot_in, self.transactions().collect::<Vec<_>>()).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Locks {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeValueError> {
+        let (epoch, forgot_in, transactions): (_, _, Vec<Transaction>) = Decode::decode(decoder)?;
+        let mut locks = Self { epoch, forgot_in, ..Self::default() };
+        for transaction in transactions {
+            let id = transaction.id;
+            if !transaction.slots.iter().all(|slot| slot.0 < SLOT_COUNT && locks.holders.insert(*slot, id).is_none()) {
+                return Err(DecodeValueError::Other("a slot that is locked twice, or a slot beyond the last"));
+            }
+            if transaction.phase != Phase::Committed {
+                locks.by_age.insert((transaction.since, id));
+            }
+            locks.prepared_bytes += transaction.work.bytes();
+            if locks.transactions.insert(id, transaction).is_some() {
+                return Err(DecodeValueError::Other("two transactions with the same id"));
+            }
+        }
+        Ok(locks)
+    }
+}
+
+crate::codec::impl_borrow_decode!(Locks);
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,61 @@
+//! How commands and steps wait in the line.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use super::line::{Mode, Ticket};
+use crate::clock;
+use crate::raft::Role;
+use crate::shard::{CommandBatch, Defect, Shard, WatchId};
+use crate::types::Slot;
+
+impl Shard {
+    /// Whether any slot is locked, as far as this replica has applied its log.
+    #[inline]
+    pub(in crate::shard) fn has_locks(&self) -> bool {
+        self.locks.line.has_locks()
+    }
+
+    /// Whether this replica leads and a slot of the batch is locked.
+    #[inline]
+    pub(in crate::shard) fn meets_lock(&self, batch: &CommandBatch) -> bool {
+        self.has_locks() && self.locks.line.is_any_locked(&batch.needs().to_vec()) && self.is_leader()
+    }
+
+    /// The slots that a conditional transaction needs for its watch.
+    pub(in crate::shard) fn watched_slots(&self, watch: WatchId) -> Vec<Slot> {
+        if self.takes_lock_steps() && !self.defects.has(Defect::GuardsWithoutWatches) {
+            self.events.watches().slots(watch)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Enters the line.
+    pub(in crate::shard) fn take_ticket(&self, slots: Vec<Slot>, mode: Mode) -> Ticket {
+        self.locks.line.enter(slots, mode)
+    }
+
+    /// Enters the line and waits for its turn. `None` if that has not come in time, or this replica does not lead.
+    pub(in crate::shard) async fn wait_in_line(&self, slots: Vec<Slot>, mode: Mode, until: Instant) -> Option<Ticket> {
+        let ticket = self.take_ticket(slots, mode);
+        if ticket.is_granted() {
+            return Some(ticket);
+        }
+        if clock::instant() >= until {
+            return None;
+        }
+        self.counters.cross_shard.lock_waits.fetch_add(1, Relaxed);
+        let mut leadership = self.leadership();
+        let other_leads = async {
+            let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
+        };
+        let is_granted = tokio::select! {
+            biased;
+            () = ticket.granted() => true,
+            () = other_leads => false,
+            () = tokio::time::sleep_until(until.into()) => false,
+        };
+        is_granted.then_some(ticket)
+    }
+}

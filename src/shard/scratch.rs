@@ -1,0 +1,97 @@
+//! Runs a command on copies of values, without a shard.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use super::apply::outcome::conclude;
+use super::events::notifications::{AbsentKeys, misses_of_read};
+use crate::command::events::{EventFilter, Notification};
+use crate::command::{CommandError, CommandSpec, Handler, ReadContext, Shared, WriteContext};
+use crate::level::Level;
+use crate::resp::Reply;
+use crate::storage::store::Store;
+use crate::storage::{Address, EncodingSettings, Engine, Object, StorageResult};
+use crate::types::rng::Rng;
+use crate::types::{Db, UnixMs};
+
+/// A store in memory whose time stands still. Patterns may name any of its keys.
+pub struct Scratch {
+    store: Store,
+    now: UnixMs,
+    shared: Shared,
+}
+
+impl Scratch {
+    /// An empty store.
+    pub fn new(encoding: &EncodingSettings, now: UnixMs, shared: Shared) -> Self {
+        let shared = Shared { one_shard: true, events: EventFilter::parse("KAmn"), ..shared };
+        Self { store: Store::scratch(encoding), now, shared }
+    }
+
+    /// Creates or replaces a key.
+    ///
+    /// # Errors
+    /// When the engine refuses the value.
+    pub fn put(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()> {
+        self.store.hash_engine_mut().put_object(at, object, expires_at)
+    }
+
+    /// A key's value and expiry, also if a command has given it an expiry in the past.
+    ///
+    /// # Errors
+    /// When the engine cannot read it.
+    pub fn value(&self, at: Address<'_>) -> StorageResult<Option<(Object, Option<UnixMs>)>> {
+        let (engine, at) = (self.store.hash_engine(), at.touching(false));
+        match engine.object(at, self.now)? {
+            None => engine.object(at, UnixMs(0)),
+            live => Ok(live),
+        }
+    }
+
+    /// The keys that commands have looked at since the last call.
+    pub fn take_asked(&mut self) -> BTreeSet<(Db, Vec<u8>)> {
+        self.store.take_asked()
+    }
+
+    /// Runs a read or a write that uses no randomness. Answers its notifications of all classes.
+    ///
+    /// # Errors
+    /// When the engine fails. The command's own error is its reply.
+    pub fn run(
+        &mut self,
+        (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<Vec<Notification>> {
+        let (now, level, start) = (self.now, Level::in_force().max(Level::TRANSACTIONS), reply.len());
+        let (result, notifications) = match spec.handler {
+            Handler::Write(handler) => {
+                let mut rng = Rng::new(0);
+                let mut context = WriteContext::new(&mut self.store, db, now, level, &self.shared, &mut rng);
+                let absent = AbsentKeys::before(&context, spec, args);
+                let result = handler(&mut context, args, reply);
+                let events = absent.map(|absent| absent.events(&context, result.is_ok())).unwrap_or_default();
+                (result, events)
+            }
+            Handler::Read(handler) => {
+                let context = ReadContext {
+                    store: &self.store,
+                    db,
+                    now,
+                    level,
+                    shared: &self.shared,
+                    rng: Cell::new(Rng::new(0)),
+                    hits: Cell::default(),
+                    misses: Cell::default(),
+                    touch: false,
+                    found_nothing: Cell::default(),
+                    scope: None,
+                };
+                let result = handler(&context, args, reply);
+                (result, misses_of_read(&context, spec, args))
+            }
+            Handler::Server(_) => (Err(CommandError::Static("ERR this command cannot run on a store")), Vec::new()),
+        };
+        conclude(result, false, reply, start)?;
+        Ok(notifications)
+    }
+}

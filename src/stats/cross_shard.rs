@@ -1,0 +1,94 @@
+//! What this process has done for transactions across shards.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use crate::limits::CROSS_SHARD_MAX_MS_DEFAULT;
+
+/// The counters of transactions across shards, since start or `CONFIG RESETSTAT`.
+pub struct CrossShard {
+    /// Requests that were read without locks and then validated.
+    pub validated: AtomicU64,
+    /// Requests that were prepared without a round of locks.
+    pub direct: AtomicU64,
+    /// Requests that locked their slots first.
+    pub locked: AtomicU64,
+    /// Transactions that this node has driven to their commit.
+    pub commits: AtomicU64,
+    /// Attempts that it has given up with nothing written.
+    pub aborts: AtomicU64,
+    /// Attempts that have met another transaction's lock, or whose validation has failed.
+    pub conflicts: AtomicU64,
+    /// Commands and transactions that have waited for slots at this node's leaders.
+    pub lock_waits: AtomicU64,
+    /// Runs of scripts that were repeated with more slots.
+    pub reruns: AtomicU64,
+    /// Scripts in the log that were undone because they reached a slot that they had not declared.
+    pub undone_scripts: AtomicU64,
+    /// Requests that have exceeded `cross-shard-max-ms` or `cross-shard-max-bytes`.
+    pub limit_failures: AtomicU64,
+    /// Transactions that this node's leaders have finished for their drivers.
+    pub settled: AtomicU64,
+    /// Requests whose clients were told that the outcome is unknown.
+    pub unknown_outcomes: AtomicU64,
+    /// `cross-shard-max-ms`, for the shards.
+    pub max_ms: AtomicU64,
+}
+
+impl Default for CrossShard {
+    fn default() -> Self {
+        Self {
+            validated: AtomicU64::default(),
+            direct: AtomicU64::default(),
+            locked: AtomicU64::default(),
+            commits: AtomicU64::default(),
+            aborts: AtomicU64::default(),
+            conflicts: AtomicU64::default(),
+            lock_waits: AtomicU64::default(),
+            reruns: AtomicU64::default(),
+            undone_scripts: AtomicU64::default(),
+            limit_failures: AtomicU64::default(),
+            settled: AtomicU64::default(),
+            unknown_outcomes: AtomicU64::default(),
+            max_ms: AtomicU64::new(CROSS_SHARD_MAX_MS_DEFAULT),
+        }
+    }
+}
+
+impl CrossShard {
+    /// All counters with their names.
+    pub fn named(&self) -> [(&'static str, &AtomicU64); 12] {
+        [
+            ("validated", &self.validated),
+            ("direct", &self.direct),
+            ("locked", &self.locked),
+            ("commits", &self.commits),
+            ("aborts", &self.aborts),
+            ("conflicts", &self.conflicts),
+            ("lock_waits", &self.lock_waits),
+            ("reruns", &self.reruns),
+            ("undone_scripts", &self.undone_scripts),
+            ("limit_failures", &self.limit_failures),
+            ("settled", &self.settled),
+            ("unknown_outcomes", &self.unknown_outcomes),
+        ]
+    }
+
+    /// A transaction that has not advanced for so long is overdue.
+    pub fn overdue_after(&self) -> Duration {
+        Duration::from_millis(self.max_ms.load(Relaxed).saturating_mul(2))
+    }
+
+    /// A transaction that holds slots and has not advanced for so long is stuck: settling it has had time for an election.
+    pub fn stuck_after(&self) -> Duration {
+        const SETTLING: Duration = Duration::from_secs(2);
+        self.overdue_after().saturating_add(SETTLING)
+    }
+
+    pub(super) fn reset(&self) {
+        for (_, counter) in self.named() {
+            counter.store(0, Relaxed);
+        }
+    }
+}

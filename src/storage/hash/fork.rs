@@ -1,0 +1,43 @@
+//! Private copies of keys in an engine of their own.
+//!
+//! A large value shares its pages, chunks and nodes with the original, and whichever side writes to one copies it first. What is
+//! copied at once are the indexes, the elements outside of full pages, and the groups of a stream.
+
+use super::database::NewValue;
+use super::dense::hash_of;
+use super::record::Payload;
+use super::{HashEngine, database_mut};
+use crate::storage::Address;
+use crate::types::UnixMs;
+
+impl HashEngine {
+    /// An empty engine for copies of this one's keys.
+    pub(in crate::storage) fn fork(&self) -> Self {
+        Self { clock: self.clock, ..Self::new(self.encoding.clone()) }
+    }
+
+    /// Copies a key of another engine, due or not. Answers the bytes of its large value.
+    pub(in crate::storage) fn include(&mut self, real: &Self, at: Address<'_>) -> usize {
+        let Some(found) = real.live(at, UnixMs(i64::MIN)) else { return 0 };
+        let (bytes, value) = match found.record.payload() {
+            Payload::Large(index) => {
+                let large = found.table.large(index).clone();
+                (large.bytes(), NewValue::Large(large))
+            }
+            payload => (0, NewValue::Inline(payload)),
+        };
+        let (hash, clock) = (hash_of(at.key), found.blob().clock());
+        let database = database_mut(&mut self.databases, at.db);
+        let position = database.find(at.slot, hash, at.key);
+        database.put((at.slot, hash, at.key), position, found.record.expires_at(), value, clock);
+        if let Some(copy) = self.live(at, UnixMs(i64::MIN)) {
+            copy.blob().set_clock(clock);
+        }
+        bytes
+    }
+
+    /// Approximate bytes of all keys and values, without the fixed tables of the databases.
+    pub(in crate::storage) fn data_bytes(&self) -> usize {
+        self.numbered().map(|(_, database)| database.amount().bytes as usize).sum()
+    }
+}

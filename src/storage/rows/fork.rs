@@ -1,0 +1,53 @@
+//! Private copies of keys in a row engine of their own, which never writes its overlay.
+//!
+//! The row of a key is written anew, so the fork has its own databases, indexes and counters. The rows of a collection keep their
+//! version. Those in the real overlay are copied, and the others are read from the real files (`loans`).
+
+use std::path::Path;
+
+use super::format::{Meta, RowRange, element_prefix, node_prefix};
+use super::known::Known;
+use super::loans::{Borrowed, outdated};
+use super::pinned::PinnedStore;
+use super::{FlushLimits, RowEngine};
+use crate::storage::{Address, StorageResult};
+
+/// The first version that a fork draws. No real engine comes so far.
+const FIRST_VERSION: u64 = 1 << 63;
+const NO_FLUSH: FlushLimits = FlushLimits { rows: usize::MAX, bytes: usize::MAX, backlog_bytes: usize::MAX };
+
+impl RowEngine {
+    /// An empty engine for copies of this one's keys.
+    pub(in crate::storage) fn fork(&self) -> Self {
+        let borrowed = Borrowed::default();
+        let files = Box::new(PinnedStore(borrowed.clone()));
+        let empty = Self::open(files, Path::new(""), self.order, NO_FLUSH).expect("there are no files to read yet");
+        Self { borrowed, next_version: FIRST_VERSION, encoding: self.encoding.clone(), ..empty }
+    }
+
+    /// Copies a key of another engine, due or not. It reads no element from the files.
+    pub(in crate::storage) fn include(&mut self, real: &Self, at: Address<'_>) -> StorageResult<()> {
+        let Some(row) = real.read_key(&real.reads(), at, |meta| Ok(meta.encode()))? else { return Ok(()) };
+        let meta = Meta::decode(&row)?;
+        let known = Known::of(&meta)?;
+        let mut versions: Vec<u64> = known.collection.iter().map(|(version, _)| *version).collect();
+        versions.extend(known.times.iter().flat_map(|times| [times.expiries, times.times()]));
+        // A key that is included already was renamed since. Two keys must not share rows.
+        if versions.iter().any(|&version| self.borrowed.has(version)) {
+            return Err(outdated());
+        }
+        for version in versions {
+            self.borrowed.add(version, real.lender.lend(&real.files));
+            for prefix in [element_prefix(version), node_prefix(version)] {
+                self.overlay.copy_from(&real.overlay, &RowRange::with_prefix(prefix));
+            }
+        }
+        let old = self.known(at)?;
+        self.replace(at, old, Some(&meta))
+    }
+
+    /// Approximate bytes of the overlay.
+    pub(in crate::storage) fn overlay_bytes(&self) -> usize {
+        self.overlay.bytes()
+    }
+}

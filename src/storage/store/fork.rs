@@ -1,0 +1,87 @@
+//! A private copy of some keys of a store, on which commands are tried.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Store;
+use crate::storage::rows::RowEngine;
+use crate::storage::{Address, EngineKind, StorageResult};
+use crate::types::{Db, SlotSet, UnixMs};
+
+/// A store that has only the keys that were included, each as it was then. Handlers give the replies on it that they would have given
+/// on the real store. Neither store sees the other's later writes.
+///
+/// It may be kept and dropped anywhere, but used only under the real store's read lock, because it reads the files of row engines.
+/// Once these are closed or replaced, reading a collection from them fails with an error that is no damage.
+pub struct Fork {
+    store: Store,
+    included: BTreeMap<Db, BTreeSet<Vec<u8>>>,
+    /// Bytes of the included keys' names.
+    name_bytes: usize,
+    /// Bytes that the large values of the hash engine had when they were included.
+    shared_bytes: usize,
+}
+
+impl Fork {
+    /// A fork without keys.
+    pub fn new(real: &Store) -> Self {
+        let mut store = Store {
+            placement: real.placement.clone(),
+            hash: real.hash.fork(),
+            lsm: real.lsm.as_ref().map(RowEngine::fork),
+            btree: real.btree.as_ref().map(RowEngine::fork),
+            asked: None,
+            ..Store::scratch(real.encoding())
+        };
+        store.set_slots(real.owned().clone(), SlotSet::new(), false);
+        Self { store, included: BTreeMap::new(), name_bytes: 0, shared_bytes: 0 }
+    }
+
+    /// Copies a key from the real store, unless it was included before. It may be absent, due or hidden there.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be read, or the value is that of an included key which was renamed since.
+    pub fn include(&mut self, real: &Store, db: Db, key: &[u8]) -> StorageResult<()> {
+        if self.has(db, key) {
+            return Ok(());
+        }
+        let at = Address::new(db, key);
+        let kind = real.placement.engine_for(db, key);
+        if kind != self.store.placement.engine_for(db, key) {
+            // The key has moved to another engine since the fork began, which keeps its own placement.
+            if let Some((object, expires_at)) = real.engine(db, key).object(at, UnixMs(i64::MIN))? {
+                self.store.engine_mut(db, key).put_object(at, object, expires_at)?;
+            }
+        } else if kind == EngineKind::Hash {
+            self.shared_bytes += self.store.hash.include(&real.hash, at);
+        } else {
+            let rows = if kind == EngineKind::Lsm { &real.lsm } else { &real.btree };
+            let rows = rows.as_ref().expect("rules name only open engines");
+            self.store.slot_of_engine(kind).get_or_insert_with(|| rows.fork()).include(rows, at)?;
+        }
+        self.included.entry(db).or_default().insert(key.to_vec());
+        self.name_bytes += key.len();
+        Ok(())
+    }
+
+    /// Whether a key was included.
+    pub fn has(&self, db: Db, key: &[u8]) -> bool {
+        self.included.get(&db).is_some_and(|keys| keys.contains(key))
+    }
+
+    /// The copies, to read them.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The copies, to change them. A key must be included before it is written.
+    pub fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    /// Approximate bytes of its own keys and rows. A large value of the hash engine counts only with what it has grown by, so
+    /// that a limit on this figure does not limit the size of values.
+    pub fn bytes(&self) -> usize {
+        let rows: usize = self.store.lsm.iter().chain(&self.store.btree).map(RowEngine::overlay_bytes).sum();
+        self.name_bytes + rows + self.store.hash.data_bytes().saturating_sub(self.shared_bytes)
+    }
+}

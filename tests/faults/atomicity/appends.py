@@ -1,0 +1,111 @@
+"""Appends unique elements to lists and reads them, in every way that must be a transaction."""
+
+import itertools
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from . import serial
+from .history import Append, Outcome, Read, Step, Transaction
+from .load import Operation, Workload
+from .session import Command, Failed, Session
+
+KEYS = 6
+# The keys in use move on by one after so many steps, which keeps the lists and so the history short.
+STEPS_FOR_A_KEY = 60
+SCRIPT = """
+local replies = {}
+for at = 1, #ARGV, 2 do
+    local key, element = ARGV[at], ARGV[at + 1]
+    replies[#replies + 1] = element == '' and redis.call('LRANGE', key, 0, -1) or redis.call('RPUSH', key, element)
+end
+return replies
+"""
+
+
+def command(step: Step) -> Command:
+    return ["RPUSH", step.key, step.element] if isinstance(step, Append) else ["LRANGE", step.key, 0, -1]
+
+
+def answered(step: Step, reply: Any) -> Step:
+    if isinstance(step, Append):
+        return Append(step.key, step.element, int(reply))
+    return Read(step.key, tuple(map(int, reply)))
+
+
+class Appends(Workload):
+    clients = 5
+
+    def __init__(self, prefix: str) -> None:
+        super().__init__(prefix)
+        self.history: list[Transaction] = []
+        self.numbers = itertools.count()
+
+    def operations(self) -> Sequence[Operation]:
+        return [self.multi, self.watch, self.declared, self.undeclared, self.read_only, self.push, self.read]
+
+    def draw(self, session: Session, count: int, writes: float = 0.6) -> list[Step]:
+        steps: list[Step] = []
+        for _ in range(count):
+            number = next(self.numbers)
+            key = f"{self.prefix}:{number // STEPS_FOR_A_KEY + session.chance.randrange(KEYS)}"
+            steps.append(Append(key, number) if session.chance.random() < writes else Read(key))
+        return steps
+
+    def record(self, way: str, steps: list[Step], send: Callable[[], list[Any]]) -> None:
+        begun = time.monotonic()
+        try:
+            replies = send()
+        except Failed as failure:
+            self.history.append(Transaction(steps, begun, time.monotonic(), failure.outcome, way))
+            raise
+        ended = time.monotonic()
+        steps = [answered(*pair) for pair in zip(steps, replies, strict=True)]
+        self.history.append(Transaction(steps, begun, ended, Outcome.DONE, way))
+
+    def multi(self, session: Session) -> None:
+        steps = self.draw(session, session.chance.randint(2, 5))
+        self.record("MULTI", steps, lambda: session.multi([*map(command, steps)]))
+
+    def read_only(self, session: Session) -> None:
+        steps = self.draw(session, 4, writes=0)
+        self.record("MULTI", steps, lambda: session.multi([*map(command, steps)]))
+
+    def watch(self, session: Session) -> None:
+        """Reads of watched keys count as steps of the transaction."""
+        reads = self.draw(session, session.chance.randint(1, 2), writes=0)
+        writes = self.draw(session, session.chance.randint(1, 2), writes=1)
+
+        def send() -> list[Any]:
+            seen = session.watch([step.key for step in reads], [*map(command, reads)])
+            return seen + session.multi([*map(command, writes)])
+
+        self.record("WATCH", reads + writes, send)
+
+    def script(self, session: Session, steps: list[Step], declared: int) -> None:
+        keys = [step.key for step in steps[:declared]]
+        words = [word for step in steps for word in (step.key, step.element if isinstance(step, Append) else "")]
+        way = f"script with {len(keys)} declared keys"
+        self.record(way, steps, lambda: session.call("EVAL", SCRIPT, len(keys), *keys, *words))
+
+    def declared(self, session: Session) -> None:
+        self.script(session, self.draw(session, 3), 3)
+
+    def undeclared(self, session: Session) -> None:
+        self.script(session, self.draw(session, 4), session.chance.randint(0, 2))
+
+    def push(self, session: Session) -> None:
+        steps = self.draw(session, 1, writes=1)
+        self.record("RPUSH", steps, lambda: [session.call(*command(steps[0]))])
+
+    def read(self, session: Session) -> None:
+        steps = self.draw(session, 1, writes=0)
+        self.record("LRANGE", steps, lambda: [session.call(*command(steps[0]))])
+
+    def check(self, session: Session) -> None:
+        keys = sorted({step.key for transaction in self.history for step in transaction.steps})
+        lists = session.multi([command(Read(key)) for key in keys])
+        final = {key: tuple(map(int, elements)) for key, elements in zip(keys, lists, strict=True)}
+        now = time.monotonic()
+        self.history.append(Transaction([Read(*item) for item in final.items()], now, now, way="final read"))
+        serial.check(self.history, final)

@@ -1,0 +1,139 @@
+"""How requests reach transactions across shards: MULTI, WATCH, pipelines, the settings, and what operators see."""
+
+import re
+import urllib.request
+
+import pytest
+from clusters import identity, status, wait_for_problem
+from harness import HOST, Disconnected, ReplyError, free_port, info, wait_until
+
+ON = {"cross-shard-transactions": "yes", "enable-debug-command": "yes"}
+KEYS = [f"key{number}" for number in range(24)]
+
+
+def metrics(node):
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://{HOST}:{node.settings['http-port']}/metrics", timeout=30) as response:
+        return dict(re.findall(r"^kvorum_(\S+) (\S+)$", response.read().decode(), re.MULTILINE))
+
+
+def figure(node, name):
+    with node.client() as client:
+        return int(info(client, "stats")[f"cross_shard_{name}"])
+
+
+def transaction(client, *commands):
+    return client.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
+
+
+def check_transactions(node, other):
+    with node.client() as client:
+        assert transaction(client, *[("INCR", key) for key in KEYS]) == [1] * len(KEYS)
+        replies = transaction(client, ("MGET", *KEYS), ("PING",), ("DBSIZE",), ("MEMORY", "USAGE", "absent"))
+        assert replies == [[b"1"] * len(KEYS), "PONG", len(KEYS), None]
+        for changed in KEYS[:6]:
+            client.call("WATCH", *KEYS)
+            other.call("INCR", changed)
+            assert transaction(client, ("SET", "written", 1)) is None
+        assert client.call("EXISTS", "written") == 0
+        client.pipeline([("WATCH", key) for key in KEYS])
+        assert transaction(client, ("DEL", *KEYS), ("SET", "written", 1)) == [len(KEYS), "OK"]
+        client.call("WATCH", *KEYS)
+        assert transaction(client) == []
+        assert transaction(client, ("FLUSHALL",), ("SET", "left", 1), ("KEYS", "*")) == ["OK", "OK", [b"left"]]
+        assert "EXECABORT" in str(transaction(client, ("SWAPDB", 0, 1)))
+
+
+def check_pipelines(node):
+    with node.client() as client:
+        commands, expected = [("SET", KEYS[0], 0)], ["OK"]
+        for count, (source, target) in enumerate(zip(KEYS[:8], KEYS[1:9], strict=True), 1):
+            commands += [("RENAME", source, target), ("MGET", *KEYS[:9]), ("INCR", target), ("GET", source)]
+            expected += ["OK", [b"%d" % (count - 1) if key == target else None for key in KEYS[:9]], count, None]
+        assert client.pipeline(commands) == expected
+        silent = [("CLIENT", "REPLY", "SKIP"), ("MSET", *[word for key in KEYS for word in (key, "x")]), ("MGET", *KEYS)]
+        client.send(b"".join(map(client.encode, silent)))
+        assert client.read() == [b"x"] * len(KEYS)
+        check_sort(client)
+
+
+def check_sort(client):
+    client.pipeline([("RPUSH", "ids", 1, 2, 3), *[("SET", f"weight{n}", -n) for n in (1, 2, 3)]])
+    assert client.call("SORT", "ids", "BY", "weight*", "GET", "weight*") == [b"-3", b"-2", b"-1"]
+
+
+def check_refused(node):
+    with node.client() as client:
+        for command in (("SUNION", *KEYS), ("WATCH", *KEYS)):
+            with pytest.raises(ReplyError, match="CROSSSLOT"):
+                client.call(*command)
+
+
+def test_a_standalone_server(server):
+    node = server({**ON, "shards": 4, "http-port": free_port()})
+    check_transactions(node, node)
+    check_pipelines(node)
+    commits = figure(node, "commits")
+    assert commits > 0
+    assert metrics(node)['cross_shard_events_total{event="commits"}'] == str(commits)
+    wait_until("no slot is locked", lambda: figure(node, "locked_slots") == 0)
+
+    target = server()
+    assert node.call("MIGRATE", HOST, target.port, "", 0, 5000, "KEYS", *KEYS) == "OK"
+    assert (node.call("EXISTS", *KEYS), target.call("MGET", *KEYS)) == (0, [b"x"] * len(KEYS))
+
+    node.call("CONFIG", "SET", "multi-key-commands", "split")
+    commits = figure(node, "commits")
+    assert node.call("MSET", *[word for key in KEYS for word in (key, "y")]) == "OK"
+    assert node.call("DEL", *KEYS) == len(KEYS)
+    assert figure(node, "commits") == commits
+    node.call("CONFIG", "SET", "cross-shard-transactions", "no")
+    check_refused(node)
+
+
+def test_a_cluster(cluster):
+    first, second, _ = cluster(nodes=3, shards=4, settings=ON).nodes
+    check_transactions(first, second)
+    check_pipelines(second)
+    second.call("CONFIG", "SET", "cluster-routing", "redirect")
+    check_refused(first)
+
+
+def test_several_slots_of_one_shard_take_one_log_entry(server):
+    node = server({**ON, "shards": 2, "http-port": free_port()})
+
+    def entries():
+        return sum(int(value) for name, value in metrics(node).items() if name.startswith("shard_entries_total"))
+
+    # Their slots are 3300 and 7365.
+    node.call("SET", "b", 1)
+    before = entries()
+    assert node.call("RENAME", "b", "c") == "OK"
+    with node.client() as client:
+        assert transaction(client, ("INCR", "b"), ("INCR", "c")) == [1, 2]
+    wait_until("the entries are counted", lambda: entries() >= before + 2)
+    assert (entries(), figure(node, "commits")) == (before + 2, 0)
+
+
+def test_a_cluster_of_one_shard_has_all_keys_at_hand(cluster):
+    (node,) = cluster(nodes=1, shards=1, replicas=1, settings={"cross-shard-transactions": "no"}).nodes
+    with node.client() as client:
+        check_sort(client)
+        script = "return redis.call('SORT', KEYS[1], 'BY', 'weight*', 'STORE', 'sorted')"
+        assert client.call("EVAL", script, 1, "ids") == 3
+
+
+def test_status_names_a_stuck_lock(cluster):
+    cluster = cluster(nodes=3, shards=2, replicas=1, settings={**ON, "cross-shard-max-ms": 200})
+    by_id = {identity(node): node for node in cluster.nodes}
+    kept, lost = status(cluster.nodes[0])["shards"]
+    survivor, driver = by_id[kept["leader"]], by_id[lost["leader"]]
+    driver.call("DEBUG", "FAIL", "driver-all-prepared", "KILL")
+    with pytest.raises((Disconnected, OSError)):
+        driver.call("MSET", *[word for key in KEYS for word in (key, "x")])
+    wait_for_problem(survivor, f"shard {kept['shard']} has slots that stuck", f"a leader of shard {lost['shard']}")
+    (stuck,) = status(survivor)["stuck_locks"]
+    assert (stuck["shard"], stuck["waits_for"]) == (kept["shard"], [lost["shard"]])
+    assert set(stuck["slots"]) < {survivor.call("CLUSTER", "KEYSLOT", key) for key in KEYS}
+    assert (figure(survivor, "stuck_transactions"), figure(survivor, "locked_slots")) == (1, len(stuck["slots"]))
+    assert figure(survivor, "oldest_lock_ms") >= 2400
