@@ -253,12 +253,15 @@ async fn notices_what_others_gave_up(purges: bool, new: u64) {
     for node in 1..=3 {
         cluster.open(node, how).await;
     }
-    // Their votes are old too, and votes are never lost with entries: the term of before may come again, the next does not.
-    let (first, leader) = if cluster.leader().await == 1 { (1, 2) } else { (2, 1) };
-    while !cluster.group(leader).read_gate() {
+    // The copies hold old votes too, which a real loss of entries never does. So the two hand over until they are past
+    // every term that the third has seen, however many elections that took.
+    let term_before = cluster.group(3).status().term;
+    let mut leader = cluster.leader().await;
+    while cluster.group(leader).status().term <= term_before {
         // It may have no leadership to hand over at the moment.
-        cluster.group(first).transfer_leader(NodeId(leader)).await.ok();
+        cluster.group(leader).transfer_leader(NodeId(if leader == 1 { 2 } else { 1 })).await.ok();
         tokio::time::sleep(Duration::from_millis(20)).await;
+        leader = cluster.leader().await;
     }
     for number in 20..20 + new {
         propose(cluster.group(leader), number).await.expect("applied");
