@@ -16,13 +16,17 @@ PYTHON_PROGRAMS = {
     "channels": "4.3.2",
     "channels-redis": "4.3.0",
     "django": "5.2.20",
+    "dramatiq": "2.2.1",
     "kombu": "5.7.0",
     "limits": "5.8.0",
     "redis": "8.2.1",
     "rq": "3.1.0",
 }
+# arq accepts no redis-py after version 5.
+ARQ_PACKAGES = {"arq": "0.28.0", "redis": "5.3.1"}
 NODE_PROGRAMS = {
     "@socket.io/redis-adapter": "8.3.0",
+    "bull": "4.16.5",
     "bullmq": "6.9.0",
     "ioredis": "6.2.0",
     "socket.io": "4.8.4",
