@@ -4,7 +4,7 @@ import re
 import urllib.request
 
 import pytest
-from clusters import identity, status, wait_for_problem
+from clusters import identity, keys_by_leader, status, wait_for_problem
 from harness import HOST, Disconnected, ReplyError, free_port, info, wait_until
 
 ON = {"cross-shard-transactions": "yes", "enable-debug-command": "yes"}
@@ -137,3 +137,24 @@ def test_status_names_a_stuck_lock(cluster):
     assert set(stuck["slots"]) < {survivor.call("CLUSTER", "KEYSLOT", key) for key in KEYS}
     assert (figure(survivor, "stuck_transactions"), figure(survivor, "locked_slots")) == (1, len(stuck["slots"]))
     assert figure(survivor, "oldest_lock_ms") >= 2400
+
+
+def test_prepare_and_commit_are_synced_under_any_policy(cluster):
+    # With one shard on each node, no entry shares its sync with another.
+    nodes = cluster(nodes=2, shards=2, replicas=1, settings={**ON, "appendfsync": "no"}).nodes
+    first, second = keys_by_leader(nodes[0]).values()
+
+    def syncs(node):
+        with node.client() as client:
+            return int(info(client)["raft_log_fsyncs"])
+
+    def syncs_of_each(*command, count=10):
+        before = list(map(syncs, nodes))
+        for _ in range(count):
+            nodes[0].call(*command)
+        return [(syncs(node) - earlier) // count for node, earlier in zip(nodes, before, strict=True)]
+
+    assert syncs_of_each("MSET", first, 1, second, 1) == [2, 2]
+    assert syncs_of_each("SET", first, 1) == [0, 0]
+    nodes[1].call("DEBUG", "PLANT", "UNSYNCED-PREPARE")
+    assert syncs_of_each("MSET", first, 1, second, 1) == [2, 1]

@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::command::find;
 use crate::raft::StateMachine;
+use crate::raft::log::FsyncPolicy;
 use crate::resp::Protocol;
 use crate::shard::apply::Machine;
 use crate::shard::tests::{open_with_slots, run};
@@ -178,6 +179,24 @@ async fn a_prepared_transaction_survives_a_restart_and_a_snapshot() {
         assert!(shard.open_transactions(Duration::ZERO).is_empty(), "the next entry has carried it");
         close(shard).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn votes_and_commits_are_synced_before_they_are_answered() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open(dir.path(), EngineKind::Hash).await;
+    shard.log.set_policy(FsyncPolicy::No);
+    let time = lock(&shard, 1).await;
+    for (name, step) in [
+        ("Prepare", prepare_step(1, &["SET k v"])),
+        ("Commit", Step::Commit { id: id(1), time }),
+        ("Settle", Step::Settle { id: id(2), basis: Basis { epoch: 0, is_locked: false } }),
+    ] {
+        let before = shard.log.stats().fsyncs;
+        take(&shard, step).await;
+        assert!(shard.log.stats().fsyncs > before, "{name}");
+    }
+    close(shard).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
