@@ -158,3 +158,27 @@ def test_prepare_and_commit_are_synced_under_any_policy(cluster):
     assert syncs_of_each("SET", first, 1) == [0, 0]
     nodes[1].call("DEBUG", "PLANT", "UNSYNCED-PREPARE")
     assert syncs_of_each("MSET", first, 1, second, 1) == [2, 1]
+
+
+def test_a_stuck_lock_fails_no_other_client_of_a_group(cluster):
+    cluster = cluster(nodes=3, shards=3, replicas=1, settings={**ON, "cross-shard-max-ms": 200})
+    by_id = {identity(node): node for node in cluster.nodes}
+    leaders = [shard["leader"] for shard in status(cluster.nodes[0])["shards"]]
+    stuck, shared, lost = map(keys_by_leader(cluster.nodes[0]).get, leaders)
+    node, driver = by_id[leaders[0]], by_id[leaders[2]]
+    # Its slot is 3300, on the first shard.
+    free = "b"
+    driver.call("DEBUG", "FAIL", "driver-all-prepared", "KILL")
+    with pytest.raises((Disconnected, OSError)):
+        driver.call("MSET", stuck, 1, lost, 1)
+    wait_until("the lock is stuck", lambda: figure(node, "stuck_transactions"))
+    with node.client() as first, node.client() as second, node.client() as third:
+        waits = figure(node, "lock_waits")
+        first.send(first.encode(("MSET", stuck, 2, shared, 2)))
+        wait_until("the first waits", lambda: figure(node, "lock_waits") > waits)
+        # These two form the next group.
+        second.send(second.encode(("MSET", stuck, 3, shared, 3)))
+        third.send(third.encode(("MSET", free, 4, shared, 4)))
+        assert third.read() == "OK"
+        assert all(str(client.read()).startswith("TRYAGAIN") for client in (first, second))
+    assert node.call("MGET", free, shared) == [b"4", b"4"]

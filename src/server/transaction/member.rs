@@ -193,6 +193,11 @@ pub(super) fn deadline_of(members: &[Member]) -> Instant {
     members.iter().map(|member| member.deadline).min().unwrap_or_else(clock::instant)
 }
 
+/// The length of each run of members that are of one client.
+pub(super) fn counts_by_client(members: &[Member]) -> Vec<usize> {
+    members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox)).map(<[Member]>::len).collect()
+}
+
 /// The client for whom shards commit the work of some members. It has a tracker only if that is the tracker of all: with NOLOOP,
 /// one member would not hear of another's writes.
 pub(super) fn client_of(server: &Server, members: &[Member]) -> Client {

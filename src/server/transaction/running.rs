@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use super::failure::{ENDING, Failure, is_shared_limit};
 use super::groups::{Group, Size};
-use super::member::{Member, deadline_of, size_of_all, slots_of};
+use super::member::{Member, counts_by_client, deadline_of, size_of_all, slots_of};
 use super::routes::Routes;
 use super::ways::drive;
 use crate::clock;
@@ -121,6 +121,8 @@ async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
+    // Once the time of several clients is up, none gets more: each that needs a stuck lock would hold up the rest again.
+    let mut is_late = false;
     while !pending.is_empty() {
         if server.driver.is_ending.load(Relaxed) {
             pending.into_iter().for_each(|member| member.refuse(server, ENDING));
@@ -145,6 +147,12 @@ async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
             }
             Err(Failure::Stopped(position, text)) => batch.remove(position).refuse(server, &text),
             Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
+            // The lock may concern only some of the clients, so each gets an attempt of its own.
+            Err(Failure::Conflict) if counts_by_client(&batch).len() > 1 => {
+                counts_max = counts_by_client(&batch);
+                counts_max.reverse();
+                is_late = true;
+            }
             Err(failure) => {
                 let soon = clock::instant() + TIME_LEFT_MIN;
                 for member in std::mem::take(&mut batch) {
@@ -157,7 +165,7 @@ async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
             }
         }
         put_back(&mut pending, batch);
-        if has_advanced {
+        if has_advanced && !is_late {
             renew_deadlines(&mut pending);
         }
     }
