@@ -17,7 +17,8 @@ pub(super) const ENDING: &str = "TRYAGAIN the server is shutting down; the comma
 pub(super) const ENTRY_TOO_LARGE: &str =
     "ERR a shard's part of the transaction is too large for one log entry; it was not executed";
 pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
-const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks or its trial; the command was not executed";
+const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks, to changes of leader or because a step took \
+    longer than twice cross-shard-max-ms; the command was not executed";
 
 const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";
 
