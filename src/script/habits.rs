@@ -1,7 +1,7 @@
 //! What this process has seen of scripts: whether they stay in the slots of their declared keys.
 //!
-//! It only chooses the way of a call, never its result. The table has a fixed size, so a script may displace another, which is
-//! new again then.
+//! It chooses the way of a call, and what waits for it in a pipeline. The table has a fixed size, so a script may displace another,
+//! which is new again then.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +14,8 @@ const PLACES: usize = 1 << 14;
 /// The lowest bits of a place. The others are those of its [`HabitKey`].
 const STAYS: u64 = 1;
 const LEAVES: u64 = 2;
+/// The last call has stayed, but an earlier one has left.
+const VARIES: u64 = 3;
 const STATE: u64 = STAYS | LEAVES;
 
 static TABLE: [AtomicU64; PLACES] = [const { AtomicU64::new(0) }; PLACES];
@@ -21,9 +23,9 @@ static TABLE: [AtomicU64; PLACES] = [const { AtomicU64::new(0) }; PLACES];
 /// What to expect of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Habit {
-    /// Nothing is known.
+    /// Nothing is known, or the last call has stayed in its slots and an earlier one has not.
     New,
-    /// The last call has stayed in its slots, or this one will not be undone.
+    /// All calls have stayed in their slots, or this one will not be undone.
     Stays,
     /// The last call has left them, or this one declares no keys and may use some.
     Leaves,
@@ -70,10 +72,15 @@ impl HabitKey {
 
     /// Notes how a call has ended.
     pub fn note(self, has_left: bool) {
-        let noted = self.0 | if has_left { LEAVES } else { STAYS };
+        let known = self.place().load(Relaxed) ^ self.0;
+        let state = match known {
+            _ if has_left => LEAVES,
+            LEAVES | VARIES => VARIES,
+            _ => STAYS,
+        };
         // A store would take the line out of the other processors' caches.
-        if self.place().load(Relaxed) != noted {
-            self.place().store(noted, Relaxed);
+        if state != known {
+            self.place().store(self.0 | state, Relaxed);
         }
     }
 }
@@ -88,10 +95,12 @@ mod tests {
         let encoded = invocation.encode();
         let habit = |key: &[u8]| Habit::of(&[b"EVAL", b"name", b"1", key, &encoded]);
         assert_eq!(habit(b"a"), Habit::New);
+        HabitKey::new(&invocation, &[b"b"]).note(false);
+        assert_eq!(habit(b"a"), Habit::Stays);
         HabitKey::new(&invocation, &[b"b"]).note(true);
         assert_eq!((habit(b"a"), habit(b"{a}b")), (Habit::Leaves, Habit::New));
         HabitKey::new(&invocation, &[b"b"]).note(false);
-        assert_eq!(habit(b"a"), Habit::Stays);
+        assert_eq!(habit(b"a"), Habit::New);
         assert_eq!(Habit::of(&[b"EVAL", b"name", b"0", &encoded]), Habit::Leaves);
     }
 }

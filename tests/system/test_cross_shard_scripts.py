@@ -128,6 +128,32 @@ def test_a_script_that_has_left_is_not_tried_at_its_shard_again(server):
     assert undone(client) == 1
 
 
+@pytest.mark.parametrize("in_block", [False, True])
+def test_commands_wait_for_a_script_that_has_always_stayed(server, in_block):
+    client = server(ALONE).client()
+    text = new(BOTH)
+    client.call("EVAL", text, 1, OWN, OWN)
+    script = [["EVAL", text, 1, OWN, OTHER]]
+    requests = [["MULTI"], *script, ["EXEC"]] if in_block else script
+    assert client.pipeline([*requests, ["GET", OTHER], ["SET", OTHER, 10]])[-2] == b"1"
+    assert client.call("GET", OTHER) == b"10"
+
+
+def test_commands_wait_for_scripts_on_several_shards(server):
+    client = server(ALONE).client()
+    text = new(BOTH)
+    client.call("EVAL", text, 1, OWN, OWN)
+    requests = [["EVAL", text, 1, OWN, OTHER], ["EVAL", text, 1, "{b}x", "{b}x"], ["GET", OTHER]]
+    assert client.pipeline(requests) == [1, 2, b"1"]
+
+
+def test_scripts_wait_for_a_script_that_has_ever_left(server):
+    client = server(ALONE).client()
+    text = new(BOTH)
+    assert [client.call("EVAL", text, 1, OWN, key) for key in (OTHER, OWN, OWN)] == [1, 3, 5]
+    assert client.pipeline([["EVAL", text, 1, OWN, OTHER], ["EVAL", STAYS, 1, OTHER]]) == [2, 3]
+
+
 def test_several_engines_replay_alike(server, tmp_path):
     (tmp_path / "keyspaces.toml").write_text("[[keyspace]]\nname = 'disk'\nprefix = 'disk:'\nengine = 'lsm'\n")
     node = server({**ALONE, "config": tmp_path / "keyspaces.toml"})

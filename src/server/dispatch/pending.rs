@@ -34,6 +34,8 @@ pub use publisher::LastPublisher;
 
 /// Stands for the driver of transactions in the place of a shard's position.
 pub(super) const DRIVER: usize = usize::MAX;
+/// Stands for more than one position, and equals none.
+const SEVERAL: usize = DRIVER - 1;
 
 /// What the router has found out about a command.
 #[derive(Clone, Copy)]
@@ -92,6 +94,8 @@ pub struct PendingBatches {
     growth_bytes: u64,
     /// The only position that more commands may be added for, if there is such a limit.
     only: Option<usize>,
+    /// The position of the scripts that are expected to stay in their slots, or [`SEVERAL`].
+    scripts_at: Option<usize>,
     /// No more writes may be added.
     holds_writes: bool,
     /// Who has sent the connection's last messages.
@@ -161,8 +165,9 @@ impl PendingBatches {
 
     /// Whether the batches have to be executed before a command for the shard at a position.
     #[inline]
-    pub(super) fn exclude(&self, position: usize) -> bool {
+    pub(super) fn exclude(&self, position: usize, is_script: bool) -> bool {
         self.only.is_some_and(|only| only != position)
+            || (self.scripts_at.is_some_and(|at| at != position) && !is_script)
     }
 
     /// The same for a request for the driver.
@@ -188,12 +193,23 @@ impl PendingBatches {
 
     /// Makes later commands for other shards wait for the request that was added last, which may be handed back.
     pub(super) fn hold_other_shards(&mut self) {
+        self.only = self.last_position().or(self.only);
+    }
+
+    /// The same for a script that has always stayed in its slots. Later scripts do not wait, so a pipeline of them takes one round.
+    pub(super) fn hold_other_shards_except_scripts(&mut self) {
+        let Some(position) = self.last_position() else { return };
+        self.scripts_at = Some(if self.scripts_at.is_some_and(|at| at != position) { SEVERAL } else { position });
+    }
+
+    /// The position of the last request, if it is in one batch.
+    fn last_position(&self) -> Option<usize> {
         let index = match self.order.last() {
             Some(&Item::ShardBatch(index)) => index,
             None if !self.is_empty() => 0,
-            _ => return,
+            _ => return None,
         };
-        self.only = Some(self.parts[index].position);
+        Some(self.parts[index].position)
     }
 
     /// Adds a command.
@@ -421,7 +437,7 @@ impl PendingBatches {
         }
         self.parts.truncate(BATCHES_KEPT_MAX);
         self.held = ReplyBuffer::default();
-        (self.only, self.holds_writes) = (None, false);
+        (self.only, self.scripts_at, self.holds_writes) = (None, None, false);
         self.order.clear();
         self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);

@@ -11,7 +11,9 @@ use super::request::Request;
 use crate::clock;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Split};
 use crate::command::error::OUT_OF_MEMORY;
-use crate::command::{CommandError, CommandSpec, Growth, Handler, ServerCommand, Waiting, keys_of, slot_of_only_key};
+use crate::command::{
+    CommandError, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, keys_of, slot_of_only_key,
+};
 use crate::server::connection::session::Session;
 use crate::server::replies::{LateReply, Pending};
 use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, serves_keys};
@@ -101,7 +103,7 @@ impl Dispatcher<'_> {
         if spec.sorts_across_slots(args) && self.crosses_shards(request.session) {
             return self.to_driver(request);
         }
-        if request.batches.exclude(routed.position) {
+        if request.batches.exclude(routed.position, spec.flags.has(Flags::SCRIPT)) {
             return Outcome::FlushFirst;
         }
         if let Some(waiting) = Waiting::of(spec, args) {

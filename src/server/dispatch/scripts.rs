@@ -110,6 +110,8 @@ impl Dispatcher<'_> {
         if request.batches.len() > commands {
             if habit == Habit::New {
                 request.batches.hold_other_shards();
+            } else {
+                request.batches.hold_other_shards_except_scripts();
             }
             // The shard would hand these back if a write came behind them.
             if !request.spec.is_write() || self.server.has_several_engines() {

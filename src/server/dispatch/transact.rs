@@ -221,7 +221,7 @@ impl Dispatcher<'_> {
         // Where scripts go is known only when they are prepared.
         let is_excluded = match plan.position {
             DRIVER => request.batches.exclude_driver(),
-            position => has_scripts || request.batches.exclude(position) || request.batches.exclude_writes(),
+            position => has_scripts || request.batches.exclude(position, false) || request.batches.exclude_writes(),
         };
         if !request.batches.is_empty()
             && (!joins || is_excluded || request.batches.heavy() >= request.session.batch_heavy_max)
@@ -232,12 +232,9 @@ impl Dispatcher<'_> {
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
         let _scripts = self.server.prepare_scripts(self.router, request.session, &mut transaction);
-        let has_habit = |wanted: fn(Habit) -> bool| {
-            let mut scripts = transaction.commands.iter().filter(|queued| queued.spec.flags.has(Flags::SCRIPT));
-            has_scripts && scripts.any(|queued| wanted(Habit::of(&queued.borrowed())))
-        };
-        let has_new_script = has_habit(|habit| matches!(habit, Habit::New));
-        if has_habit(|habit| matches!(habit, Habit::Leaves)) {
+        let leaves =
+            |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && Habit::of(&queued.borrowed()) == Habit::Leaves;
+        if has_scripts && transaction.commands.iter().any(leaves) {
             (plan.position, plan.watch) = (DRIVER, None);
             joins = plan.may_join();
         }
@@ -254,7 +251,7 @@ impl Dispatcher<'_> {
             }
             self.begin(request);
             request.batches.push_transaction(plan.position, &commands);
-            if has_new_script {
+            if has_scripts {
                 request.batches.hold_other_shards();
             }
             let policies = commands.iter().map(|(spec, db, args)| self.policy_in(*db, request.session, spec, args));
