@@ -99,7 +99,8 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             let source = Source::find(&key.0).ok_or_else(missing)?;
             interpreter.compile(&source, key.1, (reload_budget(edition), edition), &|| false)?;
         }
-        let claim = if host.waits_for_shards() { Claim::across_shards() } else { Claim::new(host.is_urgent()) };
+        let is_driven = host.waits_for_shards();
+        let claim = if is_driven { Claim::across_shards() } else { Claim::new(host.is_urgent()) };
         let commands = Commands::new(host, (invocation, environment), interpreter.permissions(invocation.rules)?, keys);
         let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes, claim);
         let result = interpreter.vm.run(&interpreter.images[&key], &context, invocation.budget, |lua| {
@@ -108,7 +109,8 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
         });
         let mut commands = context.commands.expect("it was given above").into_inner();
         let has_left = commands.has_left || matches!(result, Err(Abort::Left));
-        if invocation.is_undoable && !keys.is_empty() && (has_left || result.is_ok()) {
+        // A call that stays but exceeds a limit of transactions would otherwise go to the driver, and fail there, for ever.
+        if invocation.is_undoable && !keys.is_empty() && (has_left || is_driven || result.is_ok()) {
             HabitKey::new(&invocation, keys).note(has_left);
         }
         let error = match result {

@@ -154,6 +154,17 @@ def test_scripts_wait_for_a_script_that_has_ever_left(server):
     assert client.pipeline([["EVAL", text, 1, OWN, OTHER], ["EVAL", STAYS, 1, OTHER]]) == [2, 3]
 
 
+def test_a_script_that_stays_again_is_not_held_to_the_limits(server):
+    client = server({**ALONE, "cross-shard-max-bytes": 1024}).client()
+    client.call("SET", "{a}x", "x" * 2000)
+    text = "if ARGV[1] then return redis.call('incr', ARGV[1]) end return redis.call('copy', KEYS[1], KEYS[2])"
+    call = ["EVAL", text, 2, "{a}x", "{a}y"]
+    assert client.call(*call, OTHER) == 1
+    with pytest.raises(ReplyError, match="cross-shard-max-bytes"):
+        client.call(*call)
+    assert client.call(*call) == 1
+
+
 def test_several_engines_replay_alike(server, tmp_path):
     (tmp_path / "keyspaces.toml").write_text("[[keyspace]]\nname = 'disk'\nprefix = 'disk:'\nengine = 'lsm'\n")
     node = server({**ALONE, "config": tmp_path / "keyspaces.toml"})
