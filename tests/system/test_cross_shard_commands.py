@@ -250,8 +250,8 @@ def test_only_values_that_are_needed_whole_count_as_bytes(client):
     assert client.call("SMOVE", "c", "d", elements[0]) == 1
     assert client.call("LMPOP", 2, "a", "b", "LEFT") == [b"a", [elements[1].encode()]]
     assert client.pipeline([["RENAMENX", "a", "b"], ["COPY", "a", "b"], ["MSETNX", "a", 1, "b", 2]]) == [0, 0, 0]
-    for command in (["RENAME", "a", "b"], ["SUNIONSTORE", "a", "c", "d"]):
-        with pytest.raises(ReplyError, match=r"cross-shard-max-bytes.*nothing was written.*hash tag"):
+    for command in (["RENAME", "a", "b"], ["SUNIONSTORE", "a", "c", "d"], ["MSETNX", "e", "x" * 70000, "f", 1]):
+        with pytest.raises(ReplyError, match=r"cross-shard-max-bytes \(65536\).*nothing was written.*hash tag"):
             client.call(*command)
     sizes = [["LLEN", "a"], ["LLEN", "b"], ["SCARD", "c"], ["SCARD", "d"]]
     assert client.pipeline(sizes) == [9998, 10001, 9999, 10000]
@@ -273,7 +273,7 @@ def test_a_failed_script_keeps_its_writes_and_a_stopped_one_does_not(client):
             time.sleep(0.005)
     assert "killed by user" in str(client.read())
     client.call("CONFIG", "SET", "cross-shard-max-ms", 20)
-    with pytest.raises(ReplyError, match=r"cross-shard-max-ms.*nothing was written.*hash tag"):
+    with pytest.raises(ReplyError, match=r"cross-shard-max-ms \(20\).*nothing was written.*hash tag"):
         client.call(*endless)
     client.call("CONFIG", "SET", "cross-shard-max-ms", 20000)
     assert client.call("MGET", "a", "b") == [b"1", b"1"]

@@ -103,7 +103,7 @@ impl Access {
         }
         let begun = clock::instant();
         if begun >= self.deadline {
-            return Err(Stop::Failed(too_slow(self.limits.0)));
+            return Err(self.overdue());
         }
         let (mut order, mut shares) = (Vec::with_capacity(actions.len()), BTreeMap::<ShardId, Vec<Action>>::new());
         for (slot, action) in actions {
@@ -269,6 +269,11 @@ impl Access {
     /// When the run exceeds `cross-shard-max-ms`.
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
+    }
+
+    /// Ends a request that has passed the [deadline](Self::deadline).
+    pub(super) fn overdue(&self) -> Stop {
+        Stop::Failed(too_slow(self.limits.0))
     }
 
     /// `cross-shard-max-bytes`

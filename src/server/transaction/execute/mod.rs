@@ -24,6 +24,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(super) use calls::Calls;
 
 use super::access::{Access, Stop};
+use super::failure::too_large;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Shared};
 use crate::resp::{Protocol, Reply};
@@ -35,10 +36,6 @@ use crate::types::{Db, Slot};
 use overlay::Overlay;
 use plan::{Direct, Plan};
 
-const TOO_LARGE: &str = "ERR the transaction across shards needs more data than cross-shard-max-bytes allows; nothing was \
-                         written; give its keys one hash tag";
-const TOO_SLOW: &str = "ERR the transaction across shards took longer than cross-shard-max-ms allows; nothing was written; \
-                        give its keys one hash tag";
 const REPLY_TOO_LONG: &str = "ERR the reply is longer than client-output-buffer-limit allows; nothing was written";
 
 /// A key with its database.
@@ -170,11 +167,12 @@ impl Scene {
     }
 
     fn check_deadline(&self) -> Result<(), Stop> {
-        if clock::instant() > self.access.deadline() { Err(Stop::Failed(TOO_SLOW.to_owned())) } else { Ok(()) }
+        if clock::instant() > self.access.deadline() { Err(self.access.overdue()) } else { Ok(()) }
     }
 
     fn check_bytes(&self, bytes: u64) -> Result<(), Stop> {
-        if bytes > self.access.max_bytes() { Err(Stop::Failed(TOO_LARGE.to_owned())) } else { Ok(()) }
+        let max_bytes = self.access.max_bytes();
+        if bytes > max_bytes { Err(Stop::Failed(too_large(max_bytes))) } else { Ok(()) }
     }
 
     /// Most bytes of a reply; 0 is no limit.

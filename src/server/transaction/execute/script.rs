@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::{Command, Scene, TOO_SLOW, encoded};
+use super::{Command, Scene, encoded};
 use crate::clock;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Handler};
 use crate::level::Level;
@@ -54,7 +54,7 @@ impl Scene {
     /// Runs a request that ends with an [`Invocation`]. Answers its reply. After an error of the script its writes stay.
     pub(super) async fn script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let waiting = tokio::time::timeout_at(self.access.deadline().into(), THREADS.acquire());
-        let Ok(_permit) = waiting.await else { return Err(Stop::Failed(TOO_SLOW.to_owned())) };
+        let Ok(_permit) = waiting.await else { return Err(self.access.overdue()) };
         let client = self.client;
         let reply = block_in_place(|| self.run_script(db, args));
         self.set_client(client);
