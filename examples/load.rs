@@ -1,6 +1,7 @@
-//! A load for `benches/features` that redis-benchmark cannot make: requests of several commands, on connections that
-//! were prepared. Prints the number of requests, their rate, and the 99th percentile of a round trip in milliseconds.
+//! Load for the benchmarks that redis-benchmark cannot make: requests of several commands, on connections that were
+//! prepared. Prints the number of requests, their rate, and the p50 and p99 of a round trip in milliseconds.
 
+use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -22,8 +23,34 @@ struct Load {
     subscribers: usize,
     /// Commands in RESP that each connection sends first.
     greeting: String,
-    /// The commands of one request, in RESP.
-    request: String,
+    /// The commands of each request, in RESP. They are dealt out to the connections, and reused if there are too few.
+    #[arg(required = true)]
+    requests: Vec<String>,
+    /// How many consecutive requests each connection gets. It sends them in turn.
+    #[arg(long, default_value = "1")]
+    turns: NonZeroUsize,
+}
+
+/// A pipeline of one request, and the places of its random digits.
+struct Batch {
+    bytes: Vec<u8>,
+    places: Vec<usize>,
+}
+
+impl Batch {
+    fn new(request: &str, pipeline: usize) -> Self {
+        let bytes = request.repeat(pipeline).into_bytes();
+        let places = memchr::memmem::find_iter(&bytes, RANDOM).collect();
+        Self { bytes, places }
+    }
+
+    /// The pipeline, with new random digits.
+    fn vary(&mut self, rng: &mut Rng) -> &[u8] {
+        for digit in self.places.iter().flat_map(|&at| at..at + RANDOM.len()) {
+            self.bytes[digit] = b'0' + rng.below(10) as u8;
+        }
+        &self.bytes
+    }
 }
 
 /// Sends commands, and counts the lines of their replies.
@@ -38,23 +65,17 @@ async fn count_lines(stream: &mut TcpStream, commands: &[u8]) -> Result<usize> {
 }
 
 /// The times of one connection's round trips. All replies must have as many lines as the first.
-async fn round_trips(load: &Load, mut stream: TcpStream, seed: u64, until: Instant) -> Result<Vec<Duration>> {
-    let mut requests = load.request.repeat(load.pipeline).into_bytes();
-    let places: Vec<usize> = memchr::memmem::find_iter(&requests, RANDOM).collect();
-    let mut rng = Rng::new(seed);
-    let mut vary = |requests: &mut [u8]| {
-        for digit in places.iter().flat_map(|&at| at..at + RANDOM.len()) {
-            requests[digit] = b'0' + rng.below(10) as u8;
-        }
-    };
-    vary(&mut requests);
-    let lines = count_lines(&mut stream, &requests).await?;
+async fn round_trips(load: &Load, mut stream: TcpStream, number: usize, until: Instant) -> Result<Vec<Duration>> {
+    let own = load.requests.iter().cycle().skip(number * load.turns.get()).take(load.turns.get());
+    let mut batches: Vec<Batch> = own.map(|request| Batch::new(request, load.pipeline)).collect();
+    let mut rng = Rng::new(number as u64);
+    let lines = count_lines(&mut stream, batches[0].vary(&mut rng)).await?;
     let (mut times, mut replies) = (Vec::new(), Vec::with_capacity(1 << 16));
     // At least one, or a slow machine has no percentile.
     while times.is_empty() || Instant::now() < until {
-        vary(&mut requests);
+        let requests = batches[(times.len() + 1) % load.turns].vary(&mut rng);
         let begun = Instant::now();
-        stream.write_all(&requests).await?;
+        stream.write_all(requests).await?;
         replies.clear();
         while memchr::memchr_iter(b'\n', &replies).count() < lines {
             ensure!(stream.read_buf(&mut replies).await? > 0, "the server has closed the connection");
@@ -98,7 +119,7 @@ async fn main() -> Result<()> {
     let begun = Instant::now();
     let until = begun + Duration::from_secs_f64(load.seconds);
     let tasks: Vec<_> =
-        (0..).zip(streams).map(|(seed, stream)| tokio::spawn(round_trips(load, stream, seed, until))).collect();
+        (0..).zip(streams).map(|(number, stream)| tokio::spawn(round_trips(load, stream, number, until))).collect();
     let mut times = Vec::new();
     for task in tasks {
         times.extend(task.await??);
@@ -112,6 +133,7 @@ async fn main() -> Result<()> {
     }
     let rate = requests as f64 / begun.elapsed().as_secs_f64();
     times.sort_unstable();
-    println!("{requests} {rate} {}", times[times.len() * 99 / 100].as_secs_f64() * 1e3);
+    let [p50_ms, p99_ms] = [50, 99].map(|percent| times[times.len() * percent / 100].as_secs_f64() * 1e3);
+    println!("{requests} {rate} {p50_ms} {p99_ms}");
     Ok(())
 }

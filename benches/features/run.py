@@ -67,7 +67,7 @@ def measure(server: Server, arguments: list) -> tuple:
         assert client.read() == "OK"
     cpu = server.cpu_seconds()
     load = [target_dir() / "release/examples/load", str(server.port), str(CONNECTIONS), *arguments]
-    requests, rate, p99_ms = map(float, subprocess.check_output(load, timeout=300).split())
+    requests, rate, _, p99_ms = map(float, subprocess.check_output(load, timeout=300).split())
     return rate, (server.cpu_seconds() - cpu) * 1e6 / requests, p99_ms
 
 
