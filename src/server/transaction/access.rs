@@ -59,6 +59,8 @@ pub(super) struct Access {
     trial: Option<Trial>,
     /// The watches of reads without locks.
     watches: BTreeMap<ShardId, WatchId>,
+    /// The latest time at which a shard has served one of them.
+    observed_at: UnixMs,
     usage: Usage,
     /// Why the run is void.
     failure: Option<Failure>,
@@ -77,6 +79,7 @@ impl Access {
             routes,
             trial: None,
             watches: BTreeMap::new(),
+            observed_at: UnixMs::default(),
             usage: Usage::default(),
             failure: None,
             client: Client::default(),
@@ -143,7 +146,8 @@ impl Access {
                     trial.replicas.entry(shard).or_insert((replica, 0)).1 += 1;
                     all.insert(shard, outcomes);
                 }
-                (Response::Observed { watch, outcomes, .. }, _, None) => {
+                (Response::Observed { watch, time, outcomes }, _, None) => {
+                    self.observed_at = self.observed_at.max(time);
                     self.watches.insert(shard, watch);
                     all.insert(shard, outcomes);
                 }
@@ -206,7 +210,7 @@ impl Access {
     pub(super) async fn validate(self) -> Result<(), Failure> {
         let mut calls = Vec::with_capacity(self.watches.len());
         for (&shard, &watch) in &self.watches {
-            calls.push((shard, Call::Validate { watch }));
+            calls.push((shard, Call::Validate { watch, time: self.observed_at }));
         }
         let responses = self.routes.call_all(calls, brief(self.request_deadline), None).await;
         for (shard, response) in responses {

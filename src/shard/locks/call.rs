@@ -53,6 +53,8 @@ pub enum Call {
     Validate {
         /// The watch.
         watch: WatchId,
+        /// The latest time at which any shard has read. A key that was there must not have expired by then.
+        time: UnixMs,
     },
     /// To the leader: has the driver's `Forget` ride on a later entry. Responds with [`Response::Queued`] at once.
     Forget {

@@ -114,7 +114,7 @@ impl Shard {
             Call::Observe { watch, client, max_bytes, actions } => {
                 self.observe(watch, client, max_bytes, &actions).await
             }
-            Call::Validate { watch } => self.validate(watch).await,
+            Call::Validate { watch, time } => self.validate(watch, time).await,
             Call::Forget { id } if self.forget_soon(id, false) => Response::Queued,
             Call::Forget { .. } => self.not_leading(),
         }

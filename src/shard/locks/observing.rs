@@ -1,7 +1,7 @@
 //! Reads without locks that are validated afterwards, and the watches of locked transactions.
 //!
 //! If the keys on all shards were unchanged and unlocked after the last of them was read, they all had those values at that moment,
-//! and no transaction on them was half committed.
+//! and no transaction on them was half committed. Shards read at times of their own, so all judge expiry by the latest of those.
 
 use std::time::Duration;
 
@@ -121,7 +121,7 @@ impl Shard {
         Response::Observed { watch, time: setting.time, outcomes }
     }
 
-    pub(super) async fn validate(&self, watch: WatchId) -> Response {
+    pub(super) async fn validate(&self, watch: WatchId, time: UnixMs) -> Response {
         let term = self.leadership().borrow().term;
         let asked_at = clock::now();
         if !self.read_barrier().await {
@@ -135,7 +135,9 @@ impl Shard {
         let is_unlocked = !store.has_locks()
             || self.defects.has(Defect::ValidationIgnoresLocks)
             || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot));
-        let is_valid = is_unlocked && self.watch_holds(watch, &store, asked_at, term);
+        let time = self.read_time(asked_at).max(time);
+        let is_valid =
+            is_unlocked && self.events.watches().holds(watch, term, |db, key| is_there(&store, time, db, key));
         drop(store);
         self.unwatch(watch);
         Response::Validated(is_valid)

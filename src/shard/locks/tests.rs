@@ -338,20 +338,24 @@ async fn a_blocked_client_that_meets_a_lock_is_served_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_observation_is_invalid_after_a_change_or_a_lock() {
+async fn an_observation_is_invalid_after_a_change_a_lock_or_an_expiry() {
     let dir = tempfile::tempdir().unwrap();
     let shard = open(dir.path(), EngineKind::Hash).await;
-    for (event, is_valid) in [("nothing", true), ("change", false), ("lock", false)] {
+    run(&shard, &[b"SET", b"k", b"v", b"EX", b"3600"]).await;
+    for (event, is_valid) in [("nothing", true), ("another shard is ahead", false), ("change", false), ("lock", false)]
+    {
         let actions = vec![Action::Fetch { db: Db(0), key: b"k".to_vec() }];
         let call = Call::Observe { watch: None, client: Client::default(), max_bytes: 1 << 20, actions };
         let response = shard.participate(call).await;
-        let Response::Observed { watch, .. } = response else { panic!("{response:?}") };
-        if event == "change" {
+        let Response::Observed { watch, mut time, .. } = response else { panic!("{response:?}") };
+        if event == "another shard is ahead" {
+            time = UnixMs(time.0 + 3_600_001);
+        } else if event == "change" {
             run(&shard, &[b"SET", b"k", b"v"]).await;
         } else if event == "lock" {
             lock(&shard, 1).await;
         }
-        assert_eq!(shard.participate(Call::Validate { watch }).await, Response::Validated(is_valid), "{event}");
+        assert_eq!(shard.participate(Call::Validate { watch, time }).await, Response::Validated(is_valid), "{event}");
     }
     close(shard).await;
 }
