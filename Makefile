@@ -199,6 +199,11 @@ bench-features: setup build ## scripts, transactions, PUBLISH and tracking besid
 	cargo build --release --locked --example load
 	benches/features/run.py $(ARGS) | tee benches/features/RESULTS.md
 
+.PHONY: bench-transactions
+bench-transactions: setup build ## transactions across shards against their targets; writes benches/transactions/RESULTS.md
+	cargo build --release --locked --example load
+	benches/transactions/run.py $(ARGS) | tee benches/transactions/RESULTS.md
+
 .PHONY: bench-members
 bench-members: setup build ## what growing, shrinking and repair cost; writes benches/membership/RESULTS.md
 	benches/membership/run.py $(ARGS)

@@ -356,7 +356,7 @@ pub struct Tally {
 
 impl Tally {
     /// Counts a command that was executed: by its name, by its error, and in the slow log if it was slow.
-    #[inline]
+    #[inline(always)]
     pub fn note(
         &mut self,
         stats: &Counters,

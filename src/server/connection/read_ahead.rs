@@ -42,12 +42,14 @@ impl ReadAhead {
     }
 
     /// Adds a request whose ranges `fill` appends.
+    #[inline(always)]
     pub(super) fn push(&mut self, fill: impl FnOnce(&mut Vec<Range<usize>>)) {
         fill(&mut self.ranges);
         self.ends.push(self.ranges.len());
     }
 
     /// The next request's arguments.
+    #[inline(always)]
     pub(super) fn take<'a>(&mut self, input: &'a [u8]) -> SmallVec<[&'a [u8]; 8]> {
         let request = self.taken;
         self.taken += 1;

@@ -158,7 +158,7 @@ impl PendingBatches {
     }
 
     /// Whether commands are on their way to the shard at a position.
-    #[inline]
+    #[inline(always)]
     pub fn concern(&self, position: usize) -> bool {
         self.find(position).is_some()
     }

@@ -115,7 +115,7 @@ impl<'p> Waiters<'p> {
 
 impl<'p> Execution<'_, 'p> {
     /// On the leader, serves whoever the last request of a batch has something for.
-    #[inline]
+    #[inline(always)]
     pub(super) fn serve_behind(
         &mut self,
         batch: &Submitted,
