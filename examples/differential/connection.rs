@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::reply::{Value, end_of};
 
@@ -94,6 +94,25 @@ impl Server {
         for member in &mut self.members {
             member.send(&request);
             assert_eq!(member.receive(), b"+OK\r\n", "a node of {} refuses a setting", self.name);
+        }
+        if !self.members.is_empty() && args[2] == b"maxmemory" && args[3] == b"0" {
+            self.wait_for_room();
+        }
+    }
+
+    /// A node refuses writes for a full leader until it hears that the leader has room again.
+    fn wait_for_room(&mut self) {
+        let begun = Instant::now();
+        for key in &self.end_keys {
+            // It may need memory, but changes nothing.
+            let mut probe = Vec::new();
+            encode(&["SETRANGE", key.as_str(), "0", ""], &mut probe);
+            self.commands.send(&probe);
+            while self.commands.receive().starts_with(b"-OOM") {
+                assert!(begun.elapsed() < PATIENCE, "{} stays above maxmemory", self.name);
+                std::thread::sleep(Duration::from_millis(10));
+                self.commands.send(&probe);
+            }
         }
     }
 
