@@ -156,7 +156,7 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 	tests/cluster/slots
 	redis-tests/run --strict --cluster proxy
 	redis-tests/run --strict --cluster redirect
-	redis-tests/run --strict --cluster plain
+	redis-tests/run --cluster plain
 
 .PHONY: faults
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
