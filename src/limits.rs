@@ -265,6 +265,8 @@ pub const BUS_REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 pub const REMOTE_WAITS_MAX: usize = 2048;
 /// Different strangers that are named in the log within an hour, each once.
 pub const BUS_STRANGERS_LOGGED_MAX: usize = 256;
+/// How long a leader waits for another entry before it tells a follower of a commit in a message of its own.
+pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 /// Append requests of one group to one follower that may be unanswered at a time.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// Bytes of append requests of one group to one follower that may be unanswered before the next is sent.

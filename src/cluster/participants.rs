@@ -210,20 +210,26 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             // It may be empty.
             return respond(Response::NotLeader(None));
         }
-        let payload = incoming.payload;
+        let (payload, caller) = (incoming.payload, incoming.node);
         if payload.len() <= QUICK_CALL_MAX_BYTES {
             let call = decode(&payload)?;
             if is_quick(&shard, &call) {
-                return respond(shard.participate(call).await);
+                return execute(&shard, call, caller).await;
             }
         }
-        let executing = async move {
-            let call = decode(&payload)?;
-            respond(shard.participate(call).await)
-        };
-        node.on_workers(executing).await
+        node.on_workers(async move { execute(&shard, decode(&payload)?, caller).await }).await
     });
     node.bus.serve(services::TRANSACT, handler);
+}
+
+async fn execute(shard: &Arc<Shard>, call: Call, caller: NodeId) -> Answer {
+    let locks = matches!(&call, Call::Steps(call) if matches!(call.steps[..], [Step::Lock { .. }]));
+    let response = shard.participate(call).await;
+    if let (true, Response::Stepped { index, .. }) = (locks, &response) {
+        // The caller's replica can run the trial once it has applied the lock.
+        shard.group().hasten_commit_notice(caller, *index);
+    }
+    respond(response)
 }
 
 fn decode(payload: &[u8]) -> Result<Call, String> {

@@ -37,6 +37,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::Role;
 use super::acknowledged::Acknowledged;
 use super::clock::boottime_ns as now_ns;
+use super::notices::Demand;
 use super::types::{LogId, TypeConfig};
 use crate::types::{LogIndex, NodeId};
 
@@ -88,6 +89,8 @@ pub(super) struct Gate {
     ignores_lease: AtomicBool,
     /// What the voters have acknowledged.
     pub(super) acknowledged: Acknowledged,
+    /// The commits that followers wait for.
+    pub(super) notices: Demand,
     /// When the lease of `leader_term` ends, on the clock of `now_ns`. Set to 0 before the term changes.
     lease_end_ns: AtomicU64,
     /// The term in which this node has asked another to lead, or 0.
@@ -117,6 +120,7 @@ impl Default for Gate {
             may_grow: AtomicBool::new(false),
             ignores_lease: AtomicBool::new(false),
             acknowledged: Acknowledged::default(),
+            notices: Demand::default(),
             lease_end_ns: AtomicU64::new(0),
             given_up_term: AtomicU64::new(0),
             stopped: AtomicBool::new(false),

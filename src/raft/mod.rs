@@ -13,6 +13,7 @@
 //! | [`state_machine`] | openraft's state machine, made of a [`StateMachine`] |
 //! | [`snapshot`] | snapshot files |
 //! | [`network`], `peers` | raft's messages on the bus: the side that asks, the side that answers |
+//! | `notices` | when followers hear of commits |
 //! | `wire` | the bytes of these messages |
 //! | `send`, `receive` | snapshots on the bus |
 //! | [`clock`] | the clocks that leases are measured on |
@@ -48,6 +49,7 @@ mod lease;
 pub mod log;
 mod members;
 pub mod network;
+mod notices;
 mod options;
 mod peers;
 mod reads;

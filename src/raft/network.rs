@@ -27,12 +27,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::lease::Gate;
+use super::notices::Paced;
 use super::peers::{DAMAGED, Member, Registry};
 use super::screen::Screen;
 use super::send::{SendError, Sender};
@@ -42,7 +42,7 @@ use super::types::{EntryPayload, LogId, PeerNode, TypeConfig, Vote};
 use super::wire;
 use crate::bus::{Body, Bus, BusError, Class, PendingCall, Target, Urgency, services};
 use crate::limits::{APPENDS_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX_BYTES};
-use crate::types::{LogIndex, NodeId, ShardId};
+use crate::types::{NodeId, ShardId};
 
 /// How long the answer to an append request may take: the follower's disk may be slow. That a peer is gone is
 /// noticed by the bus.
@@ -142,19 +142,10 @@ impl Peer {
         self.screen.check(NodeId(self.node))
     }
 
-    /// Whether a request only tells of a commit that this leader has not applied yet.
-    fn is_early(&self, request: &wire::Append) -> bool {
-        !self.heartbeats && request.entries.is_empty() && request.leader_commit > self.told_commit(request)
-    }
-
-    fn told_commit(&self, request: &wire::Append) -> Option<LogId> {
-        told_commit(request, self.gate.applied_id())
-    }
-
     /// Sends a request. Answers its length, what its answer is to be booked on, and what waits for the answer.
     fn start_append(&self, mut request: wire::Append) -> Result<(usize, Sent, PendingCall), BusError> {
         self.check_screen()?;
-        request.leader_commit = self.told_commit(&request);
+        request.leader_commit = told_commit(&request, self.gate.applied_id());
         let sent = Sent { term: request.vote.leader_id.term, at_ns: boottime_ns() };
         let can_wait = self.heartbeats && self.urgent.load(Relaxed) == 0;
         let (service, urgency) =
@@ -188,7 +179,7 @@ fn is_long(request: &wire::Append) -> bool {
 
 /// Whether a request has no entries although committed ones follow. Its stream may have outlived them: after a conflict in a heartbeat,
 /// openraft purges the log and sends a snapshot without ending the stream.
-fn is_behind_purge(request: &wire::Append) -> bool {
+pub(super) fn is_behind_purge(request: &wire::Append) -> bool {
     request.entries.is_empty() && request.prev_log_id < request.leader_commit
 }
 
@@ -326,18 +317,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let timeout = if self.heartbeats { option.soft_ttl() } else { APPEND_TIMEOUT };
-        let stream: BoxStream<'s, _> = Box::pin(Appends {
-            peer: self,
-            input: Some(input),
-            early: None,
-            next: None,
-            under_way: VecDeque::new(),
-            bytes: 0,
-            failed: None,
-            timeout,
-            timer: Box::pin(tokio::time::sleep(timeout)),
-        });
+        let stream: BoxStream<'s, _> = if self.heartbeats {
+            Box::pin(Appends::new(self, input, option.soft_ttl()))
+        } else {
+            let input = Paced::new(input, Arc::clone(&self.gate), NodeId(self.node));
+            Box::pin(Appends::new(self, input, APPEND_TIMEOUT))
+        };
         Box::pin(std::future::ready(Ok(stream)))
     }
 
@@ -415,10 +400,8 @@ struct Appends<'a, S> {
     peer: &'a Peer,
     /// `None`: there is nothing more to send.
     input: Option<S>,
-    /// A request that tells of a commit, and what waits until that is applied here. Those behind it do not wait.
-    early: Option<(wire::Append, oneshot::Receiver<()>)>,
-    /// What was taken from the input meanwhile.
-    next: Option<Option<wire::Append>>,
+    /// A long request that waits for those in flight.
+    next: Option<wire::Append>,
     under_way: VecDeque<UnderWay>,
     bytes: usize,
     /// Why nothing more can be sent; told after the answers.
@@ -427,32 +410,18 @@ struct Appends<'a, S> {
     timer: Pin<Box<tokio::time::Sleep>>,
 }
 
-impl<S: Stream<Item = wire::Append> + Unpin> Appends<'_, S> {
-    fn poll_input(&mut self, context: &mut Context<'_>) -> Poll<Option<wire::Append>> {
+impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
+    fn new(peer: &'a Peer, input: S, timeout: Duration) -> Self {
+        let (under_way, timer) = (VecDeque::new(), Box::pin(tokio::time::sleep(timeout)));
+        Self { peer, input: Some(input), next: None, under_way, bytes: 0, failed: None, timeout, timer }
+    }
+
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<wire::Append>> {
         match (self.next.take(), &mut self.input) {
-            (Some(next), _) => Poll::Ready(next),
+            (Some(next), _) => Poll::Ready(Some(next)),
             (None, Some(input)) => Pin::new(input).poll_next(context),
             (None, None) => Poll::Ready(None),
         }
-    }
-
-    /// The next request that can be sent.
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<wire::Append>> {
-        if self.early.is_none() {
-            let request = std::task::ready!(self.poll_input(context));
-            match request {
-                Some(request) if self.peer.is_early(&request) => {
-                    let index = request.leader_commit.map_or(0, |id| id.index);
-                    self.early = Some((request, self.peer.gate.applied(LogIndex(index))));
-                }
-                request => return Poll::Ready(request),
-            }
-        }
-        let is_applied = self.early.as_mut().is_some_and(|(_, applied)| Pin::new(applied).poll(context).is_ready());
-        if !is_applied {
-            self.next = Some(std::task::ready!(self.poll_input(context)));
-        }
-        Poll::Ready(self.early.take().map(|(request, _)| request))
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) {
@@ -473,7 +442,7 @@ impl<S: Stream<Item = wire::Append> + Unpin> Appends<'_, S> {
             let (bus, target) = (&self.peer.bus, &self.peer.target);
             let mut has_way = || self.under_way.is_empty() && bus.poll_room(target, Class::Bulk, context).is_ready();
             if is_long(&request) && !has_way() {
-                self.next = Some(Some(request));
+                self.next = Some(request);
                 return;
             }
             if !self.peer.heartbeats && is_behind_purge(&request) {
@@ -498,7 +467,7 @@ impl<S: Stream<Item = wire::Append> + Unpin> Appends<'_, S> {
     /// Nothing more is sent, and no answer is waited for.
     fn end(&mut self) {
         self.input = None;
-        (self.early, self.next) = (None, None);
+        self.next = None;
         self.failed = None;
         self.under_way.clear();
     }

@@ -229,6 +229,7 @@ impl Member {
 
     async fn read_index(self: Arc<Self>, incoming: Incoming) -> Answer {
         let point = self.leader_read_point().await.map_err(text)?;
+        self.gate.notices.note(incoming.node, point.index);
         Ok(wire::read_index(point.index.0, point.time_ms.filter(|_| !incoming.payload.is_empty())).into())
     }
 }

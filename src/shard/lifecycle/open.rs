@@ -99,6 +99,7 @@ impl Shard {
             cluster: options.cluster,
         };
         let group = Group::open(group_options, machine).await?;
+        group.delay_commit_notices();
         if !shard.is_replicated() {
             if let Err(error) = group.wait_ready().await {
                 group.shutdown().await;
