@@ -139,6 +139,15 @@ def test_status_names_a_stuck_lock(cluster):
     assert figure(survivor, "oldest_lock_ms") >= 2400
 
 
+@pytest.mark.parametrize("point, value", [("driver-locked", None), ("driver-all-prepared", b"x")])
+def test_a_dead_drivers_locks_do_not_last_for_the_time_limit(cluster, point, value):
+    driver, survivor, _ = cluster(nodes=3, shards=3, settings={**ON, "cross-shard-max-ms": 600000}).nodes
+    driver.call("DEBUG", "FAIL", point, "KILL")
+    with pytest.raises((Disconnected, OSError)):
+        driver.call("MSETNX", *[word for key in KEYS for word in (key, "x")])
+    assert wait_until("the slots are free", lambda: survivor.call("MGET", *KEYS)) == [value] * len(KEYS)
+
+
 def test_prepare_and_commit_are_synced_under_any_policy(cluster):
     # With one shard on each node, no entry shares its sync with another.
     nodes = cluster(nodes=2, shards=2, replicas=1, settings={**ON, "appendfsync": "no"}).nodes

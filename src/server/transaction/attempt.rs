@@ -14,7 +14,7 @@ use super::routes::{Routes, until};
 use crate::clock;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::shard::locks::{Answer, Call, Step, TransactionId};
-use crate::types::{LogIndex, ShardId, Slot, SlotSet, UnixMs};
+use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for the locks of this one to be dropped.
 const ABORT_WAIT_MAX: Duration = Duration::from_millis(100);
@@ -41,7 +41,8 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub(super) fn new(routes: Routes, deadline: Instant) -> Self {
-        let id = routes.server.driver.next_id();
+        let node = routes.participants().node.map_or(NodeId(0), |node| node.number);
+        let id = routes.server.driver.next_id(node);
         Self { routes, id, deadline, held: BTreeMap::new(), abortable: BTreeSet::new() }
     }
 

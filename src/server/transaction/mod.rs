@@ -50,7 +50,7 @@ pub(in crate::server) use settling::settle_forever;
 use crate::clock;
 use crate::shard::locks::TransactionId;
 use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
-use crate::types::{ShardId, Slot, SlotSet};
+use crate::types::{NodeId, ShardId, Slot, SlotSet};
 use groups::Groups;
 use member::Member;
 
@@ -79,7 +79,7 @@ pub(in crate::server) struct Job {
 
 /// What a process keeps for the transactions that it drives.
 pub(in crate::server) struct Driver {
-    origin: u64,
+    random: u64,
     attempts: AtomicU64,
     groups: Mutex<Groups<Vec<Member>>>,
     /// The lock epoch that each shard has told last.
@@ -92,7 +92,7 @@ pub(in crate::server) struct Driver {
 impl Default for Driver {
     fn default() -> Self {
         Self {
-            origin: clock::entropy(),
+            random: clock::entropy(),
             attempts: AtomicU64::default(),
             groups: Mutex::new(Groups::new()),
             epochs: Mutex::default(),
@@ -103,8 +103,8 @@ impl Default for Driver {
 }
 
 impl Driver {
-    fn next_id(&self) -> TransactionId {
-        TransactionId { origin: self.origin, number: self.attempts.fetch_add(1, Relaxed) }
+    fn next_id(&self, node: NodeId) -> TransactionId {
+        TransactionId::new(node, self.random, self.attempts.fetch_add(1, Relaxed))
     }
 
     fn note_contention(&self, slots: &[Slot]) {

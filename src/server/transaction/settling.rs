@@ -20,7 +20,7 @@ use crate::types::ShardId;
 
 /// How often the leaders look for overdue transactions.
 const LOOK: Duration = Duration::from_millis(200);
-/// However small `cross-shard-max-ms` is, a driver gets this long for a step.
+/// A driver gets this long for a step, however small `cross-shard-max-ms` is. One that is disconnected gets no longer.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
 /// A commit is remembered for this long, in which its driver may still ask for the outcome.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
@@ -57,10 +57,9 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     let mut running = BTreeMap::<(ShardId, TransactionId), JoinHandle<()>>::new();
     while !server.driver.is_ending.load(Relaxed) {
         running.retain(|_, task| !task.is_finished());
-        let overdue_after = server.counters.cross_shard.overdue_after().max(OVERDUE_MIN);
         for shard in server.replicas() {
-            let mut overdue = shard.open_transactions(overdue_after);
-            overdue.retain(|it| (it.phase != Phase::Committed || it.age >= FORGET_AFTER) && shard.is_leader());
+            let mut overdue = shard.open_transactions(OVERDUE_MIN);
+            overdue.retain(|it| shard.is_leader() && is_overdue(&server, it));
             for transaction in overdue {
                 running
                     .entry((shard.id(), transaction.id))
@@ -70,6 +69,24 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
         tokio::time::sleep(LOOK).await;
     }
     running.values().for_each(JoinHandle::abort);
+}
+
+fn is_overdue(server: &Server, transaction: &OpenTransaction) -> bool {
+    let is_late = transaction.age >= server.counters.cross_shard.overdue_after();
+    match transaction.phase {
+        Phase::Committed => is_late && transaction.age >= FORGET_AFTER,
+        _ => is_late || has_lost_driver(server, transaction.id),
+    }
+}
+
+/// Whether this node has no connection to any node that may drive a transaction.
+fn has_lost_driver(server: &Server, id: TransactionId) -> bool {
+    let Some(node) = server.cluster.as_deref() else { return false };
+    // A node that is newer than the metadata here is not listed.
+    node.state().is_some_and(|state| {
+        let mut drivers = state.nodes.keys().filter(|&&number| id.may_come_from(number)).peekable();
+        drivers.peek().is_some() && drivers.all(|&number| !node.is_connected(number))
+    })
 }
 
 async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransaction) {

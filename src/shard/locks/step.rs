@@ -3,15 +3,29 @@
 //! These types are stored in logs and snapshots and cross the bus, so new variants go at the end.
 
 use crate::codec::{Decode, Encode};
-use crate::types::{Db, ShardId, Slot, UnixMs};
+use crate::types::{Db, NodeId, ShardId, Slot, UnixMs};
 
 /// Names one attempt of a transaction. A retry has a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct TransactionId {
-    /// A random number of the driver's process.
+    /// The lowest 16 bits of the driver's node, above 48 random bits of its process.
     pub origin: u64,
     /// Counts the attempts of that process.
     pub number: u64,
+}
+
+impl TransactionId {
+    const RANDOM_BITS: u32 = 48;
+
+    /// An attempt of the process with these random bits, on a node.
+    pub fn new(node: NodeId, random: u64, number: u64) -> Self {
+        Self { origin: (node.0 << Self::RANDOM_BITS) | (random % (1 << Self::RANDOM_BITS)), number }
+    }
+
+    /// Whether its driver may be on a node. Now and then two nodes qualify.
+    pub fn may_come_from(self, node: NodeId) -> bool {
+        (self.origin ^ (node.0 << Self::RANDOM_BITS)) >> Self::RANDOM_BITS == 0
+    }
 }
 
 /// The condition of a [`Step::Prepare`] on one shard. [`Step::Settle`] makes it false for ever.
