@@ -169,7 +169,7 @@ impl Peer {
 }
 
 /// Whether a request takes so long to send that it goes by a connection of its own.
-fn is_long(request: &wire::Append) -> bool {
+pub(super) fn is_long(request: &wire::Append) -> bool {
     let payloads = request.entries.iter().filter_map(|entry| match &entry.payload {
         EntryPayload::Normal(payload) => Some(payload.0.len()),
         _ => None,

@@ -2,7 +2,8 @@
 //!
 //! A notice costs a round trip, and the next entry tells the same. So a group may let its notices wait for
 //! [`COMMIT_NOTICE_DELAY`], and one that an entry catches up with is never sent. A notice that a follower is known to wait for is
-//! not delayed. In any group a notice waits until the leader has applied the entry ([`told_commit`]).
+//! not delayed. In any group a notice also waits until the leader has applied the entry, because it cannot tell more
+//! ([`told_commit`]). The end of the stream ends all waiting.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
 use super::lease::Gate;
-use super::network::{is_behind_purge, told_commit};
+use super::network::{is_behind_purge, is_long, told_commit};
 use super::{Group, wire};
 use crate::limits::COMMIT_NOTICE_DELAY;
 use crate::types::{LogIndex, NodeId};
@@ -89,13 +90,15 @@ pub(super) struct Paced<S> {
     is_first: bool,
     told: Option<LogIndex>,
     held: Option<Held>,
+    /// A request that would bring the commit too late, so the notice has gone first.
+    long: Option<wire::Append>,
     delay: Pin<Box<Sleep>>,
 }
 
 impl<S> Paced<S> {
     pub(super) fn new(input: S, gate: Arc<Gate>, follower: NodeId) -> Self {
         let delay = Box::pin(tokio::time::sleep(COMMIT_NOTICE_DELAY));
-        Self { input: Some(input), gate, follower, is_first: true, told: None, held: None, delay }
+        Self { input: Some(input), gate, follower, is_first: true, told: None, held: None, long: None, delay }
     }
 
     /// A notice that replaces another keeps its deadline.
@@ -143,10 +146,17 @@ impl<S: Stream<Item = wire::Append> + Unpin> Stream for Paced<S> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<wire::Append>> {
         let this = &mut *self;
+        if let Some(long) = this.long.take() {
+            return this.pass(Some(long));
+        }
         while let Some(input) = &mut this.input {
             match Pin::new(input).poll_next(context) {
                 Poll::Ready(Some(request)) if request.entries.is_empty() && !is_behind_purge(&request) => {
                     this.hold(request);
+                }
+                Poll::Ready(Some(request)) if this.held.is_some() && is_long(&request) => {
+                    this.long = Some(request);
+                    break;
                 }
                 Poll::Ready(Some(request)) => {
                     this.held = None;
@@ -171,8 +181,9 @@ mod tests {
     use futures_util::StreamExt;
     use tokio::sync::mpsc;
 
-    use super::super::types::{Entry, EntryPayload, LeaderId, LogId, Vote};
+    use super::super::types::{Entry, EntryPayload, LeaderId, LogId, Payload, Vote};
     use super::*;
+    use crate::limits::APPENDS_IN_FLIGHT_MAX_BYTES;
 
     const FOLLOWER: NodeId = NodeId(2);
     const LEADER: LeaderId = LeaderId { term: 1, node_id: 1 };
@@ -230,6 +241,14 @@ mod tests {
         let mut leader = Leader::new(true).await;
         assert_eq!(leader.offer([notice(2), entry(3)]).await, Some((Duration::ZERO, 1, 2)));
         assert_eq!(leader.offer([]).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_goes_ahead_of_a_long_entry() {
+        let (mut leader, mut long) = (Leader::new(true).await, entry(3));
+        long.entries[0].payload = EntryPayload::Normal(Payload(vec![0; APPENDS_IN_FLIGHT_MAX_BYTES].into()));
+        assert_eq!(leader.offer([notice(2), long]).await, Some((Duration::ZERO, 0, 2)));
+        assert_eq!(leader.offer([]).await, Some((Duration::ZERO, 1, 2)));
     }
 
     #[tokio::test(start_paused = true)]
