@@ -152,7 +152,8 @@ with_ignored_settings! {
         /// each shard executes its part at a moment of its own, which is faster.
         MultiKeyCommands: "multi-key-commands", Kind::Enum(&["atomic", "split"]), "atomic", CLUSTER_WIDE;
         /// Time that a transaction across shards may run while it holds its locks, in milliseconds. Beyond it, the
-        /// transaction fails with nothing written. Abandoned locks are settled after twice this time.
+        /// transaction fails with nothing written. Abandoned locks are settled after twice this time, or sooner if their
+        /// node is disconnected.
         CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 600_000 }, "1000", CLUSTER_WIDE;
         /// Limit on the data that one transaction across shards copies or writes. Beyond it, the transaction fails with
         /// nothing written.

@@ -2,7 +2,7 @@
 //!
 //! Timers only choose when to ask. What happens follows from the votes of the transaction's shards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::types::ShardId;
 
 /// How often the leaders look for overdue transactions.
 const LOOK: Duration = Duration::from_millis(200);
-/// A driver gets this long for a step, however small `cross-shard-max-ms` is. One that is disconnected gets no longer.
+/// A driver gets this long for a step, however small `cross-shard-max-ms` is.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
 /// A commit is remembered for this long, in which its driver may still ask for the outcome.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
@@ -55,11 +55,16 @@ pub(super) async fn ask_votes(
 /// Runs until the process ends. Each transaction has a task of its own, so that a dead shard holds up only its own.
 pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     let mut running = BTreeMap::<(ShardId, TransactionId), JoinHandle<()>>::new();
+    // A driver counts as gone at the second look in a row, so that it has time to connect again.
+    let mut lost = BTreeSet::new();
     while !server.driver.is_ending.load(Relaxed) {
         running.retain(|_, task| !task.is_finished());
+        let (overdue_after, were_lost) = (server.counters.cross_shard.overdue_after(), std::mem::take(&mut lost));
         for shard in server.replicas() {
             let mut overdue = shard.open_transactions(OVERDUE_MIN);
-            overdue.retain(|it| shard.is_leader() && is_overdue(&server, it));
+            overdue.retain(|it| (it.phase != Phase::Committed || it.age >= FORGET_AFTER) && shard.is_leader());
+            lost.extend(overdue.iter().map(|it| it.id).filter(|&id| has_lost_driver(&server, id)));
+            overdue.retain(|it| it.age >= overdue_after || (lost.contains(&it.id) && were_lost.contains(&it.id)));
             for transaction in overdue {
                 running
                     .entry((shard.id(), transaction.id))
@@ -69,14 +74,6 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
         tokio::time::sleep(LOOK).await;
     }
     running.values().for_each(JoinHandle::abort);
-}
-
-fn is_overdue(server: &Server, transaction: &OpenTransaction) -> bool {
-    let is_late = transaction.age >= server.counters.cross_shard.overdue_after();
-    match transaction.phase {
-        Phase::Committed => is_late && transaction.age >= FORGET_AFTER,
-        _ => is_late || has_lost_driver(server, transaction.id),
-    }
 }
 
 /// Whether this node has no connection to any node that may drive a transaction.
