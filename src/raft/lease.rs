@@ -37,7 +37,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::Role;
 use super::acknowledged::Acknowledged;
 use super::clock::boottime_ns as now_ns;
-use super::notices::Demand;
+use super::demand::Demand;
 use super::types::{LogId, TypeConfig};
 use crate::types::{LogIndex, NodeId};
 

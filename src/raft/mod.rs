@@ -13,7 +13,7 @@
 //! | [`state_machine`] | openraft's state machine, made of a [`StateMachine`] |
 //! | [`snapshot`] | snapshot files |
 //! | [`network`], `peers` | raft's messages on the bus: the side that asks, the side that answers |
-//! | `notices` | when followers hear of commits |
+//! | `notices`, `demand` | when followers hear of commits |
 //! | `wire` | the bytes of these messages |
 //! | `send`, `receive` | snapshots on the bus |
 //! | [`clock`] | the clocks that leases are measured on |
@@ -43,6 +43,7 @@ mod candidacy;
 pub mod clock;
 pub mod codec;
 mod copies;
+mod demand;
 pub mod group;
 mod joining;
 mod lease;

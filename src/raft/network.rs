@@ -32,13 +32,13 @@ use tokio::time::Instant;
 use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::lease::Gate;
-use super::notices::Paced;
+use super::notices::{Paced, is_behind_purge, is_long, told_commit};
 use super::peers::{DAMAGED, Member, Registry};
 use super::screen::Screen;
 use super::send::{SendError, Sender};
 use super::snapshot::SnapshotFile;
 use super::tally::{Election, Standing, Tally, Word};
-use super::types::{EntryPayload, LogId, PeerNode, TypeConfig, Vote};
+use super::types::{LogId, PeerNode, TypeConfig, Vote};
 use super::wire;
 use crate::bus::{Body, Bus, BusError, Class, PendingCall, Target, Urgency, services};
 use crate::limits::{APPENDS_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX_BYTES};
@@ -166,35 +166,6 @@ impl Peer {
         }
         Ok(answer)
     }
-}
-
-/// Whether a request takes so long to send that it goes by a connection of its own.
-pub(super) fn is_long(request: &wire::Append) -> bool {
-    let payloads = request.entries.iter().filter_map(|entry| match &entry.payload {
-        EntryPayload::Normal(payload) => Some(payload.0.len()),
-        _ => None,
-    });
-    payloads.sum::<usize>() >= APPENDS_IN_FLIGHT_MAX_BYTES
-}
-
-/// Whether a request has no entries although committed ones follow. Its stream may have outlived them: after a conflict in a heartbeat,
-/// openraft purges the log and sends a snapshot without ending the stream.
-pub(super) fn is_behind_purge(request: &wire::Append) -> bool {
-    request.entries.is_empty() && request.prev_log_id < request.leader_commit
-}
-
-/// The commit that a request tells of. What is committed counts elsewhere when this leader has applied it: no replica shows what a read
-/// here may miss. Before it has applied an entry of its own term nobody reads here, and voters that have lost entries wait for that
-/// term's first commit.
-pub(super) fn told_commit(request: &wire::Append, applied: Option<LogId>) -> Option<LogId> {
-    let serves = applied.is_some_and(|id| id.leader_id.term == request.vote.leader_id.term);
-    if !serves {
-        return request.leader_commit;
-    }
-    let told = request.leader_commit.min(applied);
-    let reaches = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-    // A voter that has what its leader calls committed takes itself to lack nothing (`votes::Progress`).
-    if reaches >= told && reaches < request.leader_commit { None } else { told }
 }
 
 /// How a candidate asks for votes.

@@ -5,72 +5,49 @@
 //! not delayed. In any group a notice also waits until the leader has applied the entry, because it cannot tell more
 //! ([`told_commit`]). The end of the stream ends all waiting.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use futures_core::Stream;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
 use super::lease::Gate;
-use super::network::{is_behind_purge, is_long, told_commit};
-use super::{Group, wire};
-use crate::limits::COMMIT_NOTICE_DELAY;
+use super::types::{EntryPayload, LogId};
+use super::wire;
+use crate::limits::{APPENDS_IN_FLIGHT_MAX_BYTES, COMMIT_NOTICE_DELAY};
 use crate::types::{LogIndex, NodeId};
 
-/// Whether a group's notices may wait, and which commits its followers wait for.
-#[derive(Default)]
-pub(super) struct Demand {
-    may_delay: AtomicBool,
-    followers: Mutex<BTreeMap<NodeId, Awaited>>,
+/// Whether a request takes so long to send that it goes by a connection of its own.
+pub(super) fn is_long(request: &wire::Append) -> bool {
+    let payloads = request.entries.iter().filter_map(|entry| match &entry.payload {
+        EntryPayload::Normal(payload) => Some(payload.0.len()),
+        _ => None,
+    });
+    payloads.sum::<usize>() >= APPENDS_IN_FLIGHT_MAX_BYTES
 }
 
-#[derive(Default)]
-struct Awaited {
-    index: Option<LogIndex>,
-    /// The task that holds a notice for this follower.
-    sender: Option<Waker>,
+/// Whether a request has no entries although committed ones follow. Its stream may have outlived them: after a conflict in a heartbeat,
+/// openraft purges the log and sends a snapshot without ending the stream.
+pub(super) fn is_behind_purge(request: &wire::Append) -> bool {
+    request.entries.is_empty() && request.prev_log_id < request.leader_commit
 }
 
-impl Demand {
-    /// Notes that a follower waits for the commit of an entry.
-    pub(super) fn note(&self, follower: NodeId, index: LogIndex) {
-        let mut followers = self.followers.lock();
-        let awaited = followers.entry(follower).or_default();
-        if awaited.index < Some(index) {
-            awaited.index = Some(index);
-            awaited.sender.take().into_iter().for_each(Waker::wake);
-        }
+/// The commit that a request tells of. What is committed counts elsewhere when this leader has applied it: no replica shows what a read
+/// here may miss. Before it has applied an entry of its own term nobody reads here, and voters that have lost entries wait for that
+/// term's first commit.
+pub(super) fn told_commit(request: &wire::Append, applied: Option<LogId>) -> Option<LogId> {
+    let serves = applied.is_some_and(|id| id.leader_id.term == request.vote.leader_id.term);
+    if !serves {
+        return request.leader_commit;
     }
-
-    /// Ready if a follower waits for more than it was told.
-    fn poll_beyond(&self, follower: NodeId, told: Option<LogIndex>, context: &Context<'_>) -> Poll<()> {
-        let mut followers = self.followers.lock();
-        let awaited = followers.entry(follower).or_default();
-        if awaited.index > told {
-            return Poll::Ready(());
-        }
-        awaited.sender = Some(context.waker().clone());
-        Poll::Pending
-    }
-}
-
-impl Group {
-    /// Lets followers hear of a commit up to [`COMMIT_NOTICE_DELAY`] later, which saves messages under load.
-    pub fn delay_commit_notices(&self) {
-        self.gate().notices.may_delay.store(true, Relaxed);
-    }
-
-    /// Tells a follower of an entry's commit without that delay.
-    pub fn hasten_commit_notice(&self, follower: NodeId, index: LogIndex) {
-        self.gate().notices.note(follower, index);
-    }
+    let told = request.leader_commit.min(applied);
+    let reaches = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+    // A voter that has what its leader calls committed takes itself to lack nothing (`votes::Progress`).
+    if reaches >= told && reaches < request.leader_commit { None } else { told }
 }
 
 /// A notice that is not sent yet.
@@ -181,9 +158,8 @@ mod tests {
     use futures_util::StreamExt;
     use tokio::sync::mpsc;
 
-    use super::super::types::{Entry, EntryPayload, LeaderId, LogId, Payload, Vote};
+    use super::super::types::{Entry, LeaderId, Payload, Vote};
     use super::*;
-    use crate::limits::APPENDS_IN_FLIGHT_MAX_BYTES;
 
     const FOLLOWER: NodeId = NodeId(2);
     const LEADER: LeaderId = LeaderId { term: 1, node_id: 1 };

@@ -248,6 +248,16 @@ impl Group {
         Ok(point)
     }
 
+    /// Lets followers hear of a commit up to [`COMMIT_NOTICE_DELAY`](crate::limits::COMMIT_NOTICE_DELAY) later, which saves messages under load.
+    pub fn delay_commit_notices(&self) {
+        self.gate().notices.may_delay.store(true, Relaxed);
+    }
+
+    /// Tells a follower of an entry's commit without that delay.
+    pub fn hasten_commit_notice(&self, follower: NodeId, index: LogIndex) {
+        self.gate().notices.note(follower, index);
+    }
+
     /// What time it is for the state here, in ms; other replicas read with it.
     pub fn set_time(&self, time: impl Fn() -> i64 + Send + Sync + 'static) {
         if let Some(member) = self.member() {

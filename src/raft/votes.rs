@@ -226,7 +226,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::super::log::{FsyncPolicy, LogOptions, SharedLog};
-    use super::super::network::told_commit;
+    use super::super::notices::told_commit;
     use super::super::types::LeaderId;
     use super::*;
     use crate::types::ShardId;
