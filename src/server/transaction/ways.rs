@@ -218,7 +218,9 @@ impl Transaction<'_> {
             let access = Access::locked(attempt, self.strayed_runs, has_script || batch.len() > 1);
             let watched = attempt.check_watches(batch, access.time()).await?;
             let locked = attempt.locked_slots();
-            let found = match trial::run(server, access, batch, &watched, Some(&locked)).await {
+            let is_checked = self.strayed_runs > 0 || !server.counters.cross_shard.first_run_counts.load(Relaxed);
+            let found = match trial::run(server, access, batch, &watched, is_checked.then_some(&locked)).await {
+                Ok(ran) if !is_checked => return lock_late(attempt, ran).await,
                 Err(Failure::Strayed(found)) if !locked.is_all() => found,
                 other => return other,
             };
@@ -236,6 +238,14 @@ impl Transaction<'_> {
             attempt.extend(found).await?;
         }
     }
+}
+
+/// The planted defect: locks what a run has written, and keeps its results.
+async fn lock_late(attempt: &mut Attempt, ran: Ran) -> Result<Ran, Failure> {
+    let written: SlotSet = ran.results.writes.iter().map(|&(slot, _)| slot).collect();
+    let unlocked = written.difference(&attempt.locked_slots()).iter().collect();
+    attempt.extend(unlocked).await?;
+    Ok(ran)
 }
 
 #[cfg(test)]

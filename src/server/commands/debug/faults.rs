@@ -1,5 +1,6 @@
 //! `DEBUG` subcommands for the tests that look for faults: clocks that are wrong, and defects on purpose.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -72,6 +73,11 @@ pub(super) fn plant(call: &mut Call<'_>) -> Executed {
     if let Some((_, mistake)) = mistakes.into_iter().find(|(word, _)| call.is_word(2, word)) {
         tracing::error!(?mistake, "DEBUG PLANT: injected a bug into this node");
         *call.server.counters.migrations.planted.lock() = Some(mistake);
+        return call.ok();
+    }
+    if call.is_word(2, "FIRST-RUN-COUNTS") {
+        tracing::error!("DEBUG PLANT: injected a bug into this node's transactions across shards");
+        call.server.counters.cross_shard.first_run_counts.store(true, Relaxed);
         return call.ok();
     }
     let defect = if call.is_word(2, "ACKNOWLEDGE-BEFORE-COMMIT") {

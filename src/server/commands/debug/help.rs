@@ -30,6 +30,7 @@ const HELP: &[(&str, &str)] = &[
         "PLANT (SWEEP-PAST-LOCK|GUARD-WITHOUT-WATCHES|VALIDATE-IGNORES-LOCKS|NO-WAKE-AFTER-UNLOCK|UNSYNCED-PREPARE)",
         "Inject a bug into this node's part in transactions across shards. For testing only.",
     ),
+    ("PLANT FIRST-RUN-COUNTS", "Inject a bug into this node's scripts across shards. For testing only."),
     (
         "PLANT (TAKE-EARLY|TAKE-BACK-ON-TIMEOUT|TAKE-BACK-ON-NO)",
         "Inject a bug into the slot hand-over. For testing only.",
