@@ -22,7 +22,6 @@ FREE_WITHIN_S = 3.5
 # For each defect, the faults that may reveal it.
 PLANTED = {
     "sweep-past-lock": ("pause", "transfer"),
-    "guard-without-watches": ("transfer", "pause"),
     "validate-ignores-locks": ("transfer", "pause"),
     "no-wake-after-unlock": ("transfer",),
     "first-run-counts": ("transfer",),

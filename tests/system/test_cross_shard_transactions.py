@@ -191,3 +191,21 @@ def test_a_stuck_lock_fails_no_other_client_of_a_group(cluster):
         assert third.read() == "OK"
         assert all(str(client.read()).startswith("TRYAGAIN") for client in (first, second))
     assert node.call("MGET", free, shared) == [b"4", b"4"]
+
+
+def test_exec_on_one_shard_waits_for_a_prepared_write_to_its_watched_key(cluster):
+    cluster = cluster(nodes=2, shards=2, replicas=1, settings=ON)
+    by_id = {identity(node): node for node in cluster.nodes}
+    leaders = [shard["leader"] for shard in status(cluster.nodes[0])["shards"]]
+    watched, lost = map(keys_by_leader(cluster.nodes[0]).get, leaders)
+    node, driver = map(by_id.get, leaders)
+    # The slot of "b" is 3300, on the first shard.
+    block = [("MULTI",), ("SET", "b", 1), ("EXEC",)]
+    with node.client() as first, node.client() as second:
+        assert [client.call("WATCH", watched) for client in (first, second)] == ["OK", "OK"]
+        driver.call("DEBUG", "FAIL", "driver-all-prepared", "KILL")
+        with pytest.raises((Disconnected, OSError)):
+            driver.call("MSET", watched, 1, lost, 1)
+        assert str(first.pipeline(block)[-1]).startswith("TRYAGAIN")
+        node.call("DEBUG", "PLANT", "GUARD-WITHOUT-WATCHES")
+        assert second.pipeline(block)[-1] == ["OK"], "the test does not reach the guard"

@@ -103,7 +103,8 @@ def test_node_by_node(tmp_path, cluster, engine, released):
     check_all(made, recorder, terms, histories / "upgrade.jsonl")
     assert check_histories(histories) == 0
     for node in made.nodes:
-        assert digests_of_values(node) == digests
+        # DEBUG does not wait for a leader, and leaders may still be returning to their nodes.
+        assert wait_until("the values can be read", lambda node=node: digests_of_values(node)) == digests
         assert node.call("FCALL", "size", 1, "orders") >= 24
         assert node.call("AUTH", "app", "secret") == "OK"
         assert "panicked" not in node.log_path.read_text()
