@@ -104,9 +104,16 @@ pub fn start(settings: &Settings) -> Result<(), LoggingError> {
     FILTER.set(handle).map_err(|_| LoggingError::Twice)
 }
 
+/// The panic with which tokio ends a task that returns from `block_in_place` after its runtime has shut down, and then waits for a
+/// timer. That is no defect: runtimes shut down only when everything is on disk.
+const RUNTIME_ENDED: &str = "A Tokio 1.x context was found, but it is being shutdown.";
+
 /// Reports panics in the log and on standard error. Rust's own hook would print the data that a message quotes.
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
+        if panic.payload_as_str() == Some(RUNTIME_ENDED) {
+            return;
+        }
         let thread = std::thread::current();
         let thread = thread.name().unwrap_or_default();
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
@@ -200,5 +207,30 @@ mod tests {
         assert!(enabled("verbose", "openraft", tracing::Level::WARN));
         assert!(enabled("debug", "kvorum", tracing::Level::TRACE));
         assert!(!enabled("nothing", "kvorum", tracing::Level::ERROR));
+    }
+
+    #[test]
+    fn a_task_that_outlives_its_runtime_ends_with_the_known_panic() {
+        use std::sync::mpsc::channel;
+        use std::time::Duration;
+
+        let runtime = crate::runtime::start_threads("ending", 1).unwrap();
+        let (has_begun, begun) = channel();
+        let task = runtime.spawn(async move {
+            crate::runtime::block_in_place(|| {
+                has_begun.send(()).unwrap();
+                let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+                for _ in 0..60_000 {
+                    let _ = std::pin::pin!(tokio::time::sleep(Duration::from_secs(60))).poll(&mut context);
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+            });
+        });
+        begun.recv().unwrap();
+        runtime.shutdown_background();
+        let ended = tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task);
+        let panic = ended.unwrap_err().into_panic();
+        let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
+        assert_eq!(text, Some(RUNTIME_ENDED));
     }
 }
