@@ -107,6 +107,20 @@ def test_both_kinds_of_port(cluster):
     assert first.call("DBSIZE") == 0
 
 
+def test_preferred_endpoint_types(cluster):
+    made = cluster(shards=1, settings={"cluster-announce-hostname": "localhost"})
+    made.wait_leaders_at_home()
+    other = next(node for node in made.nodes if node.port != leader_ports(node)[0][2])
+    [[_, _, primary, *replicas]] = other.call("CLUSTER", "SLOTS")
+    [replica] = [it for it in replicas if it[2] == identity(other).encode()]
+    for kind, host in (("hostname", b"localhost"), ("unknown-endpoint", None)):
+        other.call("CONFIG", "SET", "cluster-preferred-endpoint-type", kind)
+        told = other.call("CLUSTER", "SLOTS")[0][2]
+        assert (told[0], pairs(told[3])[b"ip"]) == (host, HOST.encode())
+        with pytest.raises(ReplyError, match=f"^MOVED \\d+ {(host or b'').decode()}:{primary[1]}$"):
+            at(replica[1], "SET", "key", 1)
+
+
 def test_replicas_names_and_a_dead_master(cluster):
     made = cluster(shards=1, settings={"cluster-announce-hostname": "localhost"})
     made.wait_leaders_at_home()
@@ -121,12 +135,6 @@ def test_replicas_names_and_a_dead_master(cluster):
         assert (primary[0], primary[2:]) == (HOST.encode(), [dead.encode(), {b"hostname": b"localhost"}])
     with Client(replica[1]) as client:
         assert client.pipeline([["DBSIZE"], ["READONLY"], ["DBSIZE"], ["GET", "key:0"]]) == [0, "OK", KEYS, b"1"]
-    for kind, host in (("hostname", b"localhost"), ("unknown-endpoint", None)):
-        other.call("CONFIG", "SET", "cluster-preferred-endpoint-type", kind)
-        told = other.call("CLUSTER", "SLOTS")[0][2]
-        assert (told[0], pairs(told[3])[b"ip"]) == (host, HOST.encode())
-        with pytest.raises(ReplyError, match=f"^MOVED \\d+ {(host or b'').decode()}:{primary[1]}$"):
-            at(replica[1], "SET", "key", 1)
     assert other.call("CLUSTER", "NODES").count(b",localhost ") == 3
 
     ask = ("SENTINEL", "get-master-addr-by-name", "mymaster")
