@@ -21,6 +21,7 @@ use super::network::BusPeers;
 use super::options::{ClusterOptions, GroupOptions, Timing};
 use super::peers::{Member, Registry};
 use super::rebuild;
+use super::reserved::Reserved;
 use super::role::Role;
 use super::snapshot::{self, SnapshotFileError};
 use super::state_machine::{Adapter, Failure};
@@ -269,7 +270,13 @@ impl Group {
         })?;
         let (state, leadership) = watch::channel(Leadership::UNKNOWN);
         let lease = lease_of(timing.election_max());
-        tokio::spawn(watch_leadership(raft.server_metrics(), Arc::clone(&gate), lease, state));
+        let watching = watch_leadership(raft.server_metrics(), Arc::clone(&gate), lease, state);
+        let reserved = Reserved::count();
+        tokio::spawn(async move {
+            // This ends with the raft core, which the group's handle may outlive.
+            watching.await;
+            drop(reserved);
+        });
         let group = Self {
             id,
             dir,
@@ -706,6 +713,8 @@ fn config(id: ShardId, timing: Timing, cluster: Option<&ClusterOptions>, may_ele
         // A leader that restarts has to win an election: its lease is not to be trusted.
         enable_leader_restore: Some(false),
         api_channel_size: Some(PROPOSAL_QUEUE_MAX),
+        // Six buffers of this length are allocated, although only the feature `runtime-stats` fills them.
+        log_stage_capacity: Some(1),
         ..Config::default()
     }
 }

@@ -56,6 +56,7 @@ mod peers;
 mod reads;
 pub mod rebuild;
 mod receive;
+mod reserved;
 pub mod restored;
 mod role;
 mod screen;
@@ -86,6 +87,7 @@ pub use members::{Members, MembershipError};
 pub use options::{ClusterOptions, GroupOptions, Timing};
 pub(crate) use peers::note_damage;
 pub use reads::ReadError;
+pub use reserved::reserved_bytes;
 pub use role::Role;
 pub use screen::Screen;
 

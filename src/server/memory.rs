@@ -10,6 +10,8 @@ use crate::storage::hash;
 pub struct AllocatorUsage {
     /// Asked for by the program.
     pub allocated: u64,
+    /// `used_memory`: the same without what raft allocates in advance, which neither data nor clients change.
+    pub used: u64,
     /// In pages with something allocated in them.
     pub active: u64,
     /// In pages that are backed by memory.
@@ -23,8 +25,10 @@ pub struct AllocatorUsage {
 pub fn allocator() -> AllocatorUsage {
     let _ = epoch::advance();
     let allocated = stats::allocated::read().unwrap_or_default();
+    let allocated = allocated.saturating_sub(hash::idle_bytes() + hash::snapshot_bytes()) as u64;
     AllocatorUsage {
-        allocated: allocated.saturating_sub(hash::idle_bytes() + hash::snapshot_bytes()) as u64,
+        allocated,
+        used: allocated.saturating_sub(crate::raft::reserved_bytes()),
         active: stats::active::read().unwrap_or_default() as u64,
         resident: stats::resident::read().unwrap_or_default() as u64,
         retained: stats::retained::read().unwrap_or_default() as u64,

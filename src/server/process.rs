@@ -237,7 +237,7 @@ impl Server {
 
     /// Takes a sample of the memory in use and compares it with `maxmemory`.
     pub fn sample_memory(&self) {
-        let used = memory::allocator().allocated;
+        let used = memory::allocator().used;
         self.used_memory.store(used, Ordering::Relaxed);
         self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);
         self.counters.budget.note_memory(used, || {

@@ -95,14 +95,14 @@ impl MemoryReport {
 
     /// Ratio and difference of two sizes that follow from each other, in the order in which
     /// Redis reports them: the allocator's pages to its allocations, its resident memory to its pages,
-    /// the process's resident memory to the allocator's, and to what is used.
+    /// the process's resident memory to the allocator's, and to its allocations.
     pub(super) fn overheads(&self) -> [(f64, i64); 4] {
         let allocator = &self.allocator;
         [
             (allocator.active, allocator.allocated),
             (allocator.resident, allocator.active),
             (self.resident, allocator.resident),
-            (self.resident, self.used),
+            (self.resident, allocator.allocated),
         ]
         .map(|(whole, part)| (ratio(whole, part), whole as i64 - part as i64))
     }
