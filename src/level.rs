@@ -31,6 +31,7 @@
 //! - Streams store released entries, an index for `CLAIM`, and idempotent producers.
 //! - Scripts have Redis 8's libraries, and may call blocking commands, WAIT, INFO, PUBSUB and MEMORY USAGE. An invocation carries
 //!   INFO, subscriptions and renamed commands. Entries carry the blocked clients that they may serve.
+//! - New shards enter the ring together, and each takes its slots from few others.
 //! - Member ports in the metadata and the probes. Forwarded batches return their slow log entries. The service `FLUSH_MESSAGES`.
 //! - Transactions across shards: locks in the log and in snapshots, scripts that are undone, batches that are handed back, and the
 //!   service `TRANSACT`.
@@ -72,6 +73,8 @@ impl Level {
     pub const REDIS_8: Self = Self(5);
     /// Transactions span shards: slots are locked in the log.
     pub const TRANSACTIONS: Self = Self(5);
+    /// New shards take their slots from as few shards as possible.
+    pub const FEW_MIGRATIONS: Self = Self(5);
 
     /// The newest that this build knows.
     pub fn newest() -> Self {

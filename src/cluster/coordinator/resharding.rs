@@ -129,10 +129,13 @@ pub(super) fn add_to_ring(state: &mut ClusterState) {
     let weights: Vec<u64> = state.ring.shards().filter_map(|id| state.ring.weight(id)).map(u64::from).collect();
     let mean = weights.iter().sum::<u64>() / weights.len().max(1) as u64;
     let weight = u32::try_from(mean).unwrap_or(DEFAULT_WEIGHT);
-    for id in std::mem::take(&mut state.sharding.coming) {
-        let added = state.ring.add(id, weight, DEFAULT_VIRTUAL_NODES);
-        added.expect("the shard is new, and there are more slots than shards");
-    }
+    let coming = std::mem::take(&mut state.sharding.coming);
+    let added = if state.level >= Level::FEW_MIGRATIONS {
+        state.ring.grow(&coming, weight)
+    } else {
+        coming.into_iter().try_for_each(|id| state.ring.add(id, weight, DEFAULT_VIRTUAL_NODES))
+    };
+    added.expect("the shards are new, and there are more slots than shards");
 }
 
 /// Takes a shard that has no slots out of the metadata. Its nodes then delete it.
@@ -160,6 +163,18 @@ mod tests {
         state.first_ring = state.ring.clone();
         state.owners = Owners::new(&state.first_ring, &state.claims);
         state
+    }
+
+    #[test]
+    fn new_shards_take_one_range_each_from_level_5() {
+        let ranges_at = |level| {
+            let mut state = ClusterState { level, ..four_shards() };
+            state.sharding.coming = (5..=8).map(ShardId).collect();
+            add_to_ring(&mut state);
+            state.ring.ranges().len()
+        };
+        assert_eq!(ranges_at(Level::FEW_MIGRATIONS), 8);
+        assert!(ranges_at(Level::SLOTS) > 8);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Members, Ring, Token, slots_of, total_weight};
+use super::{Members, Ring, slots_of, total_weight};
 use crate::types::{SLOT_COUNT, ShardId};
 
 impl Ring {
@@ -17,15 +17,16 @@ impl Ring {
         }
         let (slots, total_weight) = (slots_of(&self.members, &self.tokens), total_weight(&members));
         // Shares are rounded up, so there is a taker for every slot.
-        let mut takers = members.iter().flat_map(|(&shard, member)| {
+        let takers = members.iter().flat_map(|(&shard, member)| {
             let share = (u64::from(SLOT_COUNT) * u64::from(member.weight)).div_ceil(total_weight);
             (slots[&shard]..share).map(move |_| shard)
         });
-        let token =
-            |(&owner, slot)| Some(Token { slot, shard: if going.contains(&owner) { takers.next()? } else { owner } });
-        let mut tokens: Vec<Token> = self.owners.iter().zip(0..).map_while(token).collect();
-        tokens.dedup_by_key(|token| token.shard);
-        *self = Self::from_parts(members, tokens);
+        // Shard by shard, so that each has few takers: every pair of shards costs a migration.
+        let mut given: Vec<usize> = (0..self.owners.len()).filter(|&slot| going.contains(&self.owners[slot])).collect();
+        given.sort_by_key(|&slot| self.owners[slot]);
+        let mut owners = self.owners.to_vec();
+        given.into_iter().zip(takers).for_each(|(slot, taker)| owners[slot] = taker);
+        *self = if members.is_empty() { Self::new() } else { self.with_owners(owners.into_iter()) };
     }
 }
 

@@ -5,8 +5,8 @@
 //! at slot 0, so that no arc goes round the end, and the ranges that `CLUSTER SLOTS` lists are at most as many
 //! as the tokens.
 //!
-//! Tokens are chosen once, when their shard is added, by XXH3 and with a view of the ring as it is
-//! (module `place`), and are kept from then on. A ring is therefore a function of the additions, removals
+//! Tokens are chosen once, when their shard is added, with a view of the ring as it is (module `grow`; below
+//! feature level 5, module `place`), and are kept from then on. A ring is therefore a function of the additions, removals
 //! and assignments that made it, not of the set of its shards, and all nodes must take it from the
 //! metadata (module `format`) rather than compute it.
 //!
@@ -24,6 +24,7 @@
 
 mod dissolve;
 mod format;
+mod grow;
 mod place;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,138 @@
+//! Adds several shards at once, with few migrations.
+//!
+//! Each pair of a donor and a new shard costs a migration, however few slots it has. So the donors' slots are lined up donor by donor,
+//! and each new shard takes one stretch of that line: there are fewer pairs than donors and new shards together.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+
+use super::{Member, Ring, RingError, Slots, slots_of};
+use crate::types::ShardId;
+
+impl Ring {
+    /// Adds shards of one weight. They take slots from the shards that own most for their weight, and no other slot moves.
+    ///
+    /// # Errors
+    /// When one is a member already, they have no weight, or there is no slot for each.
+    pub fn grow(&mut self, coming: &BTreeSet<ShardId>, weight: u32) -> Result<(), RingError> {
+        if let Some(&shard) = coming.iter().find(|shard| self.members.contains_key(shard)) {
+            return Err(RingError::AlreadyMember(shard));
+        }
+        if weight == 0 {
+            return Err(RingError::NoWeight);
+        }
+        if coming.is_empty() {
+            return Ok(());
+        }
+        let mut kept = self.kept_beside(coming.len() as u64, weight);
+        let mut given: Vec<usize> = Vec::new();
+        for (slot, owner) in self.owners.iter().enumerate() {
+            match kept.get_mut(owner) {
+                Some(left @ 1..) => *left -= 1,
+                _ => given.push(slot),
+            }
+        }
+        if given.len() < coming.len() {
+            return Err(RingError::Full);
+        }
+        given.sort_by_key(|&slot| self.owners[slot]);
+        let takers: Vec<ShardId> = coming.iter().copied().collect();
+        let mut owners = self.owners.to_vec();
+        for (position, &slot) in given.iter().enumerate() {
+            owners[slot] = takers[position * takers.len() / given.len()];
+        }
+        self.members.extend(takers.into_iter().map(|shard| (shard, Member { weight, virtual_nodes: 1 })));
+        *self = self.with_owners(owners.into_iter());
+        Ok(())
+    }
+
+    /// How many slots each member keeps beside `count` new shards. The most loaded gives one slot after the other, as long as that
+    /// leaves it no less loaded than the taker.
+    fn kept_beside(&self, count: u64, weight: u32) -> Slots {
+        let load = |slots: u64, weight: u32| (slots << u32::BITS) / u64::from(weight);
+        let mut kept = slots_of(&self.members, &self.tokens);
+        let after_giving = |shard: ShardId, slots: u64| (load(slots - 1, self.members[&shard].weight), Reverse(shard));
+        let mut donors: BinaryHeap<_> = kept.iter().map(|(&shard, &slots)| after_giving(shard, slots)).collect();
+        for given in 0u64.. {
+            let Some((left, Reverse(donor))) = donors.pop() else { break };
+            // Every shard keeps a slot, and gets one whatever its weight.
+            if left == 0 || (given >= count && left < load(given / count + 1, weight)) {
+                break;
+            }
+            let slots = kept.get_mut(&donor).expect("a donor is a member");
+            *slots -= 1;
+            donors.push(after_giving(donor, *slots));
+        }
+        kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::ring::{DEFAULT_WEIGHT, moves};
+    use crate::types::SLOT_COUNT;
+
+    fn shards(first: u32, last: u32) -> BTreeSet<ShardId> {
+        (first..=last).map(ShardId).collect()
+    }
+
+    fn migrations(old: &Ring, new: &Ring) -> usize {
+        moves(old, new).iter().map(|it| (it.from, it.to)).collect::<BTreeSet<_>>().len()
+    }
+
+    /// A ring in which neighbouring slots have different owners.
+    fn scattered(count: u32) -> Ring {
+        Ring::new().with_owners((0..u32::from(SLOT_COUNT)).map(|slot| ShardId(slot % count + 1)))
+    }
+
+    #[test]
+    fn doubling_takes_one_migration_for_each_new_shard() {
+        let mut ring = Ring::even(&shards(1, 1));
+        for count in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512] {
+            let old = ring.clone();
+            ring.grow(&shards(count + 1, 2 * count), DEFAULT_WEIGHT).unwrap();
+            assert_eq!((migrations(&old, &ring), ring.ranges().len()), (count as usize, 2 * count as usize));
+        }
+    }
+
+    #[test]
+    fn shares_are_even_and_migrations_fewer_than_shards() {
+        for (before, after) in [(1, 1000), (3, 4), (7, 12), (32, 33), (48, 100), (800, 801), (1000, 1024)] {
+            for old in [Ring::even(&shards(1, before)), scattered(before)] {
+                let (mut ring, coming) = (old.clone(), shards(before + 1, after));
+                ring.grow(&coming, DEFAULT_WEIGHT).unwrap();
+                let shares = ring.shares();
+                assert!(shares.len() == after as usize && migrations(&old, &ring) < after as usize);
+                assert!(shares.iter().all(|it| (f64::from(it.slots) - it.target).abs() < 1.0), "{before} to {after}");
+                assert!(moves(&old, &ring).iter().all(|it| it.to.is_some_and(|to| coming.contains(&to))));
+                assert!(ring.ranges().len() < old.ranges().len() + after as usize);
+                assert_eq!(Ring::decode(&ring.encode()), Ok(ring));
+            }
+        }
+    }
+
+    #[test]
+    fn removing_scattered_shards_takes_fewer_migrations_than_shards() {
+        let (old, mut ring) = (scattered(64), scattered(64));
+        ring.dissolve(&shards(33, 64));
+        assert_eq!(migrations(&old, &ring), 32);
+    }
+
+    #[test]
+    fn shares_follow_weights() {
+        let mut ring = Ring::even(&shards(1, 2));
+        ring.grow(&shards(3, 3), 2 * DEFAULT_WEIGHT).unwrap();
+        assert_eq!(ring.shares().iter().map(|it| it.slots).collect::<Vec<_>>(), [4096, 4096, 8192]);
+    }
+
+    #[test]
+    fn a_refused_growth_changes_nothing() {
+        let old = Ring::even(&shards(1, 2));
+        let mut ring = old.clone();
+        assert_eq!(ring.grow(&shards(2, 3), 1), Err(RingError::AlreadyMember(ShardId(2))));
+        assert_eq!(ring.grow(&shards(3, 3), 0), Err(RingError::NoWeight));
+        assert_eq!(ring.grow(&shards(3, u32::from(SLOT_COUNT) + 1), 1), Err(RingError::Full));
+        assert_eq!(ring, old);
+    }
+}
