@@ -264,6 +264,8 @@ async fn keep_house(server: Arc<Server>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
+        // The tickers of idle shards do this less often.
+        clock::pull();
         server.sample_memory();
         server.limit_memory_logs();
         server.evict_clients();

@@ -38,5 +38,6 @@ impl Shard {
     /// Notes the last applied entry. To be called with the store locked.
     pub(super) fn note_applied(&self, index: LogIndex) {
         self.applied.index.store(index.0, Ordering::Relaxed);
+        self.lifecycle.wake_ticker();
     }
 }

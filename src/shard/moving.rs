@@ -124,6 +124,7 @@ impl Shard {
         if wanted.as_ref().is_none_or(|wanted| !wanted.places_as(rules)) {
             *wanted = Some(Arc::clone(rules));
             self.keyspaces.settled.store(false, Ordering::Relaxed);
+            self.lifecycle.wake_ticker();
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod joining;
 mod open;
+mod rest;
 mod shutdown;
 pub(super) mod tasks;
 pub(super) mod ticker;
@@ -9,6 +10,7 @@ pub(super) mod ticker;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Shard;
+use rest::Alarm;
 use tasks::Tasks;
 
 /// Whether a shard runs and serves, and its background tasks.
@@ -22,6 +24,7 @@ pub(super) struct Lifecycle {
     out_of_service: AtomicBool,
     /// The proposer and the ticker, which keep the shard alive until they end.
     tasks: Tasks,
+    alarm: Alarm,
 }
 
 impl Lifecycle {
@@ -32,6 +35,7 @@ impl Lifecycle {
             stopped_in_passing: AtomicBool::new(false),
             out_of_service: AtomicBool::new(out_of_service),
             tasks: Tasks::default(),
+            alarm: Alarm::default(),
         }
     }
 
@@ -48,6 +52,12 @@ impl Lifecycle {
     #[inline]
     pub(super) fn is_out_of_service(&self) -> bool {
         self.out_of_service.load(Ordering::Relaxed)
+    }
+
+    /// Has the ticker tick soon, also if the shard was idle.
+    #[inline]
+    pub(super) fn wake_ticker(&self) {
+        self.alarm.ring();
     }
 
     /// Takes the replica out of service until the next [`Shard::note_service`].
@@ -67,6 +77,7 @@ impl Shard {
     pub(super) fn note_service(&self) {
         let is_out = self.lifecycle.is_stopped() || self.recovery.is_foreign();
         self.lifecycle.out_of_service.store(is_out, Ordering::Relaxed);
+        self.lifecycle.wake_ticker();
         if is_out {
             self.events.feeds().end("a replica of this node is out of service");
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::rest::rest_if_idle;
 use crate::clock;
 use crate::limits::{GARBAGE_STEP_ROWS, GARBAGE_STEPS_PER_TICK};
 use crate::shard::expiry::sweep_expired;
@@ -30,8 +31,11 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut stalled_since, mut cut_off_since) = (None, None);
     let mut retry_at = clock::instant();
+    let (mut leadership, mut ticked) = (shard.leadership(), None);
     while !shard.lifecycle.is_stopped() {
         interval.tick().await;
+        leadership.mark_unchanged();
+        let applied = shard.applied_index();
         clock::pull();
         if shard.space.is_engine_full() && clock::instant() >= retry_at {
             let begun = clock::instant();
@@ -46,7 +50,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         sweep_expired(&shard);
         sweep_garbage(&shard);
         shard.report_memory();
-        shard.events.watches().forget_overdue(shard.leadership().borrow().term);
+        shard.events.watches().forget_overdue(leadership.borrow().term);
         shard.serve_again();
         shard.maintain_locks();
         if shard.queue.has_deciding() || (shard.is_ahead_of_time(clock::now()) && shard.is_leader()) {
@@ -55,6 +59,10 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         }
         start_snapshot_if_due(&shard);
         moving::start_if_due(&shard);
+        // Not after the first tick behind an entry: the store may still have been locked.
+        if ticked.replace(applied) == Some(applied) && cut_off_since.is_none() {
+            rest_if_idle(&shard, applied, &mut leadership).await;
+        }
     }
 }
 

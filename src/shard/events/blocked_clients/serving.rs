@@ -14,6 +14,11 @@ use crate::storage::Kind;
 use crate::types::Db;
 
 impl Shard {
+    /// Whether a client waits for a key here.
+    pub(in crate::shard) fn has_blocked_clients(&self) -> bool {
+        self.events.blocked.any()
+    }
+
     /// Serves who waits for keys that the last applied entry has changed.
     pub(in crate::shard) fn serve_changed(self: &Arc<Self>) {
         if self.events.blocked.any() {

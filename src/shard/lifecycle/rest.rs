@@ -1,0 +1,94 @@
+//! The ticker of an idle shard rests: it ticks less often, until an entry is applied or the leadership changes.
+//!
+//! Work that comes without either, such as damage that a read has found, waits for the end of the rest at most.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+
+use crate::clock;
+use crate::raft::Leadership;
+use crate::shard::Shard;
+use crate::types::{LogIndex, UnixMs};
+
+/// The time between two ticks of an idle shard.
+const REST: Duration = Duration::from_millis(250);
+/// A shard does not rest if a key expires within this time, which is longer than a rest.
+const EXPIRY_HORIZON_MS: i64 = 2 * REST.as_millis() as i64;
+
+/// Ends the ticker's rest.
+#[derive(Default)]
+pub(in crate::shard) struct Alarm {
+    is_set: AtomicBool,
+    rung: Notify,
+}
+
+impl Alarm {
+    /// Wakes the ticker, if it rests.
+    #[inline]
+    pub(in crate::shard) fn ring(&self) {
+        if self.is_set.load(Relaxed) {
+            self.rung.notify_one();
+        }
+    }
+}
+
+/// Rests, if the shard has applied nothing since the entry `ticked` and has no work that time alone brings.
+pub(super) async fn rest_if_idle(shard: &Shard, ticked: LogIndex, leadership: &mut watch::Receiver<Leadership>) {
+    let alarm = &shard.lifecycle.alarm;
+    // Set before the store is locked: an entry is either seen there, or finds the alarm set.
+    alarm.is_set.store(true, Relaxed);
+    if is_idle(shard, ticked) {
+        tokio::select! {
+            () = tokio::time::sleep(REST) => {}
+            () = alarm.rung.notified() => {}
+            Ok(()) = leadership.changed() => {}
+        }
+    }
+    alarm.is_set.store(false, Relaxed);
+}
+
+fn is_idle(shard: &Shard, ticked: LogIndex) -> bool {
+    let is_troubled = shard.lifecycle.is_out_of_service()
+        || shard.damage().is_some()
+        || shard.space.is_engine_full()
+        || shard.log.is_stalled().is_some();
+    let is_awaited = !shard.queue.is_idle()
+        || shard.has_blocked_clients()
+        || (shard.queue.knows_locks() && shard.locked_slots() > 0);
+    if is_troubled || is_awaited {
+        return false;
+    }
+    let horizon = UnixMs(shard.read_time(clock::now()).0.saturating_add(EXPIRY_HORIZON_MS));
+    let Some(store) = shard.store.try_read() else { return false };
+    shard.applied_index() == ticked && !store.has_due(horizon) && !store.has_garbage() && !store.lacks_checksums()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::tests::{open_with_slots, run};
+    use crate::storage::EngineKind;
+    use crate::types::SlotSet;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_shard_rests_unless_it_has_applied_an_entry_or_a_key_is_about_to_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let shard = open_with_slots(dir.path(), EngineKind::Hash, SlotSet::all()).await;
+        shard.set_active_expire(false);
+        let before = shard.applied_index();
+        run(&shard, &[b"SET", b"k", b"v", b"EX", b"1000"]).await;
+        let rests = async {
+            while !shard.lifecycle.alarm.is_set.load(Relaxed) || !is_idle(&shard, shard.applied_index()) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), rests).await.expect("the ticker rests");
+        assert!(!is_idle(&shard, before));
+        run(&shard, &[b"PEXPIRE", b"k", b"400"]).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert!(!is_idle(&shard, shard.applied_index()));
+    }
+}
