@@ -10,6 +10,7 @@ use super::group::{Group, GroupError};
 use super::peers::{Member, Registry};
 use super::reads::ReadIndex;
 use super::tally::Tally;
+use super::ticks::tick_unless_alone;
 use super::votes::Votes;
 use crate::bus::Bus;
 use crate::types::NodeId;
@@ -18,7 +19,7 @@ impl Group {
     /// Makes what the bus's services and the group's own tasks share.
     pub(super) fn become_member(&self, bus: Arc<Bus>, votes: Votes) -> &Arc<Member> {
         self.member.get_or_init(|| {
-            Arc::new(Member {
+            let member = Arc::new(Member {
                 id: self.id(),
                 node: NodeId(*self.raft().node_id()),
                 dir: self.dir.clone(),
@@ -33,7 +34,9 @@ impl Group {
                 reads: ReadIndex::new(Arc::clone(&self.peers.urgent)),
                 receiver: Arc::default(),
                 copies: Arc::default(),
-            })
+            });
+            member.bus.runtime().spawn(tick_unless_alone(Arc::downgrade(&member), self.raft().server_metrics()));
+            member
         })
     }
 
@@ -48,7 +51,6 @@ impl Group {
         let bus = self.peers.bus.get_or_init(|| Arc::clone(bus));
         let member = self.become_member(Arc::clone(bus), votes);
         member.only_voter_trusts_itself().map_err(|source| self.io_error(source))?;
-        self.raft().runtime_config().tick(true);
         Registry::of(bus).add(member);
         Ok(())
     }

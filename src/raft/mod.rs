@@ -65,6 +65,7 @@ pub mod snapshot;
 pub mod state_machine;
 mod successor;
 mod tally;
+mod ticks;
 pub mod types;
 mod votes;
 mod wire;
