@@ -1,22 +1,40 @@
 //! The bytes of nodes.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use super::{LEAF_MAX_ITEMS, NODE_MAX_BYTES, Order, corrupt};
 use crate::codec::{push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
 
-fn take_varint(rest: &mut &[u8]) -> StorageResult<u64> {
-    let (value, used) = read_varint(rest).ok_or_else(|| corrupt("truncated number"))?;
+// These two run for every entry and item that is passed over, so they build no error.
+#[inline]
+fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let (value, used) = match **rest {
+        [low @ 0..0x80, ..] => (u64::from(low), 1),
+        [low, high @ 1..0x80, ..] => (u64::from(low & 0x7f) | (u64::from(high) << 7), 2),
+        _ => read_varint(rest)?,
+    };
     *rest = &rest[used..];
-    Ok(value)
+    Some(value)
 }
 
-fn take_run<'n>(rest: &mut &'n [u8]) -> StorageResult<&'n [u8]> {
-    let length = usize::try_from(take_varint(rest)?).unwrap_or(usize::MAX);
-    let (run, after) = rest.split_at_checked(length).ok_or_else(|| corrupt("truncated item"))?;
+#[inline]
+fn take_run<'n>(rest: &mut &'n [u8]) -> Option<&'n [u8]> {
+    let length = usize::try_from(take_varint(rest)?).ok()?;
+    let (run, after) = rest.split_at_checked(length)?;
     *rest = after;
-    Ok(run)
+    Some(run)
+}
+
+/// Replaces some bytes of a node.
+pub(super) fn replace(node: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
+    if new.len() > range.len() {
+        *node = [&node[..range.start], new, &node[range.end..]].concat();
+    } else {
+        node[range.start..range.start + new.len()].copy_from_slice(new);
+        node.drain(range.start + new.len()..range.end);
+    }
 }
 
 // ---- leafs ----
@@ -32,8 +50,12 @@ impl<'n> Items<'n> {
     }
 
     /// The next item.
+    #[inline]
     pub(super) fn next(&mut self) -> StorageResult<Option<&'n [u8]>> {
-        if self.rest.is_empty() { Ok(None) } else { take_run(&mut self.rest).map(Some) }
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        take_run(&mut self.rest).map(Some).ok_or_else(|| corrupt("truncated item"))
     }
 
     /// Steps over items and answers whether there were as many.
@@ -127,35 +149,101 @@ impl Entry<'_> {
     }
 }
 
-/// The entries of an inner node, in order.
-pub(super) struct Entries<'n> {
-    rest: &'n [u8],
-}
-
-impl<'n> Entries<'n> {
-    pub(super) fn of(inner: &'n [u8]) -> Self {
-        Self { rest: inner }
-    }
-
-    /// The next entry.
-    pub(super) fn next(&mut self) -> StorageResult<Option<Entry<'n>>> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
-        let node = take_varint(&mut self.rest)?;
-        let count = take_varint(&mut self.rest)?;
-        Ok(Some(Entry { node, count, separator: Cow::Borrowed(take_run(&mut self.rest)?) }))
-    }
+/// Node, count and separator of the next entry.
+#[inline]
+fn take_entry<'n>(rest: &mut &'n [u8]) -> Option<(u64, u64, &'n [u8])> {
+    Some((take_varint(rest)?, take_varint(rest)?, take_run(rest)?))
 }
 
 /// All entries of an inner node.
-pub(super) fn entries(inner: &[u8]) -> StorageResult<Vec<Entry<'_>>> {
+pub(super) fn entries(mut inner: &[u8]) -> StorageResult<Vec<Entry<'_>>> {
     let mut all = Vec::new();
-    let mut entries = Entries::of(inner);
-    while let Some(entry) = entries.next()? {
-        all.push(entry);
+    while !inner.is_empty() {
+        let (node, count, separator) = take_entry(&mut inner).ok_or_else(|| corrupt("truncated entry"))?;
+        all.push(Entry { node, count, separator: Cow::Borrowed(separator) });
     }
     if all.is_empty() { Err(corrupt("an inner node without entries")) } else { Ok(all) }
+}
+
+/// One entry of an inner node, found without decoding the others.
+pub(super) struct Child<'n> {
+    pub(super) entry: Entry<'n>,
+    /// Where the entry is in the node.
+    pub(super) bytes: Range<usize>,
+    /// Items below the entries before it.
+    pub(super) before: u64,
+}
+
+impl<'n> Child<'n> {
+    fn at_offset(inner: &'n [u8], start: usize, before: u64) -> Option<Self> {
+        let mut rest = &inner[start..];
+        let (node, count, separator) = take_entry(&mut rest)?;
+        let entry = Entry { node, count, separator: Cow::Borrowed(separator) };
+        Some(Self { entry, bytes: start..inner.len() - rest.len(), before })
+    }
+
+    /// The first entry.
+    pub(super) fn first(inner: &'n [u8]) -> StorageResult<Self> {
+        Self::at_offset(inner, 0, 0).ok_or_else(|| corrupt("an inner node without entries"))
+    }
+
+    /// The entry that has the item at `index`, in a node with `count` items below it.
+    pub(super) fn by_index(inner: &'n [u8], order: Order, count: u64, index: u64) -> StorageResult<Self> {
+        let found = if order == Order::Position && index > count / 2 {
+            Self::search_backwards(inner, count, index)
+        } else {
+            Self::search_forwards(inner, index)
+        };
+        found.ok_or_else(|| corrupt("an inner node that counts too few items"))
+    }
+
+    fn search_forwards(inner: &'n [u8], index: u64) -> Option<Self> {
+        let (mut rest, mut before) = (inner, 0);
+        loop {
+            let start = inner.len() - rest.len();
+            let (_, count, _) = take_entry(&mut rest)?;
+            if index - before < count {
+                return Self::at_offset(inner, start, before);
+            }
+            before += count;
+        }
+    }
+
+    /// Without separators an entry is three varints, and only the last byte of a varint has its high bit clear.
+    fn search_backwards(inner: &'n [u8], count: u64, index: u64) -> Option<Self> {
+        let varint_before = |end: usize| {
+            let (_, earlier) = inner[..end].split_last()?;
+            Some(earlier.iter().rposition(|&byte| byte < 0x80).map_or(0, |last| last + 1))
+        };
+        let (mut start, mut before) = (inner.len(), count);
+        loop {
+            let count_start = varint_before(start.checked_sub(1)?)?;
+            before = before.checked_sub(take_varint(&mut &inner[count_start..])?)?;
+            start = varint_before(count_start)?;
+            if before <= index {
+                return Self::at_offset(inner, start, before);
+            }
+        }
+    }
+
+    /// The entry below which an item sorts.
+    pub(super) fn by_item(inner: &'n [u8], item: &[u8]) -> StorageResult<Self> {
+        let search = || {
+            let mut rest = inner;
+            let (_, mut count, _) = take_entry(&mut rest)?;
+            let (mut start, mut before) = (0, 0);
+            while !rest.is_empty() {
+                let next_start = inner.len() - rest.len();
+                let (_, next_count, separator) = take_entry(&mut rest)?;
+                if separator > item {
+                    break;
+                }
+                (start, before, count) = (next_start, before + count, next_count);
+            }
+            Self::at_offset(inner, start, before)
+        };
+        search().ok_or_else(|| corrupt("truncated entry"))
+    }
 }
 
 /// An inner node.

@@ -1,7 +1,7 @@
 //! Finding and visiting items.
 
-use super::node::{self, Entries, Items};
-use super::{CountedBTree, NodeRows, corrupt};
+use super::node::{self, Child, Items};
+use super::{CountedBTree, LEAF_MAX_ITEMS, NodeRows, corrupt};
 use crate::storage::StorageResult;
 
 /// Bytes of the key of a node's row, of its entry in its parent, and of what a file adds.
@@ -34,18 +34,11 @@ impl CountedBTree {
         if index >= self.len {
             return Ok(None);
         }
-        let (mut node, mut index) = (self.root, index);
+        let (mut node, mut count, mut index) = (self.root, self.len, index);
         for _ in 0..self.height {
-            (node, index) = rows.with_node(self, node, |bytes| {
-                let mut entries = Entries::of(bytes);
-                let mut left = index;
-                while let Some(entry) = entries.next()? {
-                    if left < entry.count {
-                        return Ok((entry.node, left));
-                    }
-                    left -= entry.count;
-                }
-                Err(corrupt("an inner node that counts too few items"))
+            (node, count, index) = rows.with_node(self, node, |bytes| {
+                let child = Child::by_index(bytes, self.order, count, index)?;
+                Ok((child.entry.node, child.entry.count, index - child.before))
             })?;
         }
         rows.with_node(self, node, |bytes| {
@@ -99,17 +92,7 @@ impl CountedBTree {
         let (mut node, mut before) = (self.root, 0);
         for _ in 0..self.height {
             let (child, skipped) = rows.with_node(self, node, |bytes| {
-                let mut entries = Entries::of(bytes);
-                let mut last = entries.next()?.ok_or_else(|| corrupt("an inner node without entries"))?;
-                let mut skipped = 0;
-                while let Some(entry) = entries.next()? {
-                    if *entry.separator > *bound {
-                        break;
-                    }
-                    skipped += last.count;
-                    last = entry;
-                }
-                Ok((last.node, skipped))
+                Child::by_item(bytes, bound).map(|child| (child.entry.node, child.before))
             })?;
             node = child;
             before += skipped;
@@ -127,8 +110,8 @@ impl CountedBTree {
         visit: &mut VisitItem<'_>,
     ) -> StorageResult<()> {
         if from < self.len {
-            let mut skip = if reverse { self.len - 1 - from } else { from };
-            self.walk_node(rows, (self.root, self.height), &mut skip, reverse, visit)?;
+            let skip = if reverse { self.len - 1 - from } else { from };
+            self.walk_node(rows, (self.root, self.height, self.len), skip, reverse, visit)?;
         }
         Ok(())
     }
@@ -137,25 +120,29 @@ impl CountedBTree {
     fn walk_node(
         &self,
         rows: &impl NodeRows,
-        (node, height): (u64, u8),
-        skip: &mut u64,
+        (node, height, count): (u64, u8, u64),
+        skip: u64,
         reverse: bool,
         visit: &mut VisitItem<'_>,
     ) -> StorageResult<bool> {
         let Some(below) = height.checked_sub(1) else {
-            let skip = std::mem::take(skip);
             return rows.with_node(self, node, |bytes| walk_leaf(bytes, skip, reverse, visit));
         };
-        let mut children = rows.with_node(self, node, |bytes| {
-            Ok(node::entries(bytes)?.iter().map(|entry| (entry.node, entry.count)).collect::<Vec<_>>())
-        })?;
-        if reverse {
-            children.reverse();
+        let inner = rows.with_node(self, node, |bytes| Ok(bytes.to_vec()))?;
+        let index = if reverse { count.saturating_sub(skip + 1) } else { skip };
+        let Child { entry, bytes, before } = Child::by_index(&inner, self.order, count, index)?;
+        let skip = if reverse { (before + entry.count).saturating_sub(index + 1) } else { index - before };
+        // Most walks end in their first leaf, and need no other entry.
+        if !self.walk_node(rows, (entry.node, below, entry.count), skip, reverse, visit)? {
+            return Ok(false);
         }
-        for (child, count) in children {
-            if *skip >= count {
-                *skip -= count;
-            } else if !self.walk_node(rows, (child, below), skip, reverse, visit)? {
+        let rest = if reverse { &inner[..bytes.start] } else { &inner[bytes.end..] };
+        let mut others = if rest.is_empty() { Vec::new() } else { node::entries(rest)? };
+        if reverse {
+            others.reverse();
+        }
+        for entry in others {
+            if !self.walk_node(rows, (entry.node, below, entry.count), 0, reverse, visit)? {
                 return Ok(false);
             }
         }
@@ -174,7 +161,7 @@ fn walk_leaf(leaf: &[u8], skip: u64, reverse: bool, visit: &mut VisitItem<'_>) -
         }
         return Ok(true);
     }
-    let mut all = Vec::new();
+    let mut all = Vec::with_capacity(LEAF_MAX_ITEMS);
     while let Some(item) = items.next()? {
         all.push(item);
     }

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::node::{self, Entry, Items};
-use super::{CountedBTree, JOINED_MAX_BYTES, JOINED_MAX_ITEMS, NODE_SMALL_BYTES, NodeRows, NodeWriter};
+use super::node::{self, Child, Entry, Items};
+use super::{CountedBTree, JOINED_MAX_BYTES, JOINED_MAX_ITEMS, NODE_SMALL_BYTES, NodeRows, NodeWriter, corrupt};
 use crate::storage::StorageResult;
 
 impl CountedBTree {
@@ -35,8 +35,8 @@ impl CountedBTree {
     fn lower_root(&mut self, rows: &mut NodeWriter<'_>) -> StorageResult<()> {
         while self.height > 0 {
             let only = rows.with_node(self, self.root, |bytes| {
-                let entries = node::entries(bytes)?;
-                Ok((entries.len() == 1).then_some(entries[0].node))
+                let first = Child::first(bytes)?;
+                Ok((first.bytes.end == bytes.len()).then_some(first.entry.node))
             })?;
             let Some(only) = only else { break };
             rows.remove(self, self.root);
@@ -63,9 +63,28 @@ impl CountedBTree {
         }
         let old = rows.load(self, entry.node)?;
         let Some(below) = height.checked_sub(1) else {
-            let left = remove_from_leaf(&old, base, ranges)?;
+            let left = remove_from_leaf(&old, &span, ranges)?;
             return Ok(self.put_or_drop(rows, entry.node, left.1, left.0));
         };
+        // What is left of the only child that is affected, if it may have to be joined.
+        let mut small = None;
+        if let [range] = ranges
+            && range.start >= base
+            && let child = Child::by_index(&old, self.order, entry.count, range.start - base)?
+            && range.end <= base + child.before + child.entry.count
+        {
+            let left = self.remove_below(rows, &child.entry, below, base + child.before, ranges, join)?;
+            if join && left.as_ref().is_some_and(|left| left.bytes < NODE_SMALL_BYTES) {
+                small = left;
+            } else {
+                let encoded = match left {
+                    Some(left) => node::encode_entries(&[Entry { count: left.count, ..child.entry.clone() }]),
+                    None => Vec::new(),
+                };
+                let changed = [&old[..child.bytes.start], &encoded[..], &old[child.bytes.end..]].concat();
+                return Ok(self.put_or_drop(rows, entry.node, changed, entry.count - (range.end - range.start)));
+            }
+        }
         let mut kept: Vec<(Entry<'_>, Option<usize>)> = Vec::new();
         let mut start = base;
         for mut child in node::entries(&old)? {
@@ -74,6 +93,9 @@ impl CountedBTree {
             let behind = ranges.partition_point(|range| range.start < end);
             if first >= behind {
                 kept.push((child, None));
+            } else if let Some(left) = small.take() {
+                child.count = left.count;
+                kept.push((child, Some(left.bytes)));
             } else if let Some(left) = self.remove_below(rows, &child, below, start, &ranges[first..behind], join)? {
                 child.count = left.count;
                 kept.push((child, Some(left.bytes)));
@@ -169,21 +191,22 @@ struct Left {
     bytes: usize,
 }
 
-/// Number and bytes of the items of a leaf that no range covers.
-fn remove_from_leaf(leaf: &[u8], base: u64, ranges: &[Range<u64>]) -> StorageResult<(u64, Vec<u8>)> {
+/// Number and bytes of the items of a leaf that no range covers. Each range overlaps `span`, the indexes of its items.
+fn remove_from_leaf(leaf: &[u8], span: &Range<u64>, ranges: &[Range<u64>]) -> StorageResult<(u64, Vec<u8>)> {
     let mut kept = Vec::with_capacity(leaf.len());
     let mut items = Items::of(leaf);
-    let (mut index, mut offset, mut count) = (base, 0, 0);
-    let mut ranges = ranges.iter().peekable();
-    while items.next()?.is_some() {
-        let end = leaf.len() - items.remaining();
-        while ranges.next_if(|range| range.end <= index).is_some() {}
-        if ranges.peek().is_none_or(|range| index < range.start) {
-            kept.extend_from_slice(&leaf[offset..end]);
-            count += 1;
+    let (mut index, mut count) = (span.start, span.end - span.start);
+    for range in ranges {
+        let (start, end) = (range.start.max(span.start), range.end.min(span.end));
+        let from = leaf.len() - items.remaining();
+        let has_kept = items.skip(start - index)?;
+        kept.extend_from_slice(&leaf[from..leaf.len() - items.remaining()]);
+        if !has_kept || !items.skip(end - start)? {
+            return Err(corrupt("a leaf with too few items"));
         }
-        index += 1;
-        offset = end;
+        count -= end - start;
+        index = end;
     }
+    kept.extend_from_slice(&leaf[leaf.len() - items.remaining()..]);
     Ok((count, kept))
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::node::{self, Entry, Growth, INNER_PART, Items, LEAF_PART};
+use super::node::{self, Child, Entry, Growth, INNER_PART, Items, LEAF_PART};
 use super::{CountedBTree, LazyView, NODE_MAX_BYTES, NodeRows, Order, corrupt, missing};
 use crate::storage::StorageResult;
 use crate::storage::rows::RowEngine;
@@ -192,7 +192,7 @@ impl CountedBTree {
         count: u64,
         splice: Splice<'_>,
     ) -> StorageResult<(Vec<Entry<'static>>, u64)> {
-        let old = rows.load(self, node)?;
+        let mut old = rows.load(self, node)?;
         let Some(below) = height.checked_sub(1) else {
             let (start, index) = match splice.place {
                 Place::Index(index) if index == count => (old.len(), index),
@@ -207,21 +207,33 @@ impl CountedBTree {
             if !items.skip(splice.removed)? {
                 return Err(corrupt("a leaf with too few items"));
             }
-            let new = [&old[..start], splice.items, &old[old.len() - items.remaining()..]].concat();
+            let end = old.len() - items.remaining();
+            node::replace(&mut old, start..end, splice.items);
             let count = count + splice.added - splice.removed;
-            return Ok((self.write_leafs(rows, node, new, count, splice.growth)?, index));
+            return Ok((self.write_leafs(rows, node, old, count, splice.growth)?, index));
         };
-        let mut entries = node::entries(&old)?;
-        let (at, before) = choose(&entries, splice.place);
+        let Child { entry, bytes, before } = match splice.place {
+            // The place behind the last item is in the last leaf.
+            Place::Index(index) => Child::by_index(&old, self.order, count, index.min(count.saturating_sub(1)))?,
+            Place::Item(item) => Child::by_item(&old, item)?,
+        };
         let place = match splice.place {
             Place::Index(index) => Place::Index(index - before),
             by_item @ Place::Item(_) => by_item,
         };
-        let child = (entries[at].node, below);
-        let (mut new, index) = self.splice_node(rows, child, entries[at].count, Splice { place, ..splice })?;
-        new[0].separator = std::mem::take(&mut entries[at].separator).into_owned().into();
-        entries.splice(at..=at, new);
-        Ok((self.write_inners(rows, node, entries, splice.growth), before + index))
+        let (new, index) = self.splice_node(rows, (entry.node, below), entry.count, Splice { place, ..splice })?;
+        let encoded = {
+            let mut new: Vec<Entry<'_>> = new;
+            new[0].separator = entry.separator;
+            node::encode_entries(&new)
+        };
+        node::replace(&mut old, bytes, &encoded);
+        if old.len() > NODE_MAX_BYTES {
+            return Ok((self.write_inners(rows, node, node::entries(&old)?, splice.growth), before + index));
+        }
+        rows.put(self, node, old);
+        let count = count + splice.added - splice.removed;
+        Ok((vec![Entry { node, count, separator: Cow::default() }], before + index))
     }
 
     /// Writes a leaf, in parts where it is too large; the first part keeps its number.
@@ -287,21 +299,4 @@ impl CountedBTree {
         }
         written
     }
-}
-
-/// The entry below which a place is, and how many items are before it.
-fn choose(entries: &[Entry<'_>], place: Place<'_>) -> (usize, u64) {
-    let (mut at, mut before) = (0, 0);
-    while let Some(next) = entries.get(at + 1) {
-        let passed = match place {
-            Place::Index(index) => index >= before + entries[at].count,
-            Place::Item(item) => *next.separator <= *item,
-        };
-        if !passed {
-            break;
-        }
-        before += entries[at].count;
-        at += 1;
-    }
-    (at, before)
 }
