@@ -231,7 +231,7 @@ with_ignored_settings! {
         /// Storage engine for keys that match no `[[keyspace]]`. `hash` is in memory, `lsm` (RocksDB) is on disk and
         /// suits heavy writes, and `btree` (LMDB) is on disk and ordered by key.
         DefaultEngine: "default-engine", Kind::Enum(&["hash", "lsm", "btree"]), "hash", START;
-        /// Size of the block cache, shared by all LSM engines.
+        /// Size of the cache shared by all LSM engines. Half holds small rows, and half holds blocks of the files.
         LsmBlockCacheBytes: "lsm-block-cache-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "256mb", START;
         /// Total size of the write buffers (memtables) of all LSM engines.
         LsmWriteBufferBytes: "lsm-write-buffer-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "128mb", START;

@@ -9,8 +9,17 @@
 //! is synced. A snapshot does the same where nobody writes, and then only waits: what is written meanwhile goes to the
 //! next memtable, since the log may not have it yet.
 //!
-//! Block cache and write buffers are shared by all instances of the process and fill only as they
+//! Row cache, block cache and write buffers are shared by all instances of the process and fill only as they
 //! are used, so that an idle shard costs little.
+
+mod gaps;
+#[allow(unsafe_code, reason = "memory that the allocator does not count; see the module")]
+mod mapping;
+mod row_cache;
+mod view;
+
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::path::Path;
@@ -19,9 +28,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LogLevel, Options, ReadOptions,
-    WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LogLevel, LruCacheOptions,
+    Options, WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
 };
+
+pub(super) use view::walk_rows;
+
+use row_cache::RowCache;
+use view::{LsmView, Shortcuts};
 
 use super::damage::DamageReport;
 use super::dead_ranges::DeadRanges;
@@ -29,7 +43,7 @@ use super::format::RowRange;
 use super::frozen::PinnedRows;
 use super::options::{LogSync, RowOptions};
 use super::pinned;
-use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
+use super::store::{FrozenRows, OrderedStore, Rows, StoreView};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
@@ -43,7 +57,20 @@ const WRITE_BUFFER_COUNT: i32 = 3;
 const MEMTABLE_RANGES_MAX: u64 = 1024;
 /// Share of tombstones among its rows at which a file is compacted at once.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
-const BACKGROUND_JOBS: i32 = 2;
+/// Most flushes and compactions at a time, in the whole process.
+const BACKGROUND_JOBS_MAX: usize = 16;
+/// Files in level 0 at which writes wait for a compaction.
+const LEVEL_0_FILES_MAX: i32 = 36;
+/// Backlog of compactions at which writes wait.
+const COMPACTION_BACKLOG_MAX_BYTES: usize = 256 << 30;
+/// The row cache takes half of the cache's budget, up to this.
+const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
+/// Least size of a shard of the block cache. A block that is larger than its shard is never cached.
+const CACHE_SHARD_MIN_BYTES: usize = 8 << 20;
+const CACHE_SHARD_BITS_MAX: u32 = 6;
+/// Closes a block before a row that does not fit, once 1 % of the block is filled. By default that takes 90 %, so small rows
+/// share the block of a huge one, and reading them reads it. At 100 RocksDB turns the rule off. The crate has no setter for it.
+const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=99;}";
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Share of a memtable that its own bloom filter takes; it answers "no such key" for new keys.
 const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
@@ -56,6 +83,7 @@ const WRITTEN_OUT_WITHIN: Duration = Duration::from_secs(300);
 
 /// What all instances of the process share; made by the first one.
 struct Shared {
+    rows: RowCache,
     cache: Cache,
     /// Counts what all memtables take, and never has one written out.
     buffers: WriteBufferManager,
@@ -65,15 +93,33 @@ struct Shared {
 
 fn shared(options: &RowOptions) -> &'static Shared {
     static SHARED: OnceLock<Shared> = OnceLock::new();
-    SHARED.get_or_init(|| Shared {
-        cache: Cache::new_lru_cache(options.lsm_block_cache_bytes),
-        buffers: WriteBufferManager::new_write_buffer_manager(usize::MAX >> 1, false),
-        buffers_max_bytes: options.lsm_write_buffer_bytes as u64,
-        open: AtomicU64::new(0),
+    SHARED.get_or_init(|| {
+        let rows = RowCache::new((options.lsm_block_cache_bytes / 2).min(ROW_CACHE_MAX_BYTES));
+        Shared {
+            cache: block_cache(options.lsm_block_cache_bytes - rows.capacity_bytes()),
+            rows,
+            buffers: WriteBufferManager::new_write_buffer_manager(usize::MAX >> 1, false),
+            buffers_max_bytes: options.lsm_write_buffer_bytes as u64,
+            open: AtomicU64::new(0),
+        }
     })
 }
 
-fn database_options(shared: &Shared, files_max: i32) -> Options {
+fn block_cache(bytes: usize) -> Cache {
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(bytes);
+    options.set_num_shard_bits((bytes / CACHE_SHARD_MIN_BYTES).max(1).ilog2().min(CACHE_SHARD_BITS_MAX).cast_signed());
+    Cache::new_lru_cache_opts(&options)
+}
+
+/// All engines share RocksDB's thread pools, which grow to the largest number that one engine asks for. A quarter of the threads
+/// flush, at least one, and the others compact.
+fn background_jobs() -> i32 {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    (cores + 1).min(BACKGROUND_JOBS_MAX) as i32
+}
+
+fn database_options(shared: &Shared, files_max: i32) -> StorageResult<Options> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&shared.cache);
     table.set_block_size(BLOCK_BYTES);
@@ -89,14 +135,20 @@ fn database_options(shared: &Shared, files_max: i32) -> Options {
     table.set_format_version(5);
 
     let mut options = Options::default();
-    options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
+    let mut options = options.get_options_from_string(LARGE_ROWS_APART)?;
+    options.create_if_missing(true);
     options.set_write_buffer_manager(&shared.buffers);
     options.set_write_buffer_size(WRITE_BUFFER_NEVER_BYTES);
     options.set_max_write_buffer_number(WRITE_BUFFER_COUNT);
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_SHARE);
-    options.set_max_background_jobs(BACKGROUND_JOBS);
+    options.set_max_background_jobs(background_jobs());
+    // A manual flush waits, under the store's lock, wherever RocksDB would merely slow writes down. So there is no such stage.
+    options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_MAX);
+    options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_MAX);
+    options.set_soft_pending_compaction_bytes_limit(COMPACTION_BACKLOG_MAX_BYTES);
+    options.set_hard_pending_compaction_bytes_limit(COMPACTION_BACKLOG_MAX_BYTES);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.add_compact_on_deletion_collector_factory(0, 0, TOMBSTONES_MAX_SHARE);
@@ -106,7 +158,7 @@ fn database_options(shared: &Shared, files_max: i32) -> Options {
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(LOG_FILE_BYTES);
-    options
+    Ok(options)
 }
 
 /// A RocksDB directory.
@@ -119,6 +171,7 @@ pub(super) struct LsmStore {
     /// Ranges removed since the memtable was begun.
     ranges: AtomicU64,
     dead: DeadRanges,
+    shortcuts: Shortcuts,
     damage: DamageReport,
 }
 
@@ -127,7 +180,7 @@ impl LsmStore {
     pub(super) fn open(path: &Path, options: &RowOptions) -> StorageResult<Self> {
         crate::disk::create_dir_all(path)?;
         let shared = shared(options);
-        let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max), path)?);
+        let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max)?, path)?);
         shared.open.fetch_add(1, Ordering::Relaxed);
         Ok(Self {
             db,
@@ -136,6 +189,7 @@ impl LsmStore {
             closed: Arc::default(),
             ranges: AtomicU64::new(0),
             dead: DeadRanges::default(),
+            shortcuts: Shortcuts::new(&shared.rows),
             damage: DamageReport::default(),
         })
     }
@@ -217,7 +271,7 @@ impl Drop for LsmStore {
 
 impl OrderedStore for LsmStore {
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>> {
-        Ok(Box::new(LsmView { db: &self.db, damage: &self.damage }))
+        Ok(Box::new(LsmView { db: &self.db, shortcuts: &self.shortcuts, damage: &self.damage }))
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
@@ -234,7 +288,7 @@ impl OrderedStore for LsmStore {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(batch, &options)?;
+        self.shortcuts.write(rows, removed, || self.db.write_opt(batch, &options))?;
         self.dead.note(&self.db, removed);
         self.ranges.fetch_add(removed.len() as u64, Ordering::Relaxed);
         Ok(())
@@ -284,7 +338,7 @@ impl OrderedStore for LsmStore {
         let sharers = self.shared.open.load(Ordering::Relaxed).max(1);
         let memory = self.property(properties::CUR_SIZE_ALL_MEM_TABLES)
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
-            + self.shared.cache.get_usage() as u64 / sharers;
+            + (self.shared.cache.get_usage() + self.shared.rows.used_bytes()) as u64 / sharers;
         let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
         // The deepest of RocksDB's seven levels has the most rows. A level without files answers -1.
         let ratio_at =
@@ -296,73 +350,5 @@ impl OrderedStore for LsmStore {
 
     fn stored_bytes(&self) -> u64 {
         self.property(properties::CUR_SIZE_ALL_MEM_TABLES) + self.property(properties::TOTAL_SST_FILES_SIZE)
-    }
-}
-
-/// Reads go to the database as it is: nothing is written while a view is alive.
-struct LsmView<'a> {
-    db: &'a DB,
-    damage: &'a DamageReport,
-}
-
-impl StoreView for LsmView<'_> {
-    fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        if let Some(value) = self.damage.watch(self.db.get_pinned(row).map_err(StorageError::from))? {
-            found(&value);
-        }
-        Ok(())
-    }
-
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        self.damage.watch(walk_rows(self.db, ReadOptions::default(), (start, end), reverse, visit))
-    }
-}
-
-/// Visits the rows between two bounds.
-pub(super) fn walk_rows(
-    db: &DB,
-    mut options: ReadOptions,
-    (start, end): (&[u8], &[u8]),
-    reverse: bool,
-    visit: &mut VisitRow<'_>,
-) -> StorageResult<()> {
-    options.set_iterate_lower_bound(start);
-    options.set_iterate_upper_bound(end);
-    let mut rows = db.raw_iterator_opt(options);
-    if reverse {
-        rows.seek_to_last();
-    } else {
-        rows.seek_to_first();
-    }
-    while let Some((row, value)) = rows.item() {
-        if !visit(row, value)? {
-            return Ok(());
-        }
-        if reverse {
-            rows.prev();
-        } else {
-            rows.next();
-        }
-    }
-    Ok(rows.status()?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_sync_does_not_wait_for_what_is_written_meanwhile() {
-        let closed = AtomicU64::new(7);
-        let mut looks = 0;
-        // Two wait at the beginning; with each that is written out another is closed.
-        wait_until_written_out(&closed, 7, &mut || {
-            looks += 1;
-            assert!(looks <= 4, "both are in files");
-            closed.fetch_add(1, Ordering::Relaxed);
-            Ok(2)
-        })
-        .unwrap();
-        assert_eq!(looks, 3, "it waits for both");
     }
 }

@@ -1,0 +1,42 @@
+//! Zeroed memory outside the allocator.
+//!
+//! `maxmemory` is compared with what the allocator has handed out, and must not count the caches of the disk engines.
+
+use std::ptr::{self, NonNull};
+
+/// An anonymous mapping. Its pages become resident when they are first written.
+pub(super) struct Mapping {
+    start: NonNull<u8>,
+    bytes: usize,
+}
+
+// SAFETY: the mapping is owned like a `Box<[u8]>`, and belongs to no thread.
+unsafe impl Send for Mapping {}
+
+impl Mapping {
+    /// `None` if the kernel refuses.
+    pub(super) fn new(bytes: usize) -> Option<Self> {
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+        // SAFETY: a new anonymous mapping at an address of the kernel's choice affects no existing memory.
+        let start = unsafe { libc::mmap(ptr::null_mut(), bytes, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) };
+        if start == libc::MAP_FAILED {
+            return None;
+        }
+        // With huge pages, a few rows would make the whole cache resident. A kernel without them refuses the advice.
+        // SAFETY: the range is the new mapping, and the advice does not change its contents.
+        unsafe { libc::madvise(start, bytes, libc::MADV_NOHUGEPAGE) };
+        Some(Self { start: NonNull::new(start.cast())?, bytes })
+    }
+
+    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+        // SAFETY: the range is mapped until `drop`, was initialised by the kernel, and is reachable only through `self`.
+        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.bytes) }
+    }
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        // SAFETY: the range is this mapping, and no reference to it outlives `self`.
+        unsafe { libc::munmap(self.start.as_ptr().cast(), self.bytes) };
+    }
+}

@@ -1,0 +1,277 @@
+//! A write-through cache of small rows, shared by all LSM engines.
+//!
+//! A lookup in RocksDB searches the memtables, and a filter, an index and a block for each level, even if all are in memory. A
+//! lookup here reads one bucket and one record. RocksDB's own row cache is per file, so it saves only the last of those steps.
+//!
+//! ```text
+//! bucket := slot{8}       slot := tag: 16 bits | position of a record: 48 bits, in units of 8 bytes
+//! record := owner: u64 | row length: u16 | value length: u16 | room for the value: u16 | row | value | padding
+//! ```
+//!
+//! Records are appended to a ring, which overwrites the oldest. Positions only grow, so a slot is valid while its position is
+//! less than one lap behind, and eviction takes no work. A row has at most one valid slot.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+use super::mapping::Mapping;
+use crate::storage::keyed_hash::keyed_hash;
+use crate::storage::rows::format::ROW_KEY_MAX_BYTES;
+
+/// Independently locked parts.
+const STRIPES: usize = 64;
+/// A smaller stripe would hold only a few of the largest records.
+const STRIPE_MIN_BYTES: usize = 16 << 10;
+/// Longest value that is cached. The nodes of counted trees fit.
+const VALUE_MAX_BYTES: usize = 2048;
+/// Longer values get room up to a multiple of twice this, so that a node that grows stays in its record.
+const EXACT_MAX_BYTES: usize = 512;
+const HEADER_BYTES: usize = 14;
+const ALIGN_BYTES: usize = 8;
+const SLOT_BYTES: usize = 8;
+const BUCKET_BYTES: usize = 64;
+/// The ring is this many times as large as the buckets.
+const RING_PER_INDEX: usize = 8;
+const POSITION_MASK: u64 = (1 << 48) - 1;
+
+/// A copy of a cached value.
+pub(super) type Value = SmallVec<[u8; 256]>;
+
+/// The rows of one engine. Taking a new owner drops them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Owner(pub(super) u64);
+
+impl Owner {
+    pub(super) fn unused() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+pub(super) struct RowCache {
+    /// Empty if the cache is disabled.
+    stripes: Vec<Mutex<Stripe>>,
+}
+
+impl RowCache {
+    /// A cache of at most `bytes`. It is disabled if that is too little, or cannot be mapped.
+    pub(super) fn new(bytes: usize) -> Self {
+        let stripes: Option<Vec<_>> = (0..STRIPES).map(|_| Stripe::new(bytes / STRIPES).map(Mutex::new)).collect();
+        Self { stripes: stripes.unwrap_or_default() }
+    }
+
+    /// The most memory that it takes.
+    pub(super) fn capacity_bytes(&self) -> usize {
+        self.sum(|stripe| stripe.index_bytes + stripe.ring_bytes)
+    }
+
+    /// The memory of the records, with their share of the buckets.
+    pub(super) fn used_bytes(&self) -> usize {
+        let records = self.sum(Stripe::filled_bytes);
+        records + records / RING_PER_INDEX
+    }
+
+    fn sum(&self, bytes: impl Fn(&Stripe) -> usize) -> usize {
+        self.stripes.iter().map(|stripe| bytes(&stripe.lock())).sum()
+    }
+
+    /// The value is copied because the caller may look up other rows while it reads this one.
+    pub(super) fn get(&self, owner: Owner, row: &[u8]) -> Option<Value> {
+        let key = Key::new(owner, row);
+        let mut stripe = self.stripes.get(key.stripe())?.lock();
+        let found = stripe.find(&key)?;
+        let start = found.record + HEADER_BYTES + row.len();
+        Some(Value::from_slice(&stripe.memory.bytes_mut()[start..start + found.value_bytes]))
+    }
+
+    /// Notes the value of a row; `None` if it was removed.
+    pub(super) fn set(&self, owner: Owner, row: &[u8], value: Option<&[u8]>) {
+        let key = Key::new(owner, row);
+        if let Some(stripe) = self.stripes.get(key.stripe()) {
+            let fits = |value: &&[u8]| value.len() <= VALUE_MAX_BYTES && row.len() <= ROW_KEY_MAX_BYTES;
+            stripe.lock().set(&key, value.filter(fits));
+        }
+    }
+}
+
+struct Key<'r> {
+    owner: Owner,
+    row: &'r [u8],
+    hash: u64,
+}
+
+impl<'r> Key<'r> {
+    fn new(owner: Owner, row: &'r [u8]) -> Self {
+        Self { owner, row, hash: keyed_hash(row) ^ owner.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) }
+    }
+
+    fn stripe(&self) -> usize {
+        self.hash as usize % STRIPES
+    }
+
+    fn tag(&self) -> u64 {
+        self.hash & !POSITION_MASK
+    }
+}
+
+/// A row's slot and record, as offsets in the stripe's memory.
+#[derive(Clone, Copy)]
+struct Found {
+    slot: usize,
+    record: usize,
+    value_bytes: usize,
+    room_bytes: usize,
+}
+
+/// Buckets, followed by the ring.
+#[repr(align(64))]
+struct Stripe {
+    memory: Mapping,
+    index_bytes: usize,
+    ring_bytes: usize,
+    /// Position of the next record. It starts at two laps, so that a slot of zeros is invalid.
+    head: usize,
+}
+
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
+    u64::from_ne_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+}
+
+fn read_length(bytes: &[u8], at: usize) -> usize {
+    usize::from(u16::from_ne_bytes([bytes[at], bytes[at + 1]]))
+}
+
+fn write_length(bytes: &mut [u8], at: usize, length: usize) {
+    bytes[at..at + 2].copy_from_slice(&(length as u16).to_ne_bytes());
+}
+
+impl Stripe {
+    fn new(bytes: usize) -> Option<Self> {
+        if bytes < STRIPE_MIN_BYTES {
+            return None;
+        }
+        let index_bytes = bytes / (RING_PER_INDEX + 1) / BUCKET_BYTES * BUCKET_BYTES;
+        let ring_bytes = index_bytes * RING_PER_INDEX;
+        Some(Self { memory: Mapping::new(index_bytes + ring_bytes)?, index_bytes, ring_bytes, head: 2 * ring_bytes })
+    }
+
+    fn filled_bytes(&self) -> usize {
+        (self.head - 2 * self.ring_bytes).min(self.ring_bytes)
+    }
+
+    /// The offsets of the slots that a row may have.
+    fn slots(&self, key: &Key<'_>) -> impl Iterator<Item = usize> + use<> {
+        let buckets = (self.index_bytes / BUCKET_BYTES) as u64;
+        let bucket = (u64::from((key.hash >> 8) as u32) * buckets) >> 32;
+        let start = bucket as usize * BUCKET_BYTES;
+        (start..start + BUCKET_BYTES).step_by(SLOT_BYTES)
+    }
+
+    fn find(&mut self, key: &Key<'_>) -> Option<Found> {
+        let slots = self.slots(key);
+        let memory = self.memory.bytes_mut();
+        for slot in slots {
+            let entry = read_u64(memory, slot);
+            let position = (entry & POSITION_MASK) as usize * ALIGN_BYTES;
+            if entry & !POSITION_MASK != key.tag() || position + self.ring_bytes < self.head {
+                continue;
+            }
+            let record = self.index_bytes + position % self.ring_bytes;
+            let row = &memory[record + HEADER_BYTES..][..read_length(memory, record + 8)];
+            if read_u64(memory, record) == key.owner.0 && row == key.row {
+                let (value_bytes, room_bytes) = (read_length(memory, record + 10), read_length(memory, record + 12));
+                return Some(Found { slot, record, value_bytes, room_bytes });
+            }
+        }
+        None
+    }
+
+    fn set(&mut self, key: &Key<'_>, value: Option<&[u8]>) {
+        let found = self.find(key);
+        let Some(value) = value else {
+            if let Some(found) = found {
+                self.memory.bytes_mut()[found.slot..found.slot + SLOT_BYTES].fill(0);
+            }
+            return;
+        };
+        let record = match found {
+            Some(found) if value.len() <= found.room_bytes => found.record,
+            Some(found) => self.append(key, found.slot, value.len()),
+            None => {
+                let slot = self.oldest_slot(key);
+                self.append(key, slot, value.len())
+            }
+        };
+        let record = &mut self.memory.bytes_mut()[record..];
+        write_length(record, 10, value.len());
+        record[HEADER_BYTES + key.row.len()..][..value.len()].copy_from_slice(value);
+    }
+
+    fn oldest_slot(&mut self, key: &Key<'_>) -> usize {
+        let slots = self.slots(key);
+        let memory = self.memory.bytes_mut();
+        slots.min_by_key(|&slot| read_u64(memory, slot) & POSITION_MASK).expect("a bucket has slots")
+    }
+
+    /// Adds a record without its value, points the slot at it, and returns its offset.
+    fn append(&mut self, key: &Key<'_>, slot: usize, value_bytes: usize) -> usize {
+        let wanted = if value_bytes <= EXACT_MAX_BYTES {
+            value_bytes
+        } else {
+            value_bytes.next_multiple_of(2 * EXACT_MAX_BYTES)
+        };
+        let before_value = HEADER_BYTES + key.row.len();
+        let bytes = (before_value + wanted).next_multiple_of(ALIGN_BYTES);
+        if self.head % self.ring_bytes + bytes > self.ring_bytes {
+            self.head = self.head.next_multiple_of(self.ring_bytes);
+        }
+        let entry = key.tag() | ((self.head / ALIGN_BYTES) as u64 & POSITION_MASK);
+        let record = self.index_bytes + self.head % self.ring_bytes;
+        self.head += bytes;
+        let memory = self.memory.bytes_mut();
+        memory[slot..slot + SLOT_BYTES].copy_from_slice(&entry.to_ne_bytes());
+        memory[record..record + 8].copy_from_slice(&key.owner.0.to_ne_bytes());
+        write_length(memory, record + 8, key.row.len());
+        write_length(memory, record + 12, bytes - before_value);
+        memory[record + HEADER_BYTES..record + before_value].copy_from_slice(key.row);
+        record
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::types::rng::Rng;
+
+    #[test]
+    fn a_hit_is_the_last_value_however_often_the_ring_wraps() {
+        let cache = RowCache::new(STRIPES * STRIPE_MIN_BYTES);
+        let owners = [Owner::unused(), Owner::unused()];
+        let (mut rng, mut model, mut hits) = (Rng::new(1), BTreeMap::new(), 0);
+        for step in 0..200_000_u32 {
+            let (owner, row) = (owners[rng.below(2) as usize], rng.below(4_000).to_string().into_bytes());
+            if let Some(value) = cache.get(owner, &row) {
+                assert_eq!(model.get(&(owner.0, row.clone())), Some(&Some(value.to_vec())));
+                hits += 1;
+            }
+            let longest = [20, 100, 600, 2_200][rng.below(4) as usize];
+            let value = (rng.below(10) > 0).then(|| vec![step as u8; rng.below(longest) as usize]);
+            cache.set(owner, &row, value.as_deref());
+            model.insert((owner.0, row), value);
+        }
+        assert!((10_000..150_000).contains(&hits), "{hits} hits");
+        assert_eq!(cache.used_bytes(), cache.capacity_bytes());
+        assert!(cache.capacity_bytes() <= STRIPES * STRIPE_MIN_BYTES);
+    }
+
+    #[test]
+    fn a_cache_without_room_holds_nothing() {
+        let (cache, owner) = (RowCache::new(1_000), Owner::unused());
+        cache.set(owner, b"row", Some(b"value"));
+        assert_eq!((cache.get(owner, b"row"), cache.capacity_bytes()), (None, 0));
+    }
+}

@@ -1,0 +1,200 @@
+//! What the LSM store reads and skips, and that its shortcuts change no result.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use rocksdb::{CompactionDecision, PerfContext, PerfMetric, ReadOptions};
+
+use super::*;
+use crate::storage::Engine;
+use crate::storage::rows::RowEngine;
+use crate::storage::rows::tests::{NOW, at};
+use crate::storage::streams::{EditStream, IdRange, Owner, Pending, StreamEngine, Threshold, Trim};
+use crate::types::StreamId;
+use crate::types::rng::Rng;
+
+#[test]
+fn a_sync_does_not_wait_for_what_is_written_meanwhile() {
+    let closed = AtomicU64::new(7);
+    let mut looks = 0;
+    // Two wait at the beginning; with each that is written out another is closed.
+    wait_until_written_out(&closed, 7, &mut || {
+        looks += 1;
+        assert!(looks <= 4, "both are in files");
+        closed.fetch_add(1, Ordering::Relaxed);
+        Ok(2)
+    })
+    .unwrap();
+    assert_eq!(looks, 3, "it waits for both");
+}
+
+/// What RocksDB counts on this thread during `work`.
+fn counted(metric: PerfMetric, work: impl FnOnce()) -> u64 {
+    let mut context = PerfContext::default();
+    context.reset();
+    work();
+    context.metric(metric)
+}
+
+fn open(path: &Path) -> LsmStore {
+    LsmStore::open(path, &RowOptions::default()).unwrap()
+}
+
+fn get(store: &LsmStore, row: &[u8]) -> Option<Vec<u8>> {
+    let mut found = None;
+    store.view().unwrap().get(row, &mut |value| found = Some(value.to_vec())).unwrap();
+    found
+}
+
+fn numbered(number: u64) -> Vec<u8> {
+    format!("E{number:05}").into_bytes()
+}
+
+#[test]
+fn reads_agree_with_a_model_amid_runs_of_tombstones() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut rng, mut model) = (open(dir.path()), Rng::new(3), BTreeMap::new());
+    for step in 0..600_u64 {
+        let (first, removes) = (rng.below(2_000), rng.below(2) == 0);
+        let count = 1 + rng.below(if removes { 400 } else { 20 });
+        let value = (!removes).then(|| vec![step as u8; rng.below(3_000) as usize]);
+        let rows: Rows = (first..first + count).map(|number| (numbered(number), value.clone())).collect();
+        store.write(&rows, &[]).unwrap();
+        model.extend(rows);
+        if step % 200 == 100 {
+            store.sync_job()().unwrap();
+        }
+        for reverse in [false, true] {
+            let start = rng.below(2_000);
+            let (start, end) = (numbered(start), numbered(start + 1 + rng.below(1_500)));
+            let live = model.range(start.clone()..end.clone()).filter(|(_, value)| value.is_some());
+            let mut expected: Vec<Vec<u8>> = live.map(|(row, _)| row.clone()).collect();
+            if reverse {
+                expected.reverse();
+            }
+            let limit = 1 + rng.below(100) as usize;
+            expected.truncate(limit);
+            let mut seen = Vec::new();
+            let visit = &mut |row: &[u8], _: &[u8]| {
+                seen.push(row.to_vec());
+                Ok(seen.len() < limit)
+            };
+            store.view().unwrap().walk(&start, &end, reverse, visit).unwrap();
+            assert_eq!(seen, expected, "step {step}");
+        }
+        for row in (first..first + 30).map(numbered) {
+            assert_eq!(get(&store, &row), model.get(&row).cloned().flatten(), "step {step}");
+        }
+    }
+}
+
+#[test]
+fn cached_rows_do_not_outlive_the_contents_they_came_from() {
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let store = open(dir.path());
+    store.write(&Rows::from([(numbered(1), Some(b"old".to_vec()))]), &[]).unwrap();
+    assert_eq!(get(&store, &numbered(1)), Some(b"old".to_vec()));
+    assert_eq!(get(&open(other_dir.path()), &numbered(1)), None);
+    store.write(&Rows::new(), &[RowRange { start: vec![0], end: vec![0xff; 4] }]).unwrap();
+    assert_eq!(get(&store, &numbered(1)), None);
+}
+
+#[test]
+fn small_rows_do_not_share_the_block_of_a_large_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut rng) = (open(dir.path()), Rng::new(5));
+    let large: Vec<u8> = (0..1 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+    let is_large = |number: &u64| number % 25 == 24;
+    let value = |number| if is_large(&number) { large.clone() } else { b"small".to_vec() };
+    store.write(&(0..200).map(|number| (numbered(number), Some(value(number)))).collect(), &[]).unwrap();
+    store.sync_job()().unwrap();
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    let bytes = counted(PerfMetric::BlockReadByte, || {
+        for number in (0..200).filter(|number| !is_large(number)) {
+            assert!(store.db.get_pinned_opt(numbered(number), &options).unwrap().is_some());
+        }
+    });
+    assert!((1..1 << 20).contains(&bytes), "{bytes} bytes were read");
+}
+
+/// Tombstones skipped by the last 1,000 of 30,000 edits of a stream.
+fn skipped_late(mut edit: impl FnMut(&mut RowEngine, u64)) -> u64 {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = RowEngine::open_lsm(dir.path()).unwrap();
+    let mut run = |steps: std::ops::Range<u64>| {
+        for step in steps {
+            edit(&mut engine, step);
+            engine.commit(step).unwrap();
+        }
+    };
+    run(1..29_000);
+    counted(PerfMetric::InternalDeleteSkippedCount, || run(29_000..30_000))
+}
+
+fn edit_stream(engine: &mut RowEngine, edit: &mut EditStream<'_>) {
+    engine.edit_stream(at(b"stream"), NOW, true, edit).unwrap();
+}
+
+#[test]
+fn a_capped_stream_does_not_cross_its_history() {
+    let skipped = skipped_late(|engine, ms| {
+        edit_stream(engine, &mut |stream| {
+            stream.append(StreamId { ms, seq: 0 }, &[b"field", b"value"])?;
+            stream.trim(&Trim { threshold: Threshold::MaxLen(50), approximate: false, limit: None })?;
+            Ok(true)
+        });
+    });
+    assert!(skipped < 50_000, "{skipped} tombstones");
+}
+
+#[test]
+fn an_old_pending_entry_does_not_make_walks_cross_the_acknowledged_ones() {
+    let skipped = skipped_late(|engine, ms| {
+        edit_stream(engine, &mut |stream| {
+            if ms == 1 {
+                let group = stream.create_group(b"group", StreamId::MIN, None)?;
+                stream.create_consumer(group, b"consumer", NOW)?;
+            }
+            let (group, _) = stream.group(b"group")?.unwrap();
+            let (consumer, _) = stream.consumer(group, b"consumer")?.unwrap();
+            stream.put_pending(group, StreamId { ms, seq: 0 }, Pending::delivered(consumer, NOW, 1))?;
+            if ms > 2 {
+                stream.remove_pending(group, StreamId { ms: ms - 1, seq: 0 })?;
+            }
+            if ms > 28_000 {
+                let mut ids = Vec::new();
+                stream.pending(Owner { group, consumer: None }, IdRange::ALL, &mut |id, _| {
+                    ids.push(id.ms);
+                    true
+                })?;
+                assert_eq!(ids, [1, ms]);
+            }
+            Ok(true)
+        });
+    });
+    assert!(skipped < 100_000, "{skipped} tombstones");
+}
+
+#[test]
+fn a_flush_does_not_wait_for_a_slow_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = database_options(shared(&RowOptions::default()), -1).unwrap();
+    let is_done = Arc::new(AtomicBool::new(false));
+    let (may_go_on, deadline) = (Arc::clone(&is_done), Instant::now() + Duration::from_secs(60));
+    options.set_compaction_filter("slow", move |_: u32, _: &[u8], _: &[u8]| {
+        while !may_go_on.load(Ordering::Relaxed) && Instant::now() < deadline {
+            std::thread::sleep(WRITTEN_OUT_LOOK);
+        }
+        CompactionDecision::Keep
+    });
+    let db = DB::open(&options, dir.path()).unwrap();
+    for _ in 0..24 {
+        db.put(b"row", b"value").unwrap();
+        db.flush().unwrap();
+    }
+    let files = db.live_files().unwrap().len();
+    is_done.store(true, Ordering::Relaxed);
+    assert_eq!(files, 24);
+}

@@ -1,0 +1,201 @@
+//! Reads of an LSM engine, and what it keeps in memory to shorten them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions};
+
+use super::gaps::Gaps;
+use super::row_cache::{Owner, RowCache};
+use crate::storage::rows::damage::DamageReport;
+use crate::storage::rows::format::{RowRange, after_row};
+use crate::storage::rows::store::{Rows, StoreView, VisitRow};
+use crate::storage::{StorageError, StorageResult};
+
+/// Tombstones in a row from which their range is noted as a gap. Skipping this many costs about as much as a few seeks.
+const SKIPPED_MAX: u64 = 64;
+
+/// An engine's cached rows and gaps. Both always agree with the database.
+pub(super) struct Shortcuts {
+    rows: &'static RowCache,
+    owner: AtomicU64,
+    gaps: Mutex<Gaps>,
+    /// Held by a write, and shared by readers between reading the database and noting the result.
+    writing: RwLock<()>,
+    options: ReadOptions,
+}
+
+impl Shortcuts {
+    pub(super) fn new(rows: &'static RowCache) -> Self {
+        Self {
+            rows,
+            owner: AtomicU64::new(Owner::unused().0),
+            gaps: Mutex::default(),
+            writing: RwLock::default(),
+            options: ReadOptions::default(),
+        }
+    }
+
+    fn owner(&self) -> Owner {
+        Owner(self.owner.load(Ordering::Acquire))
+    }
+
+    /// Runs `write`, which writes this batch to the database, and follows it.
+    pub(super) fn write(
+        &self,
+        rows: &Rows,
+        removed: &[RowRange],
+        write: impl FnOnce() -> Result<(), rocksdb::Error>,
+    ) -> StorageResult<()> {
+        let _writing = self.writing.write();
+        let written = write();
+        let mut gaps = self.gaps.lock();
+        // The rows of a dead collection or database are never looked up again. A range over several kinds of rows precedes a
+        // copy from another replica, whose rows may have the same keys.
+        if written.is_err() || removed.iter().any(|range| range.start.first() != range.end.first()) {
+            self.owner.store(Owner::unused().0, Ordering::Release);
+            *gaps = Gaps::default();
+        }
+        written?;
+        let owner = self.owner();
+        for (row, value) in rows {
+            self.rows.set(owner, row, value.as_deref());
+            if value.is_some() {
+                gaps.written(row);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads go to the database as it is: nothing is written while a view is alive.
+pub(super) struct LsmView<'a> {
+    pub(super) db: &'a DB,
+    pub(super) shortcuts: &'a Shortcuts,
+    pub(super) damage: &'a DamageReport,
+}
+
+impl StoreView for LsmView<'_> {
+    fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        let shortcuts = self.shortcuts;
+        if let Some(value) = shortcuts.rows.get(shortcuts.owner(), row) {
+            found(&value);
+            return Ok(());
+        }
+        let unchanged = shortcuts.writing.read();
+        let read = self.db.get_pinned_opt(row, &shortcuts.options).map_err(StorageError::from);
+        if let Some(value) = self.damage.watch(read)? {
+            shortcuts.rows.set(shortcuts.owner(), row, Some(&value[..]));
+            drop(unchanged);
+            found(&value);
+        }
+        Ok(())
+    }
+
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        let mut rest = RowRange { start: start.to_vec(), end: end.to_vec() };
+        loop {
+            let Some(part) = self.shortcuts.gaps.lock().take_part(&mut rest, reverse) else { return Ok(()) };
+            if !self.damage.watch(self.walk_part(part, reverse, visit))? {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl LsmView<'_> {
+    /// Visits the rows of a range and notes the gaps between them. Returns whether `visit` wants more.
+    fn walk_part(&self, mut part: RowRange, reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<bool> {
+        while part.start < part.end {
+            let mut options = ReadOptions::default();
+            options.set_max_skippable_internal_keys(SKIPPED_MAX);
+            let mut rows = seek(self.db, options, (&part.start, &part.end), reverse);
+            while let Some((row, value)) = rows.item() {
+                if !visit(row, value)? {
+                    return Ok(false);
+                }
+                pass(&mut part, row, reverse);
+                step(&mut rows, reverse);
+            }
+            match rows.status() {
+                Ok(()) => break,
+                Err(error) if error.kind() == ErrorKind::Incomplete => {}
+                Err(error) => return Err(error.into()),
+            }
+            if part.start >= part.end {
+                break;
+            }
+            let rows = self.cross_gap(&part, reverse)?;
+            let Some((row, value)) = rows.item() else { break };
+            if !visit(row, value)? {
+                return Ok(false);
+            }
+            pass(&mut part, row, reverse);
+        }
+        Ok(true)
+    }
+
+    /// Finds the next row however many tombstones precede it, and notes their range.
+    fn cross_gap(&self, part: &RowRange, reverse: bool) -> StorageResult<DBRawIterator<'_>> {
+        let _unchanged = self.shortcuts.writing.read();
+        let rows = seek(self.db, ReadOptions::default(), (&part.start, &part.end), reverse);
+        rows.status()?;
+        let mut gap = part.clone();
+        match rows.key() {
+            Some(row) if reverse => gap.start = after_row(row),
+            Some(row) => gap.end = row.to_vec(),
+            None => {}
+        }
+        self.shortcuts.gaps.lock().add(gap);
+        Ok(rows)
+    }
+}
+
+/// Narrows a range to what a walk has left after `row`.
+fn pass(range: &mut RowRange, row: &[u8], reverse: bool) {
+    if reverse {
+        row.clone_into(&mut range.end);
+    } else {
+        row.clone_into(&mut range.start);
+        range.start.push(0);
+    }
+}
+
+/// An iterator at the first row between two bounds, or at the last.
+fn seek<'d>(db: &'d DB, mut options: ReadOptions, (start, end): (&[u8], &[u8]), reverse: bool) -> DBRawIterator<'d> {
+    options.set_iterate_lower_bound(start);
+    options.set_iterate_upper_bound(end);
+    let mut rows = db.raw_iterator_opt(options);
+    if reverse {
+        rows.seek_to_last();
+    } else {
+        rows.seek_to_first();
+    }
+    rows
+}
+
+fn step(rows: &mut DBRawIterator<'_>, reverse: bool) {
+    if reverse {
+        rows.prev();
+    } else {
+        rows.next();
+    }
+}
+
+/// Visits the rows between two bounds, without shortcuts.
+pub(in crate::storage::rows) fn walk_rows(
+    db: &DB,
+    options: ReadOptions,
+    bounds: (&[u8], &[u8]),
+    reverse: bool,
+    visit: &mut VisitRow<'_>,
+) -> StorageResult<()> {
+    let mut rows = seek(db, options, bounds, reverse);
+    while let Some((row, value)) = rows.item() {
+        if !visit(row, value)? {
+            return Ok(());
+        }
+        step(&mut rows, reverse);
+    }
+    Ok(rows.status()?)
+}
