@@ -10,7 +10,7 @@
 //! is readable, and the log before the last snapshot is gone by then.
 //!
 //! The file is read through a map without read-ahead: what is in memory is up to the kernel, and it may be a small
-//! part of the file. A view needs no read transaction, because nothing is written while it lives.
+//! part of the file. Reads run beside a commit: all views of a commit share one read transaction, which keeps its pages.
 
 mod audit;
 mod checksum;
@@ -61,8 +61,9 @@ pub(super) struct BTreeStore {
     env: Env<WithoutTls>,
     table: Database<'static, Bytes, Bytes>,
     file: Arc<SyncedFile>,
-    /// The last commit.
-    tree: RwLock<Arc<Tree>>,
+    last: RwLock<Arc<Commit>>,
+    /// Held while the file may be ahead of `last`.
+    committing: Mutex<()>,
     damage: DamageReport,
     directory: PathBuf,
     log: LogSync,
@@ -97,12 +98,12 @@ impl BTreeStore {
             .flatten()
             .ok_or_else(|| origin.damaged("the environment has no main table"))?;
         let file = Arc::new(SyncedFile::new(file, META_PAGES as usize * tree.page_bytes(), options.durable));
-        let tree = RwLock::new(Arc::new(tree));
-        Ok(Self { env, table, file, tree, damage, directory: path.to_owned(), log: options.log.clone() })
+        let (last, committing) = (RwLock::new(Commit::new(tree, &env)?), Mutex::new(()));
+        Ok(Self { env, table, file, last, committing, damage, directory: path.to_owned(), log: options.log.clone() })
     }
 
-    fn tree(&self) -> Arc<Tree> {
-        Arc::clone(&self.tree.read())
+    fn last(&self) -> Arc<Commit> {
+        Arc::clone(&self.last.read())
     }
 
     fn explain(&self, error: heed::Error) -> StorageError {
@@ -154,25 +155,28 @@ impl BTreeStore {
 
     /// Commits a batch. The rows of `coverage` get a checksum.
     fn commit(&self, rows: &Rows, removed: &[RowRange], coverage: &Coverage) -> StorageResult<()> {
-        let tree = self.tree();
+        let _committing = self.committing.lock();
+        let last = self.last();
+        let tree = &last.tree;
         tree.check_file(&self.file.file)?;
         for range in removed {
             tree.walk(&range.start, &range.end, false, &mut |_, _| Ok(true))?;
         }
         tree.check_before_writing(rows)?;
         self.write_in_transaction(rows, removed, coverage).map_err(|error| self.explain(error))?;
-        *self.tree.write() = Arc::new(tree.reload(&self.file.file)?);
+        let next = Commit::new(tree.reload(&self.file.file)?, &self.env)?;
+        *self.last.write() = next;
         Ok(())
     }
 }
 
 impl OrderedStore for BTreeStore {
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>> {
-        Ok(Box::new(self.tree()))
+        Ok(Box::new(self.last()))
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
-        self.commit(rows, removed, &self.tree().coverage)
+        self.commit(rows, removed, &self.last().tree.coverage)
     }
 
     fn sync_job(&self) -> SyncJob {
@@ -181,7 +185,7 @@ impl OrderedStore for BTreeStore {
     }
 
     fn reusable_bytes(&self) -> u64 {
-        self.usage().disk_bytes.saturating_sub(self.tree().used_bytes())
+        self.usage().disk_bytes.saturating_sub(self.last().tree.used_bytes())
     }
 
     fn removes_ranges_cheaply(&self) -> bool {
@@ -193,10 +197,11 @@ impl OrderedStore for BTreeStore {
     }
 
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
-        // LMDB reads the meta pages through its own map.
-        self.tree().check_file(&self.file.file)?;
-        let _read = Mutex::new(self.env.clone().static_read_txn()?);
-        Ok(Box::new(PinnedStore(PinnedTree { tree: self.tree(), _read })))
+        // A commit in flight has made the same check.
+        if let Some(_idle) = self.committing.try_lock() {
+            self.last().tree.check_file(&self.file.file)?;
+        }
+        Ok(Box::new(PinnedStore(self.last())))
     }
 
     fn usage(&self) -> EngineUsage {
@@ -209,11 +214,12 @@ impl OrderedStore for BTreeStore {
     }
 
     fn lacks_checksums(&self) -> bool {
-        self.tree.read().coverage != Coverage::All
+        self.last.read().tree.coverage != Coverage::All
     }
 
     fn add_checksums(&self, bytes_max: usize) -> StorageResult<()> {
-        let tree = self.tree();
+        let last = self.last();
+        let tree = &last.tree;
         let start = match &tree.coverage {
             Coverage::None => FIRST_ROW,
             Coverage::Below(boundary) => boundary.as_slice(),
@@ -238,23 +244,30 @@ impl OrderedStore for BTreeStore {
     }
 }
 
-impl StoreView for Arc<Tree> {
+impl StoreView for Arc<Commit> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        Tree::get(self, row, found)
+        Tree::get(&self.tree, row, found)
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        Tree::walk(self, start, end, reverse, visit)
+        Tree::walk(&self.tree, start, end, reverse, visit)
     }
 }
 
-/// A commit whose pages a read transaction keeps from being reused. The file grows while it lives.
-struct PinnedTree {
-    tree: Arc<Tree>,
+/// A commit whose pages a read transaction keeps from being reused. The file grows while an old one lives.
+struct Commit {
+    tree: Tree,
     _read: Mutex<RoTxn<'static, WithoutTls>>,
 }
 
-impl Pinned for PinnedTree {
+impl Commit {
+    /// `tree` must be the file's last commit. Loading it has checked the meta pages, which LMDB reads here.
+    fn new(tree: Tree, env: &Env<WithoutTls>) -> StorageResult<Arc<Self>> {
+        Ok(Arc::new(Self { tree, _read: Mutex::new(env.clone().static_read_txn()?) }))
+    }
+}
+
+impl Pinned for Arc<Commit> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         Tree::get(&self.tree, row, found)
     }

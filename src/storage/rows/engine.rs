@@ -373,6 +373,7 @@ impl Engine for RowEngine {
 
     fn prepare_sync(&mut self) -> StorageResult<Option<SyncJob>> {
         assert!(!self.entry_open, "a sync is prepared between log entries");
+        self.finish_batch()?;
         if self.overlay.len() > 0 || self.flushed != self.committed {
             self.write_out()?;
         }

@@ -22,7 +22,8 @@
 //! Rows go to an `overlay` first. [`Engine::commit`] marks the end of a log
 //! entry; when the overlay has become large it is written together with the counters and the applied index
 //! as one atomic batch. So the files always hold the state as of the end of an entry, and say of which.
-//! An error of the files leaves the overlay as it was, and the next commit tries again.
+//! An error of the files leaves the overlay as it was, and the next commit tries again. The B+ tree's batches are written
+//! in the background (`writer`).
 //!
 //! # Garbage
 //! Rows of dead collections and databases are removed a bounded number at a time: a few with each
@@ -57,6 +58,7 @@ mod hash_view;
 mod image;
 mod keys;
 mod known;
+mod layer;
 mod list_view;
 mod lists;
 mod lmdb;
@@ -81,6 +83,7 @@ mod streams;
 mod sweep;
 mod verify;
 mod walks;
+mod writer;
 mod zset_view;
 mod zsets;
 
@@ -112,6 +115,7 @@ use overlay::{Merged, Overlay};
 use renewal::RemovedElements;
 use savepoint::Savepoint;
 use store::{OrderedStore, Rows};
+use writer::Writer;
 
 use super::{EncodingSettings, Engine, StorageError, StorageResult};
 use crate::limits::{ENTRIES_UNDER_WAY_MAX, UNWRITTEN_ROWS_MAX_BYTES};
@@ -151,7 +155,9 @@ const SWEEP_ROWS_PER_COMMIT: usize = 128;
 pub struct RowEngine {
     /// First, so that its pins go before `files`.
     lender: Lender,
-    /// Nobody else has a strong reference, except during a read of a fork.
+    /// Only in a B+ tree. Before `files`, so that its thread ends first.
+    writer: Option<Writer>,
+    /// Nobody else has a strong reference, except during a batch or a read of a fork.
     files: Arc<dyn OrderedStore>,
     /// In a fork, the collections that `files` shows.
     borrowed: Borrowed,
@@ -215,7 +221,8 @@ impl RowEngine {
     pub fn open_btree_with(path: &Path, options: &RowOptions) -> StorageResult<Self> {
         markers::check_trusted(path)?;
         let files = Box::new(BTreeStore::open(path, options)?);
-        Self::open(files, path, KeyOrder::Bytes, BTREE_FLUSH.with(options))
+        let engine = Self::open(files, path, KeyOrder::Bytes, BTREE_FLUSH.with(options))?;
+        Ok(Self { writer: Some(Writer::new()), ..engine })
     }
 
     /// Whether the files in a directory cannot be trusted, because [`begin_load`](Self::begin_load) had no
@@ -243,6 +250,7 @@ impl RowEngine {
         let (state, databases) = read_state(&*files)?;
         Ok(Self {
             lender: Lender::default(),
+            writer: None,
             files: Arc::from(files),
             borrowed: Borrowed::default(),
             savepoint: None,
@@ -324,6 +332,8 @@ impl RowEngine {
     /// When the files cannot be written.
     pub fn begin_copy(&mut self) -> StorageResult<()> {
         markers::begin_loading(&self.directory)?;
+        // Its rows are replaced, whether or not they were written.
+        drop(self.finish_batch());
         self.lender = Lender::default();
         self.overlay = Overlay::default();
         // The other's collections may have the same versions.
@@ -395,14 +405,23 @@ impl RowEngine {
     }
 
     fn flush_if_large(&mut self) -> StorageResult<()> {
-        let large = self.overlay.len() >= self.flush.rows || self.overlay.bytes() >= self.flush.bytes;
-        if !large {
-            return Ok(());
-        }
-        match self.write_out() {
+        match self.write_if_large() {
             Err(error) if error.is_storage_full() => Err(self.bound_backlog(error)),
             result => result,
         }
+    }
+
+    fn write_if_large(&mut self) -> StorageResult<()> {
+        if let Some(writer) = &mut self.writer
+            && writer.lets_rows_gather(self.overlay.len(), self.overlay.new_bytes(), self.flush)
+        {
+            return Ok(());
+        }
+        let had_room = self.finish_batch()?;
+        if self.overlay.len() < self.flush.rows && self.overlay.bytes() < self.flush.bytes {
+            return Ok(());
+        }
+        if had_room && self.can_start_batch() { self.start_batch() } else { self.write_out() }
     }
 
     /// The error of files that cannot grow: one that passes, unless rows went on coming. Whoever leads refuses writes as soon
@@ -419,9 +438,11 @@ impl RowEngine {
         std::io::Error::other(format!("{error}; {bytes} bytes of rows are buffered in memory")).into()
     }
 
-    /// Writes the overlay, the counters and the applied index as one batch.
-    fn write_out(&mut self) -> StorageResult<()> {
+    /// Adds the counters and the applied index to the overlay, which is about to be written.
+    fn complete_batch(&mut self) {
         self.databases.write(&mut self.overlay);
+        // The overlay keeps these rows until they are in the files.
+        self.databases.written();
         let state = StateRow {
             applied: self.committed,
             next_version: self.next_version,
@@ -430,10 +451,15 @@ impl RowEngine {
         };
         self.overlay.put(STATE_ROW.to_vec(), state.encode());
         self.lender.before_write(&*self.files);
+    }
+
+    /// Writes all rows, the counters and the applied index, and waits for that.
+    fn write_out(&mut self) -> StorageResult<()> {
+        self.finish_batch()?;
+        self.complete_batch();
         self.overlay.flush(&*self.files)?;
         self.backlog = None;
         self.file_bytes.take();
-        self.databases.written();
         self.flushed = self.committed;
         Ok(())
     }

@@ -2,20 +2,20 @@
 //!
 //! Writes go to the [`Overlay`] first. This gives a log entry its own writes before it is complete, keeps
 //! an entry's rows together until its end, and turns many small LMDB commits, each of which
-//! rewrites a path of pages, into one.
+//! rewrites a path of pages, into one. While a batch is written in the background (`writer`), its rows are a frozen layer
+//! between the new rows and the files.
 
 use std::cell::OnceCell;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::sync::Arc;
 
 use super::format::{Meta, RowRange};
 use super::known::Known;
+use super::layer::{Change, Layer};
 use super::long_rows::LongRows;
-use super::store::{OrderedStore, Rows, StoreView, VisitRow};
+use super::store::{OrderedStore, StoreView, VisitRow};
 use crate::storage::StorageResult;
-
-/// Bytes a row in the overlay takes besides its key and value: two vectors and its share of a node.
-const ROW_OVERHEAD_BYTES: usize = 64;
 
 /// What each row that has changed was in the overlay before; `None` if the overlay did not have it.
 type Journal = BTreeMap<Vec<u8>, Option<Option<Vec<u8>>>>;
@@ -23,12 +23,16 @@ type Journal = BTreeMap<Vec<u8>, Option<Option<Vec<u8>>>>;
 /// Rows written or removed since the last flush.
 #[derive(Default)]
 pub(super) struct Overlay {
-    rows: Rows,
+    /// The rows since the last batch was begun.
+    rows: Layer,
+    /// The batch that is being written.
+    frozen: Option<Arc<Layer>>,
+    /// Whether a row was removed since the last batch was begun.
+    has_removals: bool,
     /// Ranges removed as a whole. Nothing in them is ever read or written again, so reads need not
     /// look at them.
     removed: Vec<RowRange>,
-    bytes: usize,
-    /// Of the files as they are until the next flush.
+    /// Of the files and the frozen rows, as they are until the next batch is begun.
     long: LongRows,
     /// There while a savepoint is.
     journal: Option<Journal>,
@@ -36,24 +40,31 @@ pub(super) struct Overlay {
 
 impl Overlay {
     fn set(&mut self, row: Vec<u8>, value: Option<Vec<u8>>) {
-        let key_bytes = row.len();
-        self.bytes += value.as_ref().map_or(0, Vec::len);
+        self.has_removals |= value.is_none();
         let noted = self.journal.as_mut().map(|journal| journal.entry(row.clone()));
         let old = self.rows.insert(row, value);
-        match &old {
-            Some(old) => self.bytes -= old.as_ref().map_or(0, Vec::len),
-            None => self.bytes += key_bytes + ROW_OVERHEAD_BYTES,
-        }
         if let Some(entry) = noted {
             entry.or_insert(old);
         }
     }
 
-    /// Forgets a row, so that the files show through.
-    fn forget(&mut self, row: &[u8]) {
-        if let Some(value) = self.rows.remove(row) {
-            self.bytes -= row.len() + ROW_OVERHEAD_BYTES + value.map_or(0, |bytes| bytes.len());
-        }
+    /// The changes of both layers in a range, in order or in reverse.
+    fn range<'a>(&'a self, range: &'a RowRange, reverse: bool) -> impl Iterator<Item = Change<'a>> {
+        let mut newer = self.rows.range(range, reverse).peekable();
+        let mut older = self.frozen.as_ref().map(|frozen| frozen.range(range, reverse).peekable());
+        std::iter::from_fn(move || {
+            let Some(older) = &mut older else { return newer.next() };
+            let order = match (newer.peek(), older.peek()) {
+                (Some(&(new, _)), Some(&(old, _))) if reverse => old.cmp(new),
+                (Some(&(new, _)), Some(&(old, _))) => new.cmp(old),
+                (Some(_), None) => Ordering::Less,
+                (None, _) => Ordering::Greater,
+            };
+            if order.is_eq() {
+                older.next();
+            }
+            if order.is_gt() { older.next() } else { newer.next() }
+        })
     }
 
     /// Begins or ends a savepoint. Nothing is flushed and no range is removed under one.
@@ -66,7 +77,7 @@ impl Overlay {
         for (row, old) in self.journal.take().unwrap_or_default() {
             match old {
                 Some(value) => self.set(row, value),
-                None => self.forget(&row),
+                None => self.rows.forget(&row),
             }
         }
         // It may describe a row that was written here.
@@ -75,8 +86,7 @@ impl Overlay {
 
     /// Copies what another overlay has of a range, removals included.
     pub(super) fn copy_from(&mut self, other: &Self, range: &RowRange) {
-        let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
-        for (row, value) in other.rows.range::<[u8], _>(bounds) {
+        for (row, value) in other.range(range, false) {
             self.set(row.clone(), value.clone());
         }
     }
@@ -93,17 +103,17 @@ impl Overlay {
 
     /// Removes rows of which none will be read or written again.
     pub(super) fn remove_range(&mut self, range: RowRange) {
-        let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
-        let rows: Vec<Vec<u8>> = self.rows.range::<[u8], _>(bounds).map(|(row, _)| row.clone()).collect();
+        debug_assert!(self.frozen.is_none(), "a store that removes ranges has no background writer");
+        let rows: Vec<Vec<u8>> = self.rows.range(&range, false).map(|(row, _)| row.clone()).collect();
         for row in rows {
-            self.forget(&row);
+            self.rows.forget(&row);
         }
         self.removed.push(range);
     }
 
     /// The value of a row written here, `Some(None)` when it was removed here.
     pub(super) fn get(&self, row: &[u8]) -> Option<Option<&[u8]>> {
-        self.rows.get(row).map(|value| value.as_deref())
+        self.rows.get(row).or_else(|| self.frozen.as_ref()?.get(row))
     }
 
     /// The ranges removed as a whole.
@@ -111,21 +121,52 @@ impl Overlay {
         &self.removed
     }
 
-    /// Number of rows.
+    /// Number of rows that are in no batch yet.
     pub(super) fn len(&self) -> usize {
-        self.rows.len() + self.removed.len()
+        self.rows.rows().len() + self.removed.len()
     }
 
-    /// Bytes of rows and values, about.
+    /// Approximate bytes of the rows that are in no batch yet.
+    pub(super) fn new_bytes(&self) -> usize {
+        self.rows.bytes()
+    }
+
+    /// Approximate bytes of all rows.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.rows.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.bytes())
+    }
+
+    /// Whether the next batch removes rows.
+    pub(super) fn has_removals(&self) -> bool {
+        self.has_removals
     }
 
     /// Writes everything to a store and, only if that succeeded, forgets it.
     pub(super) fn flush(&mut self, store: &dyn OrderedStore) -> StorageResult<()> {
-        store.write(&self.rows, &self.removed)?;
+        assert!(self.frozen.is_none(), "batches are written in order");
+        store.write(self.rows.rows(), &self.removed)?;
         *self = Self::default();
         Ok(())
+    }
+
+    /// Makes the rows a batch. They stay readable until [`forget_frozen`](Self::forget_frozen).
+    pub(super) fn freeze(&mut self) -> Arc<Layer> {
+        assert!(self.frozen.is_none() && self.removed.is_empty(), "batches are written in order");
+        let frozen = Arc::new(std::mem::take(self).rows);
+        self.frozen = Some(Arc::clone(&frozen));
+        frozen
+    }
+
+    /// The batch is in the files.
+    pub(super) fn forget_frozen(&mut self) {
+        self.frozen = None;
+    }
+
+    /// The batch was not written, so its rows belong to the next one.
+    pub(super) fn thaw(&mut self) {
+        if let Some(frozen) = self.frozen.take() {
+            self.rows.add_older(Arc::unwrap_or_clone(frozen));
+        }
     }
 }
 
@@ -222,9 +263,8 @@ impl<'a> Merged<'a> {
         if range.start >= range.end {
             return Ok(());
         }
-        let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
-        let mut ours = self.overlay.rows.range::<[u8], _>(bounds);
-        let mut take = move || if reverse { ours.next_back() } else { ours.next() };
+        let mut ours = self.overlay.range(range, reverse);
+        let mut take = move || ours.next();
         let mut next = take();
         let mut going = true;
         self.view()?.walk(&range.start, &range.end, reverse, &mut |row, value| {

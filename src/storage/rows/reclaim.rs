@@ -104,6 +104,7 @@ impl RowEngine {
         if !self.has_no_keys() && !self.live_rows_fit(room_bytes.min(COPY_MAX_BYTES).min(most_bytes / 4 * 3))? {
             return Ok(false);
         }
+        self.finish_batch()?;
         let path = self.directory.with_extension("new");
         remove(&path)?;
         let written = self.copy_to(&path, options);

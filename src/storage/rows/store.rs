@@ -14,7 +14,7 @@ pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 
 
 /// An ordered key-value store with atomic batches.
 pub(super) trait OrderedStore: Send + Sync {
-    /// A view to read from. No batch is written while one is alive, so all views are alike.
+    /// A view to read from. No batch is begun while one is alive. One in flight changes only rows that the overlay covers.
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>>;
     /// Removes the ranges and then writes the rows, all or nothing, visible to views opened afterwards
     /// and to the next process after a crash of this one (LSM: at the latest once a sync job has run).

@@ -70,6 +70,7 @@ impl RowEngine {
     /// # Errors
     /// When the files cannot be read or written. Nothing has changed then.
     pub fn add_checksums(&mut self, bytes_max: usize) -> StorageResult<()> {
+        self.finish_batch()?;
         self.file_bytes.take();
         self.files.add_checksums(bytes_max)
     }

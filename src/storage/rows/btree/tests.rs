@@ -153,7 +153,7 @@ fn no_byte_of_a_wide_branch_hides_a_row_unnoticed() {
     let [lower, upper] = [12, 14].map(|at| usize::from(page::u16_at(&bytes, root_at + at)));
     // A pointer to the leaf's outdated copy is left to the audit.
     let points_to_free_page =
-        || store.tree().audit().is_err_and(|error| error.to_string().contains("referenced twice"));
+        || store.last().tree.audit().is_err_and(|error| error.to_string().contains("referenced twice"));
     let mut reports = 0;
     for at in (0..lower).chain(upper..header.page_bytes).map(|at| root_at + at) {
         for bit in [1, 2, 4, 0x10] {

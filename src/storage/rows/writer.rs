@@ -1,0 +1,125 @@
+//! Writes the B+ tree's batches on a thread, so that no log entry waits for a commit and its syncs.
+//!
+//! At the end of an entry the overlay is frozen, with the counters and the applied index. It stays readable while the thread
+//! writes it and new rows gather above it. Reads give the same result before and after the commit, because the frozen rows
+//! cover all that it changes. At most one batch is in flight, and whatever else writes the files first calls
+//! [`RowEngine::finish_batch`]. The rows of a batch that has failed return to the overlay.
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use super::{FlushLimits, RowEngine};
+use crate::disk;
+use crate::storage::StorageResult;
+
+/// How many times the usual number of rows may gather during a batch. LMDB keeps a buffer for each page that its largest
+/// commit has touched, so the engines of a process share this factor.
+const ROWS_GROWTH_SHARED: usize = 8;
+/// The least share of one engine, and the factor for bytes.
+const GROWTH_MIN: usize = 2;
+/// The overlay's room is counted in this many parts. Each part of the second half costs a pause, so that writes slow down
+/// gradually instead of stopping for a whole commit.
+const ROOM_PARTS: usize = 256;
+const PAUSE: Duration = Duration::from_millis(2);
+/// With less free disk space, entries wait for their batch, so that writes are refused as soon as one does not fit.
+const FREE_DISK_MIN_BYTES: u64 = 256 << 20;
+
+/// The writers of this process.
+static WRITERS: AtomicUsize = AtomicUsize::new(0);
+
+/// A batch in flight.
+struct Batch {
+    thread: JoinHandle<StorageResult<()>>,
+    /// Its last entry.
+    index: u64,
+    /// The parts of the overlay's room that cost no further pause.
+    paused_parts: usize,
+}
+
+/// Owns the thread of an engine's batch. Dropping it waits for the thread.
+pub(super) struct Writer(Option<Batch>);
+
+impl Writer {
+    pub(super) fn new() -> Self {
+        WRITERS.fetch_add(1, Relaxed);
+        Self(None)
+    }
+
+    /// Whether a batch is being written and the overlay, with this many new rows and bytes, has room for more. Pauses if the
+    /// room is running out.
+    pub(super) fn lets_rows_gather(&mut self, rows: usize, bytes: usize, limits: FlushLimits) -> bool {
+        let Some(batch) = &mut self.0 else { return false };
+        let rows_max = limits.rows * (ROWS_GROWTH_SHARED / WRITERS.load(Relaxed).max(1)).max(GROWTH_MIN);
+        let parts = (rows * ROOM_PARTS / rows_max.max(1)).max(bytes * ROOM_PARTS / (limits.bytes * GROWTH_MIN));
+        if parts >= ROOM_PARTS {
+            return false;
+        }
+        while batch.paused_parts < parts && !batch.thread.is_finished() {
+            thread::sleep(PAUSE);
+            batch.paused_parts += 1;
+        }
+        !batch.thread.is_finished()
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        if let Some(Ok(Err(error))) = self.0.take().map(|batch| batch.thread.join()) {
+            tracing::warn!(%error, "the last batch of a closing engine was not written; the log has its entries");
+        }
+        WRITERS.fetch_sub(1, Relaxed);
+    }
+}
+
+impl RowEngine {
+    /// Whether [`start_batch`](Self::start_batch) may be called.
+    pub(super) fn can_start_batch(&self) -> bool {
+        matches!(self.writer, Some(Writer(None)))
+            && !self.entry_open
+            && !self.loading
+            && self.backlog.is_none()
+            && self.overlay.removed().is_empty()
+            && disk::free_bytes(&self.directory).is_none_or(|free| free >= FREE_DISK_MIN_BYTES)
+    }
+
+    /// Freezes the overlay and has a thread write it. If no thread can be started, writes it here.
+    pub(super) fn start_batch(&mut self) -> StorageResult<()> {
+        self.complete_batch();
+        let (frozen, files) = (self.overlay.freeze(), Arc::clone(&self.files));
+        let spawned =
+            thread::Builder::new().name("kvorum-btree".to_owned()).spawn(move || files.write(frozen.rows(), &[]));
+        let Ok(thread) = spawned else {
+            self.overlay.thaw();
+            return self.write_out();
+        };
+        let writer = self.writer.as_mut().expect("only an engine with a writer starts batches");
+        writer.0 = Some(Batch { thread, index: self.committed, paused_parts: ROOM_PARTS / 2 });
+        Ok(())
+    }
+
+    /// Whether a batch has ended, and [`finish_batch`](Self::finish_batch) has not seen that yet.
+    pub(super) fn has_ended_batch(&self) -> bool {
+        matches!(&self.writer, Some(Writer(Some(batch))) if batch.thread.is_finished())
+    }
+
+    /// Waits for the batch in flight, if any. Returns false if the disk had no room for it: that may have passed since, so it
+    /// is left to the next write to report. Not to be called under a savepoint.
+    pub(super) fn finish_batch(&mut self) -> StorageResult<bool> {
+        let Some(batch) = self.writer.as_mut().and_then(|writer| writer.0.take()) else { return Ok(true) };
+        let panicked = |_| Err(io::Error::other("the thread that writes the B+ tree panicked").into());
+        if let Err(error) = batch.thread.join().unwrap_or_else(panicked) {
+            self.overlay.thaw();
+            return if error.is_storage_full() { Ok(false) } else { Err(error) };
+        }
+        self.overlay.forget_frozen();
+        self.file_bytes.take();
+        self.flushed = batch.index;
+        Ok(true)
+    }
+}
