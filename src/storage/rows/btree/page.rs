@@ -46,6 +46,20 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_ne_bytes(bytes[at..at + 8].try_into().expect("the range has eight bytes"))
 }
 
+/// The bytewise order of two keys. Keys are short, so a call of `memcmp` would cost more than the comparison.
+#[inline(always)]
+fn compare(one: &[u8], other: &[u8]) -> Ordering {
+    let Some(last) = one.len().min(other.len()).checked_sub(8) else { return one.cmp(other) };
+    let word = |key: &[u8], at: usize| u64::from_be(u64_at(key, at));
+    let mut at = 0;
+    while at < last && word(one, at) == word(other, at) {
+        at += 8;
+    }
+    // The last word may overlap bytes that are known to be equal.
+    let at = at.min(last);
+    word(one, at).cmp(&word(other, at)).then(one.len().cmp(&other.len()))
+}
+
 /// The pages of a file.
 #[derive(Clone)]
 pub(super) struct Pages {
@@ -176,7 +190,7 @@ impl<'p> Page<'p> {
         let (mut low, mut high) = (skipped, self.len);
         while low < high {
             let middle = (low + high) >> 1;
-            match self.node(middle)?.key.cmp(key) {
+            match compare(self.node(middle)?.key, key) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok((middle, true)),
                 Ordering::Greater => high = middle,
@@ -196,7 +210,7 @@ impl<'p> Page<'p> {
             let stored_bytes = node.stored_bytes();
             boundaries ^= node.offset ^ (node.offset + stored_bytes);
             bytes += stored_bytes;
-            if index >= first_compared && previous >= node.key {
+            if index >= first_compared && compare(previous, node.key).is_ge() {
                 return Err(self.fault("has keys out of order"));
             }
             previous = node.key;
@@ -205,5 +219,20 @@ impl<'p> Page<'p> {
             return Err(self.fault("has lost or overlapping nodes"));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_compare_as_bytes() {
+        let key = |len: usize, at: usize, byte: u8| (0..len).map(|index| if index == at { byte } else { 7 }).collect();
+        let keys: Vec<Vec<u8>> =
+            (0..26).flat_map(|len| (0..=len).flat_map(move |at| [0, 0xff].map(|byte| key(len, at, byte)))).collect();
+        for one in &keys {
+            keys.iter().for_each(|other| assert_eq!(compare(one, other), one.cmp(other)));
+        }
     }
 }
