@@ -167,7 +167,8 @@ def test_a_cluster_that_has_filled_its_disks_recovers(small_disk, cluster, engin
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("engine", "removal"), [("lsm", "FLUSHALL"), ("lsm", "DEL"), ("btree", "FLUSHALL")])
+@pytest.mark.parametrize("engine", ["lsm", "btree"])
+@pytest.mark.parametrize("removal", ["FLUSHALL", "DEL"])
 def test_engine_files_shrink_after_a_large_deletion(server, engine, removal):
     node = server({"shards": 1, "snapshot-log-bytes": "4mb"}, engine)
     node.call("SET", "other", "kept")

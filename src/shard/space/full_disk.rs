@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::command::{CommandSpec, Flags};
 use crate::shard::queue::command_batch::Op;
 use crate::shard::{CommandBatch, Shard};
+use crate::storage::EngineKind;
 use crate::storage::rows::RowEngine;
 use crate::storage::store::Footprint;
 
@@ -69,6 +70,10 @@ impl Shard {
 
     /// Replaces the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocking.
     pub fn shrink_files(&self, room_bytes: u64) {
+        self.shrink_engines(&[EngineKind::Lsm, EngineKind::BTree], room_bytes);
+    }
+
+    fn shrink_engines(&self, kinds: &[EngineKind], room_bytes: u64) {
         if !self.has_replayed() || self.store.read().row_engine_bits() == 0 {
             return;
         }
@@ -78,7 +83,7 @@ impl Shard {
         }
         // Their forks have the files open.
         self.drop_trials();
-        if let Err(error) = store.shrink_files(room_bytes) {
+        if let Err(error) = store.shrink_files(kinds, room_bytes) {
             // An engine may be closed now: nobody must get to the store.
             self.stop();
             drop(store);
@@ -96,10 +101,23 @@ impl Shard {
         }
     }
 
-    /// Gives back the disk space of flushed databases and of large deleted collections, if that is much. Blocking.
+    fn advance_batches(&self) {
+        let mut store = self.store.write();
+        if self.lifecycle.is_out_of_service() || self.lifecycle.is_stopped() {
+            return;
+        }
+        let result = store.advance_batches();
+        drop(store);
+        if let Err(error) = self.engine_result(result) {
+            self.fail("writing an engine's files failed", &error);
+        }
+    }
+
+    /// Gives back the disk space of flushed databases and of large deletions, if that is much. Blocking.
     pub fn release_dead_space(&self) {
         let Some(store) = self.store.try_read() else { return };
         let (is_hollow, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
+        let (sparse_copy_bytes, has_waiting_batch) = (store.sparse_copy_bytes(), store.has_waiting_batch());
         let directories = store.row_directories();
         drop(store);
         // A crash may have left them.
@@ -109,6 +127,11 @@ impl Shard {
             self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(reserve.free_bytes() / 4));
         } else if is_hollow {
             self.shrink_files(0);
+        } else if let Some(room_bytes) = sparse_copy_bytes.filter(|&bytes| bytes <= reserve.free_bytes() / 4) {
+            self.shrink_engines(&[EngineKind::BTree], room_bytes);
+        }
+        if has_waiting_batch {
+            self.advance_batches();
         }
         if !has_dead_ranges {
             return;

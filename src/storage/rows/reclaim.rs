@@ -1,7 +1,7 @@
 //! Gives the disk space of dead rows back to the file system.
 //!
-//! LMDB never shrinks its file, and RocksDB needs free space to compact, or to go on at all after a full disk. So on a full disk
-//! the live rows are copied into a new directory, which takes the place of the old one:
+//! LMDB never shrinks its file, and RocksDB needs free space to compact, or to go on at all after a full disk. So on a full disk,
+//! and when little of a file is in use, the live rows are copied into a new directory, which takes the place of the old one:
 //!
 //! 1. `ENGINE.new` is written and synced. The old files stay in use if that fails.
 //! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. From here on the copy counts.
@@ -27,8 +27,12 @@ const COPY_BATCH_BYTES: usize = 4 << 20;
 const ROW_OVERHEAD_BYTES: u64 = 16;
 /// Least gain for which a copy is made.
 const GAIN_MIN_BYTES: u64 = 256 << 10;
-/// Size from which files without keys are replaced although the disk has room.
+/// Size from which files with few or no keys are replaced although the disk has room.
 const HOLLOW_MIN_BYTES: u64 = 16 << 20;
+/// A file is sparse at this many times the size of its rows. Copy-on-write alone makes a busy file three or four times as large.
+const SPARSE_FACTOR: u64 = 8;
+/// Most rows of a sparse file, which bounds the pause of the shard.
+const SPARSE_ROWS_MAX_BYTES: u64 = 32 << 20;
 /// Dead rows that are swept before the live ones are measured.
 const SWEEP_MAX_ROWS: usize = 100_000;
 
@@ -70,6 +74,37 @@ impl RowEngine {
         self.has_no_keys() && self.files.stored_bytes() >= HOLLOW_MIN_BYTES
     }
 
+    /// The room that a copy of the B+ tree needs, if its file is mostly free pages and can be replaced now.
+    pub(in crate::storage) fn sparse_copy_bytes(&self) -> Option<u64> {
+        let file_bytes = self.files.stored_bytes();
+        let row_bytes = file_bytes.saturating_sub(self.reusable_bytes()) + self.overlay.bytes() as u64;
+        let is_sparse = file_bytes >= HOLLOW_MIN_BYTES.max(row_bytes * SPARSE_FACTOR);
+        // The pages of a copy may be half full.
+        (is_sparse && row_bytes <= SPARSE_ROWS_MAX_BYTES && self.can_be_replaced()).then_some(2 * row_bytes)
+    }
+
+    fn can_be_replaced(&self) -> bool {
+        let is_in_use = self.entry_open || self.loading || Arc::strong_count(&self.users.0) > 1;
+        // A replacement would lose the mark of an unfinished copy from another replica.
+        !is_in_use && matches!(Self::must_rebuild(&self.directory), Ok(false))
+    }
+
+    /// Whether [`advance_batches`](Self::advance_batches) has work to do.
+    pub(in crate::storage) fn has_waiting_batch(&self) -> bool {
+        self.has_ended_batch() || self.has_waiting_removals()
+    }
+
+    /// A few removals in the overlay may stand for most of a file.
+    fn has_waiting_removals(&self) -> bool {
+        self.overlay.has_removals() && self.files.stored_bytes() >= HOLLOW_MIN_BYTES && self.can_start_batch()
+    }
+
+    /// Does for an idle B+ tree what further entries would: ends a batch, and starts one for the removals that wait.
+    pub(in crate::storage) fn advance_batches(&mut self) -> StorageResult<()> {
+        self.retry()?;
+        if self.has_waiting_removals() { self.start_batch() } else { Ok(()) }
+    }
+
     /// Rows that are only in memory.
     pub(in crate::storage) fn unwritten_bytes(&self) -> u64 {
         let in_memory = self.overlay.bytes() as u64 + self.files.stored_bytes();
@@ -96,7 +131,7 @@ impl RowEngine {
         options: &RowOptions,
         room_bytes: u64,
     ) -> StorageResult<bool> {
-        if self.entry_open || self.loading || Arc::strong_count(&self.users.0) > 1 {
+        if !self.can_be_replaced() {
             return Ok(false);
         }
         let stored_bytes = self.files.stored_bytes();

@@ -43,6 +43,24 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::is_hollow)
     }
 
+    /// The room that a copy of the B+ tree needs, if its file is mostly free pages.
+    pub fn sparse_copy_bytes(&self) -> Option<u64> {
+        self.btree.as_ref()?.sparse_copy_bytes()
+    }
+
+    /// Whether [`Self::advance_batches`] has work to do.
+    pub fn has_waiting_batch(&self) -> bool {
+        self.btree.as_ref().is_some_and(RowEngine::has_waiting_batch)
+    }
+
+    /// Ends the B+ tree's last batch, and starts one for the removals that wait. To be called between entries.
+    ///
+    /// # Errors
+    /// As for [`Self::commit`].
+    pub fn advance_batches(&mut self) -> StorageResult<()> {
+        self.btree.as_mut().map_or(Ok(()), RowEngine::advance_batches)
+    }
+
     /// Whether [`Self::prepare_compaction`] has work to do.
     pub fn has_dead_ranges(&self) -> bool {
         self.lsm.as_ref().is_some_and(RowEngine::has_dead_ranges)
@@ -56,13 +74,13 @@ impl Store {
         self.lsm.as_mut().map(RowEngine::prepare_compaction).transpose()
     }
 
-    /// Replaces the files of each row engine by a copy of its live rows, where that frees space and the copy fits into `room_bytes`.
+    /// Replaces the files of these row engines by a copy of its live rows, where that frees space and the copy fits into `room_bytes`.
     /// Engines without keys need no room. To be called between entries.
     ///
     /// # Errors
     /// When an engine was closed and cannot be opened again. The store must not be used then.
-    pub fn shrink_files(&mut self, room_bytes: u64) -> StorageResult<()> {
-        for kind in [EngineKind::Lsm, EngineKind::BTree] {
+    pub fn shrink_files(&mut self, kinds: &[EngineKind], room_bytes: u64) -> StorageResult<()> {
+        for &kind in kinds {
             let options = self.files.1.clone();
             let Some(engine) = self.slot_of_engine(kind) else { continue };
             match engine.write_replacement(&options, room_bytes) {
