@@ -14,14 +14,14 @@
 //! snapshot does not grow with their lengths. `owners` has their number in its low byte. Its high byte says how many of them
 //! stand in pages that only snapshots have. While that is all of them, the blob counts as the snapshots' (`sharing`).
 //!
-//! This module does not know what the bytes mean. It and `slab` are the only ones of the engine with unsafe code.
+//! This module does not know what the bytes mean. It, `slab` and `cpu` are the only ones of the engine with unsafe code.
 
 use std::ptr::{self, NonNull};
 use std::slice;
 use std::sync::atomic::{self, AtomicU16, AtomicU32, Ordering};
 
 use super::sharing::{self, Keep};
-use super::slab;
+use super::{cpu, slab};
 
 /// Where the length stands, behind the clock.
 const LENGTH_AT: usize = size_of::<AtomicU32>();
@@ -32,6 +32,8 @@ const SHARED_HEADER_BYTES: usize = SHORT_HEADER_BYTES + size_of::<AtomicU16>();
 const LONG_HEADER_BYTES: usize = SHARED_HEADER_BYTES + size_of::<u64>();
 /// Fewest bytes that clones share.
 const SHARED_MIN_BYTES: usize = 1024;
+/// Bytes of a blob that are prefetched: all of a typical record.
+const PREFETCHED_BYTES: usize = 96;
 /// Says that the length stands behind.
 const LONG: u16 = u16::MAX;
 /// The bits of `owners` that have their number.
@@ -133,6 +135,12 @@ impl Blob {
     #[inline]
     pub(super) fn address(&self) -> usize {
         self.memory.addr().get()
+    }
+
+    /// Starts loading the header and the first bytes. The length is not known before they arrive.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        cpu::prefetch_bytes(self.address(), PREFETCHED_BYTES);
     }
 
     /// Number of bytes.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! entries:   | record | record | record | ...      positions 0, 1, 2, ...
-//! positions: keyed hash of the key -> position, in a hashbrown table; of up to 256 records, a piece of each one's hash
+//! positions: keyed hash of the key -> position, in an `index`; of up to 256 records, a piece of each one's hash
 //! ```
 //!
 //! A new record goes to the end, a removed one is replaced by the last. So the order depends on
@@ -13,21 +13,19 @@
 //! Most tables hold the keys of one slot and are small, so the entries grow by single size classes of the allocator, and
 //! up to 256 records have no table: two bytes of each one's hash stand in a row, and a look-up
 //! compares sixteen of them at once. With 61 records (a million keys over all slots) entries and positions together
-//! take 11 bytes a record, where a `HashTable<u32>` and a doubling `Vec` would take 20; and to remove a record
+//! take 11 bytes a record, where a hash table and a doubling `Vec` would take 20; and to remove a record
 //! costs no look at the one that takes its place.
 //!
 //! The entries of a large table stand in pages that snapshots share (`paged`). A snapshot has no need of the positions.
-//! These stand in segments then, so that no write hashes all keys again (`segmented`).
-
-use std::hint::black_box;
-
-use hashbrown::HashTable;
+//! These stand in segments then, so that no write moves all of them (`segmented`).
 
 use super::allocation::allocated_bytes;
 use super::blob::Blob;
+use super::cpu::{self, TAGS_AT_ONCE};
+use super::index::Index;
 use super::paged::{Paged, SHRINK_MIN};
 use super::record::Record;
-use super::segmented::Segmented;
+use super::segmented::{FEW_SEGMENTS_MAX, Segmented};
 pub(super) use crate::storage::keyed_hash::keyed_hash as hash_of;
 
 /// Fewest entries that room is made for.
@@ -36,10 +34,8 @@ const ENTRIES_MIN: usize = 4;
 const FEW_MAX: usize = 8;
 /// Most records of which two bytes of each hash are kept. To compare 256 takes as long as a read of memory.
 const TAGS_MAX: usize = 256;
-/// Most records whose positions are in one hashbrown table.
-const MEDIUM_MAX: usize = 1 << 16;
-/// Tags that are compared at once.
-const TAGS_AT_ONCE: usize = 16;
+/// Most records whose positions are in one [`Index`]. With more, too many would have the same tag.
+const MEDIUM_MAX: usize = 1 << 13;
 /// Average bytes of the index that one record takes: its pointer, its position, and room to grow.
 const INDEX_BYTES: usize = 12;
 
@@ -57,11 +53,11 @@ enum Positions {
     Few([u8; FEW_MAX]),
     /// The [`tag`] of each record, by position.
     Tags(Vec<u16>),
-    Medium(HashTable<u16>),
+    Medium(Index<u16>),
     Wide(Segmented),
 }
 
-/// What tells most records apart. hashbrown and the slots take other bits of the hash.
+/// What tells most records apart.
 fn tag(hash: u64) -> u16 {
     (hash >> 32) as u16
 }
@@ -81,21 +77,24 @@ macro_rules! with_table {
 /// Positions of `wanted` among tags for which `is` holds: the first.
 #[inline]
 fn find_tag(tags: &[u16], wanted: u16, mut is: impl FnMut(usize) -> bool) -> Option<usize> {
-    let (groups, rest) = tags.as_chunks::<TAGS_AT_ONCE>();
-    for (group, tags) in groups.iter().enumerate() {
-        // All of a group are compared before any is looked at, so that the compiler compares them at once.
-        if !tags.iter().fold(false, |any, &tag| any | (tag == wanted)) {
-            continue;
-        }
-        for (at, &tag) in tags.iter().enumerate() {
-            let position = group * TAGS_AT_ONCE + at;
-            if tag == wanted && is(position) {
+    let Some(last_group) = tags.len().checked_sub(TAGS_AT_ONCE) else {
+        return (0..tags.len()).find(|&position| tags[position] == wanted && is(position));
+    };
+    let mut done = 0;
+    while done < tags.len() {
+        // The last group overlaps the one before it.
+        let start = done.min(last_group);
+        let mut matches = cpu::matching_tags(tags[start..].first_chunk()?, wanted) >> (done - start);
+        while matches != 0 {
+            let position = done + matches.trailing_zeros() as usize;
+            if is(position) {
                 return Some(position);
             }
+            matches &= matches - 1;
         }
+        done += TAGS_AT_ONCE;
     }
-    let start = tags.len() - rest.len();
-    (start..tags.len()).find(|&position| tags[position] == wanted && is(position))
+    None
 }
 
 impl Positions {
@@ -106,7 +105,7 @@ impl Positions {
         } else if records <= TAGS_MAX {
             Self::Tags(Vec::with_capacity(records))
         } else if records <= MEDIUM_MAX {
-            Self::Medium(HashTable::with_capacity(records))
+            Self::Medium(Index::with_capacity(records))
         } else {
             Self::Wide(Segmented::with_capacity(records))
         }
@@ -118,7 +117,8 @@ impl Positions {
             Self::Few(_) => FEW_MAX,
             Self::Tags(_) => TAGS_MAX,
             Self::Medium(_) => MEDIUM_MAX,
-            Self::Wide(_) => 1 << 32,
+            Self::Wide(table) if table.has_many_segments() => 1 << 32,
+            Self::Wide(_) => FEW_SEGMENTS_MAX,
         }
     }
 
@@ -133,13 +133,13 @@ impl Positions {
             self,
             few => (0..entries.len().min(FEW_MAX)).find(|&position| few[position] == tag(hash) as u8 && is(position)),
             tags => find_tag(tags, tag(hash), is),
-            table => table.find(hash, |&position| is(position as usize)).map(|&position| position as usize)
+            table => table.find(hash, is)
         )
     }
 
     /// Adds the last position.
     #[inline]
-    fn push(&mut self, hash: u64, position: usize, entries: &Paged<Blob>) {
+    fn push(&mut self, hash: u64, position: usize) {
         with_table!(
             self,
             few => few[position] = tag(hash) as u8,
@@ -149,9 +149,7 @@ impl Positions {
                 }
                 tags.push(tag(hash));
             },
-            table => {
-                table.insert_unique(hash, position as _, |&position| hash_at(entries, position as usize));
-            }
+            table => table.insert(hash, position)
         );
     }
 
@@ -165,31 +163,15 @@ impl Positions {
                 tags.swap_remove(position);
             },
             table => {
-                table
-                    .find_entry(hash, |&other| other as usize == position)
-                    .expect("every record has a position")
-                    .remove();
-                if position != last {
-                    let found = table.find_mut(hash_at(entries, last), |&other| other as usize == last);
-                    *found.expect("every record has a position") = position as _;
+                if position == last {
+                    table.remove(hash, position);
+                } else {
+                    let moved = hash_at(entries, last);
+                    table.prefetch(moved);
+                    table.remove(hash, position);
+                    table.rename(moved, last, position);
                 }
             }
-        );
-    }
-
-    fn for_each_candidate(&self, hash: u64, entries: &Paged<Blob>, mut visit: impl FnMut(usize)) {
-        with_table!(
-            self,
-            few => (0..entries.len().min(FEW_MAX))
-                .filter(|&position| few[position] == tag(hash) as u8)
-                .for_each(visit),
-            tags => {
-                find_tag(tags, tag(hash), |position| {
-                    visit(position);
-                    false
-                });
-            },
-            table => table.iter_hash(hash).for_each(|&position| visit(position as usize))
         );
     }
 }
@@ -204,6 +186,9 @@ pub(super) struct DenseTable {
     entries: Paged<Blob>,
     positions: Positions,
 }
+
+// The bytes that are reported for a large value, and so where a snapshot splits it, depend on this size.
+const _: () = assert!(size_of::<DenseTable>() == size_of::<[usize; 8]>());
 
 impl DenseTable {
     /// An empty table with room for `records` records.
@@ -243,19 +228,25 @@ impl DenseTable {
 
     /// A position that a key with this hash may have, found without reading any record.
     #[inline]
-    pub(super) fn candidate(&self, hash: u64) -> Option<&Blob> {
-        let position = self.positions.find(hash, &self.entries, |_| true)?;
-        Some(&self.entries[position])
+    pub(super) fn candidate(&self, hash: u64) -> Option<usize> {
+        self.positions.find(hash, &self.entries, |_| true)
+    }
+
+    /// Starts loading what [`candidate`](Self::candidate) reads.
+    #[inline]
+    pub(super) fn prefetch_positions(&self, hash: u64) {
+        with_table!(&self.positions, _few => (), tags => cpu::prefetch(tags.as_slice()), table => table.prefetch(hash));
     }
 
     /// The positions of all records with this hash, in no particular order. There is more than one
     /// only if keys were made to collide.
     pub(super) fn for_each_with_hash(&self, hash: u64, mut visit: impl FnMut(usize, Record<'_>)) {
-        self.positions.for_each_candidate(hash, &self.entries, |position| {
+        self.positions.find(hash, &self.entries, |position| {
             let record = self.record(position);
             if hash_of(record.key()) == hash {
                 visit(position, record);
             }
+            false
         });
     }
 
@@ -263,7 +254,7 @@ impl DenseTable {
     pub(super) fn reserve(&mut self, more: usize) {
         let records = self.entries.len() + more;
         // Segments grow by themselves, which holds nobody up.
-        let is_segmented = self.entries.len() > MEDIUM_MAX;
+        let is_segmented = self.entries.len() > FEW_SEGMENTS_MAX;
         if !is_segmented && records > self.positions.capacity().min(self.positions.limit()).max(TAGS_MAX) {
             self.index_anew(records);
         }
@@ -282,14 +273,14 @@ impl DenseTable {
             self.index_anew(position + 1);
         }
         self.entries.push(blob);
-        self.positions.push(hash, position, &self.entries);
+        self.positions.push(hash, position);
     }
 
     /// Removes a record; the last one takes its place.
     pub(super) fn swap_remove(&mut self, hash: u64, position: usize) -> Blob {
         self.positions.swap_remove(hash, position, &self.entries);
         let removed = self.entries.swap_remove(position);
-        self.shrink(hash);
+        self.shrink();
         removed
     }
 
@@ -308,10 +299,9 @@ impl DenseTable {
             tags => tags.swap(position, last),
             table => {
                 let hash = hash_at(entries, position);
-                table.find_entry(hash, |&other| other as usize == last).expect("every record has a position").remove();
-                let found = table.find_mut(hash_at(entries, last), |&other| other as usize == position);
-                *found.expect("every record has a position") = last as _;
-                table.insert_unique(hash, position as _, |&other| hash_at(entries, other as usize));
+                table.remove(hash, last);
+                table.rename(hash_at(entries, last), position, last);
+                table.insert(hash, position);
             }
         );
     }
@@ -321,28 +311,25 @@ impl DenseTable {
     fn index_anew(&mut self, records: usize) {
         assert!(records <= u32::MAX as usize, "a table holds at most 2^32 records");
         self.positions = Positions::for_records(records);
-        for position in 0..self.entries.len() {
-            self.positions.push(hash_at(&self.entries, position), position, &self.entries);
+        for (position, blob) in prefetched(&self.entries).enumerate() {
+            self.positions.push(hash_of(Record::of(blob).key()), position);
         }
     }
 
-    /// Gives the memory of the positions back when three quarters of it have become free. `hash` is that of a removed record.
-    fn shrink(&mut self, hash: u64) {
-        let (entries, len) = (&self.entries, self.entries.len());
-        let is_sparse = |len: usize, capacity: usize| capacity > SHRINK_MIN && len < capacity / 4;
+    /// Gives the memory of the positions back when three quarters of it have become free. An [`Index`] does so by itself.
+    fn shrink(&mut self) {
+        let len = self.entries.len();
         match &mut self.positions {
             Positions::Few(_) => {}
             _ if len <= FEW_MAX / 2 => self.index_anew(len),
-            Positions::Tags(tags) if is_sparse(len, tags.capacity()) => tags.shrink_to(len * 2),
-            Positions::Medium(table) if is_sparse(len, table.capacity()) => {
-                table.shrink_to(len * 2, |&position| hash_at(entries, position as usize));
+            Positions::Tags(tags) if tags.capacity() > SHRINK_MIN && len < tags.capacity() / 4 => {
+                tags.shrink_to(len * 2)
             }
             Positions::Tags(_) | Positions::Medium(_) => {}
-            Positions::Wide(_) if len < MEDIUM_MAX / 4 => self.index_anew(len * 2),
             Positions::Wide(table) => {
-                let segment = table.segment_mut(hash);
-                if is_sparse(segment.len(), segment.capacity()) {
-                    segment.shrink_to(segment.len() * 2, |&position| hash_at(entries, position as usize));
+                let smaller_form_max = if table.has_many_segments() { FEW_SEGMENTS_MAX } else { MEDIUM_MAX };
+                if len < smaller_form_max / 4 {
+                    self.index_anew(len * 2);
                 }
             }
         }
@@ -369,27 +356,22 @@ pub(super) fn grown<T>(len: usize) -> usize {
     allocated_bytes(wanted * size_of::<T>()) / size_of::<T>()
 }
 
-/// Blobs that are read at once by a walk over many.
+/// Blobs by which prefetching is ahead of a walk over many.
 const WALK_AHEAD: usize = 16;
 
-/// All blobs in order, each read before it is asked for, together with its neighbours.
+/// All blobs in order, each prefetched before it is asked for.
 pub(super) fn prefetched(blobs: &Paged<Blob>) -> impl Iterator<Item = &Blob> {
     blobs.runs().flat_map(prefetched_run)
 }
 
 /// The same for blobs that lie together.
 pub(super) fn prefetched_run(blobs: &[Blob]) -> impl Iterator<Item = &Blob> {
-    blobs.chunks(WALK_AHEAD).flat_map(|group| {
-        let mut read = 0;
-        for blob in group {
-            read += blob.len();
+    blobs.iter().take(WALK_AHEAD).for_each(Blob::prefetch);
+    (0..blobs.len()).map(move |position| {
+        if let Some(ahead) = blobs.get(position + WALK_AHEAD) {
+            ahead.prefetch();
         }
-        black_box(read);
-        for blob in group {
-            read += usize::from(blob.bytes().last().copied().unwrap_or_default());
-        }
-        black_box(read);
-        group
+        &blobs[position]
     })
 }
 
@@ -433,6 +415,19 @@ mod tests {
         }
         assert!(table.entries.capacity() <= 4 * SHRINK_MIN.max(table.len()));
         assert!(table.positions.capacity() <= 8 * SHRINK_MIN.max(table.len()));
+    }
+
+    #[test]
+    fn each_equal_tag_is_offered_once() {
+        for len in 0..=TAGS_MAX {
+            let tags: Vec<u16> = (0..len).map(|position| (position % 3) as u16).collect();
+            let mut offered = Vec::new();
+            let found = find_tag(&tags, 1, |position| {
+                offered.push(position);
+                false
+            });
+            assert_eq!((found, offered), (None, (1..len).step_by(3).collect::<Vec<_>>()));
+        }
     }
 
     #[test]

@@ -8,12 +8,14 @@
 //!
 //! | file | what it is |
 //! |---|---|
-//! | `blob` | bytes behind one thin pointer; with `slab` the only unsafe code |
+//! | `blob` | bytes behind one thin pointer; with `slab` and `cpu` the only unsafe code |
 //! | `slab` | memory for blobs, in steps of four bytes |
 //! | `allocation` | the allocator's size classes |
 //! | `record` | the bytes of a key with its value |
 //! | `compact` | a small hash inside its key's record |
 //! | `dense` | records in order, found by key |
+//! | `index`, `segmented` | their positions by hash |
+//! | `prefetch`, `cpu` | overlapping the cache misses of look-ups; the instructions for it |
 //! | `fields` | large hashes, and the read view of all hashes |
 //! | `compact_zset`, `sorted`, `ranking` | sorted sets: small, large, and the order of large ones |
 //! | `slot_table` | the keys of a slot |
@@ -58,6 +60,8 @@ mod chunk;
 mod clocks;
 mod compact;
 mod compact_zset;
+#[allow(unsafe_code, reason = "prefetch and vector instructions; see the module")]
+mod cpu;
 mod database;
 mod dense;
 mod due_keys;
@@ -68,6 +72,7 @@ mod fields;
 mod fork;
 mod frozen;
 mod hashes;
+mod index;
 mod layout;
 mod list_view;
 mod lists;

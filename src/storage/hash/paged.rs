@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
+use super::cpu;
 use super::dense::grown;
 use super::sharing::{Frozen, Keep, Live};
 
@@ -105,6 +106,18 @@ impl<T: Keep> Paged<T> {
     /// All items in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
         self.runs().flatten()
+    }
+
+    /// Starts loading an item.
+    #[inline]
+    pub(super) fn prefetch(&self, position: usize) {
+        cpu::prefetch(&self[position]);
+    }
+
+    /// Starts loading the place of the next item to be pushed.
+    #[inline]
+    pub(super) fn prefetch_end(&self) {
+        cpu::prefetch_bytes(self.split().1.as_ptr_range().end.addr(), size_of::<T>());
     }
 
     /// Adds an item at the end. A short vector grows by single size classes of the allocator.
