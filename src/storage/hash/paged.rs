@@ -114,6 +114,13 @@ impl<T: Keep> Paged<T> {
         cpu::prefetch(&self[position]);
     }
 
+    /// Starts loading an item that is about to change, and the reference counts at the start of its page.
+    #[inline]
+    pub(super) fn prefetch_for_write(&self, position: usize) {
+        self.prefetch(position);
+        self.prefetch(position - position % PAGE_ITEMS);
+    }
+
     /// Starts loading the place of the next item to be pushed.
     #[inline]
     pub(super) fn prefetch_end(&self) {

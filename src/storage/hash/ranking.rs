@@ -21,14 +21,16 @@
 use std::ops::Range;
 
 use super::allocation::allocated_bytes;
+use super::cpu;
 use super::dense::DenseTable;
 use super::paged::Paged;
-use crate::storage::zsets::compare;
 
 /// Positions in a leaf: with its length a leaf fills an allocation of 512 bytes.
 const LEAF_MAX: usize = 126;
 /// Children of an inner node.
 const INNER_MAX: usize = 32;
+/// Positions of a leaf between the scores that a search prefetches first: about the square root of its length.
+const SEARCH_STRIDE: usize = 10;
 
 /// What the positions stand for.
 #[derive(Clone, Copy)]
@@ -79,6 +81,30 @@ impl Leaf {
     #[inline]
     fn items(&self) -> &[u32] {
         &self.items[..self.len as usize]
+    }
+
+    /// The index of a position that is here. No score is read.
+    fn index_of(&self, position: u32) -> usize {
+        cpu::prefetch(self);
+        self.items().iter().position(|&item| item == position).expect("the tree has every position in its place")
+    }
+
+    /// The number of items for which `is_before` holds, which must be those at the beginning.
+    ///
+    /// The scores of a large set are scattered, and a binary search would wait for each in turn. This one waits twice.
+    #[inline]
+    fn count_before(&self, items: Items<'_>, is_before: impl Fn(f64, u32) -> bool) -> usize {
+        let is_before = |item: u32| is_before(items.score(item), item);
+        if !items.scores.has_pages() {
+            return self.items().partition_point(|&item| is_before(item));
+        }
+        cpu::prefetch(self);
+        let (strides, _) = self.items().as_chunks::<SEARCH_STRIDE>();
+        strides.iter().for_each(|&[.., last]| items.scores.prefetch(last as usize));
+        let before = strides.partition_point(|&[.., last]| is_before(last)) * SEARCH_STRIDE;
+        let rest = &self.items()[before..(before + SEARCH_STRIDE - 1).min(self.len as usize)];
+        rest.iter().for_each(|&item| items.scores.prefetch(item as usize));
+        before + rest.partition_point(|&item| is_before(item))
     }
 
     fn insert(&mut self, index: usize, position: u32) {
@@ -203,18 +229,17 @@ impl Ranking {
 
     /// Tells that the item at `from`, which is there, will be at `to`.
     pub(super) fn rename(&mut self, items: Items<'_>, from: u32, to: u32) {
-        let key = items.key(from);
+        let score = items.score(from);
         let mut node = &mut self.root;
         loop {
             match node {
                 Node::Leaf(leaf) => {
-                    let index = leaf.items().partition_point(|&other| items.is_before(items.score(other), other, key));
-                    assert_eq!(leaf.items[index], from, "the tree has every position in its place");
+                    let index = leaf.index_of(from);
                     leaf.items[index] = to;
                     return;
                 }
                 Node::Inner(children) => {
-                    let index = child_of(children, items, key);
+                    let index = child_of(children, items, score, from);
                     let child = &mut children[index];
                     if child.low == from {
                         child.low = to;
@@ -233,9 +258,7 @@ impl Ranking {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(leaf) => {
-                    return before + leaf.items().partition_point(|&item| is_before(items.score(item), item));
-                }
+                Node::Leaf(leaf) => return before + leaf.count_before(items, is_before),
                 Node::Inner(children) => {
                     let index = children.partition_point(|child| is_before(child.score, child.low));
                     let Some(index) = index.checked_sub(1) else { return before };
@@ -253,11 +276,17 @@ impl Ranking {
     }
 
     /// The position of the item with a rank.
-    pub(super) fn nth(&self, mut rank: usize) -> Option<u32> {
+    pub(super) fn nth(&self, rank: usize) -> Option<u32> {
+        let (leaf, index) = self.leaf_of(rank)?;
+        leaf.get(index).copied()
+    }
+
+    /// The positions in the leaf that has a rank, and the index of the rank among them.
+    pub(super) fn leaf_of(&self, mut rank: usize) -> Option<(&[u32], usize)> {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(leaf) => return leaf.items().get(rank).copied(),
+                Node::Leaf(leaf) => return Some((leaf.items(), rank)),
                 Node::Inner(children) => {
                     let mut children = children.iter();
                     node = loop {
@@ -278,10 +307,15 @@ impl Ranking {
     }
 }
 
-/// The index of the child that has, or would have, the item `key`.
-fn child_of(children: &[Child], items: Items<'_>, key: (f64, &[u8])) -> usize {
+/// The index of the child that has, or would have, the item at a position. Members are read only where scores are equal.
+fn child_of(children: &[Child], items: Items<'_>, score: f64, position: u32) -> usize {
+    cpu::prefetch(children);
     let behind = children.partition_point(|child| {
-        child.score < key.0 || (child.score == key.0 && compare((child.score, items.member(child.low)), key).is_le())
+        if child.score == score {
+            child.low == position || items.member(child.low) < items.member(position)
+        } else {
+            child.score < score
+        }
     });
     behind.saturating_sub(1)
 }
@@ -291,7 +325,7 @@ fn insert_into(node: &mut Node, items: Items<'_>, position: u32, edges: Edges) -
     let key = items.key(position);
     match node {
         Node::Leaf(leaf) => {
-            let index = leaf.items().partition_point(|&other| items.is_before(items.score(other), other, key));
+            let index = leaf.count_before(items, |score, other| items.is_before(score, other, key));
             let len = leaf.len as usize;
             if len < LEAF_MAX {
                 leaf.insert(index, position);
@@ -316,13 +350,13 @@ fn insert_into(node: &mut Node, items: Items<'_>, position: u32, edges: Edges) -
             Some(Child::of(Node::Leaf(right), items))
         }
         Node::Inner(children) => {
-            let index = child_of(children, items, key);
+            let index = child_of(children, items, key.0, position);
             let last = children.len() - 1;
             let child = &mut children[index];
             let edges = Edges { left: edges.left && index == 0, right: edges.right && index == last };
             let split = insert_into(&mut child.node, items, position, edges);
             child.count += 1;
-            if index == 0 && items.is_before(key.0, position, items.key(child.low)) {
+            if index == 0 && !items.is_before(child.score, child.low, key) {
                 (child.low, child.score) = (position, key.0);
             }
             let right = split?;
@@ -346,15 +380,13 @@ fn insert_into(node: &mut Node, items: Items<'_>, position: u32, edges: Edges) -
 }
 
 fn remove_from(node: &mut Node, items: Items<'_>, position: u32) {
-    let key = items.key(position);
     match node {
         Node::Leaf(leaf) => {
-            let index = leaf.items().partition_point(|&other| items.is_before(items.score(other), other, key));
-            assert_eq!(leaf.items().get(index), Some(&position), "the tree has every position in its place");
+            let index = leaf.index_of(position);
             leaf.remove(index);
         }
         Node::Inner(children) => {
-            let index = child_of(children, items, key);
+            let index = child_of(children, items, items.score(position), position);
             let child = &mut children[index];
             remove_from(&mut child.node, items, position);
             child.count -= 1;
@@ -443,6 +475,7 @@ mod tests {
     use super::super::dense::hash_of;
     use super::super::record::{Payload, create};
     use super::*;
+    use crate::storage::zsets::compare;
     use crate::types::rng::Rng;
 
     /// Checks counts, lowest items, order, depth and fill, and answers the number of items and the depth.
@@ -538,6 +571,21 @@ mod tests {
                     assert_eq!(verify(&rebuilt.root, items).0, scores.len());
                     assert_eq!(all(&rebuilt, scores.len()), expected);
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn a_leaf_of_a_large_set_is_searched_at_every_length() {
+        let (table, mut scores) = (DenseTable::with_capacity(0), Paged::with_capacity(0));
+        while !scores.has_pages() {
+            scores.push(scores.len() as f64);
+        }
+        let items = Items { table: &table, scores: &scores };
+        for len in 0..=LEAF_MAX as u32 {
+            let leaf = Leaf::of(&(0..len).collect::<Vec<_>>());
+            for before in 0..=len {
+                assert_eq!(leaf.count_before(items, |score, _| score < f64::from(before)), before as usize);
             }
         }
     }

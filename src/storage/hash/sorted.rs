@@ -187,9 +187,24 @@ impl LargeZset {
         self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position as u32);
     }
 
-    /// The position of the member with a rank.
+    /// The position of the member with a rank, which is about to be removed.
+    ///
+    /// Its neighbours are likely to follow, so they are prefetched in two stages: the entries of those two ranks away, and
+    /// the records of the nearest, whose entries the previous call prefetched.
     pub(super) fn position_of_rank(&self, rank: usize) -> usize {
-        self.ranking.nth(rank).expect("the rank is below the length") as usize
+        let (leaf, index) = self.ranking.leaf_of(rank).expect("the rank is below the length");
+        let neighbours = |distance: usize| {
+            let both = [index.wrapping_sub(distance), index + distance];
+            both.into_iter().filter_map(|index| leaf.get(index)).map(|&position| position as usize)
+        };
+        for position in neighbours(2) {
+            self.table.entries().prefetch_for_write(position);
+            self.scores.prefetch_for_write(position);
+        }
+        for position in neighbours(1) {
+            self.table.entries()[position].prefetch();
+        }
+        leaf[index] as usize
     }
 
     /// Removes the member at a position, after `visit` has seen it.
@@ -202,6 +217,10 @@ impl LargeZset {
     fn remove_at(&mut self, hash: u64, position: usize) {
         let last = self.scores.len() - 1;
         let items = Items { table: &self.table, scores: &self.scores };
+        // The index arrives while the order is changed.
+        self.table.prefetch_positions(hash);
+        self.table.prefetch_positions(hash_of(items.member(last as u32)));
+        self.table.entries()[last.saturating_sub(1)].prefetch();
         self.ranking.remove(items, position as u32);
         if position != last {
             self.ranking.rename(items, last as u32, position as u32);
