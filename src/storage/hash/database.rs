@@ -13,6 +13,7 @@ use super::dense::{hash_of, record_bytes};
 use super::due_keys::DueKeys;
 use super::expiry::Due;
 use super::record::{self, Payload, Record};
+use super::slot_map::SlotMap;
 use super::slot_table::{Large, SlotTable, field_due};
 use super::snapshot::Part;
 use crate::storage::hidden::Hidden;
@@ -35,7 +36,7 @@ pub(super) enum NewValue<'a> {
 
 /// One logical database.
 pub(super) struct Database {
-    slots: Box<[Option<Box<SlotTable>>]>,
+    slots: SlotMap<SlotTable>,
     /// A bit for each slot that has keys.
     occupied: [u64; GROUPS],
     /// Number of keys in each group of slots.
@@ -57,7 +58,7 @@ pub(super) struct Database {
 impl Database {
     pub(super) fn new(prefixes: Prefixes, hidden: Hidden, has_savepoint: bool) -> Self {
         Self {
-            slots: (0..SLOTS).map(|_| None).collect(),
+            slots: SlotMap::new(),
             occupied: [0; GROUPS],
             group_keys: [0; GROUPS],
             keys: 0,
@@ -103,7 +104,7 @@ impl Database {
     /// Approximate bytes it takes.
     pub(super) fn bytes(&self) -> usize {
         let due = self.expiries.bytes() + self.field_expiries.bytes();
-        size_of::<Self>() + SLOTS * size_of::<usize>() + self.bytes + due
+        size_of::<Self>() + self.slots.index_bytes() + self.bytes + due
     }
 
     /// All keys, without the indexes of expiries.
@@ -134,7 +135,7 @@ impl Database {
     /// The keys of a slot, if it has any.
     #[inline]
     pub(super) fn slot(&self, slot: Slot) -> Option<&SlotTable> {
-        self.slots[usize::from(slot.0)].as_deref()
+        self.slots.get(slot)
     }
 
     /// The first slot from `from` on that has keys.
@@ -255,17 +256,26 @@ impl Database {
     /// A slot's table, to change it: every change of a slot comes through here, after the
     /// snapshots that still want the slot have got it.
     #[inline]
-    fn slot_mut(&mut self, slot: Slot) -> &mut Option<Box<SlotTable>> {
+    fn slot_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
         if !self.frozen.is_empty() {
             self.before_change(slot);
         }
-        &mut self.slots[usize::from(slot.0)]
+        self.slots.get_mut(slot)
+    }
+
+    /// The same, but a slot without a table gets one with room for so many keys.
+    #[inline]
+    fn slot_or_new(&mut self, slot: Slot, keys: usize) -> &mut SlotTable {
+        if !self.frozen.is_empty() {
+            self.before_change(slot);
+        }
+        self.slots.get_or_insert_with(slot, || SlotTable::with_capacity(keys))
     }
 
     #[cold]
     fn before_change(&mut self, slot: Slot) {
         self.frozen.retain(|part| !part.is_over());
-        let table = self.slots[usize::from(slot.0)].as_deref();
+        let table = self.slots.get(slot);
         for part in &self.frozen {
             part.freeze(slot, table);
         }
@@ -273,7 +283,7 @@ impl Database {
 
     /// Makes room for keys of a slot that are about to be loaded.
     pub(super) fn reserve(&mut self, slot: Slot, keys: usize) {
-        self.slot_mut(slot).get_or_insert_with(|| Box::new(SlotTable::with_capacity(keys)));
+        self.slot_or_new(slot, keys);
     }
 
     /// Sets a key that is at `position`, or is not there.
@@ -301,7 +311,7 @@ impl Database {
         value: NewValue<'_>,
         clock: u32,
     ) {
-        let table = self.slot_mut(slot).get_or_insert_with(|| Box::new(SlotTable::with_capacity(0)));
+        let table = self.slot_or_new(slot, 0);
         let mut fields_due = None;
         let (payload, large_bytes) = match value {
             NewValue::Inline(payload) => (payload, 0),
@@ -330,7 +340,7 @@ impl Database {
         make: impl FnOnce(Option<u32>) -> Blob,
     ) -> bool {
         let hash = hash_of(key);
-        let table = self.slot_mut(slot).get_or_insert_with(|| Box::new(SlotTable::with_capacity(0)));
+        let table = self.slot_or_new(slot, 0);
         if table.table.find(hash, key).is_some() {
             return false;
         }
@@ -365,7 +375,7 @@ impl Database {
     #[inline]
     fn note_bytes(&mut self, slot: Slot, freed: usize, added: usize) {
         self.bytes = self.bytes - freed + added;
-        if let Some(table) = &mut self.slots[usize::from(slot.0)] {
+        if let Some(table) = self.slots.get_mut(slot) {
             table.bytes = table.bytes - freed + added;
         }
     }
@@ -386,7 +396,7 @@ impl Database {
         value: NewValue<'_>,
         clock: u32,
     ) {
-        let table = self.slot_mut(slot).as_mut().expect("the position was found");
+        let table = self.slot_mut(slot).expect("the position was found");
         let old = table.table.record(position);
         let old_expires_at = old.expires_at();
         let old_large = match old.payload() {
@@ -431,7 +441,7 @@ impl Database {
         if self.has_savepoint() {
             self.before_set_expiry(slot, position);
         }
-        let table = self.slot_mut(slot).as_mut().expect("the position was found");
+        let table = self.slot_mut(slot).expect("the position was found");
         let freed = table.key_bytes(&table.table.entries()[position]);
         let blob = table.table.blob_mut(position);
         let old = Record::of(blob);
@@ -489,7 +499,7 @@ impl Database {
     ) -> T {
         // The table is borrowed anew, apart from the journal.
         self.slot_mut(slot);
-        let table = self.slots[usize::from(slot.0)].as_mut().expect("the position was found");
+        let table = self.slots.get_mut(slot).expect("the position was found");
         let large = table.large_mut(index);
         let (freed, old_fields_due) = (large.bytes(), field_due(large));
         let result = change(large, &mut self.journal.changes);
@@ -515,8 +525,7 @@ impl Database {
     /// Removes the key at `position` and gives out its record, and its value where that stands beside the record.
     /// Under a savepoint [`Self::after_take`] must follow.
     pub(super) fn take(&mut self, slot: Slot, hash: u64, position: usize) -> (Blob, Option<Large>) {
-        let place = self.slot_mut(slot);
-        let table = place.as_mut().expect("the position was found");
+        let table = self.slot_mut(slot).expect("the position was found");
         let blob = table.table.swap_remove(hash, position);
         let record = Record::of(&blob);
         let expires_at = record.expires_at();
@@ -528,7 +537,7 @@ impl Database {
         let fields_due = large.as_ref().and_then(field_due);
         let group = usize::from(slot.0) / GROUP;
         if table.table.len() == 0 {
-            *place = None;
+            self.slots.remove(slot);
             self.occupied[group] &= !(1 << (usize::from(slot.0) % GROUP));
         }
         self.group_keys[group] -= 1;

@@ -18,7 +18,7 @@
 //! | `prefetch`, `cpu` | overlapping the cache misses of look-ups; the instructions for it |
 //! | `fields` | large hashes, and the read view of all hashes |
 //! | `compact_zset`, `sorted`, `ranking` | sorted sets: small, large, and the order of large ones |
-//! | `slot_table` | the keys of a slot |
+//! | `slot_table`, `slot_map` | the keys of a slot; the tables of a database by slot |
 //! | `expiry`, `due_keys` | keys in order of expiry; the same without hidden slots |
 //! | `slots` | hiding, counting and clearing slots |
 //! | `database` | the slots of a database, its counts, and the gate that all changes pass |
@@ -92,6 +92,7 @@ mod shared_bytes;
 mod sharing;
 #[allow(unsafe_code, reason = "hands out memory; see the module")]
 mod slab;
+mod slot_map;
 mod slot_table;
 mod slots;
 mod small_set;
