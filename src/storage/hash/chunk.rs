@@ -30,11 +30,11 @@ use super::blob::Blob;
 use super::compact;
 use super::compact_zset;
 use super::database::Database;
-use super::dense::prefetched;
 use super::frozen::{FrozenKey, FrozenSlot, FrozenValue, is_to_freeze};
 use super::layout::{
     CHUNK_FULL_BYTES, RECORD_MIN_BYTES, VERSION, push_large_head, push_section, split_record, write_large,
 };
+use super::originals::Originals;
 use super::parts::Position;
 use super::record::{
     FORM_BYTES, FORM_COMPACT, FORM_INT, FORM_LARGE, FORM_LIST, FORM_MASK, FORM_SET, FORM_ZSET, Payload, Record,
@@ -85,13 +85,13 @@ pub(super) struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// Writes all keys of a slot and answers how many bytes they took.
-    pub(super) fn write_slot(&mut self, db: Db, slot: Slot, table: &SlotTable) -> usize {
+    /// Writes all keys that a slot had and answers how many bytes they took.
+    pub(super) fn write_slot(&mut self, db: Db, slot: Slot, table: &SlotTable, originals: &Originals) -> usize {
         if table.table.entries().has_pages() {
             return self.push_frozen(FrozenSlot::new((db, slot), table, self.whole_values));
         }
         let mut written = 0;
-        let mut entries = prefetched(table.table.entries()).peekable();
+        let mut entries = originals.records(table).peekable();
         while let Some(blob) = entries.peek() {
             if let Some(value) = value_to_freeze(table, blob) {
                 written +=
@@ -114,6 +114,8 @@ impl ChunkWriter {
             written += self.open.len() - start;
             if self.open.len() >= CHUNK_FULL_BYTES {
                 self.close();
+                // More is likely to follow. With room for the record that fills it, the next chunk is never copied.
+                self.open.reserve_exact(CHUNK_FULL_BYTES + CHUNK_FULL_BYTES / 4);
             }
         }
         written

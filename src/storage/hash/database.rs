@@ -12,6 +12,7 @@ use super::changes::Changes;
 use super::dense::{hash_of, record_bytes};
 use super::due_keys::DueKeys;
 use super::expiry::Due;
+use super::originals::InPlace;
 use super::record::{self, Payload, Record};
 use super::slot_map::SlotMap;
 use super::slot_table::{Large, SlotTable, field_due};
@@ -253,31 +254,41 @@ impl Database {
         self.field_expiries.rewind();
     }
 
-    /// A slot's table, to change it: every change of a slot comes through here, after the
-    /// snapshots that still want the slot have got it.
+    /// A slot's table, to change it in any way.
     #[inline]
     fn slot_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
-        if !self.frozen.is_empty() {
-            self.before_change(slot);
-        }
+        self.before_change(slot, None);
         self.slots.get_mut(slot)
     }
 
     /// The same, but a slot without a table gets one with room for so many keys.
     #[inline]
     fn slot_or_new(&mut self, slot: Slot, keys: usize) -> &mut SlotTable {
-        if !self.frozen.is_empty() {
-            self.before_change(slot);
-        }
+        self.before_change(slot, None);
         self.slots.get_or_insert_with(slot, || SlotTable::with_capacity(keys))
     }
 
+    /// A slot's table, to replace the record at a position.
+    #[inline]
+    fn slot_to_overwrite(&mut self, slot: Slot, position: usize) -> &mut SlotTable {
+        self.before_change(slot, Some(InPlace::Overwrite(position)));
+        self.slots.get_mut(slot).expect("the position was found")
+    }
+
+    /// Every change of a slot comes through here first, so that the snapshots that still want the slot keep it as it is.
+    #[inline]
+    fn before_change(&mut self, slot: Slot, change: Option<InPlace>) {
+        if !self.frozen.is_empty() {
+            self.serve_snapshots(slot, change);
+        }
+    }
+
     #[cold]
-    fn before_change(&mut self, slot: Slot) {
+    fn serve_snapshots(&mut self, slot: Slot, change: Option<InPlace>) {
         self.frozen.retain(|part| !part.is_over());
         let table = self.slots.get(slot);
         for part in &self.frozen {
-            part.freeze(slot, table);
+            part.before_change(slot, table, change);
         }
     }
 
@@ -311,7 +322,8 @@ impl Database {
         value: NewValue<'_>,
         clock: u32,
     ) {
-        let table = self.slot_or_new(slot, 0);
+        self.before_change(slot, Some(InPlace::Append));
+        let table = self.slots.get_or_insert_with(slot, || SlotTable::with_capacity(0));
         let mut fields_due = None;
         let (payload, large_bytes) = match value {
             NewValue::Inline(payload) => (payload, 0),
@@ -396,7 +408,7 @@ impl Database {
         value: NewValue<'_>,
         clock: u32,
     ) {
-        let table = self.slot_mut(slot).expect("the position was found");
+        let table = self.slot_to_overwrite(slot, position);
         let old = table.table.record(position);
         let old_expires_at = old.expires_at();
         let old_large = match old.payload() {
@@ -441,7 +453,7 @@ impl Database {
         if self.has_savepoint() {
             self.before_set_expiry(slot, position);
         }
-        let table = self.slot_mut(slot).expect("the position was found");
+        let table = self.slot_to_overwrite(slot, position);
         let freed = table.key_bytes(&table.table.entries()[position]);
         let blob = table.table.blob_mut(position);
         let old = Record::of(blob);
@@ -497,8 +509,7 @@ impl Database {
         index: u32,
         change: impl FnOnce(&mut Large, &mut Changes) -> T,
     ) -> T {
-        // The table is borrowed anew, apart from the journal.
-        self.slot_mut(slot);
+        self.before_change(slot, None);
         let table = self.slots.get_mut(slot).expect("the position was found");
         let large = table.large_mut(index);
         let (freed, old_fields_due) = (large.bytes(), field_due(large));

@@ -35,7 +35,7 @@
 //! | `small_set` | a small set inside its key's record |
 //! | `set_members` | large sets, and the read view of all sets |
 //! | `sets` | the engine's operations of sets |
-//! | `chunk`, `layout`, `snapshot` | serialised slots, beside writes |
+//! | `chunk`, `layout`, `snapshot`, `originals` | serialised slots, beside writes |
 //! | `paged`, `shared_bytes` | vectors and bytes that snapshots share |
 //! | `savepoint`, `database/journal`, `changes` | undoing writes: of the engine, of keys, inside large values |
 //! | `fork` | private copies of keys |
@@ -44,7 +44,7 @@
 //! # Invariants
 //! - The order of keys in a slot and of fields in a hash depends on the history of writes alone, and
 //!   a snapshot keeps it: replicas iterate alike.
-//! - A slot changes only through `Database::slot_mut`, which first serves running snapshots.
+//! - A slot changes only after `Database::before_change` has served the running snapshots.
 //! - A hash that has become large stays so until its key goes.
 //!
 //! Each process hashes with a secret of its own, and nothing of this follows from the hashes: what expires in one
@@ -76,6 +76,7 @@ mod index;
 mod layout;
 mod list_view;
 mod lists;
+mod originals;
 mod packed;
 mod paged;
 mod parts;

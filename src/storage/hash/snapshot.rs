@@ -4,17 +4,19 @@
 //! done. From then on two sides serialise slots, each slot once:
 //! - the snapshot's own task, a few slots at a time under the shard's read lock
 //!   ([`HashSnapshot::serialise_slot`]);
-//! - every write, just before it first changes a slot ([`Part::freeze`]).
+//! - a write that moves records or changes a large value, just before it first does so in a slot ([`Part::freeze`]).
 //!
+//! Other writes only keep the record that they overwrite ([`Part::before_change`], `originals`).
 //! So each slot is written as it was at the beginning. A database that is flushed meanwhile is
 //! handed to the part whole, and read from there. Databases that are swapped take their parts along.
 //!
-//! A write waits for one slot to be serialised, at about a gigabyte a second. A slot of 61 keys of
+//! A write waits for at most one slot to be serialised, at about a gigabyte a second. A slot of 61 keys of
 //! 80 bytes takes it some microseconds. Large values and slots with many keys are not serialised under the lock: the snapshot
 //! shares their pieces, and a write copies the piece that it changes (`frozen`).
 //! The queue between both sides holds what writes have
 //! serialised and the task has not yet drained; at worst, with the task stalled, the data set.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -23,6 +25,7 @@ use parking_lot::Mutex;
 use super::HashEngine;
 use super::chunk::{self, ChunkWriter, Piece};
 use super::database::Database;
+use super::originals::{InPlace, Originals};
 use super::slot_table::SlotTable;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
@@ -44,6 +47,8 @@ pub(super) struct Part {
     db: Db,
     /// A bit for each slot that was serialised, or had no keys.
     done: Vec<AtomicU64>,
+    /// Of the other slots, those that have changed.
+    changed: Mutex<BTreeMap<Slot, Originals>>,
     shared: Arc<Shared>,
     /// The database itself, if it was flushed since.
     retired: Mutex<Option<Arc<Database>>>,
@@ -55,15 +60,35 @@ impl Part {
         self.shared.over.load(Ordering::Relaxed)
     }
 
+    /// The word and the bit of a slot in `done`. The shard's lock orders the walk and the writes: they never use it at once.
+    fn done_bit(&self, slot: Slot) -> (&AtomicU64, u64) {
+        (&self.done[usize::from(slot.0) / 64], 1 << (slot.0 % 64))
+    }
+
+    /// Secures the state of a slot that is about to change, in place or in any other way.
+    pub(super) fn before_change(&self, slot: Slot, table: Option<&SlotTable>, change: Option<InPlace>) {
+        let (word, bit) = self.done_bit(slot);
+        if word.load(Ordering::Relaxed) & bit != 0 {
+            return;
+        }
+        if let (Some(table), Some(change)) = (table, change)
+            && Originals::can_note(table, change)
+        {
+            self.changed.lock().entry(slot).or_insert_with(|| Originals::of(table)).note(table, change);
+        } else {
+            self.freeze(slot, table);
+        }
+    }
+
     /// Serialises a slot unless that was done; answers the bytes written.
-    pub(super) fn freeze(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
-        // The shard's lock orders the walk and the writes: they are never here at once.
-        let word = &self.done[usize::from(slot.0) / 64];
-        let bit = 1 << (slot.0 % 64);
+    fn freeze(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
+        let (word, bit) = self.done_bit(slot);
         if word.fetch_or(bit, Ordering::Relaxed) & bit != 0 {
             return 0;
         }
-        table.map_or(0, |table| self.shared.writer.lock().write_slot(self.db, slot, table))
+        let Some(table) = table else { return 0 };
+        let originals = self.changed.lock().remove(&slot).unwrap_or_else(|| Originals::of(table));
+        self.shared.writer.lock().write_slot(self.db, slot, table, &originals)
     }
 
     /// Takes a database that leaves the engine.
@@ -98,7 +123,13 @@ impl HashSnapshot {
         let mut parts = Vec::new();
         for (db, database) in databases {
             let done = done.into_iter().map(AtomicU64::new).collect();
-            let part = Arc::new(Part { db, done, shared: Arc::clone(&shared), retired: Mutex::new(None) });
+            let part = Arc::new(Part {
+                db,
+                done,
+                changed: Mutex::default(),
+                shared: Arc::clone(&shared),
+                retired: Mutex::new(None),
+            });
             database.freeze_for(Arc::clone(&part));
             parts.push(part);
         }
@@ -169,6 +200,7 @@ impl Drop for HashSnapshot {
         self.shared.writer.lock().take();
         for part in &self.parts {
             part.retired.lock().take();
+            part.changed.lock().clear();
         }
     }
 }

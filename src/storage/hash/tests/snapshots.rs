@@ -87,6 +87,36 @@ fn snapshot_beside_writes_is_the_state_at_its_beginning() {
 }
 
 #[test]
+fn overwriting_and_adding_keys_serialises_no_slot() {
+    // The last write is in place, moves a record, or takes the slot past the size at which it gets pages.
+    let last_writes: [fn(&mut HashEngine); 3] = [
+        |engine| set(engine, "{t}5", &[b'l'; 20_000]),
+        |engine| assert!(engine.remove(at("{t}0"), NOW).unwrap()),
+        |engine| (0..9000).for_each(|i| set(engine, &format!("{{t}}more{i}"), b"v")),
+    ];
+    for (case, last_write) in last_writes.into_iter().enumerate() {
+        let mut engine = engine();
+        (0..500).for_each(|i| set(&mut engine, &format!("{{t}}{i}"), &[b'a'; 2000]));
+        let expected = whole(&mut engine);
+        let snapshot = engine.begin_snapshot();
+        for i in [499, 0, 7, 500, 7, 500, 3] {
+            set(&mut engine, &format!("{{t}}{i}"), &[i as u8; 2000]);
+        }
+        engine.set_expiry(at("{t}9"), Some(UnixMs(i64::MAX)), NOW).unwrap();
+        last_write(&mut engine);
+        let mut chunks: Vec<Vec<u8>> = snapshot.drain().collect();
+        assert_eq!(chunks.is_empty(), case == 0);
+        let mut next = Some(SlotCursor::default());
+        while let Some(cursor) = next {
+            next = snapshot.serialise_slot(&engine, cursor);
+        }
+        chunks.extend(snapshot.finish());
+        assert!(chunks == expected, "case {case}");
+        assert_eq!(crate::storage::hash::sharing::COUNTED_HERE.get(), 0);
+    }
+}
+
+#[test]
 fn two_snapshots_may_run_at_once() {
     let mut pair = Pair::new(7);
     (0..2000).for_each(|_| pair.step());
