@@ -2,13 +2,19 @@
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::CommandResult;
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::Reply;
 
 /// `DEL key [key ...]` and `UNLINK key [key ...]`
 pub(super) fn del(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let mut removed = 0;
-    for key in &args[1..] {
-        removed += i64::from(ctx.remove(key)?);
+    for keys in args[1..].chunks(LOOK_AHEAD_COMMANDS_MAX) {
+        if keys.len() > 1 {
+            ctx.store.prefetch_all(ctx.db, keys.iter().copied());
+        }
+        for key in keys {
+            removed += i64::from(ctx.remove(key)?);
+        }
     }
     reply.integer(removed);
     Ok(())
@@ -17,8 +23,13 @@ pub(super) fn del(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
 /// `EXISTS key [key ...]`: a key named twice counts twice.
 pub(super) fn exists(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let mut found = 0;
-    for key in &args[1..] {
-        found += i64::from(ctx.probe(key)?.is_some());
+    for keys in args[1..].chunks(LOOK_AHEAD_COMMANDS_MAX) {
+        if keys.len() > 1 {
+            ctx.store.prefetch_all(ctx.db, keys.iter().copied());
+        }
+        for key in keys {
+            found += i64::from(ctx.probe(key)?.is_some());
+        }
     }
     reply.integer(found);
     Ok(())
