@@ -68,8 +68,12 @@ impl<'a> Iterator for Elements<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        if self.rest.is_empty() {
-            return None;
+        let first = usize::from(*self.rest.first()?);
+        // Length and size take one byte each. A walk cannot find the next element before it knows this.
+        if first < 0x7f {
+            let (element, rest) = self.rest.split_at(first + 2);
+            self.rest = rest;
+            return Some(&element[1..=first]);
         }
         let (length, used) = read_varint(self.rest).expect(VERIFIED);
         let size = used + length as usize;
