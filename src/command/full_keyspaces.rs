@@ -8,6 +8,7 @@ use super::key_positions::keys_of;
 use super::spec::{Access, CommandSpec, Databases, Flags, find_subcommand};
 use crate::codec::{DecodeError, Reader, push_sized};
 use crate::types::Db;
+use crate::types::prefixes::PrefixIndex;
 
 impl CommandSpec {
     /// The command whose flags decide whether a write is refused for lack of room. A subcommand that needs memory, such as
@@ -61,9 +62,8 @@ impl FullKeyspaces {
 
     /// Takes the database and prefix of all keyspaces, longest prefix first, and whether each is full.
     pub fn of<'k>(all: impl Iterator<Item = (Db, &'k [u8], bool)> + Clone) -> Self {
-        let full: Vec<_> = all.clone().filter(|&(.., is_full)| is_full).collect();
-        let is_inside = |db, prefix: &[u8]| full.iter().any(|outer| outer.0 == db && prefix.starts_with(outer.1));
-        let relevant = all.filter(|&(db, prefix, is_full)| is_full || is_inside(db, prefix));
+        let full = PrefixIndex::new(all.clone().filter_map(|(db, prefix, is_full)| is_full.then_some((db, prefix))));
+        let relevant = all.filter(|&(db, prefix, _)| full.longest(db, prefix).is_some());
         Self(relevant.map(|(db, prefix, is_full)| Keyspace { db, is_full, prefix: prefix.to_vec() }).collect())
     }
 

@@ -11,6 +11,7 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,6 +25,7 @@ use super::tracked_keys::{KeyReader, TrackedKeys};
 use super::tracker::{Tracker, TrackerId, TrackingOptions};
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
 use crate::limits::TRACKED_KEYS_MAX_BYTES;
+use crate::types::prefixes::prefixes_of;
 
 /// The trackers of the process and their keys.
 #[derive(Default)]
@@ -131,9 +133,7 @@ impl Tracking {
     /// Is true if anybody wants to hear of this key.
     pub fn wants(&self, key: &[u8]) -> bool {
         let state = self.state.lock();
-        !state.feeds.is_empty()
-            || state.keys.contains(key)
-            || state.prefixes.keys().any(|prefix| key.starts_with(prefix))
+        !state.feeds.is_empty() || state.keys.contains(key) || state.prefixes_matching(key).next().is_some()
     }
 
     /// Tells the trackers of all nodes that keys have changed.
@@ -196,6 +196,15 @@ impl Tracking {
 }
 
 impl State {
+    /// The tracked prefixes that a key starts with.
+    fn prefixes_matching<'s>(&'s self, key: &[u8]) -> impl Iterator<Item = &'s [u8]> {
+        let matching = prefixes_of(key, move |bound| {
+            let floor = self.prefixes.range::<[u8], _>((Unbounded, Included(bound))).next_back();
+            floor.map(|(prefix, _)| (prefix.as_slice(), ()))
+        });
+        matching.map(|(prefix, ())| prefix)
+    }
+
     /// `is_local` says that this node has executed the write. Only then it is sure that the writer's later reads see it: a
     /// forwarded write with an unknown outcome may be executed late.
     fn invalidate(&mut self, writer: TrackerId, keys: &[&[u8]], is_local: bool) {
@@ -212,16 +221,15 @@ impl State {
                 stays
             });
         }
-        for (prefix, trackers) in &self.prefixes {
-            let mut matching: Vec<&[u8]> = keys.iter().copied().filter(|key| key.starts_with(prefix)).collect();
+        let mut by_prefix = BTreeMap::<&[u8], Vec<&[u8]>>::new();
+        for &key in keys {
+            self.prefixes_matching(key).for_each(|prefix| by_prefix.entry(prefix).or_default().push(key));
+        }
+        for (prefix, mut matching) in by_prefix {
             matching.sort_unstable();
             matching.dedup();
-            if !matching.is_empty() {
-                trackers
-                    .values()
-                    .filter(|tracker| !is_deaf(tracker))
-                    .for_each(|tracker| tracker.invalidate(Some(&matching)));
-            }
+            let trackers = self.prefixes[prefix].values().filter(|tracker| !is_deaf(tracker));
+            trackers.for_each(|tracker| tracker.invalidate(Some(&matching)));
         }
     }
 

@@ -19,6 +19,7 @@ use crate::clock;
 use crate::command::{CommandSpec, Flags, FullKeyspaces, adds_to_full_keyspace};
 use crate::limits::{EVICTION_HOLD, EVICTION_SLACK_MAX_BYTES, EVICTION_TIMEOUT};
 use crate::types::eviction::{Amount, MeteredKeyspace, Policy};
+use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, NodeId};
 
 /// Memory beside the data counts when it has been in use for so long, and at the latest after twice that time.
@@ -74,6 +75,7 @@ pub struct Demand {
 /// The budget of a process.
 pub struct Budget {
     keyspaces: Vec<MeteredKeyspace>,
+    index: PrefixIndex,
     state: Mutex<State>,
     is_active: AtomicBool,
     holds_writers: AtomicBool,
@@ -135,6 +137,7 @@ impl Budget {
             over_total: Duration::ZERO,
         };
         Self {
+            index: PrefixIndex::new(keyspaces.iter().map(|keyspace| (keyspace.db, keyspace.prefix.as_slice()))),
             keyspaces,
             state: Mutex::new(state),
             is_active: AtomicBool::new(false),
@@ -156,8 +159,7 @@ impl Budget {
 
     /// The number of a key's keyspace.
     pub fn keyspace_of(&self, db: Db, key: &[u8]) -> usize {
-        let position = self.keyspaces.iter().position(|it| it.db == db && key.starts_with(&it.prefix));
-        position.unwrap_or(self.keyspaces.len())
+        self.index.longest(db, key).unwrap_or(self.keyspaces.len())
     }
 
     /// The policies in force, by keyspace.

@@ -1,5 +1,6 @@
 //! Which engine keeps a key: keyspace rules.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -7,6 +8,7 @@ use super::placement::Position;
 use super::{ScanCursor, StorageError, StorageResult};
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::types::eviction::{KeyspaceLimit, MeteredKeyspace};
+use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, ReadPolicy, SLOT_COUNT, Slot};
 
 /// The three storage engines.
@@ -102,13 +104,20 @@ pub struct KeyspaceRules {
     default: EngineKind,
     /// Sorted by prefix length, longest first.
     rules: Vec<KeyspaceRule>,
+    index: PrefixIndex,
+    /// The engines that the rules name, each with the databases for which they do.
+    named: BTreeSet<(EngineKind, Db)>,
+    has_read_policies: bool,
 }
 
 impl KeyspaceRules {
     /// Rules with a default engine for everything they do not name.
     pub fn new(default: EngineKind, mut rules: Vec<KeyspaceRule>) -> Self {
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
-        Self { default, rules }
+        let index = PrefixIndex::new(rules.iter().map(|rule| (rule.db, rule.prefix.as_slice())));
+        let named = rules.iter().map(|rule| (rule.engine, rule.db)).collect();
+        let has_read_policies = rules.iter().any(|rule| rule.read_policy.is_some());
+        Self { default, rules, index, named, has_read_policies }
     }
 
     /// The engine of keys that no rule takes.
@@ -118,13 +127,13 @@ impl KeyspaceRules {
 
     /// The rule that takes a key, if one does.
     pub fn rule_for(&self, db: Db, key: &[u8]) -> Option<&KeyspaceRule> {
-        self.rules.iter().find(|rule| rule.db == db && key.starts_with(&rule.prefix))
+        self.index.longest(db, key).map(|position| &self.rules[position])
     }
 
     /// Whether any rule says what reads of its keys need.
     #[inline]
     pub fn has_read_policies(&self) -> bool {
-        self.rules.iter().any(|rule| rule.read_policy.is_some())
+        self.has_read_policies
     }
 
     /// The keyspaces whose bytes have to be counted apart, longest prefix first: none, or all that are in memory.
@@ -156,12 +165,12 @@ impl KeyspaceRules {
 
     /// Whether any rule or the default names the engine.
     pub fn uses(&self, engine: EngineKind) -> bool {
-        self.default == engine || self.rules.iter().any(|rule| rule.engine == engine)
+        self.default == engine || self.named.range((engine, Db(0))..).next().is_some_and(|first| first.0 == engine)
     }
 
     /// Whether all keys are in one engine.
     pub fn single_engine(&self) -> bool {
-        self.rules.iter().all(|rule| rule.engine == self.default)
+        EngineKind::ALL.into_iter().all(|engine| engine == self.default || !self.uses(engine))
     }
 
     /// The engines that can hold keys of a database.
@@ -171,9 +180,7 @@ impl KeyspaceRules {
 
     /// Whether an engine can hold keys of a database.
     pub fn can_hold(&self, db: Db, engine: EngineKind) -> bool {
-        let mut of_db = self.rules.iter().filter(|rule| rule.db == db);
-        of_db.clone().any(|rule| rule.engine == engine)
-            || (engine == self.default && !of_db.any(|rule| rule.prefix.is_empty()))
+        self.named.contains(&(engine, db)) || (engine == self.default && self.rule_for(db, b"").is_none())
     }
 
     /// Whether every key is in the same engine by both lists. Names and policies of reads do not matter.

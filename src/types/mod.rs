@@ -12,6 +12,7 @@ pub mod hll;
 pub mod human;
 pub mod ids;
 pub mod number;
+pub mod prefixes;
 mod read_policy;
 pub mod rng;
 pub mod score;

@@ -25,7 +25,7 @@ use crate::stats::budget::{Usage, bytes_in};
 use crate::storage::hash::KeyClass;
 use crate::storage::store::Store;
 use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, StorageResult};
-use crate::types::eviction::{Order, Policy};
+use crate::types::eviction::{Amount, Order, Policy};
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
@@ -81,8 +81,10 @@ impl Reported {
         let budget = &self.counters.budget;
         let mut usage: Usage = smallvec![Default::default(); budget.keyspaces().len() + 1];
         store.hash_engine().for_each_class(|class, amount| {
-            let sum = &mut usage[budget.keyspace_of(class.db, class.prefix)][usize::from(class.is_volatile)];
-            *sum = *sum + amount;
+            if amount != Amount::default() {
+                let sum = &mut usage[budget.keyspace_of(class.db, class.prefix)][usize::from(class.is_volatile)];
+                *sum = *sum + amount;
+            }
         });
         let mut reported = self.usage.lock();
         if *reported != usage {
