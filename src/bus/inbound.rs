@@ -262,8 +262,11 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
         }
         let full_since = Instant::now();
         let place = loop {
+            if !service.takes_place {
+                break None;
+            }
             tokio::select! {
-                place = Arc::clone(&places).acquire_owned() => break place.expect("the semaphore is never closed"),
+                place = Arc::clone(&places).acquire_owned() => break Some(place.expect("the semaphore is never closed")),
                 // Nobody reads pings meanwhile, and the other is not to take this node for dead. If nothing ends for so long, a new
                 // connection with new places is better.
                 () = tokio::time::sleep(SIGN_OF_LIFE), if full_since.elapsed() < FULL_MAX => {

@@ -242,6 +242,8 @@ struct Service {
     handler: Handler,
     urgency: Urgency,
     is_for_guests: bool,
+    /// Its requests count towards those that a connection may have in flight.
+    takes_place: bool,
 }
 
 /// What a bus is started with.
@@ -533,17 +535,23 @@ impl Bus {
 
     /// Registers a service for members of the cluster. The later of two with a number counts.
     pub fn serve(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false });
+        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, takes_place: true });
+    }
+
+    /// Registers a service for members whose requests wait for long. They never keep the connection from being read, so the
+    /// service has to bound their number itself.
+    pub(crate) fn serve_waiting(&self, service: u8, handler: Handler) {
+        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, takes_place: false });
     }
 
     /// Registers a service that also nodes in no cluster may ask, and that a node in no cluster offers.
     pub fn serve_guests(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: true });
+        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: true, takes_place: true });
     }
 
     /// Registers a service whose answers can wait a little, to travel with others.
     pub(crate) fn serve_gathering(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Gather, is_for_guests: false });
+        self.register(service, Service { handler, urgency: Urgency::Gather, is_for_guests: false, takes_place: true });
     }
 
     fn register(&self, number: u8, service: Service) {

@@ -343,6 +343,28 @@ async fn a_peer_that_is_asked_too_much_is_not_taken_for_dead() {
     assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 0);
 }
 
+#[tokio::test]
+async fn waiting_requests_leave_room_for_others() {
+    const WAITING: usize = BUS_REQUESTS_IN_FLIGHT_MAX + 10;
+    let (a, b) = pair().await;
+    // No request is answered before all have begun.
+    let all_have_begun = Arc::new(tokio::sync::Barrier::new(WAITING));
+    b.serve_waiting(
+        SLOW,
+        Arc::new(move |_| {
+            let all_have_begun = Arc::clone(&all_have_begun);
+            Box::pin(async move {
+                all_have_begun.wait().await;
+                Ok(Body::default())
+            })
+        }),
+    );
+    let to = NodeId(2).into();
+    let calls = (0..WAITING).map(|_| a.call(&to, Class::Raft, SLOW, 0, Bytes::new(), 5 * SOON));
+    let answers = futures_util::future::join_all(calls).await;
+    assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 0);
+}
+
 /// An authority that signs certificates, in files.
 struct Authority {
     key: rcgen::KeyPair,

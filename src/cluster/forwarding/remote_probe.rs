@@ -9,19 +9,19 @@ use crate::bus::{Body, BusError, Class};
 use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, errors, services};
 use crate::codec;
-use crate::limits::{BUS_REQUESTS_IN_FLIGHT_MAX, FORWARD_TIMEOUT, LOCK_WAIT_MAX, REMOTE_WAITS_MAX};
+use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX, REMOTE_WAITS_MAX};
 use crate::shard::{Probe, Probed};
 use crate::types::ShardId;
 
-/// Probes of other nodes that may wait here; more are answered at once. They leave room on the bus for other requests.
-const WAITING_MAX: usize = (BUS_REQUESTS_IN_FLIGHT_MAX - REMOTE_WAITS_MAX) / 4 * 3;
+/// Probes of other nodes that may wait here; more are answered at once.
+const WAITING_MAX: usize = REMOTE_WAITS_MAX;
 /// How often the sender checks whether another node leads by now.
 const LEADER_CHECK: Duration = Duration::from_millis(500);
 
 /// Answers the probes of other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let room = Arc::new(Semaphore::new(WAITING_MAX));
-    node.bus.serve(
+    node.bus.serve_waiting(
         services::KEY_PROBE,
         node.frame_handler(move |node, incoming| {
             let room = Arc::clone(&room);

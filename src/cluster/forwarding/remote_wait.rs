@@ -71,7 +71,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let remote_waits = Arc::<RemoteWaits>::default();
     let waiting_here = Arc::clone(&remote_waits);
-    node.bus.serve(
+    node.bus.serve_waiting(
         services::REMOTE_WAIT,
         node.frame_handler(move |node, incoming| {
             let remote_waits = Arc::clone(&waiting_here);
@@ -164,7 +164,7 @@ async fn wait_here(
         return Ok(refused(refusal));
     }
     let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));
-    // More waiting clients would keep the connection from being read: without one there is a single look at the keys.
+    // A client for which there is no room gets a single look at its keys.
     let lasts = if remote_wait.is_some() { REMOTE_WAIT_MAX } else { Duration::ZERO };
     let is_last = left.is_some_and(|left| left <= lasts);
     let deadline = clock::instant() + left.unwrap_or(lasts).min(lasts);
