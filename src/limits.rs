@@ -353,7 +353,7 @@ pub const ERROR_CODE_MAX_BYTES: usize = 64;
 pub const SCRIPT_LOG_LINE_MAX_BYTES: usize = 1024;
 /// Texts in a node's cache of scripts.
 pub const SCRIPT_CACHE_MAX_BYTES: usize = 16 << 20;
-/// Texts in each of the two generations that a shard keeps.
+/// Texts in each of the two generations that a shard keeps. From level 5 on, libraries do not count.
 pub const SCRIPT_GENERATION_BYTES: usize = 2 << 20;
 /// Scripts of SCRIPT LOAD in the metadata.
 pub const SHARED_SCRIPTS_MAX: usize = 4096;

@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use sha2::{Digest, Sha256};
 
+use super::header::name_of_library;
 use super::usage::Usage;
 
 /// The SHA-256 of a text.
@@ -51,6 +52,11 @@ impl Source {
     /// What it may need of the server.
     pub fn usage(&self) -> &Usage {
         self.usage.get_or_init(|| Usage::of(&self.text))
+    }
+
+    /// Whether its first line is that of a function library. A shard's state depends on the answer.
+    pub fn is_library(&self) -> bool {
+        name_of_library(&self.text).is_ok()
     }
 
     /// The memory that it takes, with its places in tables.

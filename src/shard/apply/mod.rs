@@ -104,7 +104,7 @@ fn apply(
         shard.queue.change_settings(|own| own.encoding.clone_from(&settings.encoding));
     }
     if !settings.sources.is_empty() {
-        shard.queue.texts().add(&settings.sources);
+        shard.queue.texts().add(&settings.sources, header.level);
     }
     let mut wakers = Wakers::default();
     let is_long = shard.is_replicated() && takes_long(shard, payload, proposal.as_ref());

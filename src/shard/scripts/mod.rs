@@ -8,6 +8,7 @@ pub(super) mod slow_scripts;
 use parking_lot::Mutex;
 
 use super::{CommandBatch, Shard};
+use crate::level::Level;
 use script_texts::ScriptTexts;
 use slow_scripts::SlowScripts;
 
@@ -27,6 +28,6 @@ impl Scripts {
 impl Shard {
     /// Keeps texts of scripts that another node has sent, so that it need not send them again.
     pub fn keep_sources(&self, batch: &CommandBatch) {
-        self.scripts.received_texts.lock().add(&batch.sources.values().cloned().collect::<Vec<_>>());
+        self.scripts.received_texts.lock().add(&batch.sources.values().cloned().collect::<Vec<_>>(), Level::newest());
     }
 }

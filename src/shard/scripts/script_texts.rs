@@ -4,6 +4,9 @@
 //! the old one, and the old one goes. The leader does not see the entries that are under way. They are too few to end two
 //! generations, so a text that it has found is still there when its entry is applied.
 //!
+//! From level 5 on, libraries are counted apart, and a generation holds all that may be loaded at once. All shards share
+//! their memory, whereas scripts that an application generates may be different in each shard.
+//!
 //! ```text
 //! texts      = additions varint | young | old
 //! young, old = count varint | count × (length varint | bytes)
@@ -13,12 +16,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::codec::{DecodeError, Reader, push_sized, push_varint};
-use crate::limits::{PROPOSALS_IN_FLIGHT_MAX, SCRIPT_GENERATION_BYTES};
+use crate::level::Level;
+use crate::limits::{LIBRARIES_MAX_BYTES, PROPOSALS_IN_FLIGHT_MAX, SCRIPT_GENERATION_BYTES};
 use crate::script::{Source, SourceId};
 
 /// A generation lasts for at least so many entries with texts.
 const GENERATION_MIN_ENTRIES: u64 = 8;
 const _: () = assert!(GENERATION_MIN_ENTRIES > 2 * PROPOSALS_IN_FLIGHT_MAX as u64);
+
+/// Texts of libraries in a generation. Replicas must agree on it, so a change needs a feature level.
+const GENERATION_LIBRARY_BYTES: usize = 16 << 20;
+const _: () = assert!(GENERATION_LIBRARY_BYTES >= LIBRARIES_MAX_BYTES);
 
 /// Texts by their digests.
 pub(crate) type Sources = BTreeMap<SourceId, Arc<Source>>;
@@ -28,6 +36,8 @@ pub(crate) struct ScriptTexts {
     young: Sources,
     old: Sources,
     young_bytes: usize,
+    /// The part of them that libraries take.
+    young_library_bytes: usize,
     /// Entries that have added to the young generation.
     additions: u64,
 }
@@ -38,16 +48,24 @@ impl ScriptTexts {
         self.young.contains_key(id)
     }
 
-    /// Takes the texts of an entry.
-    pub(in crate::shard) fn add(&mut self, sources: &[Arc<Source>]) {
-        if self.young_bytes >= SCRIPT_GENERATION_BYTES && self.additions >= GENERATION_MIN_ENTRIES {
+    /// Takes the texts of an entry of a level.
+    pub(in crate::shard) fn add(&mut self, sources: &[Arc<Source>], level: Level) {
+        if self.is_young_full(level) && self.additions >= GENERATION_MIN_ENTRIES {
             *self = Self { old: std::mem::take(&mut self.young), ..Self::default() };
         }
         self.additions += 1;
-        for source in sources {
-            if self.young.insert(source.id, Arc::clone(source)).is_none() {
-                self.young_bytes += source.bytes();
-            }
+        sources.iter().for_each(|source| self.insert(source));
+    }
+
+    fn is_young_full(&self, level: Level) -> bool {
+        let apart_bytes = if level >= Level::INTEGRITY { self.young_library_bytes } else { 0 };
+        self.young_bytes - apart_bytes >= SCRIPT_GENERATION_BYTES || apart_bytes >= GENERATION_LIBRARY_BYTES
+    }
+
+    fn insert(&mut self, source: &Arc<Source>) {
+        if self.young.insert(source.id, Arc::clone(source)).is_none() {
+            self.young_bytes += source.bytes();
+            self.young_library_bytes += if source.is_library() { source.bytes() } else { 0 };
         }
     }
 
@@ -69,7 +87,9 @@ impl ScriptTexts {
             (0..reader.varint()?).map(|_| reader.sized().map(Source::of).map(|source| (source.id, source))).collect()
         };
         let (young, old) = (generation()?, generation()?);
-        Ok(Self { young_bytes: young.values().map(|source| source.bytes()).sum(), young, old, additions })
+        let mut texts = Self { old, additions, ..Self::default() };
+        young.values().for_each(|source| texts.insert(source));
+        Ok(texts)
     }
 }
 
@@ -80,17 +100,43 @@ mod tests {
     #[test]
     fn a_text_outlasts_the_entries_under_way_and_then_goes() {
         let mut texts = ScriptTexts::default();
-        texts.add(&[Source::of(b"return 'first'")]);
+        texts.add(&[Source::of(b"return 'first'")], Level::INTEGRITY);
         let id = Source::of(b"return 'first'").id;
         let mut promised_at = 0;
         for entry in 1..=2 * GENERATION_MIN_ENTRIES as usize {
             if texts.will_have(&id) {
                 promised_at = entry;
             }
-            texts.add(&[Source::of(&vec![entry as u8; SCRIPT_GENERATION_BYTES])]);
+            texts.add(&[Source::of(&vec![entry as u8; SCRIPT_GENERATION_BYTES])], Level::INTEGRITY);
             assert!(Source::find(&id).is_some() || entry > promised_at + 2 * PROPOSALS_IN_FLIGHT_MAX);
         }
         assert!(Source::find(&id).is_none());
+    }
+
+    /// The calls that log their library, of two rounds through so many libraries of 1 MB. A snapshot follows each round.
+    fn logged_calls(count: usize, level: Level) -> usize {
+        let text = |number: usize| format!("#!lua name=l{number}\n{}", " ".repeat(1_000_000));
+        let libraries: Vec<_> = (0..count).map(|number| Source::of(text(number).as_bytes())).collect();
+        let (mut texts, mut logged) = (ScriptTexts::default(), 0);
+        for round in [&libraries; 2] {
+            for library in round {
+                if !texts.will_have(&library.id) {
+                    texts.add(std::slice::from_ref(library), level);
+                    logged += 1;
+                }
+            }
+            let restored = ScriptTexts::decode(&texts.encode().unwrap()).unwrap();
+            assert_eq!(restored.is_young_full(level), texts.is_young_full(level));
+            texts = restored;
+        }
+        logged
+    }
+
+    #[test]
+    fn libraries_in_use_are_logged_once_from_level_5_on() {
+        assert_eq!(logged_calls(16, Level::INTEGRITY), 16);
+        assert_eq!(logged_calls(16, Level::SLOTS), 32);
+        assert_eq!(logged_calls(18, Level::INTEGRITY), 36, "a generation stays bounded");
     }
 
     #[test]
