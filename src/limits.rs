@@ -365,6 +365,8 @@ pub const LIBRARIES_MAX_BYTES: usize = 16 << 20;
 pub const LIBRARY_FUNCTIONS_MAX: usize = 4096;
 /// Compiled scripts that one interpreter keeps.
 pub const IMAGES_MAX_BYTES: usize = 16 << 20;
+/// Compiled libraries that it keeps besides. An image is several times as large as its text.
+pub const LIBRARY_IMAGES_MAX_BYTES: usize = 4 * LIBRARIES_MAX_BYTES;
 /// Interpreters that are kept between calls.
 pub const IDLE_INTERPRETERS_MAX: usize = 16;
 /// Batches of reads with scripts that a process executes at once.

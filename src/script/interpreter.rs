@@ -11,16 +11,19 @@ use super::convert::{Writer, error_of};
 use super::habits::HabitKey;
 use super::header::{self, Declaration};
 use super::host::{Abort, Environment, Fault, Host, IsLate};
+use super::images::Images;
 use super::invocation::{Budget, Invocation};
 use super::libraries;
 use super::memory::Claim;
-use super::source::{Source, SourceId};
+use super::source::Source;
 use super::vm::{Edition, Image, Lua, Raise, Returned, Type, Vm};
 use crate::acl::Permissions;
 use crate::command::error::CommandResult;
 use crate::command::{CommandError, split_keys};
 use crate::level::Level;
-use crate::limits::{IDLE_INTERPRETERS_MAX, IMAGES_MAX_BYTES, SCRIPT_LOAD_MAX_BYTES, SCRIPT_LOAD_MAX_STEPS};
+use crate::limits::{
+    IDLE_INTERPRETERS_MAX, IMAGES_MAX_BYTES, LIBRARY_IMAGES_MAX_BYTES, SCRIPT_LOAD_MAX_BYTES, SCRIPT_LOAD_MAX_STEPS,
+};
 use crate::resp::{Protocol, Reply};
 use crate::storage::StorageError;
 
@@ -48,9 +51,8 @@ fn reload_budget(edition: Edition) -> Budget {
 
 struct Interpreter {
     vm: Vm,
-    /// By the text, by whether it is taken as a library, and by the edition.
-    images: BTreeMap<(SourceId, bool, Edition), Image>,
-    image_bytes: usize,
+    /// The images of scripts, and those of libraries.
+    images: [Images; 2],
     permissions: BTreeMap<Vec<u8>, Arc<Permissions>>,
 }
 
@@ -60,7 +62,11 @@ fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandE
         Some(interpreter) => interpreter,
         None => {
             let vm = Vm::new().map_err(|error| StorageError::from(Fault::NoAddressSpace(error)))?;
-            Interpreter { vm, images: BTreeMap::new(), image_bytes: 0, permissions: BTreeMap::new() }
+            Interpreter {
+                vm,
+                images: [IMAGES_MAX_BYTES, LIBRARY_IMAGES_MAX_BYTES].map(Images::new),
+                permissions: BTreeMap::new(),
+            }
         }
     };
     let result = work(&mut interpreter);
@@ -77,8 +83,16 @@ pub(super) fn compile(
     (is_library, level): (bool, Level),
     is_late: IsLate<'_>,
 ) -> Result<Vec<Declaration>, String> {
-    with_interpreter(|interpreter| interpreter.compile(source, is_library, (LOAD, Edition::of(level)), is_late))
-        .map_err(|error| Fault::to_reply(error).to_string())
+    let edition = Edition::of(level);
+    with_interpreter(|interpreter| {
+        let (image, functions) = interpreter.compile(source, is_library, (LOAD, edition), is_late)?;
+        // No new call runs in an earlier edition.
+        if edition >= Edition::of(Level::in_force()) {
+            interpreter.images[usize::from(is_library)].insert((source.id, edition), image);
+        }
+        Ok(functions)
+    })
+    .map_err(|error| Fault::to_reply(error).to_string())
 }
 
 /// Runs the script of a request that ends with an [`Invocation`].
@@ -93,17 +107,20 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
     let (keys, values) = split_keys(request)?;
     with_interpreter(|interpreter| {
         let edition = Edition::of(environment.level);
-        let key = (invocation.source, invocation.kind.is_function(), edition);
-        if !interpreter.images.contains_key(&key) {
+        let (key, is_library) = ((invocation.source, edition), invocation.kind.is_function());
+        let cache = usize::from(is_library);
+        if interpreter.images[cache].get(&key).is_none() {
             let missing = || StorageError::Corrupt { what: "script", detail: "its text is missing".to_owned() };
             let source = Source::find(&key.0).ok_or_else(missing)?;
-            interpreter.compile(&source, key.1, (reload_budget(edition), edition), &|| false)?;
+            let (image, _) = interpreter.compile(&source, is_library, (reload_budget(edition), edition), &|| false)?;
+            interpreter.images[cache].insert(key, image);
         }
         let is_driven = host.waits_for_shards();
         let claim = if is_driven { Claim::across_shards() } else { Claim::new(host.is_urgent()) };
         let commands = Commands::new(host, (invocation, environment), interpreter.permissions(invocation.rules)?, keys);
         let context = Context::new(Some(commands), environment.seed, invocation.budget.memory_bytes, claim);
-        let result = interpreter.vm.run(&interpreter.images[&key], &context, invocation.budget, |lua| {
+        let image = interpreter.images[cache].get(&key).expect("it was compiled above");
+        let result = interpreter.vm.run(image, &context, invocation.budget, |lua| {
             call(lua, &invocation, request[1], (keys, values)).map_err(|_| describe(lua, request[1]))?;
             answer(lua, reply)
         });
@@ -136,7 +153,7 @@ impl Interpreter {
         is_library: bool,
         (budget, edition): (Budget, Edition),
         is_late: IsLate<'_>,
-    ) -> Result<Vec<Declaration>, CommandError> {
+    ) -> Result<(Image, Vec<Declaration>), CommandError> {
         let mut context = Context::new(None, 0, budget.memory_bytes, Claim::new(true));
         context.is_late = is_late;
         let code = header::split(&source.text).map_or(&*source.text, |(_, code)| code);
@@ -158,15 +175,7 @@ impl Interpreter {
             _ => CommandError::Static("ERR the code is too large to be loaded"),
         })?;
         loaded.map_err(CommandError::Text)?;
-        while self.image_bytes + image.bytes() > IMAGES_MAX_BYTES && !self.images.is_empty() {
-            // The neighbour of a digest is as good as a random choice.
-            let mut keys =
-                self.images.range((source.id, false, Edition::First)..).chain(&self.images).map(|(key, _)| *key);
-            self.image_bytes -= keys.next().and_then(|key| self.images.remove(&key)).map_or(0, |old| old.bytes());
-        }
-        self.image_bytes += image.bytes();
-        self.image_bytes -= self.images.insert((source.id, is_library, edition), image).map_or(0, |old| old.bytes());
-        Ok(context.declared.into_inner())
+        Ok((image, context.declared.into_inner()))
     }
 
     fn permissions(&mut self, rules: &[u8]) -> Result<Option<Arc<Permissions>>, CommandError> {

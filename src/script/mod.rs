@@ -17,6 +17,7 @@ mod declared;
 mod habits;
 mod header;
 mod host;
+mod images;
 mod interpreter;
 mod invocation;
 mod libraries;

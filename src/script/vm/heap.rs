@@ -22,6 +22,8 @@ const SMALL_CLASSES: usize = SMALL_MAX_BYTES / STEP_BYTES;
 const CLASSES: usize = 128;
 /// Free blocks are merged when a quarter of the heap, and at least this much, was freed since the last time.
 const MERGE_MIN_BYTES: usize = 256 << 10;
+/// Most memory that stays resident between calls.
+const RESIDENT_MAX_BYTES: usize = 16 * UNIT_BYTES;
 
 // Lua counts the bytes of a text in an `int` (CVE-2025-46819), and raises an error for a table of 2^27 fields.
 const _: () = assert!(SCRIPT_MEMORY_MAX_BYTES < i32::MAX as usize);
@@ -36,6 +38,8 @@ pub(super) struct Heap {
     limit: Cell<usize>,
     /// Bytes that are mapped, and admitted for the current call.
     usable_bytes: Cell<usize>,
+    /// Bytes that stay resident between calls: those of the largest image so far. A page fault costs far more than a copy.
+    resident_bytes: Cell<usize>,
     /// The offset of the first free block of each class, or 0.
     free: Cell<[u32; CLASSES]>,
     /// A bit for each class that has a free block.
@@ -81,7 +85,20 @@ impl Heap {
     pub(super) fn new() -> io::Result<Self> {
         let (top, limit, usable_bytes, stocked, free_bytes, reuses, unmerged_bytes, steps) = Default::default();
         let (region, free) = (Region::new()?, [0; CLASSES].into());
-        Ok(Self { region, top, limit, usable_bytes, free, stocked, free_bytes, reuses, unmerged_bytes, steps })
+        let resident_bytes = UNIT_BYTES.into();
+        Ok(Self {
+            region,
+            top,
+            limit,
+            usable_bytes,
+            resident_bytes,
+            free,
+            stocked,
+            free_bytes,
+            reuses,
+            unmerged_bytes,
+            steps,
+        })
     }
 
     /// Starts a call with an empty heap, which may grow by `budget_bytes` and does not reuse.
@@ -102,6 +119,7 @@ impl Heap {
     ) -> Result<(), Abort> {
         assert_eq!(saved.base, self.region.base(), "an image belongs to one heap");
         self.make_usable(saved.bytes.len(), admit)?;
+        self.resident_bytes.update(|bytes| bytes.max(self.usable_bytes.get()).min(RESIDENT_MAX_BYTES));
         // SAFETY: the bytes came from this place, which is mapped.
         unsafe { saved.base.copy_from_nonoverlapping(saved.bytes.as_ptr(), saved.bytes.len()) };
         self.free.set(saved.free);
@@ -128,7 +146,7 @@ impl Heap {
 
     /// Ends a call, and returns the pages of a large state to the system.
     pub(super) fn release(&self) {
-        self.region.shrink(self.usable_bytes.take());
+        self.region.shrink(self.usable_bytes.take(), self.resident_bytes.get());
     }
 
     /// Bytes that could still be allocated if there were no fragmentation.

@@ -18,7 +18,7 @@ use crate::limits::SCRIPT_MEMORY_MAX_BYTES;
 const ALIGNMENT: usize = 1 << 32;
 /// The multiples of [`ALIGNMENT`] to try: above the executable and its heap if those are low, and within 47 bits.
 const SLOTS: std::ops::Range<usize> = 16..1 << 15;
-/// A region grows in these units, and keeps the first one between calls.
+/// A region grows in these units, and keeps at least the first one between calls.
 pub(super) const UNIT_BYTES: usize = 1 << 20;
 
 pub(super) struct Region {
@@ -82,11 +82,12 @@ impl Region {
         Ok(())
     }
 
-    /// Returns all memory behind the first unit to the system. No more than `used_bytes` were touched.
-    pub(super) fn shrink(&self, used_bytes: usize) {
-        if let Some(bytes @ 1..) = used_bytes.min(self.reserved_bytes).checked_sub(UNIT_BYTES) {
+    /// Returns all memory behind `kept_bytes`, a multiple of [`UNIT_BYTES`], to the system, and all that is not reserved. No
+    /// more than `used_bytes` were touched.
+    pub(super) fn shrink(&self, used_bytes: usize, kept_bytes: usize) {
+        if let Some(bytes @ 1..) = used_bytes.min(self.reserved_bytes).checked_sub(kept_bytes) {
             // SAFETY: the range is inside the mapping, and its contents are no longer needed.
-            unsafe { libc::madvise(self.base.add(UNIT_BYTES).cast(), bytes, libc::MADV_DONTNEED) };
+            unsafe { libc::madvise(self.base.add(kept_bytes).cast(), bytes, libc::MADV_DONTNEED) };
         }
         if let bytes @ 1.. = self.mapped_bytes.replace(self.reserved_bytes) - self.reserved_bytes {
             // SAFETY: `extend` has mapped the range, and its contents are no longer needed.

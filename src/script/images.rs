@@ -1,0 +1,42 @@
+//! A bounded cache of compiled texts.
+
+use std::collections::BTreeMap;
+
+use super::source::SourceId;
+use super::vm::{Edition, Image};
+
+type Key = (SourceId, Edition);
+
+/// Images of one interpreter.
+pub(super) struct Images {
+    by_key: BTreeMap<Key, Image>,
+    bytes: usize,
+    max_bytes: usize,
+}
+
+impl Images {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self { by_key: BTreeMap::new(), bytes: 0, max_bytes }
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<&Image> {
+        self.by_key.get(key)
+    }
+
+    /// Adds an image, even one that exceeds the bound by itself, and evicts others to make room.
+    pub(super) fn insert(&mut self, key: Key, image: Image) {
+        self.remove(&key);
+        // The neighbour of a digest is as good as a random choice.
+        while self.bytes + image.bytes() > self.max_bytes
+            && let Some((&neighbour, _)) = self.by_key.range(key..).chain(&self.by_key).next()
+        {
+            self.remove(&neighbour);
+        }
+        self.bytes += image.bytes();
+        self.by_key.insert(key, image);
+    }
+
+    fn remove(&mut self, key: &Key) {
+        self.bytes -= self.by_key.remove(key).map_or(0, |old| old.bytes());
+    }
+}
