@@ -86,8 +86,8 @@ pub(super) fn compile(
     let edition = Edition::of(level);
     with_interpreter(|interpreter| {
         let (image, functions) = interpreter.compile(source, is_library, (LOAD, edition), is_late)?;
-        // No new call runs in an earlier edition.
-        if edition >= Edition::of(Level::in_force()) {
+        // Calls will most likely have the newest level, and the image of another edition would only take room.
+        if edition == Edition::of(Level::newest()) {
             interpreter.images[usize::from(is_library)].insert((source.id, edition), image);
         }
         Ok(functions)
