@@ -35,7 +35,7 @@ SIMULATIONS ?= 500
 PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
 # More arguments for the tool that a target runs, for example
-#   make bench ARGS="--engines hash --tests SET,GET --pipeline 16"
+#   make bench ARGS="--only hash --commands SET,GET --pipelines 16"
 ARGS ?=
 
 # The last release. Tests upgrade from it.
@@ -51,7 +51,7 @@ export KVORUM_RUN := $(or $(KVORUM_RUN),$(shell echo $$(date +%s)-$$PPID))
 .PHONY: help
 help: ## list the targets
 	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | \
-		while IFS=$$'\t' read -r name does; do printf 'make %-15s%s\n' "$$name" "$$does"; done
+		while IFS=$$'\t' read -r name does; do printf 'make %-22s%s\n' "$$name" "$$does"; done
 
 .PHONY: setup setup-build setup-fuzz
 setup: ## install what building and testing need, where it is missing
@@ -187,8 +187,16 @@ simulate: setup-build ## simulate raft groups under seeded faults (SIMULATIONS=5
 	KVORUM_SIMULATIONS=$(SIMULATIONS) cargo nextest run --release --locked --lib --no-capture seeded_faults $(ARGS)
 
 .PHONY: bench
-bench: setup build ## throughput, CPU and memory beside redis-server; writes benches/compare/RESULTS.md
+bench: setup build ## throughput, CPU and memory beside Valkey, Redis and Kvrocks; writes the performance pages
 	benches/compare/run.py $(ARGS)
+
+.PHONY: bench-instructions
+bench-instructions: setup build ## instructions per GET, SET and forwarded SET (ARGS="--before EARLIER_KVORUM"); needs valgrind
+	benches/instructions/run.py $(ARGS)
+
+.PHONY: bench-growth
+bench-growth: setup build ## cost per request with N and 10 N of keys, clients, keyspaces and more; writes benches/growth/RESULTS.md
+	benches/growth/run.py $(ARGS) | tee benches/growth/RESULTS.md
 
 .PHONY: bench-cluster
 bench-cluster: setup build ## what a cluster costs, beside standalone and etcd; writes benches/cluster/RESULTS.md

@@ -2,6 +2,8 @@
 
 They come from conda-forge if the machine has micromamba, and are otherwise built from Debian's source packages. Debian's Redis
 is older, so a test of something newer than Redis 8.0 has to ask `version`. Run as a program, this file installs both peers.
+
+Only `make bench` needs Kvrocks. Debian has no package of it, so without micromamba it has to be on the PATH.
 """
 
 import functools
@@ -15,6 +17,10 @@ from pathlib import Path
 
 from debian_archive import Archive, output_of
 from harness import alone, cache_dir
+
+
+class Unavailable(Exception):
+    """A peer cannot be installed on this machine."""
 
 
 @dataclass(frozen=True)
@@ -33,6 +39,7 @@ class Peer:
 
 
 PEERS = {"redis8": Peer("redis", "8.8", "trixie", "8"), "valkey": Peer("valkey", "9.1", "forky", "9")}
+KVROCKS_VERSION = "2.14"
 
 
 def build(peer: Peer, prefix: Path) -> None:
@@ -46,25 +53,35 @@ def build(peer: Peer, prefix: Path) -> None:
         output_of("env", "-u", "MAKEFLAGS", "make", "-C", tree / "src", *options, "install")
 
 
+def install(peer: str, prefix: Path) -> None:
+    """Installs one of PEERS, or "kvrocks"."""
+    source = PEERS.get(peer)
+    if shutil.which("micromamba"):
+        package = f"{source.server}={source.conda_version}" if source else f"kvrocks={KVROCKS_VERSION}"
+        output_of("micromamba", "create", "-y", "-p", prefix, "-c", "conda-forge", package)
+    elif source:
+        build(source, prefix)
+    else:
+        raise Unavailable(f"Kvrocks {KVROCKS_VERSION} is not installed: put kvrocks or micromamba on the PATH")
+
+
 def program(peer: str, name: str | None = None) -> Path:
     """The path of one of a peer's programs; by default, of its server."""
-    source, prefix = PEERS[peer], cache_dir() / "peers" / peer
+    server, prefix = peer if peer == "kvrocks" else PEERS[peer].server, cache_dir() / "peers" / peer
+    if peer == "kvrocks" and (found := shutil.which(name or server)):
+        return Path(found)
     with alone(f"peer-{peer}"):
         if not (prefix / ".complete").exists():
             shutil.rmtree(prefix, ignore_errors=True)
-            if shutil.which("micromamba"):
-                package = f"{source.server}={source.conda_version}"
-                output_of("micromamba", "create", "-y", "-p", prefix, "-c", "conda-forge", package)
-            else:
-                build(source, prefix)
+            install(peer, prefix)
             (prefix / ".complete").touch()
-    return prefix / "bin" / (name or source.server)
+    return prefix / "bin" / (name or server)
 
 
 @functools.cache
 def version(peer: str) -> tuple[int, ...]:
     """A peer's version, such as (8, 8, 0)."""
-    number = re.findall(r"\bv=([\d.]+)", output_of(program(peer), "--version"))[0]
+    number = re.findall(r"\b(?:v=|version )([\d.]+)", output_of(program(peer), "--version"))[0]
     return tuple(map(int, number.split(".")))
 
 

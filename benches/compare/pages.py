@@ -1,0 +1,215 @@
+"""Writes the results page and its plots, and the generated blocks of the README and the performance page."""
+
+import re
+import textwrap
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from statistics import median
+
+from compare.comparisons import COMPARISONS, HEADLINES, Row
+from compare.paired import Estimate
+from compare.plot import plot
+from compare.results import HASH, RESIDENT, VALKEY, Origin, Results, Section, Table
+from compare.sections import SECTIONS
+from compare.targets import ELSEWHERE, targets
+
+FOLDER = "benches/compare"
+WORKLOAD = "redis-benchmark with 50 clients and 64-byte values, on the same machine as the servers"
+SIGNIFICANCE = (
+    '"Not significant" means that the 95 % confidence interval includes the target, or that there were fewer than the '
+    "six rounds that such an interval needs."
+)
+
+
+class MissingMarker(ValueError):
+    """A page has no place for a generated block."""
+
+
+def paragraph(text: str) -> str:
+    return textwrap.fill(text, 130, break_long_words=False, break_on_hyphens=False)
+
+
+def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(cells)} |" for cells in (heads, *rows)]
+    return "\n".join([lines[0], "|---|" + "--:|" * (len(heads) - 1), *lines[1:]])
+
+
+def number(value: float) -> str:
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.1f}" if abs(value) >= 10 else f"{value:.2f}"
+
+
+def interval(figure: Estimate) -> str:
+    return f"{figure.low:.2f} to {figure.high:.2f}"
+
+
+def provenance(name: str, section: Section) -> str:
+    origin = section.origin
+    peers = f", against {', '.join(origin.peers)}" if origin.peers else ""
+    rounds = "One measurement"
+    if section.cases:
+        rounds = f"{origin.rounds} paired rounds of about {origin.seconds:g} s per server, with {origin.keys:,} keys"
+    return paragraph(
+        f'`make bench ARGS="--only {name}"`: build {origin.build}{peers}, on {origin.date}. {rounds}. '
+        f"Machine: {origin.machine}; other processes used {origin.other_load:.0%} of a core."
+    )
+
+
+def precision(rows: list[Row]) -> str:
+    precise = sum(row.rate.is_precise for row in rows)
+    return (
+        f"The intervals have {rows[0].rate.confidence:.0%} confidence. {precise} of {len(rows)} ratios are precise enough "
+        "to tell a difference of 5 %."
+    )
+
+
+def comparison_table(rows: list[Row]) -> str:
+    heads = [
+        "command",
+        "pipeline",
+        "peer",
+        "requests/s",
+        "ratio",
+        "interval",
+        "tells 5 %",
+        "CPU µs",
+        "p99 ms",
+        "requests",
+    ]
+    lines = (
+        [
+            row.command,
+            str(row.pipeline),
+            row.peer,
+            f"{row.ours.rate:,.0f} / {row.theirs.rate:,.0f}",
+            f"**{row.rate.value:.2f}**",
+            interval(row.rate),
+            "yes" if row.rate.is_precise else "no",
+            f"{number(row.ours.cpu_us)} / {number(row.theirs.cpu_us)}",
+            f"{number(row.ours.p99_ms)} / {number(row.theirs.p99_ms)}",
+            f"{row.requests:,}",
+        ]
+        for row in rows
+    )
+    return table(heads, lines)
+
+
+def figures_table(figures: Table) -> str:
+    columns = list(next(iter(figures.values())))
+    return table(
+        ["server", *columns], ([name, *(number(row[each]) for each in columns)] for name, row in figures.items())
+    )
+
+
+def section_parts(results: Results, name: str, depth: int, plots: str, has_rows: bool) -> list[str]:
+    """A section under a heading of this depth. `plots` is the way from the page to the folder of the plots."""
+    section, kind = results[name], SECTIONS[name]
+    parts = [f"{'#' * depth} {kind.title}", paragraph(kind.text), provenance(name, section)]
+    for key, comparison in COMPARISONS.items():
+        if comparison.section == name and (rows := comparison.rows(results)):
+            if has_rows:
+                parts.append(f"{'#' * (depth + 1)} Ratio: {comparison.title}")
+            if key in HEADLINES:
+                parts.append(f"![{comparison.title.replace('`', '')}]({plots}{key}.svg)")
+            parts += [precision(rows), comparison_table(rows)] if has_rows else [precision(rows)]
+    return parts + ([figures_table(section.table)] if section.table else [])
+
+
+def target_parts(results: Results) -> list[str]:
+    rows = []
+    for target in targets(results):
+        figure = "" if target.value is None else number(target.value) + (f" ({target.where})" if target.where else "")
+        spread = interval(target.figure) if isinstance(target.figure, Estimate) else ""
+        limit = f"{'at most' if target.is_upper else 'at least'} {target.limit:g}"
+        rows.append([target.what, limit, figure, spread, target.state])
+    heads = ["measurement", "target", "result", "interval", "state"]
+    return [table(heads, rows), paragraph(SIGNIFICANCE), paragraph(ELSEWHERE)]
+
+
+def summary_parts(results: Results) -> list[str]:
+    """The median of each comparison, beside its worst case."""
+    lines, origins = [], list[Origin]()
+    for comparison in HEADLINES.values():
+        if rows := comparison.rows(results):
+            by_depth = [[row.rate.value for row in rows if row.pipeline == depth] for depth in (1, 16)]
+            worst, losses = min(rows, key=lambda row: row.rate.value), sum(row.rate.value < 1 for row in rows)
+            lowest = f"{worst.rate.value:.2f} ({worst.command}, pipeline {worst.pipeline})"
+            cells = [f"{median(ratios):.2f}" if ratios else "" for ratios in by_depth]
+            lines.append([comparison.title, *cells, f"{losses} of {len(rows)}", lowest])
+            origins.append(results[comparison.section].origin)
+    if not lines:
+        return []
+
+    def distinct(values: Iterable[object]) -> str:
+        return ", ".join(dict.fromkeys(map(str, values)))
+
+    text = (
+        f'Medians over the commands of {WORKLOAD}. Above 1, kvorum is faster; "Valkey or Redis" is the faster of the two. '
+        f"A standalone kvorum has its log on. Build {distinct(each.build for each in origins)} against "
+        f"{distinct(peer for each in origins for peer in each.peers)}; {distinct(each.rounds for each in origins)} paired "
+        f"rounds on {distinct(each.machine for each in origins)}."
+    )
+    heads = ["requests per second", "no pipeline", "pipeline of 16", "slower in", "lowest"]
+    return [table(heads, lines), paragraph(text)]
+
+
+def results_page(results: Results) -> str:
+    introduction = (
+        f"Written by `make bench`; do not edit. The load is {WORKLOAD}. Cells with two figures show kvorum's / the "
+        "peer's. A ratio is the median of the rounds' ratios, CPU time is per request, and the last column is the size of "
+        "one run. See the [method](README.md)."
+    )
+    parts = ["# kvorum beside Valkey, Redis and Kvrocks", paragraph(introduction), "## Targets", *target_parts(results)]
+    for name in filter(results.__contains__, SECTIONS):
+        parts += section_parts(results, name, 2, "", has_rows=True)
+    if missing := [f"`{name}`" for name in SECTIONS if name not in results]:
+        parts += ["## Not measured", paragraph(f"These sections have no results: {', '.join(missing)}.")]
+    return "\n\n".join(parts) + "\n"
+
+
+def with_block(page: str, name: str, parts: list[str]) -> str:
+    """Replaces what is between a block's markers. A block for which nothing was measured stays as it is."""
+    begin, end = f"<!-- make bench: {name} -->", f"<!-- end: {name} -->"
+    found = re.search(f"{re.escape(begin)}.*?{re.escape(end)}", page, re.S)
+    if found is None:
+        raise MissingMarker(f"the markers {begin} and {end} are missing")
+    return page[: found.start()] + "\n\n".join([begin, *parts, end]) + page[found.end() :] if parts else page
+
+
+def performance_page(page: str, results: Results) -> str:
+    def sections(*names: str) -> list[str]:
+        measured = filter(results.__contains__, names)
+        return [part for name in measured for part in section_parts(results, name, 3, f"../{FOLDER}/", has_rows=False)]
+
+    speed = summary_parts(results) + sections("hash", "disk", "cluster-plain", "cluster-aware")
+    page = with_block(page, "throughput", speed)
+    page = with_block(page, "memory", sections("memory", "memory-10m"))
+    page = with_block(page, "memory-disk", sections("memory-disk"))
+    return with_block(page, "targets", target_parts(results))
+
+
+def readme(page: str, results: Results) -> str:
+    memory = []
+    if "memory" in results:
+        ours, theirs = (results["memory"].table[name][RESIDENT] for name in (HASH, VALKEY))
+        memory = [f"A million 64-byte strings take {ours:.0f} MB of resident memory; Valkey needs {theirs:.0f} MB."]
+    return with_block(with_block(page, "throughput", summary_parts(results)), "memory", memory)
+
+
+def own_files(results: Results) -> dict[str, str]:
+    """The results page and the plots, by name. Without results, the page that exists is kept."""
+    if not results:
+        return {}
+    rows = {key: comparison.rows(results) for key, comparison in HEADLINES.items()}
+    plots = {f"{key}.svg": plot(HEADLINES[key].title, its) for key, its in rows.items() if its}
+    return {"RESULTS.md": results_page(results), **plots}
+
+
+def all_files(results: Results, root: Path) -> dict[Path, str]:
+    """Everything in the repository that follows from the results."""
+    files = {root / FOLDER / name: text for name, text in own_files(results).items()}
+    for path, write in ((root / "README.md", readme), (root / "docs/performance.md", performance_page)):
+        try:
+            files[path] = write(path.read_text(), results)
+        except MissingMarker as error:
+            raise MissingMarker(f"{path}: {error}") from error
+    return files

@@ -1,0 +1,67 @@
+"""The sections of the benchmark, in the order in which they run and appear."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from compare import delays, footprint, throughput
+from compare.contenders import Bench
+from compare.results import Case, Table
+
+
+class Kind(NamedTuple):
+    """How a section is measured and introduced."""
+
+    measure: Callable[[Bench], list[Case] | Table]
+    title: str
+    text: str
+
+
+STRINGS = "Strings with 16-byte keys and 64-byte values. Bytes per key exclude the empty server."
+THREE_NODES = (
+    "kvorum has three shards of three replicas. Valkey has one primary and two asynchronous replicas, so its failover "
+    "can lose acknowledged writes. All use `appendfsync always`, and CPU time is that of all three servers."
+)
+SECTIONS = {
+    "hash": Kind(
+        throughput.in_memory,
+        "In memory",
+        "kvorum logs every write, with `appendfsync everysec`. Each row uses the faster of Valkey and Redis.",
+    ),
+    "disk": Kind(
+        throughput.on_disk,
+        "On disk",
+        "All servers have default settings: kvorum syncs its log every second, and Kvrocks does not sync its own. "
+        "The data fits in memory.",
+    ),
+    "cluster-plain": Kind(
+        throughput.plain_client, "Three nodes, plain client", f"{THREE_NODES} All clients connect to one node."
+    ),
+    "cluster-aware": Kind(
+        throughput.cluster_aware_client,
+        "Three nodes, cluster-aware client",
+        f"{THREE_NODES} A third of the clients connect to each leader, and use one hash tag of its shard.",
+    ),
+    "always": Kind(throughput.always, "A sync for every write", "Each row uses the faster of Valkey and Redis."),
+    "no-log": Kind(throughput.no_log, "Without a log", "No server writes to disk."),
+    "families": Kind(throughput.families, "Other commands", "The rest of redis-benchmark's default tests."),
+    "memory": Kind(footprint.memory, "Memory, a million keys", f"{STRINGS} The peers have no persistence."),
+    "memory-10m": Kind(footprint.memory_tenfold, "Memory, ten million keys", f"{STRINGS} Valkey has no persistence."),
+    "memory-disk": Kind(
+        footprint.memory_on_disk,
+        "Memory of the disk engines, a million keys",
+        f"{STRINGS} Resident memory includes caches and mapped files.",
+    ),
+    "maxmemory": Kind(footprint.small_limit, "A small memory limit", "SETs of 64-byte values, without eviction."),
+    "collections": Kind(footprint.collections, "Memory of collections", "A small collection includes its key."),
+    "idle": Kind(footprint.idle, "Idle server", "An empty standalone server that gets no requests."),
+    "idle-cluster": Kind(footprint.idle_cluster, "Idle cluster", "The busiest of three nodes that get no requests."),
+    "restart": Kind(
+        delays.restart, "Restart", "From the start of the process to its first reply, with a million keys."
+    ),
+    "snapshot": Kind(delays.snapshot, "Snapshot", "How long a GET waits while ten clients write to a million keys."),
+    "queue": Kind(
+        delays.queue,
+        "Queues",
+        "CPU µs per pop in ten passes, each of which pushes and pops a million elements. The cost should not rise.",
+    ),
+}

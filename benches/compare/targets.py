@@ -1,0 +1,99 @@
+"""The project's targets for speed and cost, and whether the results meet them."""
+
+from collections.abc import Callable
+from statistics import median
+from typing import NamedTuple
+
+from compare.comparisons import HEADLINES, Row
+from compare.paired import Estimate, combine
+from compare.results import EMPTY, HASH, IDLE_CPU, MANY_SHARDS, RESIDENT, SMALL_LIMIT, STORED, VALKEY, Results
+
+READS = ("GET", "LRANGE_100")
+SELECTIONS: dict[str, Callable[[Row], bool]] = {
+    "": lambda row: True,
+    " without a pipeline": lambda row: row.pipeline == 1,
+    " at pipeline 16": lambda row: row.pipeline == 16,
+    " of SET": lambda row: row.command == "SET",
+    " of reads": lambda row: row.command in READS,
+    " of writes": lambda row: row.command not in READS,
+}
+# The comparison, the statistic, the rows that it covers, and the limit. Only the p99 has an upper limit.
+SPEED = (
+    ("hash", "lowest", "", 1.0),
+    ("hash", "median", " at pipeline 16", 1.2),
+    ("hash", "highest p99", "", 1.0),
+    ("everysec", "median", " at pipeline 16", 2.0),
+    ("lsm", "lowest", "", 1.0),
+    ("lsm", "median", " without a pipeline", 1.5),
+    ("lsm", "median", " at pipeline 16", 1.5),
+    ("lsm", "lowest", " of SET", 2.0),
+    ("btree", "lowest", " of reads", 1.5),
+    ("btree", "lowest", " of writes", 0.8),
+    ("btree", "highest p99", " of writes", 1.0),
+    ("plain", "lowest", " without a pipeline", 0.7),
+    ("plain", "lowest", " at pipeline 16", 1.0),
+    ("aware", "lowest", " without a pipeline", 0.8),
+    ("aware", "lowest", " at pipeline 16", 1.5),
+)
+# The target, its section, row and column, the row that it is divided by, whether the limit is an upper one, the limit.
+COST = (
+    ("resident memory ÷ Valkey's, a million keys", "memory", HASH, RESIDENT, VALKEY, True, 0.9),
+    ("resident memory ÷ Valkey's, ten million keys", "memory-10m", HASH, RESIDENT, VALKEY, True, 0.9),
+    ("resident MB of an empty server", "memory", HASH, EMPTY, None, True, 20),
+    ("% of 10,000 keys stored with `maxmemory 10mb`", "maxmemory", SMALL_LIMIT, STORED, None, False, 100),
+    ("% of a core for 256 idle shards, standalone", "idle", MANY_SHARDS, IDLE_CPU, None, True, 3),
+    ("% of a core for 256 idle shards, busiest of three nodes", "idle-cluster", MANY_SHARDS, IDLE_CPU, None, True, 3),
+)
+ELSEWHERE = (
+    "`make bench` does not measure three further targets. With four times as much data as memory (`make bench-large`), "
+    "GET should reach half the disk's random-read rate, and a slow disk read should not delay other clients. "
+    "Resharding work should be linear in the slots moved."
+)
+
+
+class Target(NamedTuple):
+    """A limit, and the figure if it was measured. A float is a single measurement, which has no interval."""
+
+    what: str
+    is_upper: bool
+    limit: float
+    figure: Estimate | float | None
+    # The case that decides the figure.
+    where: str = ""
+
+    @property
+    def value(self) -> float | None:
+        return self.figure.value if isinstance(self.figure, Estimate) else self.figure
+
+    @property
+    def state(self) -> str:
+        if self.value is None:
+            return "not measured"
+        is_met = self.value <= self.limit if self.is_upper else self.value >= self.limit
+        is_open = isinstance(self.figure, Estimate) and not self.figure.excludes(self.limit)
+        return ("met" if is_met else "**missed**") + (", not significant" if is_open else "")
+
+
+def speed(results: Results, name: str, statistic: str, selection: str, limit: float) -> Target:
+    comparison, is_p99 = HEADLINES[name], statistic == "highest p99"
+    what = f"{comparison.title}: {statistic} ratio{selection}"
+    rows = list(filter(SELECTIONS[selection], comparison.rows(results)))
+    if not rows:
+        return Target(what, is_p99, limit, None)
+    figures = [row.p99 if is_p99 else row.rate for row in rows]
+    if statistic == "median":
+        return Target(what, is_p99, limit, combine(median, figures))
+    figure = combine(max if is_p99 else min, figures)
+    worst = rows[[each.value for each in figures].index(figure.value)]
+    return Target(what, is_p99, limit, figure, f"{worst.command}, pipeline {worst.pipeline}")
+
+
+def targets(results: Results) -> list[Target]:
+    found = [speed(results, *target) for target in SPEED]
+    for what, section, row, column, divisor, is_upper, limit in COST:
+        figure = None
+        if section in results:
+            table = results[section].table
+            figure = table[row][column] / (table[divisor][column] if divisor else 1)
+        found.append(Target(what, is_upper, limit, figure))
+    return found
