@@ -641,7 +641,7 @@ async fn snapshots_are_counted_and_timed() {
 async fn how_long_strings_may_get_is_in_the_log() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = open(dir.path(), one_engine(EngineKind::Hash)).await;
-    let limited = |bytes| Shared { bulk_max_bytes: bytes, ..*node.shard.shared() };
+    let limited = |bytes| Shared { bulk_max_bytes: bytes, ..node.shard.shared() };
     node.shard.set_shared(limited(10));
     let refused = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)\r\n";
     assert_eq!(node.run(0, &[&["SET", "a", "1234567890"], &["APPEND", "a", "x"]]).await, format!("+OK\r\n{refused}"));

@@ -58,11 +58,13 @@ pub struct ReadContext<'a> {
 
 impl<'a> ReadContext<'a> {
     /// The address of `key` in the selected database.
+    #[inline]
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
         Address::new(self.db, key)
     }
 
     /// The engine that keeps the key.
+    #[inline]
     pub fn engine(&self, at: Address<'_>) -> &'a dyn Engine {
         self.store.engine(at.db, at.key)
     }
@@ -91,6 +93,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Looks up a string, counting a hit or a miss.
+    #[inline]
     pub fn string(&self, key: &[u8]) -> StorageResult<Option<StringValue<'a>>> {
         let at = self.at(key).touching(self.touch);
         Ok(self.count(self.engine(at).string(at, self.now)?))
@@ -217,16 +220,19 @@ impl<'a> WriteContext<'a> {
     }
 
     /// The address of `key` in the selected database.
+    #[inline]
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
         Address::with_known(self.db, key, self.first_argument)
     }
 
     /// The engine that keeps the key.
+    #[inline]
     pub fn engine(&self, at: Address<'_>) -> &dyn Engine {
         self.store.engine(at.db, at.key)
     }
 
     /// The engine that keeps the key, to change it.
+    #[inline]
     pub fn engine_mut(&mut self, at: Address<'_>) -> &mut dyn Engine {
         self.store.engine_mut(at.db, at.key)
     }
@@ -238,6 +244,7 @@ impl<'a> WriteContext<'a> {
     }
 
     /// Looks up a string.
+    #[inline]
     pub fn string(&self, key: &[u8]) -> StorageResult<Option<StringValue<'_>>> {
         let at = self.at(key);
         self.engine(at).string(at, self.now)
@@ -328,6 +335,7 @@ impl<'a> WriteContext<'a> {
     }
 
     /// Creates or replaces a key with a string, and counts the change.
+    #[inline]
     pub fn set_string(&mut self, key: &[u8], value: &[u8], expiry: Expiry) -> StorageResult<()> {
         let (at, now) = (self.at(key), self.now);
         self.engine_mut(at).set_string(at, value, expiry, now)?;

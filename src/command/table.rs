@@ -93,7 +93,7 @@ impl Name {
         }
         let (first, rest) = name.split_at(name.len().min(8));
         let (second, third) = rest.split_at(rest.len().min(8));
-        Some(Self { words: [first, second, third].map(|part| word(part) & UPPER), len: name.len() })
+        Some(Self { words: [word(first) & UPPER, word(second) & UPPER, word(third) & UPPER], len: name.len() })
     }
 
     /// The slot where the search for the name begins.
@@ -144,9 +144,11 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
 /// It compares names itself: asking the table would cost every pipelined GET and SET a second look-up.
 #[inline]
 pub fn looked_up_arguments(name: &[u8]) -> (usize, usize) {
-    match name.first_chunk().map(|start| start.map(|letter| letter.to_ascii_lowercase())).as_ref() {
-        Some(b"zadd" | b"zinc") => (1, 3),
-        Some(b"eval" | b"fcal") => (3, 4),
+    const LOWER: u32 = 0x2020_2020;
+    let start = name.first_chunk().map_or(0, |start| u32::from_le_bytes(*start));
+    match &(start | LOWER).to_le_bytes() {
+        b"zadd" | b"zinc" => (1, 3),
+        b"eval" | b"fcal" => (3, 4),
         _ => (1, 2),
     }
 }

@@ -187,6 +187,41 @@ impl RequestParser {
         self.parse_bulks(buffer, limits)
     }
 
+    /// Takes the next request if it is the usual kind: a complete array of short arguments within the limits. Appends where
+    /// they are in the buffer to `out`; the parser does not keep them. If it answers false nothing has changed, and
+    /// [`parse`](Self::parse) says what there is.
+    #[inline]
+    pub fn parse_usual(&mut self, buffer: &[u8], limits: &ParseLimits, out: &mut Vec<Range<usize>>) -> bool {
+        if self.args_left > 0 || !limits.authenticated || buffer.get(self.consumed) != Some(&b'*') {
+            return false;
+        }
+        let header = short_number(buffer, self.consumed);
+        let Some((count, mut cursor)) = header.filter(|&(count, _)| (1..=limits.max_args).contains(&(count as i64)))
+        else {
+            return false;
+        };
+        let before = out.len();
+        for _ in 0..count {
+            match short_number(buffer, cursor) {
+                Some((length, start))
+                    if buffer[cursor] == b'$'
+                        && length as i64 <= limits.max_bulk_bytes
+                        && start + length + 2 <= buffer.len() =>
+                {
+                    out.push(start..start + length);
+                    cursor = start + length + 2;
+                }
+                _ => {
+                    out.truncate(before);
+                    return false;
+                }
+            }
+        }
+        self.forget_args();
+        (self.base, self.consumed, self.scanned, self.wanted) = (cursor, cursor, 0, None);
+        true
+    }
+
     /// Number of arguments of the request found last, the command's name included.
     pub fn arg_count(&self) -> usize {
         if self.args_left > 0 { 0 } else { self.args.len() }

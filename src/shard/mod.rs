@@ -152,7 +152,7 @@ pub struct Shard {
     slots: slots::Slots,
     locks: locks::Locking,
     store: RwLock<Store>,
-    shared: RwLock<Arc<Shared>>,
+    shared: RwLock<Shared>,
     queue: queue::Queue,
     events: events::Events,
     group: OnceLock<Group>,
@@ -192,14 +192,14 @@ impl Shard {
     }
 
     /// Settings that handlers obey.
-    pub fn shared(&self) -> Arc<Shared> {
-        Arc::clone(&self.shared.read())
+    pub fn shared(&self) -> Shared {
+        *self.shared.read()
     }
 
     /// Replaces the settings that handlers obey.
     pub fn set_shared(&self, shared: Shared) {
         self.queue.change_settings(|settings| settings.bulk_max_bytes = shared.bulk_max_bytes);
-        *self.shared.write() = Arc::new(shared);
+        *self.shared.write() = shared;
     }
 
     /// Whether the log is in memory only, so that nothing outlives the process.

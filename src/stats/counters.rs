@@ -1,5 +1,6 @@
 //! Counters of a shard, and those that all shards of a process share.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use super::budget::Budget;
@@ -258,7 +259,14 @@ impl Counters {
     /// A seed for the random numbers of reads. It is drawn itself: with seeds in even steps, generators could give parts of one
     /// sequence.
     pub fn next_read_seed(&self) -> u64 {
-        Rng::new(self.read_seed.fetch_add(1, Ordering::Relaxed)).next_u64()
+        thread_local! {
+            /// Each thread counts from a start of its own, so that turns share no counter.
+            static NEXT: Cell<Option<u64>> = const { Cell::new(None) };
+        }
+        let start = || Rng::new(self.read_seed.fetch_add(1, Ordering::Relaxed)).next_u64();
+        let number = NEXT.get().unwrap_or_else(start);
+        NEXT.set(Some(number.wrapping_add(1)));
+        Rng::new(number).next_u64()
     }
 
     /// Zeroes everything that `CONFIG RESETSTAT` zeroes.

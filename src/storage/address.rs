@@ -32,6 +32,7 @@ impl<'a> Address<'a> {
     }
 
     /// The address of `key` in `db`.
+    #[inline]
     pub fn new(db: Db, key: &'a [u8]) -> Self {
         Self { db, slot: slot_of(key), key, touch: false }
     }

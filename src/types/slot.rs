@@ -70,7 +70,19 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
 
 /// The slot that a key belongs to.
 pub fn slot_of(key: &[u8]) -> Slot {
-    Slot(crc16(hash_tag(key)) % SLOT_COUNT)
+    let hashed = if is_short_without_brace(key) { key } else { hash_tag(key) };
+    Slot(crc16(hashed) % SLOT_COUNT)
+}
+
+/// Looks for `{` in a key of 8 to 32 bytes, a word at a time: calling `memchr` would cost as much as the CRC.
+#[inline]
+fn is_short_without_brace(key: &[u8]) -> bool {
+    const ONES: u64 = 0x0101_0101_0101_0101;
+    let has_brace = |word: &[u8; 8]| {
+        let zero_at_braces = u64::from_le_bytes(*word) ^ (ONES * u64::from(b'{'));
+        zero_at_braces.wrapping_sub(ONES) & !zero_at_braces & (ONES << 7) != 0
+    };
+    key.len() <= 32 && key.last_chunk().is_some_and(|last| !has_brace(last)) && !key.as_chunks().0.iter().any(has_brace)
 }
 
 #[cfg(test)]
@@ -128,6 +140,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_tag_is_found_at_any_position(before in "[a-z|\u{fb}]{0,30}", tag in "[a-z]{1,3}", after in "[a-z]{0,12}") {
+            let key = format!("{before}{{{tag}}}{after}");
+            prop_assert_eq!(slot_of(key.as_bytes()), Slot(crc16(tag.as_bytes()) % SLOT_COUNT));
+            prop_assert_eq!(slot_of(before.as_bytes()), Slot(crc16(before.as_bytes()) % SLOT_COUNT));
+        }
+
         #[test]
         fn eight_at_a_step_is_bit_by_bit(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             prop_assert_eq!(crc16(&bytes), crc16_bit_by_bit(&bytes));

@@ -13,6 +13,17 @@ type Requests = Vec<Vec<Vec<u8>>>;
 /// Parses `input` as it arrives in pieces of these sizes (and a last one with the rest), discarding after
 /// every piece.
 fn drive(input: &[u8], pieces: &[usize], limits: &ParseLimits) -> (Requests, Option<ProtocolError>) {
+    let found = drive_with(input, pieces, limits, false);
+    assert_eq!(drive_with(input, pieces, limits, true), found, "the short way finds the same");
+    found
+}
+
+fn drive_with(
+    input: &[u8],
+    pieces: &[usize],
+    limits: &ParseLimits,
+    takes_short_way: bool,
+) -> (Requests, Option<ProtocolError>) {
     let mut parser = RequestParser::new();
     let mut requests = Vec::new();
     let mut buffer = Vec::new();
@@ -22,6 +33,12 @@ fn drive(input: &[u8], pieces: &[usize], limits: &ParseLimits) -> (Requests, Opt
         rest = later;
         buffer.extend_from_slice(arrived);
         loop {
+            let mut ranges = Vec::new();
+            if takes_short_way && parser.parse_usual(&buffer, limits, &mut ranges) {
+                requests.push(ranges.into_iter().map(|range| buffer[range].to_vec()).collect());
+                continue;
+            }
+            assert!(ranges.is_empty());
             match parser.parse(&buffer, limits) {
                 Ok(Parsed::Request) => {
                     let mut args = SmallVec::new();

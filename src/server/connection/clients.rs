@@ -49,6 +49,8 @@ pub struct Client {
     pub follows_redirects: AtomicBool,
     /// Position of its last command in the table, plus one; 0 before the first.
     pub last_command: AtomicUsize,
+    /// The address of that command's declaration, which spares a repeated command the search for its position.
+    last_spec: AtomicUsize,
     /// Its last subcommand, in lower case, if the last command has any.
     pub last_subcommand: Mutex<Option<&'static str>>,
     /// Bytes of requests that wait to be parsed or executed.
@@ -148,6 +150,7 @@ impl Client {
             no_touch: AtomicBool::new(false),
             follows_redirects: AtomicBool::new(false),
             last_command: AtomicUsize::new(0),
+            last_spec: AtomicUsize::new(0),
             last_subcommand: Mutex::new(None),
             query_bytes: AtomicUsize::new(0),
             query_free_bytes: AtomicUsize::new(0),
@@ -250,7 +253,11 @@ impl Client {
     /// Notes the command it runs.
     #[inline]
     pub fn note_command(&self, spec: &'static CommandSpec) {
-        self.last_command.store(crate::command::table::index_of(spec) + 1, Ordering::Relaxed);
+        let address = std::ptr::from_ref(spec).addr();
+        if self.last_spec.load(Ordering::Relaxed) != address {
+            self.last_spec.store(address, Ordering::Relaxed);
+            self.last_command.store(crate::command::table::index_of(spec) + 1, Ordering::Relaxed);
+        }
         self.commands.store(self.commands.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 }

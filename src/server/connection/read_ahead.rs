@@ -10,6 +10,9 @@ use smallvec::SmallVec;
 use crate::command::looked_up_arguments;
 use crate::limits::ARGUMENTS_KEPT_MAX;
 
+/// The arguments of a request. Those of an MSET of ten keys need no allocation.
+pub(super) type Arguments<'a> = SmallVec<[&'a [u8]; 24]>;
+
 /// The parsed requests of a connection, as ranges of its input.
 #[derive(Default)]
 pub(super) struct ReadAhead {
@@ -48,13 +51,29 @@ impl ReadAhead {
         self.ends.push(self.ranges.len());
     }
 
-    /// The next request's arguments.
+    /// The same if `fill` answers true; otherwise it has appended nothing.
     #[inline(always)]
-    pub(super) fn take<'a>(&mut self, input: &'a [u8]) -> SmallVec<[&'a [u8]; 8]> {
+    pub(super) fn try_push(&mut self, fill: impl FnOnce(&mut Vec<Range<usize>>) -> bool) -> bool {
+        let is_filled = fill(&mut self.ranges);
+        if is_filled {
+            self.ends.push(self.ranges.len());
+        }
+        is_filled
+    }
+
+    /// Puts the next request's arguments into `args`, which is empty.
+    #[inline(always)]
+    pub(super) fn take<'a>(&mut self, input: &'a [u8], args: &mut Arguments<'a>) {
         let request = self.taken;
         self.taken += 1;
         let start = if request == 0 { 0 } else { self.ends[request - 1] };
-        self.ranges[start..self.ends[request]].iter().map(|range| &input[range.clone()]).collect()
+        let ranges = &self.ranges[start..self.ends[request]];
+        if ranges.len() > args.inline_size() {
+            args.reserve_exact(ranges.len());
+        }
+        for range in ranges {
+            args.push(&input[range.clone()]);
+        }
     }
 
     /// The name of the first request.
@@ -88,10 +107,15 @@ mod tests {
         assert_eq!(read_ahead.first_name(input), Some(&b"GET"[..]));
         let look_ups: Vec<_> = read_ahead.look_ups(input).collect();
         assert_eq!(look_ups, [(&b"a"[..], None), (b"b", Some(&b"1"[..]))]);
-        assert_eq!(read_ahead.take(input).as_slice(), [b"GET".as_slice(), b"a"]);
-        assert_eq!(read_ahead.take(input).as_slice(), [b"SET".as_slice(), b"b", b"1"]);
+        let take = |read_ahead: &mut ReadAhead| {
+            let mut args = Arguments::new();
+            read_ahead.take(input, &mut args);
+            args
+        };
+        assert_eq!(take(&mut read_ahead).as_slice(), [b"GET".as_slice(), b"a"]);
+        assert_eq!(take(&mut read_ahead).as_slice(), [b"SET".as_slice(), b"b", b"1"]);
         assert!(!read_ahead.is_empty());
-        assert_eq!(read_ahead.take(input).as_slice(), [b"PING"]);
+        assert_eq!(take(&mut read_ahead).as_slice(), [b"PING"]);
         assert!(read_ahead.is_empty());
     }
 }

@@ -7,13 +7,12 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use smallvec::SmallVec;
 use tokio::io::AsyncReadExt;
 
 use super::buffers::{fresh_buffer, recycle};
 use super::clients::Client;
 use super::export::export;
-use super::read_ahead::ReadAhead;
+use super::read_ahead::{Arguments, ReadAhead};
 use super::session::{ReplyMode, Session};
 use super::socket::{End, Socket};
 use super::stream::Stream;
@@ -29,9 +28,6 @@ use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, drops_replies};
 use crate::server::dispatch::pending::{How, PendingBatches};
 use crate::server::dispatch::transaction::Exec;
 use crate::server::replies::Pending;
-
-/// Room for the replies of a turn, so that short ones do not move their buffer several times.
-const TYPICAL_REPLIES_BYTES: usize = 256;
 
 /// What the connection goes on with.
 enum Step {
@@ -134,9 +130,14 @@ impl Connection {
     async fn serve(&mut self) -> End {
         // Since when no step is sure to have let others have a turn.
         let mut turn_began = None;
+        // All threads would contend for its count if each turn had a clone.
+        let server = Arc::clone(&self.server);
         loop {
-            let step =
-                if turn_began.is_some_and(|began| self.is_turn_over(began)) { Step::Yield } else { self.process() };
+            let step = if turn_began.is_some_and(|began| self.is_turn_over(began)) {
+                Step::Yield
+            } else {
+                self.process(&server)
+            };
             turn_began = self.may_keep_turn(&step).then(|| turn_began.unwrap_or_else(clock::instant));
             let done = match step {
                 Step::Drained => match self.flush() {
@@ -176,7 +177,7 @@ impl Connection {
     }
 
     /// Takes care of complete requests in the input, as far as that goes without waiting.
-    fn process(&mut self) -> Step {
+    fn process(&mut self, server: &Arc<Server>) -> Step {
         if self.server.client_memory.is_limited() {
             self.note_buffers();
         }
@@ -187,18 +188,18 @@ impl Connection {
             tracker.invalidate_untracked();
         }
         let now = clock::now();
-        let server = Arc::clone(&self.server);
+        self.session.client.active_ms.store(now.0, Ordering::Relaxed);
+        if self.has_nothing_to_do() {
+            return Step::Drained;
+        }
         if self.batches.is_empty() {
             server.routing.refresh(&mut self.router);
         }
         let router = Arc::clone(&self.router);
-        let mut dispatcher = Dispatcher::new(&server, &router, now);
-        self.session.client.active_ms.store(now.0, Ordering::Relaxed);
+        let mut dispatcher = Dispatcher::new(server, &router, now);
         let replies_max_bytes = server.limits.replies_max_bytes.load(Ordering::Relaxed);
         self.socket.output.limit(replies_max_bytes);
-        if self.socket.output.is_empty() {
-            self.socket.output.open().reserve(TYPICAL_REPLIES_BYTES);
-        }
+        self.socket.make_room();
         self.batches.limit_replies(replies_max_bytes);
         self.session.reply_start = self.socket.output.len();
         let step = self.process_requests(&mut dispatcher);
@@ -206,7 +207,7 @@ impl Connection {
         dispatcher.finish();
         self.release_input();
         if matches!(step, Step::Drained | Step::Yield) && self.batches.is_empty() {
-            self.session.take_pushes(&server, &mut self.socket.output);
+            self.session.take_pushes(server, &mut self.socket.output);
         }
         // What a monitor does not take stays in its feed, which has a bound of its own.
         if self.session.client.monitor.load(Ordering::Relaxed) && self.socket.output.unsent() < OUTPUT_TURN_BYTES {
@@ -219,15 +220,27 @@ impl Connection {
         step
     }
 
+    /// Is true if at most replies are left to send, as after most writes.
+    #[inline]
+    fn has_nothing_to_do(&self) -> bool {
+        let client = &self.session.client;
+        self.input.is_empty()
+            && self.aside.is_none()
+            && self.inline.is_none()
+            && self.batches.is_empty()
+            && !client.inbox.has_pushes()
+            && !client.monitor.load(Ordering::Relaxed)
+    }
+
     fn process_requests(&mut self, dispatcher: &mut Dispatcher<'_>) -> Step {
         let mut budget = COMMANDS_PER_TURN_MAX;
         loop {
             if self.aside.is_none() && self.read_ahead.is_empty() && self.inline.is_some() {
                 self.aside = self.inline.take();
-                self.server.stats.commands.fetch_add(1, Ordering::Relaxed);
+                dispatcher.requests += 1;
             }
             if let Some(aside) = self.aside.take() {
-                let args: SmallVec<[&[u8]; 8]> = aside.iter().map(Vec::as_slice).collect();
+                let args: Arguments<'_> = aside.iter().map(Vec::as_slice).collect();
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 drop(args);
                 self.session.client.blocked.store(matches!(outcome, Outcome::Paused), Ordering::Relaxed);
@@ -237,9 +250,10 @@ impl Connection {
                 budget = if dispatcher.has_done_much(&self.socket.output) { 0 } else { budget - 1 };
             }
             while budget > 0 && !self.read_ahead.is_empty() {
-                let args = self.read_ahead.take(&self.input);
+                let mut args = Arguments::new();
+                self.read_ahead.take(&self.input, &mut args);
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
-                self.server.stats.commands.fetch_add(1, Ordering::Relaxed);
+                dispatcher.requests += 1;
                 if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
                     let keep = matches!(outcome, Outcome::FlushFirst | Outcome::Paused);
                     let kept: Kept = if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
@@ -299,6 +313,9 @@ impl Connection {
         // Authentication changes what the parser lets through, so until then requests come one by one.
         let most = if limits.authenticated { LOOK_AHEAD_COMMANDS_MAX } else { 1 };
         while self.read_ahead.len() < most {
+            if self.read_ahead.try_push(|ranges| self.parser.parse_usual(&self.input, &limits, ranges)) {
+                continue;
+            }
             match self.parser.parse(&self.input, &limits) {
                 Ok(Parsed::Request) if self.parser.is_inline() => {
                     // Its words are in the parser. Nothing is parsed before it is dispatched.

@@ -17,6 +17,9 @@ use crate::limits::{FAREWELL_TIMEOUT, LINGER_MAX, OUTPUT_CHUNKS_PER_WRITE, UNAUT
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
 
+/// Least and most room that is made for the replies of a turn.
+const REPLIES_ROOM_BYTES: (usize, usize) = (256, 8 * 1024);
+
 /// Why a connection ends.
 pub(super) enum End {
     /// The client closed it, the socket failed, or the client is over a limit.
@@ -34,6 +37,8 @@ pub(super) struct Socket {
     client: Arc<Client>,
     /// When the output first went over the soft limit, in ms.
     soft_limit_since: Option<i64>,
+    /// How long the last replies were. The next are likely to be as long.
+    last_replies_bytes: usize,
     /// Writing has failed: nobody reads replies any more.
     pub(super) is_dead: bool,
 }
@@ -46,7 +51,17 @@ impl Socket {
             server: Arc::clone(server),
             client: Arc::clone(client),
             soft_limit_since: None,
+            last_replies_bytes: 0,
             is_dead: false,
+        }
+    }
+
+    /// Makes room for the replies of a turn, so that they do not move their buffer several times.
+    #[inline]
+    pub(super) fn make_room(&mut self) {
+        if self.output.is_empty() {
+            let (least, most) = REPLIES_ROOM_BYTES;
+            self.output.open().reserve((self.last_replies_bytes + least / 2).clamp(least, most));
         }
     }
 
@@ -57,6 +72,7 @@ impl Socket {
             return self.enforce_limits();
         }
         while self.output.unsent() > 0 {
+            self.last_replies_bytes = self.output.len();
             let written = if self.output.is_one_chunk() {
                 self.stream.try_write(self.output.first())
             } else {

@@ -63,12 +63,14 @@ pub enum Outcome {
 pub struct Dispatcher<'s> {
     pub(super) server: &'s Arc<Server>,
     pub(super) router: &'s Arc<Router>,
-    pub(super) shared: Option<Arc<Shared>>,
+    pub(super) shared: Option<Shared>,
     /// The store that is locked, with the position of its shard.
     pub(super) store: Option<(usize, RwLockReadGuard<'s, Store>)>,
     pub(super) now: UnixMs,
     pub(super) rng: Rng,
     pub(super) tally: Tally,
+    /// Requests that the server has not counted yet.
+    pub requests: u64,
     /// How long its commands took, in nanoseconds.
     pub(super) busy_ns: u64,
     /// When the last read ended, if the next command follows it at once: reading the clock costs some percent of a GET.
@@ -87,7 +89,18 @@ impl<'s> Dispatcher<'s> {
     pub fn new(server: &'s Arc<Server>, router: &'s Arc<Router>, now: UnixMs) -> Self {
         let rng = Rng::new(server.counters.next_read_seed());
         let tally = Tally::default();
-        Self { server, router, shared: None, store: None, now, rng, tally, busy_ns: 0, last_read_ended: None }
+        Self {
+            server,
+            router,
+            shared: None,
+            store: None,
+            now,
+            rng,
+            tally,
+            requests: 0,
+            busy_ns: 0,
+            last_read_ended: None,
+        }
     }
 
     /// If the requests begin with a read, reads the memory of their keys, and of the fields or members they name, into
@@ -309,6 +322,8 @@ impl<'s> Dispatcher<'s> {
         let Request { spec, args, .. } = *request;
         self.begin(request);
         self.release();
+        // It may show the counters, or reset them.
+        self.count();
         let started = clock::instant();
         let length = request.out.len();
         let result = commands::execute(self.server, request.session, command, args, request.out);
@@ -347,7 +362,7 @@ impl<'s> Dispatcher<'s> {
     ) -> Outcome {
         self.lock(position);
         let (Some((_, store)), Some(shared), Some(shard)) =
-            (self.store.as_ref(), self.shared.as_deref(), self.router.target(position).local())
+            (self.store.as_ref(), self.shared.as_ref(), self.router.target(position).local())
         else {
             self.refuse(session, &CommandError::Static(CANNOT_SERVE_TEXT), out);
             return Outcome::Done;
@@ -368,9 +383,9 @@ impl<'s> Dispatcher<'s> {
         };
         let read = Read { spec, args, begun, is_counted: true };
         let reply = &mut out.reply(session.protocol);
-        let (_, ended) = shard.serve_read(&read, &context, reply, &mut self.tally, &session.client.mailbox);
+        let (_, ended, nanos) = shard.serve_read(&read, &context, reply, &mut self.tally, &session.client.mailbox);
         self.last_read_ended = Some(ended);
-        self.busy_ns += ended.duration_since(begun).as_nanos() as u64;
+        self.busy_ns += nanos;
         self.tally.lease_reads += 1;
         if Shard::may_have_met_expired(spec, &context) && shard.has_due_keys(store, self.now) {
             // The read met a key whose time has come: it is removed before the next command.
@@ -405,7 +420,14 @@ impl<'s> Dispatcher<'s> {
     /// Releases the locks and adds up the counters.
     pub fn finish(mut self) {
         self.release();
+        self.count();
+    }
+
+    fn count(&mut self) {
         self.tally.flush(&self.server.counters);
+        if self.requests > 0 {
+            self.server.stats.commands.fetch_add(std::mem::take(&mut self.requests), Ordering::Relaxed);
+        }
     }
 }
 

@@ -36,5 +36,8 @@ pub fn of_node() -> Option<&'static Renames> {
 /// The command that a client of this node means by a name.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
-    of_node().map_or_else(|| crate::command::find(name), |renames| renames.find(name))
+    match of_node() {
+        None => crate::command::find(name),
+        Some(renames) => renames.find(name),
+    }
 }

@@ -106,14 +106,17 @@ impl Dispatcher<'_> {
         if request.batches.exclude(routed.position, spec.flags.has(Flags::SCRIPT)) {
             return Outcome::FlushFirst;
         }
-        if let Some(waiting) = Waiting::of(spec, args) {
+        if spec.waits.is_some()
+            && let Some(waiting) = Waiting::of(spec, args)
+        {
             return self.route_blocking(request, routed.position, writes, waiting);
         }
         if !writes {
             return self.route_read(request, routed, policy);
         }
         // The router of one shard computes no slot, but a cluster's guard needs it and would parse the command again.
-        let slot = routed.slot.or_else(|| self.server.cluster.as_ref().and_then(|_| slot_of_only_key(spec, args)));
+        let needs_slot = routed.slot.is_none() && self.server.cluster.is_some();
+        let slot = if needs_slot { slot_of_only_key(spec, args) } else { routed.slot };
         self.write(request, Routed { slot, ..routed })
     }
 
@@ -180,6 +183,7 @@ impl Dispatcher<'_> {
     }
 
     /// The same for a command that will be executed in another database, since a SELECT is before it.
+    #[inline]
     pub(super) fn policy_in(
         &self,
         db: Db,
@@ -259,7 +263,7 @@ impl Dispatcher<'_> {
     }
 
     /// Adds a write to the batch of its shard.
-    #[inline]
+    #[inline(always)]
     fn write(&mut self, request: &mut Request<'_>, routed @ Routed { position, .. }: Routed) -> Outcome {
         let Request { spec, args, .. } = *request;
         let target = self.router.target(position);

@@ -114,6 +114,7 @@ impl<'p> Execution<'_, 'p> {
             if batch.wants_ends {
                 batch.mailbox.put_ends(ends);
             }
+            self.count_changes();
             batch.mailbox.note_work(self.begun - begun);
             self.shard.events.invalidations().report(batch.mailbox.tracker());
             wakers.extend(batch.deliver(replies, outcome));

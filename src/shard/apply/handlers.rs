@@ -1,7 +1,6 @@
 //! Executes one command of an entry: a write, a script or a read.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::Ordering;
 
 use super::outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail};
 use super::undo::announce;
@@ -187,7 +186,7 @@ impl Execution<'_, '_> {
             let changed = before.into_iter().filter(|key| dirty > 0 && key.is_changed(store, now, only.as_deref()));
             undo.changed.extend(changed.map(|key| (key.db, key.key)));
         } else if dirty > 0 {
-            self.shard.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
+            self.dirty += dirty;
             self.shard.after_write(self.store, self.header.now, &before, only.as_deref());
         }
         conclude(result, found_nothing, reply, start)

@@ -150,7 +150,7 @@ fn execute(
     wakers: &mut Vec<Waker>,
 ) -> StorageResult<()> {
     let Entry { index, term, header, records, settings, waited } = entry;
-    let shared = Shared { databases: settings.databases, bulk_max_bytes: settings.bulk_max_bytes, ..*shard.shared() };
+    let shared = Shared { databases: settings.databases, bulk_max_bytes: settings.bulk_max_bytes, ..shard.shared() };
     // Only the proposer publishes the events of an entry.
     let shared = if shard.queue.is_own(&header) { shared } else { Shared { events: EventFilter::OFF, ..shared } };
     let contended_at = shard.store.is_locked().then(clock::instant);
@@ -188,6 +188,7 @@ fn execute(
         planted: settings.planted.clone(),
         begun: clock::instant(),
         tally,
+        dirty: 0,
         effects: shard.events.feeds().any().then(Effects::default),
         waiters: None,
         undo: None,
@@ -199,6 +200,7 @@ fn execute(
             None => execution.replay(),
         };
         execution.tally.flush(&shard.counters);
+        execution.count_changes();
         result.and_then(|()| shard.engine_result(execution.store.commit(index.0)))
     }));
     let result = executed.unwrap_or_else(|_| Err(shard.note_panic(index, execution.part, None, &[])));
@@ -265,6 +267,8 @@ pub(super) struct Execution<'a, 'p> {
     /// When the command now executed began: when the one before it ended, so that the clock is read once for each.
     begun: Instant,
     tally: Tally,
+    /// Changes that the shard has not counted yet.
+    dirty: u64,
     /// The effects that Redis replicas get together next; `None` without such a replica.
     effects: Option<Effects>,
     /// The blocked clients that it may serve.
@@ -352,6 +356,12 @@ impl<'p> Execution<'_, 'p> {
         self.send_effects();
         self.shard.events.invalidations().report(TrackerId::NONE);
         Ok(())
+    }
+
+    fn count_changes(&mut self) {
+        if self.dirty > 0 {
+            self.shard.stats.dirty.fetch_add(std::mem::take(&mut self.dirty), Ordering::Relaxed);
+        }
     }
 
     #[inline]

@@ -72,7 +72,7 @@ impl Shard {
             locks: Locking::default(),
             space: Space::new(&options.counters, &mut store),
             store: RwLock::new(store),
-            shared: RwLock::new(Arc::new(options.shared)),
+            shared: RwLock::new(options.shared),
             queue,
             events: Events::new(clock::entropy(), Arc::clone(&options.pubsub)),
             group: OnceLock::new(),

@@ -60,7 +60,7 @@ impl Shard {
         max_bytes: u64,
         actions: &[Action],
     ) -> Response {
-        let shared = *self.shared();
+        let shared = self.shared();
         let Some(keys) = keys_read(actions, shared.databases) else { return Response::refused(INVALID) };
         let slots: Vec<Slot> = keys.iter().map(|(_, key)| slot_of(key)).collect();
         let (until, mut ticket) = (clock::instant() + LOCK_WAIT_MAX, None);

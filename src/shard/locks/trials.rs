@@ -114,7 +114,7 @@ impl Shard {
         // Looked up under the store's lock: whoever replaces what a fork rests on ends its trial first.
         let trial = self.locks.trials.of(call).ok_or(Response::Lost)?;
         let Try { time, client, max_bytes, .. } = *call;
-        let setting = Setting { shard: self, store, shared: *self.shared(), time, client, max_bytes };
+        let setting = Setting { shard: self, store, shared: self.shared(), time, client, max_bytes };
         trial.lock().run(&setting, &call.actions, TURN, outcomes)
     }
 }

@@ -35,6 +35,7 @@ impl Queue {
         let entry = self.waiting.lock().pop_front()?;
         self.in_flight.fetch_add(1, Ordering::AcqRel);
         self.room.notify_waiters();
+        *self.last_sizes.lock() = entry.sizes();
         let header = header(entry.not_before);
         Some(self.close(entry, header, term))
     }
@@ -72,6 +73,10 @@ impl Queue {
         }
         if sweeps {
             Encoder(&mut log).expire(now, self.sweep_max_keys.load(Ordering::Relaxed));
+        }
+        // The log keeps the payload in memory for a while, and counts its length only.
+        if log.capacity() > 2 * log.len() {
+            log.shrink_to_fit();
         }
         proposal.sequence = sequence;
         proposal.moments.closed = Some(clock::instant());

@@ -61,7 +61,26 @@ struct Waiting {
     proposal: Proposal,
 }
 
+/// How large the last entry was. The next one makes as much room at once, instead of growing to it by copying.
+#[derive(Clone, Copy, Default)]
+struct Sizes {
+    log_bytes: usize,
+    batches: usize,
+    ops: usize,
+}
+
 impl Waiting {
+    fn sizes(&self) -> Sizes {
+        let log_bytes = self.log.len().min(ENTRY_TARGET_BYTES);
+        Sizes { log_bytes, batches: self.proposal.batches.len(), ops: self.proposal.ops.len() }
+    }
+
+    fn make_room(&mut self, sizes: Sizes) {
+        self.log.reserve(sizes.log_bytes + sizes.log_bytes / 4);
+        self.proposal.batches.reserve(sizes.batches);
+        self.proposal.ops.reserve(sizes.ops);
+    }
+
     /// Adds a batch, behind its guard if it has `needs`.
     fn push(&mut self, mut submitted: Submitted, needs: Option<&Needs>, (log, local, ops): (&[u8], &[u8], &[Op])) {
         if let Some(needs) = needs {
@@ -94,6 +113,7 @@ pub(crate) struct Queue {
     /// The texts of scripts in the entries that are applied.
     texts: Mutex<ScriptTexts>,
     waiting: Mutex<VecDeque<Waiting>>,
+    last_sizes: Mutex<Sizes>,
     deciding: Mutex<Deciding>,
     under_way: Mutex<VecDeque<Proposal>>,
     /// Entries that were taken and are neither applied nor given up.
@@ -120,6 +140,7 @@ impl Queue {
             settings: Mutex::default(),
             texts: Mutex::default(),
             waiting: Mutex::default(),
+            last_sizes: Mutex::default(),
             deciding: Mutex::default(),
             under_way: Mutex::default(),
             in_flight: AtomicUsize::new(0),
@@ -259,6 +280,9 @@ impl Queue {
             return Err(Refusal::Full);
         }
         let entry = self.tail(&mut waiting);
+        if entry.proposal.batches.is_empty() {
+            entry.make_room(*self.last_sizes.lock());
+        }
         entry.text_bytes += self.new_text_bytes(batch.sources.values());
         let submitted = Submitted::new(batch, mailbox, protocol, touch);
         entry.push(submitted, needs.as_ref(), (&batch.log, &batch.local, &batch.ops));

@@ -436,7 +436,7 @@ impl Shard {
                 (context.touch, context.now, context.scope) = (options.touch, self.not_before_applied(now), scope);
                 let read = Read { spec, args: &args, begun, is_counted: options.count };
                 let reply = &mut replies.reply(options.protocol);
-                let (executed, ended) = self.serve_read(&read, &context, reply, &mut tally, mailbox);
+                let (executed, ended, _) = self.serve_read(&read, &context, reply, &mut tally, mailbox);
                 begun = ended;
                 if executed.has_left() {
                     // Its request is handed back with those behind it.

@@ -53,7 +53,7 @@ impl Shard {
         }
     }
 
-    /// Executes a read and counts it. Answers what became of it and when it ended. A script that leaves its slots has no reply,
+    /// Executes a read and counts it. Answers what became of it, when it ended and its nanoseconds. A script that leaves its slots has no reply,
     /// and is [handed back](Mailbox::take_handed_back).
     #[inline]
     pub fn serve_read(
@@ -63,7 +63,7 @@ impl Shard {
         reply: &mut Reply<'_>,
         tally: &mut Tally,
         mailbox: &Mailbox,
-    ) -> (CommandOutcome, Instant) {
+    ) -> (CommandOutcome, Instant, u64) {
         let &Read { spec, args, begun, is_counted } = read;
         let start = reply.len();
         let outcome = self.execute_read(spec, context, args, reply, tally).unwrap_or_else(|error| {
@@ -71,12 +71,12 @@ impl Shard {
             fail(CommandError::Text(format!("ERR {error}")), reply, start)
         });
         let ended = clock::instant();
+        let nanos = ended.duration_since(begun).as_nanos() as u64;
         if outcome.has_left() {
             reply.truncate(start);
             mailbox.hand_back(1);
-            return (outcome, ended);
+            return (outcome, ended, nanos);
         }
-        let nanos = ended.duration_since(begun).as_nanos() as u64;
         let (spec, args) = as_sent(spec, args);
         self.counters.load.observe(spec, args, nanos, || self.is_leader());
         if self.counters.traffic.is_watched() {
@@ -85,7 +85,7 @@ impl Shard {
         if is_counted {
             tally.note(&self.counters, (spec, args), nanos, &outcome, || mailbox.origin());
         }
-        (outcome, ended)
+        (outcome, ended, nanos)
     }
 
     /// Executes a read that may be dropped. Its `keymiss` events are added to `missed` instead of being published.

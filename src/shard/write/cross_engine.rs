@@ -393,14 +393,8 @@ impl Shard {
             _ if spec.flags.has(Flags::SCRIPT) => {
                 let mut rng = Rng::new(seed);
                 let full_keyspaces = &self.counters.budget.full_keyspaces();
-                let environment = Environment {
-                    db,
-                    now,
-                    seed: rng.next_u64(),
-                    level: Level::in_force(),
-                    shared: *shared,
-                    full_keyspaces,
-                };
+                let environment =
+                    Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared, full_keyspaces };
                 let mut growth = ScriptGrowth::new(args, &environment);
                 let how = (environment, Occasion::DryRun);
                 let ran = self.run_script(args, how, reply, &mut |spec, db, args, reply| {
@@ -436,7 +430,7 @@ impl Shard {
                 conclude(result, found_nothing, reply, start)?
             }
             Handler::Read(_) => {
-                let silent = Shared { events: EventFilter::OFF, ..*shared };
+                let silent = Shared { events: EventFilter::OFF, ..shared };
                 let context = ReadContext {
                     rng: std::cell::Cell::new(Rng::new(seed)),
                     ..self.read_context(scratch, &silent, db, now)
