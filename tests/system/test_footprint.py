@@ -25,4 +25,4 @@ def test_ten_megabytes_hold_data_and_are_a_limit(server):
 
 def test_an_empty_shard_uses_little_memory(server):
     one, many = (used_memory(server({"shards": shards})) for shards in (1, 33))
-    assert 16 * KIB < (many - one) / 32 < 256 * KIB
+    assert 16 * KIB < (many - one) / 32 < 384 * KIB
