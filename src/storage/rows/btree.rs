@@ -64,6 +64,7 @@ pub(super) struct BTreeStore {
     last: RwLock<Arc<Commit>>,
     /// Held while the file may be ahead of `last`.
     committing: Mutex<()>,
+    map_bytes: u64,
     damage: DamageReport,
     directory: PathBuf,
     log: LogSync,
@@ -99,7 +100,8 @@ impl BTreeStore {
             .ok_or_else(|| origin.damaged("the environment has no main table"))?;
         let file = Arc::new(SyncedFile::new(file, META_PAGES as usize * tree.page_bytes(), options.durable));
         let (last, committing) = (RwLock::new(Commit::new(tree, &env)?), Mutex::new(()));
-        Ok(Self { env, table, file, last, committing, damage, directory: path.to_owned(), log: options.log.clone() })
+        let (map_bytes, log) = (env.info().map_size as u64, options.log.clone());
+        Ok(Self { env, table, file, last, committing, map_bytes, damage, directory: path.to_owned(), log })
     }
 
     fn last(&self) -> Arc<Commit> {
@@ -116,8 +118,7 @@ impl BTreeStore {
         if !matches!(error, heed::Error::Mdb(MdbError::MapFull)) {
             return StorageError::BTree(error);
         }
-        let map_bytes = self.env.info().map_size;
-        let text = format!("the B+ tree file has reached its limit of {map_bytes} bytes (MDB_MAP_FULL)");
+        let text = format!("the B+ tree file has reached its limit of {} bytes (MDB_MAP_FULL)", self.map_bytes);
         StorageError::Io(io::Error::new(io::ErrorKind::StorageFull, text))
     }
 
@@ -182,6 +183,10 @@ impl OrderedStore for BTreeStore {
     fn sync_job(&self) -> SyncJob {
         let file = Arc::clone(&self.file);
         Box::new(move || Ok(file.syncing(|| file.file.sync_data())?))
+    }
+
+    fn growth_bytes(&self) -> u64 {
+        self.map_bytes.saturating_sub(self.usage().disk_bytes)
     }
 
     fn reusable_bytes(&self) -> u64 {

@@ -36,6 +36,10 @@ pub(super) trait OrderedStore: Send + Sync {
     fn stored_bytes(&self) -> u64 {
         self.usage().disk_bytes
     }
+    /// Bytes that the files may still grow by, whatever room the disk has.
+    fn growth_bytes(&self) -> u64 {
+        u64::MAX
+    }
     /// Bytes of free pages inside of the files.
     fn reusable_bytes(&self) -> u64 {
         0

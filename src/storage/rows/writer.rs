@@ -27,8 +27,8 @@ const GROWTH_MIN: usize = 2;
 /// gradually instead of stopping for a whole commit.
 const ROOM_PARTS: usize = 256;
 const PAUSE: Duration = Duration::from_millis(2);
-/// With less free disk space, entries wait for their batch, so that writes are refused as soon as one does not fit.
-const FREE_DISK_MIN_BYTES: u64 = 256 << 20;
+/// With less room on the disk or in the map, entries wait for their batch, so that writes are refused as soon as one does not fit.
+const ROOM_MIN_BYTES: u64 = 256 << 20;
 
 /// The writers of this process.
 static WRITERS: AtomicUsize = AtomicUsize::new(0);
@@ -85,7 +85,8 @@ impl RowEngine {
             && !self.loading
             && self.backlog.is_none()
             && self.overlay.removed().is_empty()
-            && disk::free_bytes(&self.directory).is_none_or(|free| free >= FREE_DISK_MIN_BYTES)
+            && self.files.growth_bytes() >= ROOM_MIN_BYTES
+            && disk::free_bytes(&self.directory).is_none_or(|free| free >= ROOM_MIN_BYTES)
     }
 
     /// Freezes the overlay and has a thread write it. If no thread can be started, writes it here.

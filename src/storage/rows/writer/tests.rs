@@ -149,3 +149,12 @@ fn an_entry_that_fills_the_overlay_waits_for_the_batch() {
         assert_eq!((engine.flushed, engine.overlay.len()), (1, 0));
     });
 }
+
+#[test]
+fn near_the_end_of_the_map_the_entry_that_does_not_fit_gets_the_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = RowOptions { btree_map_bytes: 1 << 20, ..RowOptions::default() };
+    let mut engine = RowEngine::open_btree_with(dir.path(), &options).unwrap();
+    set(&mut engine, 0..1, &vec![b'v'; 5 << 20]);
+    assert!(engine.commit(1).unwrap_err().is_storage_full());
+}
