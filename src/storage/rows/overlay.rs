@@ -165,6 +165,7 @@ impl Overlay {
     /// The batch was not written, so its rows belong to the next one.
     pub(super) fn thaw(&mut self) {
         if let Some(frozen) = self.frozen.take() {
+            self.has_removals |= frozen.rows().values().any(Option::is_none);
             self.rows.add_older(Arc::unwrap_or_clone(frozen));
         }
     }

@@ -79,8 +79,9 @@ impl RowEngine {
         let file_bytes = self.files.stored_bytes();
         let row_bytes = file_bytes.saturating_sub(self.reusable_bytes()) + self.overlay.bytes() as u64;
         let is_sparse = file_bytes >= HOLLOW_MIN_BYTES.max(row_bytes * SPARSE_FACTOR);
+        let can_be_copied = row_bytes <= SPARSE_ROWS_MAX_BYTES && self.damage().is_none();
         // The pages of a copy may be half full.
-        (is_sparse && row_bytes <= SPARSE_ROWS_MAX_BYTES && self.can_be_replaced()).then_some(2 * row_bytes)
+        (is_sparse && can_be_copied && self.can_be_replaced()).then_some(2 * row_bytes)
     }
 
     fn can_be_replaced(&self) -> bool {
@@ -140,6 +141,10 @@ impl RowEngine {
             return Ok(false);
         }
         self.finish_batch()?;
+        if !self.has_no_keys() {
+            // A damaged pointer may lead to outdated rows with valid checksums. In a copy, nothing would reveal them.
+            self.files.pin()?.verify_structure()?;
+        }
         let path = self.directory.with_extension("new");
         remove(&path)?;
         let written = self.copy_to(&path, options);
