@@ -67,6 +67,7 @@ pub struct Library {
     pub functions: Vec<Declaration>,
     only_reads: bool,
     uses_no_keys: bool,
+    _mark: Arc<()>,
 }
 
 impl Library {
@@ -81,7 +82,14 @@ impl Library {
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());
         }
-        Ok(Arc::new(Self { name, source, functions, only_reads: only_reads(text), uses_no_keys: uses_no_keys(text) }))
+        Ok(Arc::new(Self {
+            _mark: source.mark_loaded(),
+            name,
+            source,
+            functions,
+            only_reads: only_reads(text),
+            uses_no_keys: uses_no_keys(text),
+        }))
     }
 
     /// The memory of its text and its functions. A short text can declare much.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::source::SourceId;
+use super::source::{Source, SourceId};
 use super::vm::{Edition, Image};
+use crate::limits::IMAGES_MAX_BYTES;
 
 type Key = (SourceId, Edition);
 
@@ -34,6 +35,14 @@ impl Images {
         }
         self.bytes += image.bytes();
         self.by_key.insert(key, image);
+    }
+
+    /// Evicts the images of libraries that were deleted or replaced. A small cache keeps them, since a replay may call them.
+    pub(super) fn evict_unloaded(&mut self) {
+        if self.bytes > IMAGES_MAX_BYTES {
+            self.by_key.retain(|(id, _), _| Source::find(id).is_some_and(|source| source.is_loaded()));
+            self.bytes = self.by_key.values().map(Image::bytes).sum();
+        }
     }
 
     fn remove(&mut self, key: &Key) {

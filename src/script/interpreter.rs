@@ -113,6 +113,9 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             let missing = || StorageError::Corrupt { what: "script", detail: "its text is missing".to_owned() };
             let source = Source::find(&key.0).ok_or_else(missing)?;
             let (image, _) = interpreter.compile(&source, is_library, (reload_budget(edition), edition), &|| false)?;
+            if is_library {
+                interpreter.images[cache].evict_unloaded();
+            }
             interpreter.images[cache].insert(key, image);
         }
         let is_driven = host.waits_for_shards();

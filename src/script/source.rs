@@ -29,6 +29,8 @@ pub struct Source {
     /// The text.
     pub text: Arc<[u8]>,
     usage: OnceLock<Usage>,
+    /// Each loaded library with this text holds a clone.
+    loads: Arc<()>,
 }
 
 impl Source {
@@ -38,7 +40,7 @@ impl Source {
         let mut sources = SOURCES.write();
         let known = sources.entry(id).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let source = Arc::new(Self { id, text: text.into(), usage: OnceLock::new() });
+            let source = Arc::new(Self { id, text: text.into(), usage: OnceLock::new(), loads: Arc::default() });
             *known = Arc::downgrade(&source);
             source
         })
@@ -57,6 +59,16 @@ impl Source {
     /// Whether its first line is that of a function library. A shard's state depends on the answer.
     pub fn is_library(&self) -> bool {
         name_of_library(&self.text).is_ok()
+    }
+
+    /// Marks the text as that of a loaded library, for as long as the result is held.
+    pub(super) fn mark_loaded(&self) -> Arc<()> {
+        Arc::clone(&self.loads)
+    }
+
+    /// Whether a loaded library has this text. Shards keep the text of a deleted one for longer.
+    pub(super) fn is_loaded(&self) -> bool {
+        Arc::strong_count(&self.loads) > 1
     }
 
     /// The memory that it takes, with its places in tables.

@@ -34,6 +34,17 @@ def test_calls_of_a_large_library_cause_no_page_faults(server):
         assert page_faults(node) - before < 200 * 50
 
 
+def test_the_images_of_replaced_libraries_do_not_pile_up(server):
+    # A short text with an image of about 8 MiB.
+    code = "local t = {} for i = 1, 200000 do t[i] = i end redis.register_function('f', function() return #t + %d end)"
+    with server().client() as client:
+        before = int(info(client, "memory")["used_memory"])
+        for version in range(10):
+            client.call("FUNCTION", "LOAD", "REPLACE", "#!lua name=large\n" + code % version)
+            assert client.call("FCALL", "f", 0) == 200_000 + version
+        assert int(info(client, "memory")["used_memory"]) - before < 40 << 20
+
+
 def test_libraries_in_use_are_logged_once(server):
     with server().client() as client:
         names = [f"library{number}" for number in range(20)]
