@@ -29,7 +29,8 @@ fn take_run<'n>(rest: &mut &'n [u8]) -> Option<&'n [u8]> {
 
 /// Replaces some bytes of a node.
 pub(super) fn replace(node: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
-    if new.len() > range.len() {
+    // The overlay counts a row by its length, so the leaf of a large item must not keep its allocation.
+    if new.len() > range.len() || node.len() > NODE_MAX_BYTES {
         *node = [&node[..range.start], new, &node[range.end..]].concat();
     } else {
         node[range.start..range.start + new.len()].copy_from_slice(new);

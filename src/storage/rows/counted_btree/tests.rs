@@ -380,3 +380,11 @@ fn damaged_rows_are_errors() {
     fixture.overlay.remove(root);
     assert!(fixture.tree.get(&fixture.reads(), 0, |_| ()).is_err());
 }
+
+#[test]
+fn a_leaf_does_not_keep_the_memory_of_a_replaced_large_item() {
+    let mut leaf = vec![0; 1 << 20];
+    node::replace(&mut leaf, 0..1 << 20, b"\x01x");
+    assert_eq!(leaf, b"\x01x");
+    assert!(leaf.capacity() <= NODE_MAX_BYTES);
+}

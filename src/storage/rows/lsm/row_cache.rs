@@ -10,6 +10,8 @@
 //!
 //! Records are appended to a ring, which overwrites the oldest. Positions only grow, so a slot is valid while its position is
 //! less than one lap behind, and eviction takes no work. A row has at most one valid slot.
+//!
+//! Pinned reads, such as the scrub's, bypass the cache. The rows of a removed range stay cached, so their keys must not be reused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
