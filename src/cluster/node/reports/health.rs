@@ -76,7 +76,7 @@ impl Slots {
 /// The memory of a node's process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct Memory {
-    /// `used_memory` at the last sample.
+    /// `used_memory` at the last sample. Without `maxmemory` also what raft allocates in advance, for the kernel counts that too.
     pub(in crate::cluster) used_bytes: u64,
     /// `maxmemory` if it is set, otherwise the memory of the control group or the machine.
     pub(in crate::cluster) limit_bytes: u64,
@@ -143,8 +143,9 @@ impl Memory {
     fn of(node: &ClusterNode) -> Self {
         let (budget, maxmemory) = (&node.factory.counters.budget, node.factory.settings.unsigned(Setting::Maxmemory));
         let is_maxmemory = maxmemory > 0;
+        let reserved_bytes = if is_maxmemory { 0 } else { crate::raft::reserved_bytes() };
         Self {
-            used_bytes: budget.used_bytes(),
+            used_bytes: budget.used_bytes() + reserved_bytes,
             limit_bytes: if is_maxmemory { maxmemory } else { machine::allowed_total() },
             available_bytes: machine::available(),
             is_maxmemory,
