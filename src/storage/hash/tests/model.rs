@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::*;
+use crate::storage::hash::census::GROUP;
+use crate::types::{SLOT_COUNT, Slot};
 
 /// A value of the model, its fields in no order.
 #[derive(Clone, Debug, PartialEq)]
@@ -287,10 +289,13 @@ fn engine_agrees_with_maps() {
         }
         let mut empty = HashEngine::new(EncodingSettings::default());
         for db in 0..3 {
-            let at = Address::new(Db(db), b"key");
-            if pair.engine.database(Db(db)).is_some() {
-                empty.set_string(at, b"", Expiry::Clear, far).unwrap();
-                empty.remove(at, far).unwrap();
+            // A group of slots keeps its header once it has had a key, so both engines get all of them.
+            for slot in (0..SLOT_COUNT).step_by(GROUP).map(Slot) {
+                let at = Address { slot, ..Address::new(Db(db), b"key") };
+                for engine in [&mut pair.engine, &mut empty] {
+                    engine.set_string(at, b"", Expiry::Clear, far).unwrap();
+                    engine.remove(at, far).unwrap();
+                }
             }
             assert_eq!((pair.engine.len(Db(db)), pair.engine.expires(Db(db))), (0, 0));
         }
