@@ -220,11 +220,14 @@ impl Connection {
         step
     }
 
-    /// Is true if at most replies are left to send, as after most writes.
+    /// Is true if at most replies are left to send, as after most writes. Looking ahead frees the memory of the last requests, so
+    /// that must have happened since.
     #[inline]
     fn has_nothing_to_do(&self) -> bool {
         let client = &self.session.client;
         self.input.is_empty()
+            && self.read_ahead.len() == 0
+            && !self.parser.is_inline()
             && self.aside.is_none()
             && self.inline.is_none()
             && self.batches.is_empty()
