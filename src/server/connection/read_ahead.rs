@@ -29,6 +29,11 @@ impl ReadAhead {
         self.taken == self.ends.len()
     }
 
+    /// Whether there are none, not even dispatched ones.
+    pub(super) fn is_cleared(&self) -> bool {
+        self.ends.is_empty()
+    }
+
     /// Number of requests, dispatched ones included.
     pub(super) fn len(&self) -> usize {
         self.ends.len()

@@ -226,7 +226,7 @@ impl Connection {
     fn has_nothing_to_do(&self) -> bool {
         let client = &self.session.client;
         self.input.is_empty()
-            && self.read_ahead.len() == 0
+            && self.read_ahead.is_cleared()
             && !self.parser.is_inline()
             && self.aside.is_none()
             && self.inline.is_none()
