@@ -11,6 +11,7 @@ WORKDIR /build
 # Dependencies are compiled before the sources are there, so that a change of ours keeps that layer:
 # RocksDB alone takes a quarter of an hour.
 COPY Cargo.toml Cargo.lock ./
+COPY patches ./patches
 RUN mkdir src benches \
     && echo 'fn main() {}' > src/main.rs \
     && touch src/lib.rs \
