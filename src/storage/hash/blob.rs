@@ -1,4 +1,4 @@
-//! Bytes with a small header, behind one thin pointer.
+//! Bytes with a small header, behind an address of six bytes.
 //!
 //! ```text
 //! | access clock: AtomicU32 | length: u16 | length bytes |
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A `Box<[u8]>` would do the same with safe code, but is two words wide and has no place for the
-//! clock: with a million keys of 16 bytes and values of 64 that is 8 bytes a key in the entries and
+//! clock: with a million keys of 16 bytes and values of 64 that is 10 bytes a key in the entries and
 //! 10 in the allocation, which is made in steps of four bytes here (`slab`).
 //!
 //! A clone copies a short blob and shares a longer one, as an `Arc` would. So the time to copy a page of records for a
@@ -42,16 +42,16 @@ const OWNERS_MASK: u16 = 0xff;
 const KEPT: u16 = 0x100;
 
 /// Owned bytes and the time of their last access.
+///
+/// It is `Send` and `Sync`: it owns its memory as a `Box<[u8]>` or an `Arc<[u8]>` does, and any thread may free it. Under a
+/// shared reference the bytes and the length are only read, and the clock and the owners are atomic.
+#[repr(C, packed(2))]
 pub(super) struct Blob {
-    /// Points to memory of [`whole_bytes`]`(length)` bytes from [`slab`] with an initialised header and `length`
-    /// initialised bytes behind it. Nothing else points to it, except the clones that its number of owners counts.
-    memory: NonNull<u8>,
+    /// With `high`, the address of [`whole_bytes`]`(length)` bytes from [`slab`] with an initialised header and `length`
+    /// initialised bytes behind it. Nothing else points to them, except the clones that their number of owners counts.
+    low: u32,
+    high: u16,
 }
-
-// SAFETY: a `Blob` owns its memory as a `Box<[u8]>` or an `Arc<[u8]>` does; any thread may free it.
-unsafe impl Send for Blob {}
-// SAFETY: under a shared reference the bytes and the length are only read, and the clock and the owners are atomic.
-unsafe impl Sync for Blob {}
 
 /// Bytes of header and bytes of a blob.
 const fn whole_bytes(length: usize) -> usize {
@@ -82,7 +82,16 @@ impl Blob {
             }
             copy_parts(memory.add(whole_bytes(total) - total).as_ptr(), parts);
         }
-        Self { memory }
+        // Linux hands out longer addresses only to who asks for them, and jemalloc does not.
+        let address = memory.expose_provenance().get() as u64;
+        let high = u16::try_from(address >> u32::BITS).expect("addresses have at most 48 bits");
+        Self { low: address as u32, high }
+    }
+
+    #[inline]
+    fn memory(&self) -> NonNull<u8> {
+        // SAFETY: `concat` has stored the whole address of a `NonNull`, and has exposed its provenance.
+        unsafe { NonNull::new_unchecked(ptr::with_exposed_provenance_mut(self.address())) }
     }
 
     /// Replaces the bytes by `parts` without a new allocation, if they are as long together and no clone shares them.
@@ -104,14 +113,14 @@ impl Blob {
     #[inline]
     fn clock_cell(&self) -> &AtomicU32 {
         // SAFETY: the memory begins with an initialised clock, is aligned for it, and lives as long as `self`.
-        unsafe { self.memory.cast().as_ref() }
+        unsafe { self.memory().cast().as_ref() }
     }
 
     /// The number of blobs that own the memory, if it is long enough to be shared.
     #[inline]
     fn owners(&self) -> Option<&AtomicU16> {
         // SAFETY: from this length on the header has an initialised count, at an even address. It lives as long as `self`.
-        (self.len() >= SHARED_MIN_BYTES).then(|| unsafe { self.memory.add(SHORT_HEADER_BYTES).cast().as_ref() })
+        (self.len() >= SHARED_MIN_BYTES).then(|| unsafe { self.memory().add(SHORT_HEADER_BYTES).cast().as_ref() })
     }
 
     /// Where the bytes begin, and their number.
@@ -119,22 +128,22 @@ impl Blob {
     fn span(&self) -> (NonNull<u8>, usize) {
         // SAFETY: the header is initialised, and the bytes begin behind it, or the memory ends just there.
         unsafe {
-            let length = self.memory.add(LENGTH_AT).cast::<u16>().read();
+            let length = self.memory().add(LENGTH_AT).cast::<u16>().read();
             if usize::from(length) < SHARED_MIN_BYTES {
-                return (self.memory.add(SHORT_HEADER_BYTES), usize::from(length));
+                return (self.memory().add(SHORT_HEADER_BYTES), usize::from(length));
             }
             if length != LONG {
-                return (self.memory.add(SHARED_HEADER_BYTES), usize::from(length));
+                return (self.memory().add(SHARED_HEADER_BYTES), usize::from(length));
             }
-            let length = self.memory.add(SHARED_HEADER_BYTES).cast::<u64>().read_unaligned();
-            (self.memory.add(LONG_HEADER_BYTES), length as usize)
+            let length = self.memory().add(SHARED_HEADER_BYTES).cast::<u64>().read_unaligned();
+            (self.memory().add(LONG_HEADER_BYTES), length as usize)
         }
     }
 
     /// Where it is, as a number: reading this does not read the blob.
     #[inline]
     pub(super) fn address(&self) -> usize {
-        self.memory.addr().get()
+        ((u64::from(self.high) << u32::BITS) | u64::from(self.low)) as usize
     }
 
     /// Starts loading the header and the first bytes. The length is not known before they arrive.
@@ -200,7 +209,7 @@ impl Clone for Blob {
             let mut count = owners.load(Ordering::Relaxed);
             while count & OWNERS_MASK < OWNERS_MASK {
                 match owners.compare_exchange_weak(count, count + 1, Ordering::Relaxed, Ordering::Relaxed) {
-                    Ok(_) => return Self { memory: self.memory },
+                    Ok(_) => return Self { low: self.low, high: self.high },
                     Err(other) => count = other,
                 }
             }
@@ -245,7 +254,7 @@ impl Drop for Blob {
             atomic::fence(Ordering::Acquire);
         }
         // SAFETY: the memory was allocated with this length, and its last owner is being dropped.
-        unsafe { slab::free(self.memory, bytes) };
+        unsafe { slab::free(self.memory(), bytes) };
     }
 }
 
@@ -254,8 +263,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_one_word_with_a_niche() {
-        assert_eq!(size_of::<Option<Blob>>(), size_of::<usize>());
+    fn takes_six_bytes_in_a_table() {
+        assert_eq!(size_of::<[Blob; 10]>(), 60);
     }
 
     #[test]

@@ -13,7 +13,7 @@
 //! Most tables hold the keys of one slot and are small, so the entries grow by single size classes of the allocator, and
 //! up to 256 records have no table: two bytes of each one's hash stand in a row, and a look-up
 //! compares sixteen of them at once. With 61 records (a million keys over all slots) entries and positions together
-//! take 11 bytes a record, where a hash table and a doubling `Vec` would take 20; and to remove a record
+//! take 9 bytes a record, where a hash table and a doubling `Vec` would take twice that; and to remove a record
 //! costs no look at the one that takes its place.
 //!
 //! The entries of a large table stand in pages that snapshots share (`paged`). A snapshot has no need of the positions.
@@ -439,7 +439,7 @@ mod tests {
             table.push(hash_of(&key), blob(&key, 0));
             assert!(table.entries.capacity() >= capacity, "growth is monotonic");
             capacity = table.entries.capacity();
-            assert!(capacity <= 4 || capacity <= (table.len() + 1) * 3 / 2);
+            assert!(capacity <= grown::<Blob>(0) || capacity <= (table.len() + 1) * 3 / 2);
         }
     }
 

@@ -17,8 +17,9 @@ use super::cpu;
 use super::dense::grown;
 use super::sharing::{Frozen, Keep, Live};
 
-/// Items in a page. With the three counts of a shared piece, a page of words fills an allocation of 4 KiB.
-pub(super) const PAGE_ITEMS: usize = 509;
+/// Items in a page. With the three counts of a shared piece, a page of blobs fills an allocation of 3 KiB, and one of
+/// scores 4 KiB.
+pub(super) const PAGE_ITEMS: usize = 508;
 /// Most items without pages. The slots of a hundred million keys stay below.
 pub(super) const FLAT_MAX: usize = 16 * PAGE_ITEMS;
 /// Room for items below which nothing is shrunk.
