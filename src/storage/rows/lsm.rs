@@ -12,6 +12,8 @@
 //! Row cache, block cache and write buffers are shared by all instances of the process and fill only as they
 //! are used, so that an idle shard costs little.
 
+#[allow(unsafe_code, reason = "glibc's allocator has no safe interface")]
+mod c_heap;
 mod gaps;
 #[allow(unsafe_code, reason = "memory that the allocator does not count; see the module")]
 mod mapping;
@@ -94,6 +96,7 @@ struct Shared {
 fn shared(options: &RowOptions) -> &'static Shared {
     static SHARED: OnceLock<Shared> = OnceLock::new();
     SHARED.get_or_init(|| {
+        c_heap::return_memtables();
         let rows = RowCache::new((options.lsm_block_cache_bytes / 2).min(ROW_CACHE_MAX_BYTES));
         Shared {
             cache: block_cache(options.lsm_block_cache_bytes - rows.capacity_bytes()),
