@@ -19,6 +19,7 @@ RUN mkdir src benches \
     && cargo build --release --locked --bin kvorum \
     && rm -rf src benches
 COPY benches ./benches
+COPY build.rs ./
 COPY src ./src
 # Newer than what was built from the empty files, whatever time the sources carry.
 RUN find src -name '*.rs' -exec touch {} + \

@@ -252,6 +252,10 @@ microbench: setup-build ## criterion benchmarks of single parts
 docs: setup-build ## regenerate docs/commands.md and docs/settings.md from the tables in the code
 	UPDATE_DOCS=1 scripts/cargo-tests nextest run --release --locked --test docs
 
+.PHONY: hot-functions
+hot-functions: setup build ## regenerate src/hot-functions.txt, by which the linker orders the code; needs valgrind
+	scripts/list-hot-functions
+
 .PHONY: differential
 differential: setup build ## ten million random commands, half against Redis 8 and half against Valkey 9, on every engine (COMMANDS=)
 	scripts/cargo-tests build --release --locked --example differential

@@ -1,6 +1,9 @@
-"""An empty server and its empty shards leave `maxmemory` to the data."""
+"""An empty server and its empty shards take little memory, and leave `maxmemory` to the data."""
 
-from harness import ReplyError, info
+import re
+import subprocess
+
+from harness import ReplyError, info, kvorum_binary
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -26,3 +29,15 @@ def test_ten_megabytes_hold_data_and_are_a_limit(server):
 def test_an_empty_shard_uses_little_memory(server):
     one, many = (used_memory(server({"shards": shards})) for shards in (1, 33))
     assert 16 * KIB < (many - one) / 32 < 384 * KIB
+
+
+def test_an_empty_server_keeps_no_tables(server):
+    node = server({"io-threads": 2})
+    assert node.resident_bytes("RssAnon") < 12 * MIB
+
+
+def test_the_linker_puts_hot_functions_together():
+    sections = subprocess.check_output(["readelf", "--wide", "--sections", kvorum_binary()], text=True)
+    size = re.search(r"\.text\.serving +PROGBITS +\w+ \w+ (\w+)", sections)
+    assert size, "build.rs orders only an optimised build, with the default linker"
+    assert int(size[1], 16) > MIB, "src/hot-functions.txt is outdated; run 'make hot-functions'"
