@@ -63,6 +63,7 @@ const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// cannot serve its data any more; and when the log could not be closed.
 pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let mut signals = Signals::catch()?;
+    let program_pages = memory::ProgramPages::find();
     super::configuration::apply(&settings)?;
     descriptors::hold_maxclients(&settings);
     let listeners = Listeners::open(&settings)?;
@@ -141,6 +142,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
         }
     }
+    program_pages.unmap();
     health.server.get_or_init(|| Arc::clone(&server));
     server_ready.send_replace(Some(Arc::clone(&server)));
     if let Some(node) = server.cluster.as_ref() {

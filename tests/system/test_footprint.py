@@ -31,9 +31,10 @@ def test_an_empty_shard_uses_little_memory(server):
     assert 16 * KIB < (many - one) / 32 < 384 * KIB
 
 
-def test_an_empty_server_keeps_no_tables(server):
+def test_an_empty_server_keeps_no_tables_and_no_startup_code(server):
     node = server({"io-threads": 2})
     assert node.resident_bytes("RssAnon") < 12 * MIB
+    assert node.resident_bytes() < node.resident_bytes("VmHWM") - 3 * MIB
 
 
 def test_the_linker_puts_hot_functions_together():
