@@ -2,11 +2,13 @@
 //!
 //! Work that comes without either, such as damage that a read has found, waits for the end of the rest at most.
 
+use std::sync::LazyLock;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use crate::clock;
 use crate::raft::Leadership;
@@ -42,12 +44,19 @@ pub(super) async fn rest_if_idle(shard: &Shard, ticked: LogIndex, leadership: &m
     alarm.is_set.store(true, Relaxed);
     if is_idle(shard, ticked) {
         tokio::select! {
-            () = tokio::time::sleep(REST) => {}
+            () = tokio::time::sleep_until(end_of_rest()) => {}
             () = alarm.rung.notified() => {}
             Ok(()) = leadership.changed() => {}
         }
     }
     alarm.is_set.store(false, Relaxed);
+}
+
+/// The rests of all shards end together, so that a thread wakes once for all of them.
+fn end_of_rest() -> Instant {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let (origin, now) = (*ORIGIN, Instant::now());
+    now + REST - Duration::from_nanos(((now - origin).as_nanos() % REST.as_nanos()) as u64)
 }
 
 fn is_idle(shard: &Shard, ticked: LogIndex) -> bool {
