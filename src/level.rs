@@ -35,6 +35,7 @@
 //! - Member ports in the metadata and the probes. Forwarded batches return their slow log entries. The service `FLUSH_MESSAGES`.
 //! - Transactions across shards: locks in the log and in snapshots, scripts that are undone, batches that are handed back, and the
 //!   service `TRANSACT`.
+//! - Idle raft groups quiesce, with the service `COALESCED_HEARTBEAT`.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 

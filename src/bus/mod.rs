@@ -94,6 +94,7 @@ pub(crate) mod services {
     pub(crate) const READ_INDEX: u8 = 7;
     pub(crate) const BALLOT: u8 = 8;
     pub(crate) const PRE_BALLOT: u8 = 9;
+    pub(crate) const COALESCED_HEARTBEAT: u8 = 10;
 }
 
 /// The lowest service number that raft leaves to other layers.

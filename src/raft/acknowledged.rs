@@ -33,20 +33,23 @@ struct Account {
 impl Acknowledged {
     /// A node has answered a request that was sent at an instant, in a term in which this node leads.
     pub(super) fn book(&self, term: u64, node: u64, sent_ns: u64) {
-        {
-            let mut account = self.account.lock();
-            if term < account.term {
-                return;
-            }
-            if term > account.term {
-                *account = Account { term, sent: Vec::new() };
-            }
-            match account.sent.iter_mut().find(|(known, _)| *known == node) {
-                Some((_, last)) => *last = sent_ns.max(*last),
-                None => account.sent.push((node, sent_ns)),
-            }
-        }
+        self.book_silently(term, node, sent_ns);
         self.changed.notify_waiters();
+    }
+
+    /// The same, without waking those who wait for [`Self::changed`].
+    pub(super) fn book_silently(&self, term: u64, node: u64, sent_ns: u64) {
+        let mut account = self.account.lock();
+        if term < account.term {
+            return;
+        }
+        if term > account.term {
+            *account = Account { term, sent: Vec::new() };
+        }
+        match account.sent.iter_mut().find(|(known, _)| *known == node) {
+            Some((_, last)) => *last = sent_ns.max(*last),
+            None => account.sent.push((node, sent_ns)),
+        }
     }
 
     /// When the latest request was sent that a node has answered.

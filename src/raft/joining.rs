@@ -10,7 +10,7 @@ use super::group::{Group, GroupError};
 use super::peers::{Member, Registry};
 use super::reads::ReadIndex;
 use super::tally::Tally;
-use super::ticks::tick_unless_alone;
+use super::ticks::tick_when_needed;
 use super::votes::Votes;
 use crate::bus::Bus;
 use crate::types::NodeId;
@@ -35,7 +35,7 @@ impl Group {
                 receiver: Arc::default(),
                 copies: Arc::default(),
             });
-            member.bus.runtime().spawn(tick_unless_alone(Arc::downgrade(&member), self.raft().server_metrics()));
+            member.bus.runtime().spawn(tick_when_needed(Arc::downgrade(&member), self.raft().server_metrics()));
             member
         })
     }

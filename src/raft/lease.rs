@@ -20,7 +20,7 @@
 //! this case; a read index does not rest on a clock.
 //!
 //! Every answer to an append request counts, heartbeats and entries alike. Under load there are thousands a second;
-//! they are looked at a dozen times in a lease.
+//! they are looked at a dozen times in a lease. The coalesced heartbeats of an idle group count too (`quiescence`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +38,7 @@ use super::Role;
 use super::acknowledged::Acknowledged;
 use super::clock::boottime_ns as now_ns;
 use super::demand::Demand;
+use super::quiescence::Quiescence;
 use super::types::{LogId, TypeConfig};
 use crate::types::{LogIndex, NodeId};
 
@@ -93,6 +94,12 @@ pub(super) struct Gate {
     pub(super) notices: Demand,
     /// When the lease of `leader_term` ends, on the clock of `now_ns`. Set to 0 before the term changes.
     lease_end_ns: AtomicU64,
+    /// Held while `leader_term` changes, and while the lease is extended from outside of [`watch_leadership`].
+    term_lock: Mutex<()>,
+    /// [`Leadership::lease`] as it was last published.
+    is_lease_published: AtomicBool,
+    /// Whether the group is idle, and what this replica has promised meanwhile.
+    pub(super) quiescence: Quiescence,
     /// The term in which this node has asked another to lead, or 0.
     given_up_term: AtomicU64,
     /// The raft core has ended.
@@ -122,6 +129,9 @@ impl Default for Gate {
             acknowledged: Acknowledged::default(),
             notices: Demand::default(),
             lease_end_ns: AtomicU64::new(0),
+            term_lock: Mutex::default(),
+            is_lease_published: AtomicBool::new(false),
+            quiescence: Quiescence::default(),
             given_up_term: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             unfit: AtomicBool::new(false),
@@ -147,6 +157,22 @@ impl Gate {
         // while the term changes, and terms do not come back.
         let end = self.lease_end_ns.load(Acquire);
         now_ns() < end && self.given_up_term.load(SeqCst) != term && self.leader_term.load(Acquire) == term
+    }
+
+    /// Whether this node leads in a term, and has not offered leadership to another.
+    pub(super) fn leads_in(&self, term: u64) -> bool {
+        term != 0 && self.leader_term.load(Acquire) == term && self.given_up_term.load(SeqCst) != term
+    }
+
+    /// Extends the lease by what all members have acknowledged. This wakes no task unless the lease had lapsed.
+    pub(super) fn extend_lease(&self, term: u64, end_ns: u64) {
+        let _same_term = self.term_lock.lock();
+        if self.leader_term.load(Acquire) == term {
+            self.lease_end_ns.fetch_max(end_ns, Release);
+        }
+        if !self.is_lease_published.load(Acquire) {
+            self.acknowledged.changed.notify_waiters();
+        }
     }
 
     /// The last applied entry.
@@ -214,6 +240,7 @@ impl Gate {
     /// A term in which this node leads has begun, or ended (0).
     fn set_leader_term(&self, term: u64) {
         if self.leader_term.load(Acquire) != term {
+            let _changing = self.term_lock.lock();
             self.lease_end_ns.store(0, Release);
             self.leader_term.store(term, Release);
         }
@@ -302,9 +329,9 @@ pub(super) async fn watch_leadership(
             gate.lease_end_ns.store(end, Release);
         }
         now.lease = gate.is_open();
+        gate.is_lease_published.store(now.lease, Release);
         state.send_if_modified(|last| std::mem::replace(last, now) != now);
         gate.changed.notify_waiters();
-        let lease_is_due = Duration::from_nanos(gate.lease_end_ns.load(Acquire).saturating_sub(now_ns()));
         let acknowledged = async {
             let Some(lease) = lease else { return std::future::pending().await };
             if now.lease || is_alone {
@@ -324,10 +351,11 @@ pub(super) async fn watch_leadership(
             }
         };
         let expired = async {
-            if lease.is_some() && now.lease {
-                tokio::time::sleep(lease_is_due).await
-            } else {
-                std::future::pending().await
+            if lease.is_none() || !now.lease {
+                return std::future::pending().await;
+            }
+            while let left_ns @ 1.. = gate.lease_end_ns.load(Acquire).saturating_sub(now_ns()) {
+                tokio::time::sleep(Duration::from_nanos(left_ns)).await;
             }
         };
         let goes_on = tokio::select! {
@@ -373,6 +401,16 @@ mod tests {
         assert!(gate.is_open());
         gate.note_applied(4, 11);
         assert!(!gate.is_open(), "nothing of its term was applied");
+    }
+
+    #[test]
+    fn a_lease_is_extended_only_in_its_term() {
+        let gate = Gate::default();
+        leading(&gate, 5);
+        gate.extend_lease(3, now_ns() + 60_000_000_000);
+        assert!(!gate.is_open());
+        gate.extend_lease(5, now_ns() + 60_000_000_000);
+        assert!(gate.is_open());
     }
 
     #[test]

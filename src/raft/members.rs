@@ -187,6 +187,7 @@ impl Group {
         if !is_member {
             let changes = BTreeMap::from([(node.0, PeerNode { bus_address: address.to_owned() })]);
             let changes = ChangeMembers::SetNodes(changes);
+            self.wake().await;
             self.raft().change_membership(changes, true).await.map_err(write_error)?;
         }
         tokio::time::timeout(catch_up, self.caught_up(node)).await.unwrap_or(Err(MembershipError::Timeout))
@@ -226,6 +227,7 @@ impl Group {
             self.gate().give_up_being_alone();
         }
         let changes = ChangeMembers::ReplaceAllVoters(voters);
+        self.wake().await;
         self.raft().change_membership(changes, retain).await.map_err(write_error)?;
         Ok(())
     }
@@ -242,6 +244,7 @@ impl Group {
         }
         if status.learners.contains(&node) {
             let changes = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
+            self.wake().await;
             self.raft().change_membership(changes, true).await.map_err(write_error)?;
         }
         Ok(())

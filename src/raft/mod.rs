@@ -18,6 +18,7 @@
 //! | `send`, `receive` | snapshots on the bus |
 //! | [`clock`] | the clocks that leases are measured on |
 //! | `lease`, `votes` | when a leader may read without asking; what a voter that forgot something may do |
+//! | `quiescence`, `heartbeats`, `ticks` | idle groups: their state, their coalesced heartbeats, and when raft's clock runs |
 //! | `candidacy` | when a replica may stand for election |
 //! | `tally` | whose votes make a leader |
 //! | `acknowledged` | what the voters have acknowledged, and when it was sent |
@@ -45,6 +46,7 @@ pub mod codec;
 mod copies;
 mod demand;
 pub mod group;
+mod heartbeats;
 mod joining;
 mod lease;
 pub mod log;
@@ -53,6 +55,7 @@ pub mod network;
 mod notices;
 mod options;
 mod peers;
+mod quiescence;
 mod reads;
 pub mod rebuild;
 mod receive;

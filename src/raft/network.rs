@@ -195,6 +195,8 @@ impl Peer {
         let deadline = Instant::now() + timeout;
         let member = Registry::of(&self.bus).member(self.group);
         let member = member.ok_or_else(|| not_granted("the group is not open yet"))?;
+        let voting = self.gate.quiescence.begin_vote(request.leadership_transfer);
+        let _voting = voting.ok_or_else(|| not_granted("this voter has heard its leader"))?;
         let own = Word::Granted { standing: member.votes.standing(), accepts_loss: member.votes.accepts_loss() };
         let voters = member.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
         let voters = voters.await.map_err(not_granted)?;

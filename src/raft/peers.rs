@@ -11,6 +11,7 @@ use openraft::Raft;
 use parking_lot::{Mutex, RwLock};
 
 use super::copies::Copies;
+use super::heartbeats;
 use super::lease::Gate;
 use super::log::SharedLog;
 use super::reads::ReadIndex;
@@ -136,12 +137,28 @@ impl Member {
     }
 
     async fn decide(&self, request: wire::VoteCall) -> Result<wire::VoteAnswer, String> {
+        let Some(_voting) = self.gate.quiescence.begin_vote(request.leadership_transfer) else {
+            return self.refuse(request).await;
+        };
         let answer = self.raft.vote(request).await.map_err(text)?;
         if answer.vote_granted {
             // The other may lead as soon as it hears this, and the task that watches leadership may be late.
             self.gate.give_way();
         }
         Ok(answer)
+    }
+
+    async fn pre_decide(&self, request: wire::VoteCall) -> Result<wire::VoteAnswer, String> {
+        if self.gate.quiescence.begin_vote(false).is_none() {
+            return self.refuse(request).await;
+        }
+        self.raft.pre_vote(request).await.map_err(text)
+    }
+
+    /// Answers as openraft does while it is true to a leader. A pre-vote changes nothing, and tells the vote and the end of the log.
+    async fn refuse(&self, request: wire::VoteCall) -> Result<wire::VoteAnswer, String> {
+        let answer = self.raft.pre_vote(request).await.map_err(text)?;
+        Ok(wire::VoteAnswer::new(answer.vote, answer.last_log_id, false))
     }
 
     /// Votes, and says what the vote is worth.
@@ -156,7 +173,7 @@ impl Member {
     async fn pre_ballot(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload).map_err(text)?;
         let ballot = self.begin_ballot()?;
-        let answer = self.raft.pre_vote(request).await.map_err(text)?;
+        let answer = self.pre_decide(request).await?;
         Ok(wire::ballot(&ballot(answer)).into())
     }
 
@@ -190,7 +207,7 @@ impl Member {
             }
             self.check_way_to_majority().await?;
         }
-        let answer = self.raft.pre_vote(request).await.map_err(text)?;
+        let answer = self.pre_decide(request).await?;
         Ok(wire::vote_answer(&answer).into())
     }
 
@@ -281,6 +298,8 @@ impl Registry {
             bus.serve(services::TRANSFER_LEADER, registry.handler(Member::transfer_leader));
             bus.serve(services::SNAPSHOT, registry.handler(Member::receive_snapshot));
             bus.serve(services::READ_INDEX, registry.handler(Member::read_index));
+            bus.serve(services::COALESCED_HEARTBEAT, registry.coalesced_handler());
+            bus.runtime().spawn(heartbeats::send_forever(Arc::downgrade(&registry)));
             registry
         });
         Arc::clone(attached).downcast().expect("nothing else is attached")
@@ -306,6 +325,21 @@ impl Registry {
                 }
             }
         })
+    }
+
+    fn coalesced_handler(self: &Arc<Self>) -> Handler {
+        let registry = Arc::downgrade(self);
+        Arc::new(move |incoming| {
+            let answer = match registry.upgrade().filter(|registry| registry.screen.admits(incoming.node)) {
+                Some(registry) => heartbeats::answer(&registry, &incoming),
+                None => Err(NOT_ADMITTED.to_owned()),
+            };
+            Box::pin(std::future::ready(answer))
+        })
+    }
+
+    pub(super) fn members(&self) -> Vec<Arc<Member>> {
+        self.members.read().values().filter_map(Weak::upgrade).collect()
     }
 
     pub(super) fn member(&self, group: u32) -> Option<Arc<Member>> {

@@ -8,6 +8,7 @@ mod elections;
 mod leases;
 mod membership;
 mod openraft_bugs;
+mod quiescence;
 mod reads;
 mod restored;
 pub(super) mod simulation;

@@ -6,7 +6,7 @@ use super::*;
 use crate::bus::{BusError, Class, services};
 
 /// Asks a node for its vote, as a candidate with a long log in a later term would.
-async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Result<bool, BusError> {
+pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Result<bool, BusError> {
     let last = LogId { leader_id: LeaderId { term: 90, node_id: from }, index: 1_000_000 };
     let vote = Vote { leader_id: LeaderId { term: 91, node_id: from }, committed: false };
     let request = wire::vote(&wire::VoteCall::new(vote, Some(last)));

@@ -44,6 +44,8 @@ pub(super) struct Faults {
     /// Pairs of nodes between which something is wrong.
     cut: BTreeSet<(u64, u64)>,
     pub(super) crashes: u64,
+    /// Faults that began while the leader was quiescent.
+    pub(super) quiescent_faults: u64,
 }
 
 impl Faults {
@@ -60,6 +62,7 @@ impl Faults {
             down: BTreeSet::new(),
             cut: BTreeSet::new(),
             crashes: 0,
+            quiescent_faults: 0,
         }
     }
 
@@ -69,14 +72,17 @@ impl Faults {
         let due: Vec<End> = self.ends.iter().filter(|(at, _)| *at <= now).map(|(_, end)| *end).collect();
         self.ends.retain(|(at, _)| *at > now);
         due.into_iter().for_each(|end| self.finish(sim, end));
-        if now >= self.next {
-            self.next = now + Duration::from_millis(chance::between(50, 1500));
+        // A lull leaves the group time to quiesce, and then a fault comes soon.
+        let slowness = if world.is_lull() { 4 } else { 1 };
+        if now >= self.next || (world.is_quiescent() && chance::one_in(800)) {
+            self.next = now + slowness * Duration::from_millis(chance::between(50, 1500));
+            self.quiescent_faults += u64::from(world.is_quiescent());
             self.begin(sim, world);
         }
         if world.members == Members::Changing {
             self.interrupt_newcomers(sim, world);
             if now >= self.next_change {
-                self.next_change = now + Duration::from_millis(chance::between(100, 1200));
+                self.next_change = now + slowness * Duration::from_millis(chance::between(100, 1200));
                 self.change_members(world);
             }
         }

@@ -8,6 +8,8 @@
 //! In a second kind of run the group begins with one voter, and replicas come and go meanwhile (`members`).
 //! `KVORUM_SIMULATION_MEMBERS=changing` chooses it for `one_simulation`.
 //!
+//! With two seeds of five the clients write in bursts, so that the group quiesces and faults find it so.
+//!
 //! Everything follows from a seed: the faults, the network, elections, and the order in which tasks wake
 //! (`chance`). So a run that failed can be had again:
 //!
@@ -36,6 +38,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::FsyncPolicy;
+use crate::level::Level;
 use faults::Faults;
 pub(in crate::raft) use runtime::SeededRuntime;
 use world::World;
@@ -104,7 +107,12 @@ struct Summary {
     reads: usize,
     crashes: u64,
     wipes: u64,
+    quiescent_faults: u64,
     trace: u64,
+}
+
+fn has_lulls(seed: u64) -> bool {
+    matches!(seed % 5, 0 | 2)
 }
 
 fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
@@ -118,7 +126,7 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
         .rng_seed(seed);
     let mut sim = builder.build();
     let policy = if seed.is_multiple_of(3) { FsyncPolicy::EverySec } else { FsyncPolicy::Always };
-    let world = Arc::new(World::new(nodes, policy, members, defect));
+    let world = Arc::new(World { has_lulls: has_lulls(seed), ..World::new(nodes, policy, members, defect) });
     for id in 1..=nodes {
         let world = Arc::clone(&world);
         sim.host(world::name(id), move || node::live(Arc::clone(&world), id));
@@ -154,7 +162,8 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
     history.check(&list)?;
     let (acknowledged, reads) = history.counts();
     let wipes = world.wipes.load(Ordering::Relaxed);
-    Ok(Summary { acknowledged, reads, crashes: faults.crashes, wipes, trace: history.trace() })
+    let Faults { crashes, quiescent_faults, .. } = faults;
+    Ok(Summary { acknowledged, reads, crashes, wipes, quiescent_faults, trace: history.trace() })
 }
 
 /// Runs a simulation in a process of its own: tokio counts what it seeds, for all threads together. Answers the summary, or
@@ -189,6 +198,7 @@ fn one_simulation() {
     let defect = Defect::ALL.into_iter().find(|known| known.name() == defect).unwrap_or(Defect::None);
     let is_changing = std::env::var("KVORUM_SIMULATION_MEMBERS").is_ok_and(|name| name == Members::Changing.name());
     let members = if is_changing { Members::Changing } else { Members::Fixed };
+    Level::INTEGRITY.enforce();
     // A thread on which nothing was drawn yet.
     let thread = std::thread::spawn(move || {
         chance::seed(seed);
@@ -196,8 +206,8 @@ fn one_simulation() {
         run(seed, members, defect)
     });
     match thread.join().expect("it does not panic") {
-        Ok(Summary { acknowledged, reads, crashes, wipes, trace }) => {
-            let faults = format!("{crashes} crashes, {wipes} wipes");
+        Ok(Summary { acknowledged, reads, crashes, wipes, quiescent_faults, trace }) => {
+            let faults = format!("{crashes} crashes, {wipes} wipes, {quiescent_faults} faults while quiescent");
             println!("\nseed {seed}: {acknowledged} writes, {reads} reads, {faults}, trace {trace:016x}");
             assert!(acknowledged > 100 && reads > 100, "hardly anything was asked");
         }
@@ -219,9 +229,13 @@ fn simulate_seeds(members: Members, count: u64) {
     let first = number("KVORUM_SIMULATION_SEED").unwrap_or(1);
     let count = number("KVORUM_SIMULATIONS").unwrap_or(count);
     let mut failed = BTreeMap::new();
+    let mut has_quiesced = false;
     for seed in first..first + count {
         match simulate(seed, members, Defect::None) {
-            Ok(summary) => println!("{summary}"),
+            Ok(summary) => {
+                has_quiesced |= !summary.contains(" 0 faults while quiescent");
+                println!("{summary}");
+            }
             Err(problem) => {
                 println!("seed {seed}: FAILED: {problem}");
                 failed.insert(seed, problem);
@@ -229,6 +243,9 @@ fn simulate_seeds(members: Members, count: u64) {
         }
     }
     assert!(failed.is_empty(), "{} of {count} simulations failed: seeds {:?}", failed.len(), failed.keys());
+    // While members change, a group is seldom idle for long enough.
+    let must_quiesce = members == Members::Fixed && (first..first + count).any(has_lulls);
+    assert!(has_quiesced || !must_quiesce, "no fault has met a quiescent group");
 }
 
 #[test]

@@ -127,7 +127,7 @@ async fn write(world: Arc<World>, group: Arc<Group>) {
     loop {
         pause(1, 20).await;
         let leads = group.leadership().borrow().role == Role::Leader;
-        if !world.writing.load(Ordering::Relaxed) || !(leads || chance::one_in(20)) {
+        if !world.writing.load(Ordering::Relaxed) || world.is_lull() || !(leads || chance::one_in(20)) {
             continue;
         }
         let number = world.history.lock().propose(now());
@@ -153,6 +153,8 @@ async fn read(world: Arc<World>, node: u64, group: Arc<Group>, machine: Machine)
         let invoked = now();
         let (how, may_read) = match chance::between(0, 3) {
             0 => ("lease", group.read_gate()),
+            // Its heartbeats would renew the leases that quiescence has to keep by itself.
+            1 if world.is_lull() && !chance::one_in(200) => continue,
             1 => {
                 let read = async {
                     let index = group.read_index().await?;

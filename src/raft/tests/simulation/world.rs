@@ -54,6 +54,8 @@ pub(super) struct World {
     /// Nodes that may lack what they had confirmed.
     pub(super) cut: Mutex<BTreeSet<u64>>,
     pub(super) writing: AtomicBool,
+    /// Clients write in bursts.
+    pub(super) has_lulls: bool,
     pub(super) history: Mutex<History>,
 }
 
@@ -99,12 +101,23 @@ impl World {
             lost: Mutex::default(),
             cut: Mutex::default(),
             writing: AtomicBool::new(true),
+            has_lulls: false,
             history: Mutex::default(),
         }
     }
 
     pub(super) fn stop_writing(&self) {
         self.writing.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether clients keep from whatever makes raft send a message. The first burst is longer: there may be no leader yet.
+    pub(super) fn is_lull(&self) -> bool {
+        self.has_lulls && now().as_millis().checked_sub(2500).is_some_and(|ms| ms % 6000 < 5000)
+    }
+
+    /// Whether a leader is quiescent.
+    pub(super) fn is_quiescent(&self) -> bool {
+        self.leading_group().is_some_and(|group| group.is_quiescent())
     }
 
     /// A node is about to crash: nobody looks at it any more.

@@ -158,6 +158,10 @@ pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.field("cluster_epoch", state.as_ref().map_or(0, |state| state.epoch));
     out.field("cluster_nodes", state.as_ref().map_or(0, |state| state.nodes.len()));
     out.field("cluster_shards", state.as_ref().map_or(0, |state| state.shards.len()));
+    out.field(
+        "cluster_quiescent_replicas",
+        server.replicas().iter().filter(|shard| shard.group().is_quiescent()).count(),
+    );
     let old = state.as_ref().map(|state| node.held_back_by(state)).unwrap_or_default();
     let address = |(node, _): &(_, _)| state.as_ref()?.nodes.get(node).map(|record| record.client_address());
     let old: Vec<String> = old.iter().filter_map(address).collect();

@@ -1,0 +1,181 @@
+//! An idle group quiesces: raft's clock stands still on all its replicas (`ticks`), and one message for each pair of nodes takes the
+//! place of its heartbeats (`heartbeats`). openraft knows nothing of this, so what a heartbeat does there is done here.
+//!
+//! **The promise.** A follower that accepts a coalesced heartbeat neither grants a vote nor asks for one for one longest election
+//! timeout, unless leadership is being handed over. That is the promise of any heartbeat, so the leader's lease goes on (`lease`).
+//! A follower accepts only if its written vote is for that leader, and no vote is in progress that could change it.
+//!
+//! **The election timer.** A follower's clock runs again when an election is due, counted from the last coalesced heartbeat.
+//! openraft then stands for election at once, unless it has had ordinary heartbeats since.
+//!
+//! **The leader** quiesces while every follower accepts. Otherwise its clock runs, and ordinary heartbeats find out what is wrong.
+//! openraft refuses entries when its own lease has lapsed, so the first proposal waits for a round of ordinary heartbeats.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use super::types::{LeaderId, LogId};
+
+/// The state of one replica.
+#[derive(Default)]
+pub(super) struct Quiescence {
+    state: Mutex<State>,
+    /// This replica has quiesced as the leader, and has not renewed openraft's lease since.
+    is_stale: AtomicBool,
+    /// The replica has quiesced or woken.
+    pub(super) changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The leader under which this replica is quiescent, which may be itself.
+    under: Option<LeaderId>,
+    promised_until: Option<Instant>,
+    votes_in_progress: usize,
+    /// On a leader: its last entry, and since when it is known to be the last.
+    idle: Option<(LogId, Instant)>,
+}
+
+/// A vote is being granted or asked for, until this is dropped.
+pub(super) struct Voting<'a>(&'a Quiescence);
+
+impl Drop for Voting<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().votes_in_progress -= 1;
+    }
+}
+
+impl Quiescence {
+    /// Whether the replica is quiescent under this leader.
+    pub(super) fn is_under(&self, leader: LeaderId) -> bool {
+        self.state.lock().under == Some(leader)
+    }
+
+    /// `None` while a promise forbids the vote.
+    pub(super) fn begin_vote(&self, is_transfer: bool) -> Option<Voting<'_>> {
+        let mut state = self.state.lock();
+        if !is_transfer && state.promised_until.is_some_and(|until| Instant::now() < until) {
+            return None;
+        }
+        state.votes_in_progress += 1;
+        Some(Voting(self))
+    }
+
+    /// Quiesces as a follower, and answers whether it did. No vote begins or ends while `follows` is asked.
+    pub(super) fn follow(&self, leader: LeaderId, until: Instant, follows: impl FnOnce() -> bool) -> bool {
+        let mut state = self.state.lock();
+        let accepts = state.votes_in_progress == 0 && follows();
+        if accepts {
+            self.quiesce(&mut state, leader, until);
+        }
+        accepts
+    }
+
+    /// For how long this leader's log has ended with an entry.
+    pub(super) fn idle_for(&self, last: LogId, now: Instant) -> Duration {
+        let mut state = self.state.lock();
+        let since = state.idle.filter(|(id, _)| *id == last).map_or(now, |(_, since)| since);
+        state.idle = Some((last, since));
+        now - since
+    }
+
+    /// Quiesces as the leader, unless it was woken since `last` was found idle. Answers whether it did.
+    pub(super) fn lead(&self, last: LogId, until: Instant) -> bool {
+        let mut state = self.state.lock();
+        let is_idle = state.idle.is_some_and(|(id, _)| id == last);
+        if is_idle {
+            self.is_stale.store(true, Relaxed);
+            self.quiesce(&mut state, last.leader_id, until);
+        }
+        is_idle
+    }
+
+    fn quiesce(&self, state: &mut State, leader: LeaderId, until: Instant) {
+        state.promised_until = state.promised_until.max(Some(until));
+        if state.under.replace(leader) != Some(leader) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Lets the clock run, if this replica, on the node `own`, has quiesced as the leader.
+    pub(super) fn wake_leader(&self, own: u64) {
+        if self.state.lock().under.take_if(|leader| leader.node_id == own).is_some() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Whether a new entry has to wait for a round of ordinary heartbeats.
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale.load(Relaxed)
+    }
+
+    /// Wakes the leader on the node `own` for a new entry. `renew` is a round of ordinary heartbeats.
+    pub(super) async fn wake_for_entry(&self, own: u64, renew: impl Future) {
+        self.state.lock().idle = None;
+        self.wake_leader(own);
+        renew.await;
+        let state = self.state.lock();
+        self.is_stale.store(state.under.is_some_and(|leader| leader.node_id == own), Relaxed);
+    }
+
+    /// Wakes the replica when its promise has run out and an election timeout has passed.
+    pub(super) async fn wake_after_silence(&self, election_timeout: impl Fn() -> Duration) {
+        let promised_until = || self.state.lock().promised_until;
+        while let Some(until) = promised_until() {
+            // Not one sleep: the groups of a leader share this instant, so a thread wakes once for all of them.
+            sleep_until(until).await;
+            if promised_until() == Some(until) {
+                sleep_until(until + election_timeout()).await;
+                let mut state = self.state.lock();
+                if state.promised_until == Some(until) {
+                    state.under = None;
+                    return;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER: LeaderId = LeaderId { term: 3, node_id: 1 };
+    const PROMISE: Duration = Duration::from_millis(600);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_promise_and_a_vote_exclude_each_other() {
+        let quiescence = Quiescence::default();
+        let follow = || quiescence.follow(LEADER, Instant::now() + PROMISE, || true);
+        let voting = quiescence.begin_vote(false).expect("nothing was promised");
+        assert!(!follow());
+        drop(voting);
+        assert!(follow());
+        tokio::time::advance(PROMISE - Duration::from_millis(1)).await;
+        assert!(quiescence.begin_vote(false).is_none());
+        assert!(quiescence.begin_vote(true).is_some(), "the leader has given up its lease");
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert!(quiescence.begin_vote(false).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_wakes_one_promise_and_one_election_timeout_after_the_last_heartbeat() {
+        let (quiescence, begun, timeout) = (Quiescence::default(), Instant::now(), Duration::from_millis(400));
+        let late = Duration::from_millis(800);
+        let heartbeats = async {
+            for pause in [Duration::ZERO, late] {
+                sleep_until(begun + pause).await;
+                assert!(quiescence.follow(LEADER, Instant::now() + PROMISE, || true));
+            }
+        };
+        assert!(quiescence.follow(LEADER, begun + PROMISE, || true));
+        tokio::join!(heartbeats, quiescence.wake_after_silence(|| timeout));
+        assert_eq!(begun.elapsed(), late + PROMISE + timeout);
+        assert!(!quiescence.is_under(LEADER));
+    }
+}
