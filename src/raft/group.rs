@@ -521,6 +521,27 @@ impl Group {
         GroupError::Stopped { group: self.id.0, reason }
     }
 
+    /// [`GroupStatus::contradicted`], without the cost of a whole status.
+    pub fn is_contradicted(&self) -> bool {
+        self.gate.contradicted.load(Acquire)
+    }
+
+    /// [`GroupStatus::is_changing`], likewise.
+    pub fn is_changing(&self) -> bool {
+        self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
+    }
+
+    /// [`GroupStatus::snapshot_index`], likewise.
+    pub fn snapshot_index(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().snapshot.map(|id| id.index)
+    }
+
+    /// The group's state, if this node leads it.
+    pub fn status_as_leader(&self) -> Option<GroupStatus> {
+        let leads = self.leadership.borrow().role == Role::Leader;
+        leads.then(|| self.status()).filter(|status| status.state == Role::Leader)
+    }
+
     /// The group's state.
     pub fn status(&self) -> GroupStatus {
         let metrics = self.raft.metrics();

@@ -281,7 +281,7 @@ async fn keep_house(server: Arc<Server>) {
 /// Lets groups that write little drop their part of the log when others have dropped theirs: what one group
 /// keeps holds up the deletion of segments for all.
 async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
-    let newest = |server: &Server| server.sum(|shard| shard.status().snapshot_index.unwrap_or(0));
+    let newest = |server: &Server| server.sum(|shard| shard.group().snapshot_index().unwrap_or(0));
     let mut seen = newest(&server);
     let mut interval = tokio::time::interval(Duration::from_secs(1));
     loop {

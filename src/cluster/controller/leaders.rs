@@ -29,8 +29,8 @@ pub(super) type Since = BTreeMap<ShardId, Instant>;
 pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &mut Since) {
     let (now, may_lead) = (clock::instant(), state.may_lead(node.number));
     let mut candidates_of = |group: &Group| {
-        let (id, status) = (group.id(), group.status());
-        if status.state != Role::Leader {
+        let id = group.id();
+        if group.leadership().borrow().role != Role::Leader {
             led_since.remove(&id);
             return None;
         }
@@ -41,6 +41,10 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
             return None;
         }
         let preferred = state.shards.get(&id).and_then(|record| record.replicas.first());
+        if may_lead && preferred.is_none_or(|preferred| *preferred == node.number) {
+            return None;
+        }
+        let status = group.status();
         let mut candidates = successors(node, &status);
         // Leadership must not return to a node that would step down again.
         let evidence = if may_lead { Evidence::Recent } else { Evidence::Suspected };

@@ -42,10 +42,7 @@ pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) 
         .lock()
         .retain(|shard, (record, _)| state.moves.get(shard) == Some(record) || record.epoch >= state.epoch);
     let is_due = |group: &Group| {
-        let (id, status) = (group.id(), group.status());
-        if status.state != Role::Leader {
-            return false;
-        }
+        let (id, Some(status)) = (group.id(), group.status_as_leader()) else { return false };
         let (wanted, followers) = wanted_members(state, id, &status.voters);
         let wanted = BTreeSet::from_iter(wanted);
         let differs = status.is_changing || status.voters != wanted || status.learners != &followers - &wanted;

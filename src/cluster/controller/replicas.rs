@@ -75,7 +75,7 @@ fn is_arriving(node: &ClusterNode, state: &ClusterState, id: ShardId) -> bool {
 
 /// Whether the replica holds what the shard's leader does not have, so that it is to be copied anew.
 fn is_another_history(shard: &Shard) -> bool {
-    shard.status().contradicted || shard.wants_rebuild()
+    shard.group().is_contradicted() || shard.wants_rebuild()
 }
 
 /// Closes a replica that is to be copied anew, once the others are a majority without it. Until then it stays open: it serves

@@ -16,7 +16,7 @@ use crate::cluster::metadata::records::{Endpoint, MoveRecord};
 use crate::cluster::metadata::state::ClusterState;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
-use crate::raft::{CopyProgress, Group, Role};
+use crate::raft::{CopyProgress, Group};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 #[cfg(test)]
@@ -74,7 +74,7 @@ pub(in crate::cluster) struct LedGroup {
 
 impl LedGroup {
     fn of(group: &Group) -> Option<Self> {
-        let status = Some(group.status()).filter(|status| status.state == Role::Leader)?;
+        let status = group.status_as_leader()?;
         Some(Self { voters: status.voters, unheard: group.unheard(), copies: group.copies(), ..Self::default() })
     }
 }
@@ -97,7 +97,7 @@ impl Report {
             led: of_shards.chain(of_metadata.map(|led| (METADATA_GROUP, led))).collect(),
             bytes: shards.iter().map(|shard| (shard.id(), shard.bytes_about())).collect(),
             has_files: !node.closed.known().is_empty(),
-            uniform: groups.filter(|group| !group.status().is_changing).map(Group::id).collect(),
+            uniform: groups.filter(|group| !group.is_changing()).map(Group::id).collect(),
             finished,
             away,
             is_over_memory: node.factory.counters.budget.is_full(),
