@@ -26,6 +26,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::level::Level;
 use crate::raft::SnapshotJob;
@@ -35,7 +36,7 @@ use crate::shard::scripts::script_texts::ScriptTexts;
 use crate::storage::hash::{HashSnapshot, SlotCursor};
 use crate::storage::rows::FrozenRows;
 use crate::storage::store::Store;
-use crate::storage::{Engine, Placement, StorageError, StorageResult, SyncJob};
+use crate::storage::{Engine, EngineKind, Placement, StorageError, StorageResult, SyncJob};
 use crate::types::LogIndex;
 
 const BODY_VERSION: u8 = 3;
@@ -61,6 +62,8 @@ const END_OF_ROWS: u8 = 255;
 const HEADER_BYTES: usize = 10;
 /// Stands for a length that follows: a single value may have more than 4 GiB.
 const LONG_CHUNK: u32 = u32::MAX;
+/// How often a snapshot looks whether the B+ tree's commit has ended.
+const COMMIT_LOOK: Duration = Duration::from_millis(2);
 
 /// A snapshot being written.
 pub(in crate::shard) struct Job {
@@ -85,8 +88,8 @@ pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut sync = Vec::new();
     let mut snapshot = None;
     if !shard.is_cache() {
-        store.for_each_engine(|_, engine| {
-            sync.extend(engine.prepare_sync()?);
+        store.for_each_engine(|kind, engine| {
+            sync.extend(if kind == EngineKind::BTree { Some(sync_btree(shard)) } else { engine.prepare_sync()? });
             Ok(())
         })?;
         snapshot = Some(begin_hash(&mut store));
@@ -104,6 +107,24 @@ pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
         locks: shard.locks.encode()?,
         sync,
         rows: None,
+    })
+}
+
+/// A job that makes the B+ tree durable up to the entry that is applied now. The tree's own thread commits the rows, so the store
+/// is not locked meanwhile.
+fn sync_btree(shard: &Arc<Shard>) -> SyncJob {
+    let (shard, index) = (Arc::clone(shard), shard.applied_index().0);
+    Box::new(move || {
+        loop {
+            let job = match shard.store.write().row_engine_mut(EngineKind::BTree as u8) {
+                Some(engine) => engine.sync_up_to(index)?,
+                None => return Err(io::Error::other("the B+ tree was closed during the snapshot").into()),
+            };
+            match job {
+                Some(job) => return job(),
+                None => std::thread::sleep(COMMIT_LOOK),
+            }
+        }
     })
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::{FlushLimits, RowEngine};
 use crate::disk;
-use crate::storage::StorageResult;
+use crate::storage::{StorageError, StorageResult, SyncJob};
 
 /// How many times the usual number of rows may gather during a batch. LMDB keeps a buffer for each page that its largest
 /// commit has touched, so the engines of a process share this factor.
@@ -77,6 +77,10 @@ impl Drop for Writer {
     }
 }
 
+fn interrupted() -> StorageError {
+    io::Error::other("the B+ tree is in the middle of a log entry or of a copy").into()
+}
+
 impl RowEngine {
     /// Whether [`start_batch`](Self::start_batch) may be called.
     pub(super) fn can_start_batch(&self) -> bool {
@@ -102,6 +106,32 @@ impl RowEngine {
         let writer = self.writer.as_mut().expect("only an engine with a writer starts batches");
         writer.0 = Some(Batch { thread, index: self.committed, paused_parts: ROOM_PARTS / 2 });
         Ok(())
+    }
+
+    /// Works towards files that hold all entries up to `index`, without waiting for a batch. Once they do, it returns the job that
+    /// makes them durable. Until then it is to be called again, and further entries may be applied in between.
+    ///
+    /// # Errors
+    /// When the files cannot be written, or the engine is not between two entries.
+    pub fn sync_up_to(&mut self, index: u64) -> StorageResult<Option<SyncJob>> {
+        if self.entry_open || self.loading {
+            return Err(interrupted());
+        }
+        let index = index.min(self.committed);
+        if self.flushed < index && matches!(self.writer, Some(Writer(Some(_)))) && !self.has_ended_batch() {
+            return Ok(None);
+        }
+        let had_room = self.flushed >= index || self.finish_batch()?;
+        if self.flushed < index {
+            if Self::must_rebuild(&self.directory)? {
+                return Err(interrupted());
+            }
+            if had_room && self.can_start_batch() {
+                return self.start_batch().map(|()| None);
+            }
+            self.write_out()?;
+        }
+        Ok(Some(self.users.during(self.files.sync_job())))
     }
 
     /// Whether a batch has ended, and [`finish_batch`](Self::finish_batch) has not seen that yet.

@@ -86,6 +86,27 @@ fn reads_savepoints_and_the_scrub_work_while_a_batch_is_in_flight() {
 }
 
 #[test]
+fn a_sync_up_to_an_entry_never_waits_for_a_batch() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut engine, log) = open_held(dir.path());
+    two_entries(&mut engine);
+    for flushed in [0, 1] {
+        assert!(engine.sync_up_to(2).unwrap().is_none() && engine.sync_up_to(2).unwrap().is_none());
+        assert_eq!(engine.flushed, flushed);
+        log.send(Ok(())).unwrap();
+        wait_for_end(&engine);
+    }
+    set(&mut engine, 5..6, b"later");
+    assert!(engine.sync_up_to(2).is_err(), "an entry is open");
+    engine.commit(3).unwrap();
+    engine.sync_up_to(2).unwrap().unwrap()().unwrap();
+    drop((log, engine));
+    let engine = RowEngine::open_btree(dir.path()).unwrap();
+    assert_eq!(engine.applied(), Some(2));
+    assert_has_both_entries(&engine);
+}
+
+#[test]
 fn a_fork_sees_frozen_rows_and_no_later_ones() {
     let dir = tempfile::tempdir().unwrap();
     let (mut engine, log) = open_held(dir.path());
