@@ -8,8 +8,8 @@ use crate::types::human;
 
 /// Memory of a replica without keys: its raft group, its slot tables and the cached end of its log.
 pub(super) const EMPTY_REPLICA_MEMORY_BYTES: u64 = 3 << 20;
-/// Memory of the rows that an engine on disk has not written yet.
-const UNWRITTEN_ROWS_BYTES: u64 = 4 << 20;
+/// Memory of the rows that an engine on disk has not written yet: a B+ tree's batch in flight, and as many rows that gather meanwhile.
+const UNWRITTEN_ROWS_BYTES: u64 = 16 << 20;
 /// The hash engine's count of its bytes may be too low by this fraction.
 const ESTIMATE_ERROR_DIVISOR: u64 = 16;
 /// Margins are a percentage of a node's limit, or of this size if that is less.
