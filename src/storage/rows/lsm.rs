@@ -76,7 +76,8 @@ const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Share of a memtable that its own bloom filter takes; it answers "no such key" for new keys.
 const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
-const BLOCK_BYTES: usize = 8 << 10;
+/// A look-up that misses the caches reads one block, and the pages at both of its ends.
+const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
 /// How often somebody who waits for memtables to be written out looks.
 const WRITTEN_OUT_LOOK: Duration = Duration::from_millis(5);
