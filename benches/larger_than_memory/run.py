@@ -2,11 +2,13 @@
 """Measures a data set that is several times larger than the memory its server may use, and writes RESULTS.md.
 
     make bench-large                                          512 MiB of memory, 2 GiB of values, LSM and B+ tree
+    make bench-large ARGS="--quick"                           half the size and short parts: about two minutes
     make bench-large ARGS="--engines btree --limit-mib 256 --times 8 --seconds 10"
 
 A server per engine runs in a control group with a memory limit, so that what it reads comes from the disk. Values
 of a kilobyte cannot be compressed and tell which key and which write they belong to: every reply is checked. Clients
-are processes that send one request at a time; they share the machine's cores with the server.
+are processes that send one request at a time; they share the machine's cores with the server. They are too slow
+to find the highest rate of GET, so redis-benchmark does that. During every part, one more client reads a key that is in memory.
 """
 
 import argparse
@@ -15,6 +17,7 @@ import mmap
 import multiprocessing
 import os
 import random
+import subprocess
 import sys
 import tempfile
 import threading
@@ -24,7 +27,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent.parent / "scripts")]
 import report  # noqa: E402
-from harness import Client, Disconnected, ReplyError, Server, cache_dir, machine  # noqa: E402
+from harness import Client, Disconnected, ReplyError, Server, cache_dir, info, machine, require  # noqa: E402
 from limit import MemoryLimit  # noqa: E402
 
 MIB = 1 << 20
@@ -34,6 +37,13 @@ VALUE_BYTES = 1024
 NOISE = random.Random(1).randbytes(8 * MIB)
 LOAD_PIPELINE = 100
 RANGE_KEYS = 100
+# Connections of redis-benchmark, and readers of the disk that it is compared with.
+FLOOD_CLIENTS = 50
+FLOOD_PIPELINES = {"flood": 1, "flood-pipelined": 16}
+HOT_PAUSE_S = 0.001
+# The default caches of the LSM engine need this limit, of which the rest of the process takes a part.
+DEFAULT_LIMIT_MIB, PROCESS_MIB = 512, 128
+DEFAULT_CACHES_MIB = {"lsm-block-cache-bytes": 256, "lsm-write-buffer-bytes": 128}
 
 
 def key(number: int) -> bytes:
@@ -205,6 +215,43 @@ class MemoryWatch(threading.Thread):
         self.join()
 
 
+class HotClient(threading.Thread):
+    """Reads one key again and again, with pauses. It needs no disk, so its latency is the delay that the others cause."""
+
+    def __init__(self, server: Server):
+        super().__init__(daemon=True)
+        self.client, self.ended = server.client(timeout_s=120), threading.Event()
+        self.latencies: list[float] = []
+        self.client.call("GET", key(0))
+
+    def run(self) -> None:
+        while not self.ended.wait(HOT_PAUSE_S):
+            begun = time.perf_counter()
+            self.client.call("GET", key(0))
+            self.latencies.append(time.perf_counter() - begun)
+
+    def finish(self) -> list[float]:
+        """Ends the client, and returns its sorted latencies."""
+        self.ended.set()
+        self.join()
+        self.client.close()
+        return sorted(self.latencies)
+
+
+def flood(server: Server, options: argparse.Namespace, pipeline: int) -> tuple[int, float]:
+    """Lets redis-benchmark read random keys. Returns the keys that any client found, and the seconds."""
+    load = f"-t get -n 2000000000 -r {options.keys} -c {FLOOD_CLIENTS} -P {pipeline}"
+    command = ["redis-benchmark", "-p", str(server.port), *load.split()]
+    with server.client(timeout_s=120) as client:
+        hits, begun = int(info(client, "stats")["keyspace_hits"]), time.monotonic()
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+            try:
+                time.sleep(options.seconds)
+                return int(info(client, "stats")["keyspace_hits"]) - hits, time.monotonic() - begun
+            finally:
+                process.kill()
+
+
 def settle(server: Server, most_s: float = 120) -> float:
     """Waits until the server has nothing to do, so that no part pays for the one before; the seconds it took."""
     begun = time.monotonic()
@@ -222,16 +269,24 @@ def device_bytes_read(server: Server) -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith("read_bytes:"))
 
 
-def measure(server: Server, workers: Workers, part: str) -> dict:
+def measure(server: Server, workers: Workers, options: argparse.Namespace, part: str) -> dict:
     """One timed part: rate, latencies, and what the server spent on each request."""
+    hot = HotClient(server)
     cpu, read = server.cpu_seconds(), device_bytes_read(server)
-    latencies, took = workers.run(part)
-    count = len(latencies)
-    found = {
+    hot.start()
+    found = {}
+    if part in FLOOD_PIPELINES:
+        count, took = flood(server, options, FLOOD_PIPELINES[part])
+        count -= len(hot.latencies)
+    else:
+        latencies, took = workers.run(part)
+        count = len(latencies)
+        places = {"p50_ms": count // 2, "p99_ms": count * 99 // 100, "longest_ms": -1}
+        found = {name: latencies[place] * 1000 for name, place in places.items()}
+    hot_latencies = hot.finish()
+    found |= {
         "rate": count / took,
-        "p50_ms": latencies[count // 2] * 1000,
-        "p99_ms": latencies[count * 99 // 100] * 1000,
-        "longest_ms": latencies[-1] * 1000,
+        "hot_p99_ms": hot_latencies[len(hot_latencies) * 99 // 100] * 1000,
         "cpu_us": (server.cpu_seconds() - cpu) / count * 1e6,
         "read_bytes": (device_bytes_read(server) - read) / count,
     }
@@ -239,43 +294,49 @@ def measure(server: Server, workers: Workers, part: str) -> dict:
     return found
 
 
-def disk_reads_a_second(folder: Path, options) -> float:
-    """Random 4 KiB reads past every cache of this kernel, by as many threads as there are clients: what the disk gives."""
-    path, size, block = folder / "probe", 256 * MIB, 4096
+def read_randomly(path: Path, seed: int, begin: float, end: float) -> int:
+    """Reads random pages of a file past the page cache between two times. Returns how many."""
+    block, chosen, count = 4096, random.Random(seed), 0
+    buffer, blocks = mmap.mmap(-1, block), path.stat().st_size // block
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECT)
+    time.sleep(max(0, begin - time.monotonic()))
+    while time.monotonic() < end:
+        os.preadv(descriptor, [buffer], int(chosen.random() * blocks) * block)
+        count += 1
+    os.close(descriptor)
+    return count
+
+
+def disk_reads_a_second(folder: Path) -> float:
+    """What the disk gives: random reads of 4 KiB. The readers are processes, because threads would wait for Python's lock."""
+    path, seconds = folder / "probe", 3
     with open(path, "wb") as file:
-        for at in range(0, size, len(NOISE)):
+        for _ in range(256 * MIB // len(NOISE)):
             file.write(NOISE)
         os.fsync(file.fileno())
-    counts = []
-
-    def read(seed: int):
-        chosen, count = random.Random(seed), 0
-        buffer = mmap.mmap(-1, block)
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECT)
-        end = time.monotonic() + 2
-        while time.monotonic() < end:
-            os.preadv(descriptor, [buffer], chosen.randrange(size // block) * block)
-            count += 1
-        os.close(descriptor)
-        counts.append(count)
-
-    threads = [threading.Thread(target=read, args=(seed,)) for seed in range(options.clients)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with multiprocessing.Pool(FLOOD_CLIENTS) as pool:
+        begin = time.monotonic() + 0.5
+        jobs = [(path, seed, begin, begin + seconds) for seed in range(FLOOD_CLIENTS)]
+        counts = pool.starmap(read_randomly, jobs, chunksize=1)
     path.unlink()
-    return sum(counts) / 2
+    return sum(counts) / seconds
+
+
+def cache_settings(limit_mib: int) -> dict[str, str]:
+    """Smaller caches for a limit that the default ones would exceed."""
+    share = (limit_mib - PROCESS_MIB) / (DEFAULT_LIMIT_MIB - PROCESS_MIB)
+    return {name: f"{max(1, int(mib * share))}mb" for name, mib in DEFAULT_CACHES_MIB.items() if share < 1}
 
 
 def one_engine(engine: str, options, folder: Path) -> dict:
     """Everything about one engine."""
     with MemoryLimit(options.limit_mib * MIB) as limit:
         print(f"==== {engine}: {options.keys:,} values of {VALUE_BYTES} bytes; {limit.describe()}", flush=True)
-        settings = {"appendonly": "yes", "appendfsync": "everysec", **dict(options.set)}
+        changed = cache_settings(options.limit_mib) | dict(options.set)
+        settings = {"appendonly": "yes", "appendfsync": "everysec", **changed}
         server = Server("kvorum", folder / engine, settings, engine, prefix=limit.prefix())
         try:
-            return {"limit": limit.describe(), **run_engine(engine, options, server, limit)}
+            return {"limit": limit.describe(), "settings": changed, **run_engine(engine, options, server, limit)}
         except Exception as problem:
             problem.add_note(f"{limit.kills()} kills for memory\n{server.log_tail()}")
             raise
@@ -295,9 +356,11 @@ def run_engine(engine: str, options, server: Server, limit: MemoryLimit) -> dict
     found = {"load_rate": options.keys / took, "keys": options.keys, "parts": {}}
     found["settled_s"] = settle(server)
     print(f"  settled after {found['settled_s']:.0f} s", flush=True)
+    found["disk_reads"] = disk_reads_a_second(server.directory.parent)
+    print(f"  the disk gives {found['disk_reads']:,.0f} random reads of 4 KiB a second", flush=True)
     for part in options.parts:
         if part != "keyrange" or engine == "btree":
-            found["parts"][part] = measure(server, workers, part)
+            found["parts"][part] = measure(server, workers, options, part)
     workers.run("verify")
     workers.close()
     watch.finish()
@@ -330,27 +393,29 @@ def restart(server: Server, options) -> float:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--engines", type=lambda text: text.split(","), default=ENGINES)
-    parser.add_argument("--limit-mib", type=int, default=512, help="memory the server may use")
+    parser.add_argument("--limit-mib", type=int, default=DEFAULT_LIMIT_MIB, help="memory the server may use")
     parser.add_argument("--times", type=float, default=4.0, help="size of the values, in limits")
     parser.add_argument("--seconds", type=float, default=30.0, help="length of each part")
     parser.add_argument("--clients", type=int, default=16)
-    parser.add_argument("--parts", type=lambda text: text.split(","), default=("get", "set", "mixed", "keyrange"))
+    parser.add_argument("--parts", type=lambda text: text.split(","), default=tuple(report.PARTS))
     parser.add_argument("--set", type=lambda text: text.split("=", 1), action="append", default=[], help="setting=value")
     parser.add_argument("--dir", help="where the servers' directories are made")
     parser.add_argument("--no-report", action="store_true", help="print only")
+    parser.add_argument("--quick", action="store_true", help="default to --limit-mib 256 --seconds 4")
+    if parser.parse_args().quick:
+        parser.set_defaults(limit_mib=256, seconds=4.0)
     options = parser.parse_args()
+    require("redis-benchmark")
     options.keys = int(options.limit_mib * MIB * options.times) // VALUE_BYTES
-    place = cache_dir() / "bench-large.json"
+    place = cache_dir() / "bench-large-2.json"
     measured = json.loads(place.read_text()) if place.exists() else {}
     measured["load"] = os.getloadavg()[0]
     with tempfile.TemporaryDirectory(prefix="kvorum-large-", dir=options.dir) as folder:
         folder = Path(folder)
-        measured["disk_reads"] = disk_reads_a_second(folder, options)
-        print(f"the disk gives {measured['disk_reads']:,.0f} random reads of 4 KiB a second", flush=True)
         for engine in options.engines:
             measured[engine] = one_engine(engine, options, folder)
     if not options.no_report:
-        measured |= {"machine": machine(), "clients": options.clients, "value_bytes": VALUE_BYTES}
+        measured |= {"machine": machine(), "clients": options.clients, "flood_clients": FLOOD_CLIENTS, "value_bytes": VALUE_BYTES}
         place.write_text(json.dumps(measured, indent=1))
         report.write(measured, HERE)
         print(f"written: {HERE / 'RESULTS.md'}")
