@@ -1,6 +1,9 @@
-//! Fail points: named steps at which a test has the process killed or stopped (`DEBUG FAIL`).
+//! Fail points: named steps at which a test has the process killed or stopped (`DEBUG FAIL`), and a read from the disk
+//! that takes as long as a test wants (`DEBUG HOLD-READ`).
 
-use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use parking_lot::{Condvar, Mutex};
 use rustix::process::{Signal, getpid, kill_process};
 
 /// A step of a change of members, of a migration of slots, or of a transaction across shards.
@@ -150,5 +153,45 @@ impl FailPoint {
         let Some(signal) = ARMED.lock()[index].take() else { return };
         tracing::error!("fail point {}", NAMES[index].0);
         kill_process(getpid(), signal).expect("a process may signal itself");
+    }
+}
+
+enum HeldRead {
+    None,
+    /// The next read of a row that ends with these bytes is to be held.
+    Wanted(Vec<u8>),
+    Held,
+}
+
+static HELD_READ: Mutex<HeldRead> = Mutex::new(HeldRead::None);
+static WANTS_READ: AtomicBool = AtomicBool::new(false);
+static READ_RELEASED: Condvar = Condvar::new();
+
+/// Releases the read that is held, and holds the next one of a key or member with this name, if any.
+pub fn hold_read(name: Option<&[u8]>) {
+    *HELD_READ.lock() = name.map_or(HeldRead::None, |name| HeldRead::Wanted(name.to_vec()));
+    WANTS_READ.store(name.is_some(), Relaxed);
+    READ_RELEASED.notify_all();
+}
+
+/// Whether a read is being held.
+pub fn holds_read() -> bool {
+    matches!(*HELD_READ.lock(), HeldRead::Held)
+}
+
+/// To be called where a row is read from an engine's files.
+#[inline]
+pub fn reach_read(row: &[u8]) {
+    if WANTS_READ.load(Relaxed) {
+        wait_if_wanted(row);
+    }
+}
+
+#[cold]
+fn wait_if_wanted(row: &[u8]) {
+    let mut state = HELD_READ.lock();
+    if matches!(&*state, HeldRead::Wanted(name) if row.ends_with(name)) {
+        *state = HeldRead::Held;
+        READ_RELEASED.wait_while(&mut state, |state| matches!(state, HeldRead::Held));
     }
 }

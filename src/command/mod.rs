@@ -34,6 +34,7 @@ mod hyperloglog;
 mod items;
 mod keys;
 mod lists;
+mod look_ups;
 mod multi_pop;
 mod portions;
 mod random;
@@ -55,6 +56,7 @@ pub use error::{CommandError, CommandOutcome};
 pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
 pub use key_positions::{keys_of, slot_of_only_key};
 pub use keys::{database, shard_walk, slot_walk};
+pub use look_ups::for_each_look_up;
 pub use scripts::{SCRIPT_CALLS, split_keys};
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,

@@ -1,12 +1,17 @@
 //! What every layer needs of a file system: its free space, durable directories, and the node's reserve.
 
+mod readers;
 mod reserve;
+#[allow(unsafe_code, reason = "a system call that rustix lacks; see the module")]
+mod usage;
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+pub use readers::read_in_background;
 pub use reserve::{Purpose, Reserve};
+pub use usage::thread_has_read;
 
 /// The size of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 mod fork;
 mod placing;
 mod portion;
+mod prefetch;
 mod savepoint;
 mod slot_image;
 mod slots;

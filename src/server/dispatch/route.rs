@@ -216,7 +216,9 @@ impl Dispatcher<'_> {
     /// Whether a read may be executed on this node's replica now, without waiting for anybody. The lock is kept for it.
     #[inline]
     fn may_read(&mut self, request: &Request<'_>, Routed { position, slot }: Routed, policy: ReadPolicy) -> bool {
-        if policy != ReadPolicy::Lease {
+        // A batch can wait for the disk without a thread or a lock.
+        let prefetches = self.router.target(position).local().is_some_and(|shard| shard.prefetches_rows());
+        if policy != ReadPolicy::Lease || (prefetches && !request.spec.keys.is_empty()) {
             return false;
         }
         self.lock(position);

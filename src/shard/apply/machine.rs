@@ -40,6 +40,12 @@ impl Machine {
 
 impl StateMachine for Machine {
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()> {
+        if self.shard.prefetches_rows() {
+            self.guarded("prefetching rows", |shard| {
+                shard.prefetch_entry(payload);
+                Ok(())
+            })?;
+        }
         let (busy, now) = (self.busy.take(), clock::instant());
         let applied = self.guarded("applying a log entry", |shard| apply(shard, index, term, payload, (busy, now)));
         if self.shard.events.feeds().any() {

@@ -209,6 +209,7 @@ fn execute(
         if shard.counters.budget.is_active() {
             shard.space.report(&store);
         }
+        shard.note_disk_reads(&store);
         shard.note_time(header.now);
         shard.note_applied(index);
         for call in executed_calls {

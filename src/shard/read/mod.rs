@@ -1,5 +1,6 @@
-//! The read path: the store's lock, the execution of reads, and batches that must wait for a barrier.
+//! The read path: the store's lock, the execution of reads, and batches that must wait for a barrier or the disk.
 
+mod prefetch;
 pub(super) mod replica;
 pub(super) mod serve;
 pub(super) mod store_lock;
@@ -23,6 +24,7 @@ pub(super) struct Reads {
     free_again: Notify,
     /// The last seen numbers of keys, and of keys that expire, by database.
     seen_keys: Mutex<BTreeMap<Db, (u64, u64)>>,
+    credit: prefetch::Credit,
 }
 
 impl Shard {

@@ -228,6 +228,10 @@ impl Shard {
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,
     ) -> Executed {
+        let reads_anywhere = matches!(options.policy, ReadPolicy::Follower | ReadPolicy::Stale);
+        if self.prefetches_rows() && (self.is_leader() || (reads_anywhere && batch.is_read_only())) {
+            Box::pin(self.prefetch_rows(batch)).await;
+        }
         if let Some(watch) = batch.condition {
             batch.watched_slots = self.watched_slots(watch);
         }

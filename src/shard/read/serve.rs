@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
+use super::prefetch::DISK_READ_MIN_NS;
 use crate::clock;
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
@@ -72,6 +73,9 @@ impl Shard {
         });
         let ended = clock::instant();
         let nanos = ended.duration_since(begun).as_nanos() as u64;
+        if nanos >= DISK_READ_MIN_NS {
+            self.note_disk_reads(context.store);
+        }
         if outcome.has_left() {
             reply.truncate(start);
             mailbox.hand_back(1);

@@ -40,9 +40,9 @@ use super::lmdb::open_environment;
 use super::options::{LogSync, RowOptions};
 use super::pinned::{Pinned, PinnedStore};
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
-use crate::disk;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
+use crate::{disk, fail_point};
 use checksum::{Coverage, FIRST_ROW, MARKER_ROW};
 use page::META_PAGES;
 use sync::SyncedFile;
@@ -251,7 +251,16 @@ impl OrderedStore for BTreeStore {
 
 impl StoreView for Arc<Commit> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        fail_point::reach_read(row);
         Tree::get(&self.tree, row, found)
+    }
+
+    fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
+        self.tree.get_from_memory(row, found)
+    }
+
+    fn begins_in_memory(&self, range: &RowRange) -> bool {
+        self.tree.get_from_memory(&range.start, &mut |_| {})
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {

@@ -71,7 +71,7 @@ impl RowEngine {
     }
 }
 
-fn tree_of(meta: &Meta<'_>) -> StorageResult<CountedBTree> {
+pub(super) fn tree_of(meta: &Meta<'_>) -> StorageResult<CountedBTree> {
     CountedBTree::decode(meta.collection()?, &meta.body[COLLECTION_BYTES..], Order::Position)
 }
 

@@ -70,6 +70,7 @@ mod options;
 mod overlay;
 #[allow(unsafe_code, reason = "a snapshot and the database it borrows, in one struct; see the module")]
 mod pinned;
+mod prefetch;
 mod reclaim;
 mod renewal;
 mod savepoint;
@@ -99,6 +100,7 @@ pub use hash_view::RowHash;
 pub(super) use image::RowImage;
 pub use list_view::RowList;
 pub use options::{LogSync, RowOptions};
+pub use prefetch::{RowRead, ValuePart};
 pub use set_view::RowSet;
 pub use store::FrozenRows;
 pub use verify::{FileCheck, Verified};
@@ -112,6 +114,7 @@ use front::Front;
 use loans::{Borrowed, Lender};
 use lsm::LsmStore;
 use overlay::{Merged, Overlay};
+use prefetch::Readable;
 use renewal::RemovedElements;
 use savepoint::Savepoint;
 use store::{OrderedStore, Rows};
@@ -157,7 +160,9 @@ pub struct RowEngine {
     lender: Lender,
     /// Only in a B+ tree. Before `files`, so that its thread ends first.
     writer: Option<Writer>,
-    /// Nobody else has a strong reference, except during a batch or a read of a fork.
+    /// Before `files`, so that reads in the background end first.
+    readable: Readable,
+    /// Nobody outside of the engine has a strong reference, except during a batch or a read of a fork.
     files: Arc<dyn OrderedStore>,
     /// In a fork, the collections that `files` shows.
     borrowed: Borrowed,
@@ -248,10 +253,12 @@ impl RowEngine {
 
     fn open(files: Box<dyn OrderedStore>, path: &Path, order: KeyOrder, flush: FlushLimits) -> StorageResult<Self> {
         let (state, databases) = read_state(&*files)?;
+        let files = Arc::from(files);
         Ok(Self {
             lender: Lender::default(),
             writer: None,
-            files: Arc::from(files),
+            readable: Readable::new(&files),
+            files,
             borrowed: Borrowed::default(),
             savepoint: None,
             directory: path.to_owned(),

@@ -15,6 +15,7 @@ pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 
 /// An ordered key-value store with atomic batches.
 pub(super) trait OrderedStore: Send + Sync {
     /// A view to read from. No batch is begun while one is alive. One in flight changes only rows that the overlay covers.
+    /// The exception is the view of a prefetch, which may see any state and must leave the caches correct.
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>>;
     /// Removes the ranges and then writes the rows, all or nothing, visible to views opened afterwards
     /// and to the next process after a crash of this one (LSM: at the latest once a sync job has run).
@@ -76,6 +77,14 @@ pub(super) trait StoreView: Send {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
     /// Visits the rows from `start` to before `end` in order, or in the opposite one.
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()>;
+    /// Like [`get`](Self::get), but returns false instead of reading from the disk. Only a hint: errors are ignored.
+    fn get_from_memory(&self, _row: &[u8], _found: &mut dyn FnMut(&[u8])) -> bool {
+        true
+    }
+    /// Whether the first row of a range can be found without the disk. Only a hint.
+    fn begins_in_memory(&self, _range: &RowRange) -> bool {
+        true
+    }
 }
 
 /// Rows as of one moment, in chunks.

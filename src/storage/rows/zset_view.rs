@@ -34,7 +34,7 @@ fn split_item(item: &[u8]) -> StorageResult<(f64, &[u8])> {
     Ok((score_of_key(u64::from_be_bytes(*key)), member))
 }
 
-fn decode_score(bytes: &[u8]) -> StorageResult<f64> {
+pub(super) fn decode_score(bytes: &[u8]) -> StorageResult<f64> {
     let bytes = bytes.try_into().map_err(|_| corrupt("a score that is not 8 bytes long"))?;
     Ok(f64::from_be_bytes(bytes))
 }

@@ -44,6 +44,20 @@ pub(super) fn fail(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
+/// `DEBUG HOLD-READ OF name|STATUS|OFF`: see [`fail_point::hold_read`].
+pub(super) fn hold_read(call: &mut Call<'_>) -> Executed {
+    match call.args.len() {
+        4 if call.is_word(2, "OF") => fail_point::hold_read(Some(call.args[3])),
+        3 if call.is_word(2, "OFF") => fail_point::hold_read(None),
+        3 if call.is_word(2, "STATUS") => {
+            call.reply().integer(i64::from(fail_point::holds_read()));
+            return Ok(None);
+        }
+        _ => return Err(SYNTAX),
+    }
+    call.ok()
+}
+
 /// `DEBUG PANIC`: a command has a defect and panics in the middle of its reply. (In Redis the process ends.)
 pub(super) fn panic(call: &mut Call<'_>) -> Executed {
     call.reply().array(2);

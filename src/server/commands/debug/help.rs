@@ -14,6 +14,10 @@ const HELP: &[(&str, &str)] = &[
         "FAIL <point> (KILL|STOP|OFF)",
         "Kill or stop this process when it next reaches the given step of a replica move or slot migration.",
     ),
+    (
+        "HOLD-READ (OF <name>|STATUS|OFF)",
+        "Hold the next disk read of a key or member, show whether one is held, or release it. For testing only.",
+    ),
     ("HTSTATS <dbid>", "Return the number of keys in a database."),
     ("HTSTATS-KEY <key>", "Return the number of fields in a hashtable-encoded hash."),
     ("LISTPACK <key>", "Check whether a value is listpack-encoded."),

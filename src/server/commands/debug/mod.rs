@@ -51,6 +51,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
         ("DIGEST-VALUE", 2..) => inspect::look(call, inspect::digest_value),
         ("ERROR", 3) => Err(CommandError::Text(lossy(call.args[2]).into_owned())),
         ("FAIL", 4) => faults::fail(call),
+        ("HOLD-READ", 3 | 4) => faults::hold_read(call),
         ("HTSTATS", 3) => inspect::htstats(call),
         ("HTSTATS-KEY", 3) => inspect::look(call, inspect::htstats_key),
         ("LISTPACK", 3) => inspect::look(call, inspect::listpack),

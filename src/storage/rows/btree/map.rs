@@ -116,6 +116,15 @@ impl FileMap {
             .then(|| unsafe { std::slice::from_raw_parts((self.start + offset) as *const u8, len) })
     }
 
+    /// Whether the page cache has the byte at an offset. True if the kernel does not say.
+    pub(super) fn is_in_memory(&self, offset: usize) -> bool {
+        let page = (self.start + offset.min(self.len - 1)) & !(rustix::param::page_size() - 1);
+        let mut state = 1_u8;
+        // SAFETY: the call reads no memory, and writes one byte for the one page that it is asked about.
+        unsafe { libc::mincore(page as *mut c_void, 1, &raw mut state) };
+        state & 1 != 0
+    }
+
     /// Whether a read has returned zeros instead of the file's bytes.
     #[inline]
     pub(super) fn has_faulted(&self) -> bool {

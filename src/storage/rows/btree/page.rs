@@ -93,6 +93,11 @@ impl Pages {
         Ok(Page { bytes, number, is_leaf, len: (lower - HEADER_BYTES) / 2, upper })
     }
 
+    /// Whether a page can be read without the disk. That includes one that does not exist.
+    pub(super) fn is_in_memory(&self, number: u64) -> bool {
+        number >= self.count || self.map.is_in_memory(number as usize * self.page_bytes)
+    }
+
     /// The number of pages that an overflow page claims for its value.
     pub(super) fn overflow_pages(&self, first: u64) -> Result<u64, Fault> {
         Ok(u64::from(u32_at(self.run(first, 1, OVERFLOW_FLAG)?, 12)))

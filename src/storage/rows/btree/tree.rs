@@ -173,6 +173,33 @@ impl Tree {
         self.checked(self.find(row).map(|value| value.into_iter().for_each(found)))
     }
 
+    /// Like [`get`](Self::get), but returns false at the first page that is not in memory. It reports no damage.
+    pub(super) fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
+        let (pages, root) = (&self.pages, self.header.rows);
+        let mut descend = || {
+            let mut number = root.page;
+            for level in 1..=root.depth {
+                if !pages.is_in_memory(number) {
+                    return Ok(false);
+                }
+                let page = pages.page(number, level == root.depth)?;
+                let (at, is_equal) = page.search(row)?;
+                if !page.is_leaf {
+                    number = page.node(at)?.child();
+                } else if is_equal {
+                    let node = page.node(at)?;
+                    let ends = node.overflow().map(|first| [first, first.saturating_add(pages.pages_for(&node) - 1)]);
+                    if !ends.into_iter().flatten().all(|number| pages.is_in_memory(number)) {
+                        return Ok(false);
+                    }
+                    found(self.value(&page, &node)?);
+                }
+            }
+            Ok::<_, Fault>(true)
+        };
+        descend().unwrap_or(true)
+    }
+
     /// Visits the engine's rows from `start` to before `end`.
     pub(super) fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         self.walk_all(start.max(FIRST_ROW), end, reverse, visit)

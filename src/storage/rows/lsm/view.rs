@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions};
+use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier};
 
 use super::gaps::Gaps;
 use super::row_cache::{Owner, RowCache};
+use crate::fail_point;
 use crate::storage::rows::damage::DamageReport;
 use crate::storage::rows::format::{RowRange, after_row};
 use crate::storage::rows::store::{Rows, StoreView, VisitRow};
@@ -20,9 +21,12 @@ pub(super) struct Shortcuts {
     rows: &'static RowCache,
     owner: AtomicU64,
     gaps: Mutex<Gaps>,
-    /// Held by a write, and shared by readers between reading the database and noting the result.
+    /// Held by a write, and shared by readers while they note what they have read.
     writing: RwLock<()>,
+    /// Writes that have ended. A row is cached only if none has since its read began, so no write waits for that read.
+    writes: AtomicU64,
     options: ReadOptions,
+    memory_options: ReadOptions,
 }
 
 impl Shortcuts {
@@ -32,7 +36,9 @@ impl Shortcuts {
             owner: AtomicU64::new(Owner::unused().0),
             gaps: Mutex::default(),
             writing: RwLock::default(),
+            writes: AtomicU64::new(0),
             options: ReadOptions::default(),
+            memory_options: memory_options(),
         }
     }
 
@@ -49,6 +55,7 @@ impl Shortcuts {
     ) -> StorageResult<()> {
         let _writing = self.writing.write();
         let written = write();
+        self.writes.fetch_add(1, Ordering::Release);
         let mut gaps = self.gaps.lock();
         // The rows of a dead collection or database are never looked up again. A range over several kinds of rows precedes a
         // copy from another replica, whose rows may have the same keys.
@@ -68,7 +75,14 @@ impl Shortcuts {
     }
 }
 
-/// Reads go to the database as it is: nothing is written while a view is alive.
+/// Options with which a read is `Incomplete` where it needs a block that the block cache lacks.
+fn memory_options() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(ReadTier::BlockCache);
+    options
+}
+
+/// Reads go to the database as it is: nothing is written while a command's view is alive.
 pub(super) struct LsmView<'a> {
     pub(super) db: &'a DB,
     pub(super) shortcuts: &'a Shortcuts,
@@ -82,14 +96,38 @@ impl StoreView for LsmView<'_> {
             found(&value);
             return Ok(());
         }
-        let unchanged = shortcuts.writing.read();
+        let writes = shortcuts.writes.load(Ordering::Acquire);
         let read = self.db.get_pinned_opt(row, &shortcuts.options).map_err(StorageError::from);
+        fail_point::reach_read(row);
         if let Some(value) = self.damage.watch(read)? {
-            shortcuts.rows.set(shortcuts.owner(), row, Some(&value[..]));
+            let unchanged = shortcuts.writing.read();
+            if shortcuts.writes.load(Ordering::Acquire) == writes {
+                shortcuts.rows.set(shortcuts.owner(), row, Some(&value[..]));
+            }
             drop(unchanged);
             found(&value);
         }
         Ok(())
+    }
+
+    fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
+        let shortcuts = self.shortcuts;
+        if let Some(value) = shortcuts.rows.get(shortcuts.owner(), row) {
+            found(&value);
+            return true;
+        }
+        match self.db.get_pinned_opt(row, &shortcuts.memory_options) {
+            Ok(Some(value)) => found(&value),
+            Ok(None) => {}
+            Err(error) => return error.kind() != ErrorKind::Incomplete,
+        }
+        true
+    }
+
+    fn begins_in_memory(&self, range: &RowRange) -> bool {
+        let mut options = memory_options();
+        options.set_max_skippable_internal_keys(SKIPPED_MAX);
+        seek(self.db, options, (&range.start, &range.end), false).status().is_ok()
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {

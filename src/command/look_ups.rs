@@ -1,0 +1,88 @@
+//! What a request will look up, as far as the command's declaration tells.
+
+use super::key_positions::keys_of;
+use super::spec::{Arg, ArgKind, CommandSpec, Group};
+use crate::storage::rows::ValuePart;
+
+/// Visits each key of a request, once for each part of its value that the command probably reads.
+pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: impl FnMut(&'a [u8], ValuePart<'a>)) {
+    let reads_more = spec.is_write() || spec.complexity != "O(1)";
+    let members = named_members(spec, args);
+    let (is_ranked, reads_ends) = match spec.group {
+        Group::Hash | Group::Set => (false, reads_more && members.is_empty()),
+        Group::List => (false, reads_more),
+        Group::SortedSet | Group::Geo => (reads_more, reads_more),
+        _ => (false, false),
+    };
+    for (index, _) in keys_of(spec, args).unwrap_or_default() {
+        for &name in &members {
+            visit(args[index], if is_ranked { ValuePart::RankedMember(name) } else { ValuePart::Member(name) });
+        }
+        if reads_ends || members.is_empty() {
+            visit(args[index], if reads_ends { ValuePart::Ends } else { ValuePart::Key });
+        }
+    }
+}
+
+/// The arguments that are declared as `field` or `member`. Some options may be taken for such too.
+fn named_members<'a>(spec: &CommandSpec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let mut rest = args.get(1..).unwrap_or_default();
+    for arg in spec.args {
+        let parts = if let ArgKind::Block(parts) = arg.kind { parts } else { std::slice::from_ref(arg) };
+        let Some(offset) = parts.iter().position(|part: &Arg| matches!(part.name, "field" | "member")) else {
+            rest = rest.get(usize::from(!arg.optional)..).unwrap_or_default();
+            continue;
+        };
+        if arg.multiple {
+            // Options come first, so the groups are counted from the end.
+            return rest.rchunks_exact(parts.len()).map(|group| group[offset]).collect();
+        }
+        let is_token = |word: &&[u8]| !arg.token.is_empty() && word.eq_ignore_ascii_case(arg.token.as_bytes());
+        let first = rest.iter().position(is_token).map_or(0, |token| token + 1) + offset;
+        return rest.iter().skip(first).take(if parts[offset].multiple { usize::MAX } else { 1 }).copied().collect();
+    }
+    Vec::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::find;
+
+    fn look_ups(request: &str) -> String {
+        let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+        let (text, mut found) = (String::from_utf8_lossy, Vec::new());
+        for_each_look_up(find(args[0]).unwrap(), &args, |key, part| {
+            found.push(match part {
+                ValuePart::Key => text(key).into_owned(),
+                ValuePart::Member(name) => format!("{}.{}", text(key), text(name)),
+                ValuePart::RankedMember(name) => format!("{}#{}", text(key), text(name)),
+                ValuePart::Ends => format!("{}*", text(key)),
+            });
+        });
+        found.join(" ")
+    }
+
+    #[test]
+    fn look_ups_follow_from_the_declarations() {
+        for (request, expected) in [
+            ("MSET a 1 b 2", "a b"),
+            ("DEL a", "a"),
+            ("HLEN h", "h"),
+            ("HGET h f", "h.f"),
+            ("HSET h f 1 g 2", "h.g h.f"),
+            ("HEXPIRE h 10 NX FIELDS 2 f g", "h.f h.g"),
+            ("HGETALL h", "h*"),
+            ("SMOVE s t m", "s.m t.m"),
+            ("ZSCORE z m", "z.m"),
+            ("ZINCRBY z 1 m", "z#m z*"),
+            ("ZADD z NX 1 m", "z#m z*"),
+            ("LPOP l", "l*"),
+            ("EVAL text 1 k argument", "k"),
+            ("EVAL text 5 k", ""),
+            ("DBSIZE", ""),
+        ] {
+            assert_eq!(look_ups(request), expected, "{request}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads rows from the disk before their commands run, so that nobody waits for the disk with the store locked.
+//!
+//! The look-ups of a batch are probed under the read lock. The rows that are not in memory are read in parallel by other
+//! threads, without any lock, while only the batch waits. Then the batch runs as always: a prefetch changes no result.
+//!
+//! Probes cost time, and RocksDB cannot tell whether the page cache has a block. So a shard prefetches only while it has
+//! *credit*. A read that has really gone to the disk fills the credit; probes, and reads that found their row in the page cache,
+//! use it up.
+
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
+
+use tokio::sync::oneshot;
+
+use crate::command::{find, for_each_look_up};
+use crate::disk;
+use crate::runtime::block_in_place;
+use crate::shard::log_entry::{Header, Record, Records};
+use crate::shard::{CommandBatch, Shard};
+use crate::storage::Address;
+use crate::storage::rows::{RowRead, ValuePart};
+use crate::storage::store::Store;
+
+/// A command that took less has not waited for a disk.
+pub(super) const DISK_READ_MIN_NS: u64 = 15_000;
+/// The probes that one read from the disk pays for.
+const FULL_CREDIT: i64 = 1 << 16;
+/// What it costs, in probes, to hand a read to another thread.
+const NEEDLESS_READ_COST: i64 = 32;
+/// Most look-ups that are probed under one lock, and then read together.
+const ROUND_LOOK_UPS_MAX: usize = 128;
+/// Most reads, one after the other, for one look-up: its key, its member, and a path through a tree.
+const ROUNDS_MAX: usize = 8;
+/// Most look-ups that are prefetched for one batch or entry.
+const LOOK_UPS_MAX: usize = 1 << 16;
+
+/// How many more probes a shard makes if no read goes to the disk.
+#[derive(Clone, Default)]
+pub(super) struct Credit(Arc<AtomicI64>);
+
+impl Credit {
+    /// Fills the credit if this thread has read from the disk. Returns whether it has.
+    fn fill_if_disk_was_read(&self) -> bool {
+        let has_read = disk::thread_has_read();
+        if has_read {
+            self.0.store(FULL_CREDIT, Relaxed);
+        }
+        has_read
+    }
+
+    fn spend(&self, probes: i64) {
+        self.0.fetch_sub(probes, Relaxed);
+    }
+
+    /// Starts the reads. `done` is dropped when all have ended.
+    fn start(&self, reads: Vec<RowRead>, done: impl Send + Sync + 'static) {
+        let done = Arc::new(done);
+        for read in reads {
+            let (credit, done) = (self.clone(), Arc::clone(&done));
+            disk::read_in_background(move || {
+                read.run();
+                if !credit.fill_if_disk_was_read() {
+                    credit.spend(NEEDLESS_READ_COST);
+                }
+                drop(done);
+            });
+        }
+    }
+}
+
+type LookUp<'a> = (Address<'a>, ValuePart<'a>);
+
+/// The look-ups of some commands whose rows may not be in memory yet.
+#[derive(Default)]
+struct LookUps<'a> {
+    waiting: Vec<LookUp<'a>>,
+    /// Those that may need another read after the last round's.
+    unfinished: Vec<LookUp<'a>>,
+    rounds: usize,
+}
+
+impl<'a> LookUps<'a> {
+    fn add(&mut self, mut records: Records<'a>) {
+        let mut args = Vec::new();
+        while let Ok(Some(record)) = records.next(&mut args) {
+            if let Record::Command { db } = record
+                && let Some(spec) = args.first().and_then(|name| find(name))
+                && spec.arity.accepts(args.len())
+            {
+                for_each_look_up(spec, &args, |key, part| {
+                    if self.waiting.len() < LOOK_UPS_MAX {
+                        self.waiting.push((Address::new(db, key), part));
+                    }
+                });
+            }
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.waiting.is_empty() && self.unfinished.is_empty()
+    }
+
+    /// The reads of the next round.
+    fn probe(&mut self, store: &Store, credit: &Credit) -> Vec<RowRead> {
+        if self.unfinished.is_empty() {
+            self.unfinished.extend(self.waiting.drain(self.waiting.len().saturating_sub(ROUND_LOOK_UPS_MAX)..));
+            self.rounds = 0;
+        }
+        self.rounds += 1;
+        credit.spend(self.unfinished.len() as i64);
+        let mut reads = Vec::new();
+        self.unfinished.retain(|&(at, part)| {
+            let Some(read) = store.missing_rows(at, part) else { return false };
+            // The members of a collection all need its key first.
+            if reads.last() != Some(&read) {
+                reads.push(read);
+            }
+            part != ValuePart::Key && self.rounds < ROUNDS_MAX
+        });
+        reads
+    }
+}
+
+impl Shard {
+    /// Whether commands have had to wait for the disk lately, so that their rows should be [prefetched](Self::prefetch_rows).
+    #[inline]
+    pub fn prefetches_rows(&self) -> bool {
+        self.reads.credit.0.load(Relaxed) > 0
+    }
+
+    /// To be called by a thread that has executed commands on the store, and may have waited for the disk.
+    #[inline]
+    pub(in crate::shard) fn note_disk_reads(&self, store: &Store) {
+        if store.has_files() {
+            self.reads.credit.fill_if_disk_was_read();
+        }
+    }
+
+    /// Waits until the rows that a batch will probably read are in memory.
+    pub async fn prefetch_rows(&self, batch: &CommandBatch) {
+        let mut look_ups = LookUps::default();
+        look_ups.add(Records::over(&batch.log));
+        look_ups.add(Records::over(&batch.local));
+        while !look_ups.is_done() {
+            let reads = look_ups.probe(&*self.wait_for_read().await, &self.reads.credit);
+            if !reads.is_empty() {
+                let (done, ended) = oneshot::channel::<()>();
+                self.reads.credit.start(reads, done);
+                let _ = ended.await;
+            }
+        }
+    }
+
+    /// The same for an entry that another process has proposed, before the machine locks the store. It blocks the thread.
+    pub(in crate::shard) fn prefetch_entry(&self, payload: &[u8]) {
+        let mut look_ups = LookUps::default();
+        match Header::read(payload) {
+            Ok((header, records)) if !self.queue.is_own(&header) => look_ups.add(records),
+            _ => return,
+        }
+        while !look_ups.is_done() {
+            let reads = look_ups.probe(&self.replica(), &self.reads.credit);
+            if !reads.is_empty() {
+                let (done, ended) = mpsc::channel::<()>();
+                self.reads.credit.start(reads, done);
+                let _ = block_in_place(|| ended.recv());
+            }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Finds the rows that a command would wait for the disk for, so that they can be read beforehand without the store's lock.
+//!
+//! A probe follows a look-up through the overlay and the caches, and stops at the first row that is in neither. Reading that
+//! row leaves it in a cache. Nothing that is read here reaches a command, so errors are left for the command to meet.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+use super::RowEngine;
+use super::counted_btree::{CountedBTree, NodeRows};
+use super::format::{Meta, RowRange, Shape, element_body, element_row, elements_from, key_row, node_row};
+use super::lists::tree_of;
+use super::overlay::Overlay;
+use super::store::{OrderedStore, StoreView};
+use super::zset_view::{Head, decode_score, item};
+use crate::storage::{Address, StorageError, StorageResult};
+
+/// Elements that are read from the beginning of a hash or set.
+const FIRST_ELEMENTS: usize = 128;
+
+/// What a command reads of a value, besides the row of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValuePart<'a> {
+    /// Nothing more.
+    Key,
+    /// A field of a hash, or a member of a set or sorted set.
+    Member(&'a [u8]),
+    /// The same, and the member's place in the order of a sorted set.
+    RankedMember(&'a [u8]),
+    /// The first elements of a hash or set, or both ends of a list or sorted set. That is all of a small collection.
+    Ends,
+}
+
+type SharedFiles = Arc<RwLock<Option<Arc<dyn OrderedStore>>>>;
+
+/// An engine's files for [`RowRead`]s. Dropping it waits for the running ones and cancels the others, so that none keeps the
+/// files open: the directory may be opened again at once.
+pub(super) struct Readable(SharedFiles);
+
+impl Readable {
+    pub(super) fn new(files: &Arc<dyn OrderedStore>) -> Self {
+        Self(Arc::new(RwLock::new(Some(Arc::clone(files)))))
+    }
+}
+
+impl Drop for Readable {
+    fn drop(&mut self) {
+        *self.0.write() = None;
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Missing {
+    Row(Vec<u8>),
+    FirstOf(RowRange),
+}
+
+/// A read that brings rows into memory.
+pub struct RowRead {
+    files: SharedFiles,
+    missing: Missing,
+}
+
+impl PartialEq for RowRead {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.files, &other.files) && self.missing == other.missing
+    }
+}
+
+impl RowRead {
+    /// Waits for the disk. It needs no lock of the store, and may run beside writes.
+    pub fn run(&self) {
+        let files = self.files.read();
+        let Some(Ok(view)) = files.as_ref().map(|files| files.view()) else { return };
+        let mut left = FIRST_ELEMENTS;
+        let _ = match &self.missing {
+            Missing::Row(row) => view.get(row, &mut |_| {}),
+            Missing::FirstOf(range) => view.walk(&range.start, &range.end, false, &mut |_, _| {
+                left -= 1;
+                Ok(left > 0)
+            }),
+        };
+    }
+}
+
+/// Reads that fail instead of waiting for the disk.
+struct Probe<'a> {
+    overlay: &'a Overlay,
+    view: Box<dyn StoreView + 'a>,
+    missing: Cell<Option<Missing>>,
+}
+
+impl Probe<'_> {
+    fn miss(&self, missing: Missing) -> StorageError {
+        self.missing.set(Some(missing));
+        io::Error::from(io::ErrorKind::WouldBlock).into()
+    }
+
+    /// What `read` makes of a row. An absent row ends the look-up with an error too.
+    fn get<T>(&self, row: Vec<u8>, read: impl FnOnce(&[u8]) -> StorageResult<T>) -> StorageResult<T> {
+        let (mut read, mut result) = (Some(read), None);
+        let mut found = |value: &[u8]| result = read.take().map(|read| read(value));
+        match self.overlay.get(&row) {
+            Some(value) => value.into_iter().for_each(found),
+            None if self.view.get_from_memory(&row, &mut found) => {}
+            None => return Err(self.miss(Missing::Row(row))),
+        }
+        result.unwrap_or_else(|| Err(io::Error::from(io::ErrorKind::NotFound).into()))
+    }
+
+    fn follow(&self, meta: &Meta<'_>, part: ValuePart<'_>) -> StorageResult<()> {
+        if part == ValuePart::Key || !meta.shape.is_collection() {
+            return Ok(());
+        }
+        let (version, _) = meta.collection()?;
+        match (meta.shape, part) {
+            (Shape::Zset, ValuePart::RankedMember(name)) => {
+                let score = self.get(element_row(version, name), |value| decode_score(element_body(name, value)?))?;
+                Head::of(meta)?.tree.rank(self, &item(score, name)).map(drop)
+            }
+            (Shape::Hash | Shape::Set | Shape::Zset, ValuePart::Member(name)) => {
+                self.get(element_row(version, name), |_| Ok(()))
+            }
+            (Shape::Hash | Shape::Set, ValuePart::Ends) => {
+                let range = elements_from(version, 0);
+                if self.view.begins_in_memory(&range) { Ok(()) } else { Err(self.miss(Missing::FirstOf(range))) }
+            }
+            (Shape::List, ValuePart::Ends) => self.follow_ends(&tree_of(meta)?),
+            (Shape::Zset, ValuePart::Ends) => self.follow_ends(&Head::of(meta)?.tree),
+            _ => Ok(()),
+        }
+    }
+
+    fn follow_ends(&self, tree: &CountedBTree) -> StorageResult<()> {
+        [0, tree.len().saturating_sub(1)].into_iter().try_for_each(|index| tree.get(self, index, |_| ()).map(drop))
+    }
+}
+
+impl NodeRows for Probe<'_> {
+    fn with_node<T>(
+        &self,
+        tree: &CountedBTree,
+        node: u64,
+        read: impl FnOnce(&[u8]) -> StorageResult<T>,
+    ) -> StorageResult<T> {
+        self.get(node_row(tree.version(), node), read)
+    }
+}
+
+impl RowEngine {
+    /// The first read from the disk that a look-up needs, if any. It may need more after that one.
+    pub(in crate::storage) fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
+        let row = key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key);
+        let probe = Probe { overlay: &self.overlay, view: self.files.view().ok()?, missing: Cell::new(None) };
+        let _ = probe.get(row, |value| probe.follow(&Meta::decode(value)?, part));
+        probe.missing.take().map(|missing| RowRead { files: Arc::clone(&self.readable.0), missing })
+    }
+}
