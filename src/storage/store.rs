@@ -343,7 +343,9 @@ impl Store {
     /// Brings what these look-ups will read into the processor's caches. Only a hint.
     #[inline]
     pub fn prefetch(&self, look_ups: &[LookUp<'_>]) {
-        // The row engines have caches of their own kind.
+        if let Some(lsm) = &self.lsm {
+            lsm.prefetch(look_ups);
+        }
         if self.placement.uses(EngineKind::Hash) {
             self.hash.prefetch(look_ups);
         }

@@ -38,7 +38,7 @@ pub(super) fn prefetch_bytes(address: usize, bytes: usize) {
 
 /// Starts loading a value.
 #[inline]
-pub(super) fn prefetch<T: ?Sized>(value: &T) {
+pub(in crate::storage) fn prefetch<T: ?Sized>(value: &T) {
     prefetch_bytes(std::ptr::from_ref(value).addr(), size_of_val(value));
 }
 

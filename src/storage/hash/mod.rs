@@ -61,7 +61,7 @@ mod clocks;
 mod compact;
 mod compact_zset;
 #[allow(unsafe_code, reason = "prefetch and vector instructions; see the module")]
-mod cpu;
+pub(super) mod cpu;
 mod database;
 mod dense;
 mod due_keys;

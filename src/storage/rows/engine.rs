@@ -6,7 +6,7 @@ use std::ops::Bound;
 use super::counted_btree::scaled_bytes;
 use super::databases::Database;
 use super::field_times::FieldTimes;
-use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested};
+use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested, key_row};
 use super::hash_view::RowHash;
 use super::known::Known;
 use super::{RowEngine, SWEEP_ROWS_PER_COMMIT};
@@ -16,8 +16,8 @@ use crate::storage::settings::EMBSTR_MAX_BYTES;
 use crate::storage::streams::{StreamEngine, StreamObject};
 use crate::storage::value::EngineUsage;
 use crate::storage::{
-    Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, ListEngine, Object, ScanCursor, SetEngine,
-    StorageError, StorageResult, StringValue, SyncJob, VisitKey, ZsetEngine,
+    Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, ListEngine, LookUp, Object, ScanCursor,
+    SetEngine, StorageError, StorageResult, StringValue, SyncJob, VisitKey, ZsetEngine,
 };
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
@@ -86,6 +86,15 @@ impl RowEngine {
 }
 
 impl Engine for RowEngine {
+    fn prefetch(&self, look_ups: &[LookUp<'_>]) {
+        let runs = || look_ups.chunk_by(|one, next| one.at.key == next.at.key);
+        // A single look-up has no other to overlap with.
+        if runs().nth(1).is_some() {
+            let row = |at: Address<'_>| Some(key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key));
+            self.files.prefetch(&mut runs().filter_map(|run| row(run[0].at)));
+        }
+    }
+
     fn meta(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<KeyMeta>> {
         let known = self.known(at)?.filter(|known| known.is_live(now));
         Ok(known.map(|known| KeyMeta { kind: known.kind, expires_at: known.expires_at }))

@@ -322,6 +322,10 @@ impl OrderedStore for LsmStore {
         self.dead.job(Arc::clone(&self.db), self.sync_job())
     }
 
+    fn prefetch(&self, rows: &mut dyn Iterator<Item = Vec<u8>>) {
+        self.shared.rows.prefetch(self.shortcuts.owner(), rows);
+    }
+
     fn removes_ranges_cheaply(&self) -> bool {
         true
     }

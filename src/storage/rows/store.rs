@@ -23,6 +23,8 @@ pub(super) trait OrderedStore: Send + Sync {
     /// Makes everything written so far durable, once the log is. To be called while nobody writes; the job runs without any
     /// lock, also beside reads and writes.
     fn sync_job(&self) -> SyncJob;
+    /// Brings the cached copies of rows into the processor's caches. Only a hint.
+    fn prefetch(&self, _rows: &mut dyn Iterator<Item = Vec<u8>>) {}
     /// Whether removing a range costs about as much as removing one row.
     fn removes_ranges_cheaply(&self) -> bool;
     /// All rows as of now, to be read later.

@@ -19,6 +19,8 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::mapping::Mapping;
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
+use crate::storage::hash::cpu::prefetch;
 use crate::storage::keyed_hash::keyed_hash;
 use crate::storage::rows::format::ROW_KEY_MAX_BYTES;
 
@@ -36,6 +38,8 @@ const SLOT_BYTES: usize = 8;
 const BUCKET_BYTES: usize = 64;
 /// The ring is this many times as large as the buckets.
 const RING_PER_INDEX: usize = 8;
+/// As much of a record is prefetched: its header, its row and a small value.
+const PREFETCHED_BYTES: usize = 128;
 const POSITION_MASK: u64 = (1 << 48) - 1;
 
 /// A copy of a cached value.
@@ -86,6 +90,20 @@ impl RowCache {
         let found = stripe.find(&key)?;
         let start = found.record + HEADER_BYTES + row.len();
         Some(Value::from_slice(&stripe.memory.bytes_mut()[start..start + found.value_bytes]))
+    }
+
+    /// Starts loading the buckets of rows, and then their records, so that the misses of the processor's caches overlap.
+    pub(super) fn prefetch(&self, owner: Owner, rows: impl Iterator<Item = Vec<u8>>) {
+        // Only the hashes are needed.
+        let keys: SmallVec<[Key<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
+            rows.map(|row| Key { owner, row: &[], hash: Key::new(owner, &row).hash }).collect();
+        for step in [Stripe::prefetch_bucket, Stripe::prefetch_record] {
+            for key in &keys {
+                if let Some(mut stripe) = self.stripes.get(key.stripe()).and_then(Mutex::try_lock) {
+                    step(&mut stripe, key);
+                }
+            }
+        }
     }
 
     /// Notes the value of a row; `None` if it was removed.
@@ -169,6 +187,22 @@ impl Stripe {
         let bucket = (u64::from((key.hash >> 8) as u32) * buckets) >> 32;
         let start = bucket as usize * BUCKET_BYTES;
         (start..start + BUCKET_BYTES).step_by(SLOT_BYTES)
+    }
+
+    fn prefetch_bucket(&mut self, key: &Key<'_>) {
+        if let Some(slot) = self.slots(key).next() {
+            prefetch(&self.memory.bytes_mut()[slot]);
+        }
+    }
+
+    fn prefetch_record(&mut self, key: &Key<'_>) {
+        let slots = self.slots(key);
+        let memory = self.memory.bytes_mut();
+        if let Some(entry) = slots.map(|slot| read_u64(memory, slot)).find(|entry| entry & !POSITION_MASK == key.tag())
+        {
+            let record = &memory[self.index_bytes + (entry & POSITION_MASK) as usize * ALIGN_BYTES % self.ring_bytes..];
+            prefetch(&record[..record.len().min(PREFETCHED_BYTES)]);
+        }
     }
 
     fn find(&mut self, key: &Key<'_>) -> Option<Found> {

@@ -42,7 +42,7 @@ impl Shortcuts {
         }
     }
 
-    fn owner(&self) -> Owner {
+    pub(super) fn owner(&self) -> Owner {
         Owner(self.owner.load(Ordering::Acquire))
     }
 
