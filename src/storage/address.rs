@@ -31,6 +31,17 @@ impl<'a> Address<'a> {
         }
     }
 
+    /// The address of `key` in `db`. Consecutive commands often name one key, such as that of a queue, and then share its slot.
+    #[inline]
+    pub fn after(previous: Option<&Self>, db: Db, key: &'a [u8]) -> Self {
+        match previous {
+            Some(previous) if previous.key.last() == key.last() && previous.key == key => {
+                Self { db, slot: previous.slot, key, touch: false }
+            }
+            _ => Self::new(db, key),
+        }
+    }
+
     /// The address of `key` in `db`.
     #[inline]
     pub fn new(db: Db, key: &'a [u8]) -> Self {

@@ -158,6 +158,12 @@ pub trait Engine:
     fn set_string(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()>;
     /// The same, but the string stays text where it is the decimal form of a number.
     fn set_text(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()>;
+    /// Adds to a string with the encoding `int`, or to 0 for an absent key, in one look-up; keeps the expiry and answers the sum.
+    /// `None` when nothing was done: for any other value, on overflow, and in an engine without this shortcut.
+    fn increment(&mut self, at: Address<'_>, increment: i64, now: UnixMs) -> Option<i64> {
+        let _ = (at, increment, now);
+        None
+    }
     /// Edits the bytes of a string in place, starting from empty when the key is absent; keeps
     /// its expiry. `WrongType` when the key holds another kind. Amortised O(edit) in the hash
     /// engine for appends. After this the encoding is `raw` however short the string is.

@@ -66,6 +66,14 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
 /// `inf`, `infinity` in any case) with no space around it, except NaN, a number too large for a double,
 /// and one so small that it would become zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
+    /// A double holds every whole number of so many digits.
+    const EXACT_DIGITS_MAX: usize = 15;
+    let add_digit = |whole: u64, byte: &u8| byte.is_ascii_digit().then(|| whole * 10 + u64::from(byte - b'0'));
+    if (1..=EXACT_DIGITS_MAX).contains(&text.len())
+        && let Some(whole) = text.iter().try_fold(0, add_digit)
+    {
+        return Some(whole as f64);
+    }
     match scan_float(text)? {
         FloatText::Infinity { negative: true } => Some(f64::NEG_INFINITY),
         FloatText::Infinity { negative: false } => Some(f64::INFINITY),
@@ -202,7 +210,7 @@ fn format_with(value: f64, whole_max: f64, push_digits: fn(&mut FloatString, f64
         text.push(if value > 0.0 { b"inf" } else { b"-inf" });
     } else if value == 0.0 {
         text.push(if value.is_sign_negative() { b"-0" } else { b"0" });
-    } else if value.abs() <= whole_max && value.trunc() == value {
+    } else if value.abs() <= whole_max && value as i64 as f64 == value {
         text.push(itoa::Buffer::new().format(value as i64).as_bytes());
     } else {
         if value < 0.0 {

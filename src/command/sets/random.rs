@@ -37,17 +37,19 @@ pub(super) fn spop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
 }
 
 fn pop_one(ctx: &mut WriteContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
-    let mut rng = *ctx.rng;
-    let Some(set) = ctx.members(key)? else {
+    let (at, wants_effect, mut effect) = (ctx.at(key), ctx.effects.is_some(), Vec::new());
+    let found = ctx.store.engine_mut(at.db, key).set_pop(at, ctx.rng, ctx.now, &mut |member| {
+        reply.bulk(member);
+        if wants_effect {
+            effect = request(&[b"SREM", key, member]);
+        }
+    })?;
+    if found {
+        ctx.removed(1, EventClass::Set, "spop", key);
+        ctx.effect(|| effect);
+    } else {
         reply.null();
-        return Ok(());
-    };
-    let mut popped = Vec::new();
-    set.random(&mut rng, &mut |member| popped.extend_from_slice(member))?;
-    drop(set);
-    *ctx.rng = rng;
-    remove(ctx, key, &[&popped])?;
-    reply.bulk(&popped);
+    }
     Ok(())
 }
 

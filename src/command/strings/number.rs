@@ -4,7 +4,7 @@ use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, NOT_INTEGER};
 use crate::command::events::EventClass;
 use crate::resp::Reply;
-use crate::storage::{Expiry, StringValue};
+use crate::storage::{Address, Expiry, StringValue};
 use crate::types::decimal::LongDouble;
 use crate::types::number::parse_i64;
 
@@ -38,16 +38,26 @@ pub(super) fn decrby(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 }
 
 fn add(ctx: &mut WriteContext<'_>, key: &[u8], increment: i64, reply: &mut Reply<'_>) -> CommandResult {
-    let old = match ctx.string(key)? {
+    let (at, now) = (ctx.at(key), ctx.now);
+    let new = match ctx.engine_mut(at).increment(at, increment, now) {
+        Some(new) => new,
+        None => read_and_add(ctx, at, increment)?,
+    };
+    ctx.changed(1, EventClass::String, "incrby", key);
+    reply.integer(new);
+    Ok(())
+}
+
+fn read_and_add(ctx: &mut WriteContext<'_>, at: Address<'_>, increment: i64) -> Result<i64, CommandError> {
+    let now = ctx.now;
+    let old = match ctx.engine(at).string(at, now)? {
         None => 0,
         Some(StringValue::Int(number)) => number,
         Some(StringValue::Bytes(bytes)) => parse_i64(&bytes).ok_or(NOT_INTEGER)?,
     };
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
-    ctx.set_string(key, itoa::Buffer::new().format(new).as_bytes(), Expiry::Keep)?;
-    ctx.notify(EventClass::String, "incrby", key);
-    reply.integer(new);
-    Ok(())
+    ctx.engine_mut(at).set_string(at, itoa::Buffer::new().format(new).as_bytes(), Expiry::Keep, now)?;
+    Ok(new)
 }
 
 /// `INCRBYFLOAT key increment`

@@ -1,5 +1,7 @@
 //! Writing whole strings.
 
+use smallvec::SmallVec;
+
 use super::compare::Comparison;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
@@ -10,7 +12,7 @@ use crate::command::text::reply_string;
 use crate::level::Level;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::Reply;
-use crate::storage::{Expiry, StorageResult};
+use crate::storage::{Expiry, LookUp, StorageResult};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
@@ -336,9 +338,15 @@ pub(super) fn msetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 
 fn set_all(ctx: &mut WriteContext<'_>, args: &[&[u8]]) -> CommandResult {
     for pairs in args[1..].chunks(2 * LOOK_AHEAD_COMMANDS_MAX) {
-        ctx.store.prefetch_all(ctx.db, pairs.iter().step_by(2).copied());
-        for pair in pairs.chunks_exact(2) {
-            store(ctx, pair[0], pair[1], Expiry::Clear)?;
+        let (pairs, now) = (pairs.as_chunks::<2>().0, ctx.now);
+        let look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
+            pairs.iter().map(|[key, _]| LookUp { at: ctx.at(key), member: None }).collect();
+        if look_ups.len() > 1 {
+            ctx.store.prefetch(&look_ups);
+        }
+        for (&LookUp { at, .. }, [key, value]) in look_ups.iter().zip(pairs) {
+            ctx.engine_mut(at).set_string(at, value, Expiry::Clear, now)?;
+            ctx.changed(1, EventClass::String, "set", key);
         }
     }
     Ok(())

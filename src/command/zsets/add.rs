@@ -75,7 +75,9 @@ pub(super) fn zincrby(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
 
 fn add(ctx: &mut WriteContext<'_>, args: &[&[u8]], mut options: AddOptions, reply: &mut Reply<'_>) -> CommandResult {
     let mut cursor = Cursor::new(args, 2);
-    while options.accept(&mut cursor) {}
+    if !args[2].first().is_some_and(u8::is_ascii_digit) {
+        while options.accept(&mut cursor) {}
+    }
     let rest = &args[args.len() - cursor.remaining()..];
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
         return Err(SYNTAX);

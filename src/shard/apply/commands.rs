@@ -31,17 +31,16 @@ pub(in crate::shard) struct Commands<'p> {
     taken: usize,
     /// A record of another kind that comes after them.
     other: Option<Record<'p>>,
-    scratch: Vec<&'p [u8]>,
 }
 
 impl<'p> Commands<'p> {
     pub(in crate::shard) fn new(records: Records<'p>) -> Self {
         let prefetched = [Prefetched::default(); LOOK_AHEAD_COMMANDS_MAX];
-        Self { records, args: Vec::new(), prefetched, decoded: 0, taken: 0, other: None, scratch: Vec::new() }
+        Self { records, args: Vec::new(), prefetched, decoded: 0, taken: 0, other: None }
     }
 
     /// The next record; a command's arguments replace the contents of `args`.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard) fn next(
         &mut self,
         store: &Store,
@@ -87,26 +86,27 @@ impl<'p> Commands<'p> {
         let mut look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> = SmallVec::new();
         let mut guard = None;
         while self.decoded < LOOK_AHEAD_COMMANDS_MAX {
-            match self.records.next(&mut self.scratch)? {
-                Some(Record::Command { db }) => {
-                    let mut first = None;
-                    let (key, member) = looked_up_arguments(self.scratch.first().copied().unwrap_or_default());
-                    if let Some(&key) = self.scratch.get(key) {
-                        let member = self.scratch.get(member).copied();
-                        let at = Address::new(db, key);
-                        first = Some((key, at.slot));
-                        look_ups.push(LookUp { at, member });
+            if !self.records.is_at_command() {
+                match self.records.other()? {
+                    Some(Record::Guard(next)) if next.writes > 0 => guard = Some(next),
+                    other => {
+                        self.other = other;
+                        break;
                     }
-                    self.args.append(&mut self.scratch);
-                    self.prefetched[self.decoded] = Prefetched { db, end: self.args.len(), first, guard: guard.take() };
-                    self.decoded += 1;
                 }
-                Some(Record::Guard(next)) if next.writes > 0 => guard = Some(next),
-                other => {
-                    self.other = other;
-                    break;
-                }
+                continue;
             }
+            let start = self.args.len();
+            let db = self.records.command(&mut self.args)?;
+            let args = &self.args[start..];
+            let (key, member) = looked_up_arguments(args.first().copied().unwrap_or_default());
+            let first = args.get(key).map(|&key| {
+                let at = Address::after(look_ups.last().map(|last| &last.at), db, key);
+                look_ups.push(LookUp { at, member: args.get(member).copied() });
+                (key, at.slot)
+            });
+            self.prefetched[self.decoded] = Prefetched { db, end: self.args.len(), first, guard: guard.take() };
+            self.decoded += 1;
         }
         if look_ups.len() > 1 {
             store.prefetch(&look_ups);

@@ -1,5 +1,6 @@
 //! Writes the records of a log entry.
 
+use super::records::COMMAND;
 use super::{ALL_OWNED, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER};
 use crate::codec::{push_sized, push_varint};
 use crate::types::{Db, Slot, SlotSet, UnixMs};
@@ -11,8 +12,8 @@ impl Encoder<'_> {
     /// A client's command.
     #[inline]
     pub fn command(&mut self, db: Db, args: &[&[u8]]) {
-        self.0.push(1);
-        self.0.extend_from_slice(&db.0.to_le_bytes());
+        let [low, high] = db.0.to_le_bytes();
+        self.0.extend_from_slice(&[COMMAND, low, high]);
         push_varint(self.0, args.len() as u64);
         for arg in args {
             push_sized(self.0, arg);

@@ -3,9 +3,12 @@
 use super::{
     ALL_OWNED, ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new,
 };
-use crate::codec::Reader;
+use crate::codec::{DecodeError, Reader};
 use crate::storage::{StorageError, StorageResult};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
+
+/// The tag of a command record.
+pub(super) const COMMAND: u8 = 1;
 
 /// One record, its arguments left in the caller's vector.
 #[derive(Debug, PartialEq, Eq)]
@@ -157,20 +160,38 @@ impl<'a> Records<'a> {
     /// When the bytes are not what [`Encoder`](super::Encoder) writes.
     #[inline]
     pub fn next(&mut self, args: &mut Vec<&'a [u8]>) -> StorageResult<Option<Record<'a>>> {
+        if self.is_at_command() {
+            args.clear();
+            Ok(Some(Record::Command { db: self.command(args)? }))
+        } else {
+            self.other()
+        }
+    }
+
+    /// Whether the next record is a command.
+    #[inline]
+    pub(in crate::shard) fn is_at_command(&self) -> bool {
+        self.reader.clone().take_rest().first() == Some(&COMMAND)
+    }
+
+    /// Appends the arguments of the next record, which is a command, and answers its database.
+    #[inline(always)]
+    pub(in crate::shard) fn command(&mut self, args: &mut Vec<&'a [u8]>) -> Result<Db, DecodeError> {
+        let reader = &mut self.reader;
+        let [_tag, db @ ..] = reader.array::<3>()?;
+        for _ in 0..reader.varint()? {
+            args.push(reader.sized()?);
+        }
+        Ok(Db(u16::from_le_bytes(db)))
+    }
+
+    /// The next record, which is no command.
+    pub(in crate::shard) fn other(&mut self) -> StorageResult<Option<Record<'a>>> {
         let reader = &mut self.reader;
         if reader.remaining() == 0 {
             return Ok(None);
         }
         Ok(Some(match reader.u8()? {
-            1 => {
-                let db = Db(reader.u16()?);
-                let count = reader.varint()?;
-                args.clear();
-                for _ in 0..count {
-                    args.push(reader.sized()?);
-                }
-                Record::Command { db }
-            }
             2 => Record::Expire { until: UnixMs(reader.i64()?), limit: reader.u32()? },
             3 => {
                 let db = Db(reader.u16()?);

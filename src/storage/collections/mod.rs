@@ -9,5 +9,6 @@ mod zsets;
 
 pub use hashes::HashRead;
 pub use lists::{ListEngine, ListRead};
+pub(super) use sets::draw_and_remove;
 pub use sets::{SetEngine, SetRead};
 pub use zsets::{ZsetEngine, ZsetRead};

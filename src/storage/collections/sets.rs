@@ -15,6 +15,17 @@ pub trait SetEngine {
     fn set_add(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
     /// Removes members, and the key with the last one; answers how many were there.
     fn set_remove(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
+    /// Removes the member that [`SetRead::random`] draws, and the key with the last one. Passes it to `popped`, and answers
+    /// whether there was a set.
+    fn set_pop(
+        &mut self,
+        at: Address<'_>,
+        rng: &mut Rng,
+        now: UnixMs,
+        popped: &mut dyn FnMut(&[u8]),
+    ) -> StorageResult<bool> {
+        draw_and_remove(self, at, rng, now, popped)
+    }
     /// The whole value of a key that is known to hold this kind.
     fn set_object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Object>> {
         let Some(set) = self.members(at, now)? else { return Ok(None) };
@@ -34,6 +45,24 @@ pub trait SetEngine {
         least: SetEncoding,
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()>;
+}
+
+/// [`SetEngine::set_pop`] by way of the member's name.
+pub(in crate::storage) fn draw_and_remove(
+    engine: &mut (impl SetEngine + ?Sized),
+    at: Address<'_>,
+    rng: &mut Rng,
+    now: UnixMs,
+    popped: &mut dyn FnMut(&[u8]),
+) -> StorageResult<bool> {
+    let mut drawn = Vec::new();
+    match engine.members(at, now)? {
+        Some(set) => set.random(rng, &mut |member| drawn.extend_from_slice(member))?,
+        None => return Ok(false),
+    }
+    engine.set_remove(at, &[&drawn], now)?;
+    popped(&drawn);
+    Ok(true)
 }
 
 impl SetRead<'_> {

@@ -139,6 +139,13 @@ impl Changes {
         set.remove(member)
     }
 
+    /// Removes the member at a position, and passes it to `popped`.
+    pub(super) fn pop_member(&mut self, set: &mut LargeSet, position: usize, popped: &mut dyn FnMut(&[u8])) {
+        let blob = set.take(position);
+        popped(Record::of(&blob).key());
+        self.note(|| Some(Change::Removed(position, blob)));
+    }
+
     /// See [`LargeZset::add`].
     pub(super) fn add_scored(
         &mut self,
@@ -169,7 +176,7 @@ impl Changes {
     pub(super) fn remove_rank(&mut self, zset: &mut LargeZset, rank: usize, visit: &mut dyn FnMut(&[u8], f64)) {
         let position = zset.position_of_rank(rank);
         self.note(|| Some(Change::removed_from(zset, position)));
-        zset.remove_position(position, visit);
+        zset.remove_position(position, rank, visit);
     }
 
     /// Notes the elements of a range, in whose place so many others are about to stand.

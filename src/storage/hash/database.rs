@@ -178,6 +178,13 @@ impl Database {
         self.slot(slot)?.table.find(hash, key)
     }
 
+    /// The position and the record of a key.
+    #[inline]
+    pub(super) fn find_record(&self, slot: Slot, hash: u64, key: &[u8]) -> Option<(usize, Record<'_>)> {
+        let table = &self.slot(slot)?.table;
+        table.find(hash, key).map(|position| (position, table.record(position)))
+    }
+
     /// The record at a position that was found.
     #[inline]
     pub(super) fn record(&self, slot: Slot, position: usize) -> Record<'_> {
@@ -375,14 +382,6 @@ impl Database {
         }
     }
 
-    #[inline]
-    fn note_resized(&mut self, slot: Slot, position: usize, bytes_before: usize, bytes_after: usize) {
-        self.note_bytes(slot, bytes_before, bytes_after);
-        let record = self.record(slot, position);
-        let class = self.census.class_of(record.key(), record.expires_at().is_some());
-        self.census.resize(class, bytes_before, bytes_after);
-    }
-
     /// Keeps the account of bytes, for the database and for a slot that is left with keys.
     #[inline]
     fn note_bytes(&mut self, slot: Slot, freed: usize, added: usize) {
@@ -436,9 +435,11 @@ impl Database {
         let clock = access::next(blob.clock(), clock);
         record::replace(blob, key, expires_at, payload, clock);
         added += record_bytes(blob);
-        self.note_bytes(slot, freed, added);
-        self.census.remove(slot, key, old_expires_at.is_some(), freed);
-        self.census.add(slot, key, expires_at.is_some(), added);
+        if (freed, old_expires_at.is_some()) != (added, expires_at.is_some()) {
+            self.note_bytes(slot, freed, added);
+            self.census.remove(slot, key, old_expires_at.is_some(), freed);
+            self.census.add(slot, key, expires_at.is_some(), added);
+        }
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
         self.change_field_expiry((slot, hash, key), old_fields_due, fields_due);
     }
@@ -515,7 +516,13 @@ impl Database {
         let (freed, old_fields_due) = (large.bytes(), field_due(large));
         let result = change(large, &mut self.journal.changes);
         let (added, fields_due) = (large.bytes(), field_due(large));
-        self.note_resized(slot, position, freed, added);
+        if freed != added {
+            table.bytes = table.bytes - freed + added;
+            self.bytes = self.bytes - freed + added;
+            let record = table.table.record(position);
+            let class = self.census.class_of(record.key(), record.expires_at().is_some());
+            self.census.resize(class, freed, added);
+        }
         if old_fields_due != fields_due {
             let key = self.record(slot, position).key().to_vec();
             self.change_field_expiry((slot, hash_of(&key), &key), old_fields_due, fields_due);
@@ -562,6 +569,7 @@ impl Database {
     }
 
     /// The same for the index of hashes with fields that expire.
+    #[inline(always)]
     fn change_field_expiry(&mut self, (slot, hash, key): (Slot, u64, &[u8]), old: Option<UnixMs>, new: Option<UnixMs>) {
         if old == new {
             return;
@@ -575,6 +583,7 @@ impl Database {
     }
 
     /// Brings the index of expiries up to date after the record of a key has changed.
+    #[inline(always)]
     fn change_expiry(&mut self, (slot, hash, key): (Slot, u64, &[u8]), old: Option<UnixMs>, new: Option<UnixMs>) {
         if old == new {
             return;

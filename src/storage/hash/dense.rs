@@ -238,6 +238,14 @@ impl DenseTable {
         with_table!(&self.positions, _few => (), tags => cpu::prefetch(tags.as_slice()), table => table.prefetch(hash));
     }
 
+    /// Starts loading what a removal reads of the last record, which moves, and the record that the next removal moves.
+    #[inline]
+    pub(super) fn prefetch_for_removal(&self) {
+        let last = self.entries.len() - 1;
+        self.prefetch_positions(hash_at(&self.entries, last));
+        self.entries[last.saturating_sub(1)].prefetch();
+    }
+
     /// The positions of all records with this hash, in no particular order. There is more than one
     /// only if keys were made to collide.
     pub(super) fn for_each_with_hash(&self, hash: u64, mut visit: impl FnMut(usize, Record<'_>)) {

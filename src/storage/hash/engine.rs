@@ -37,7 +37,7 @@ const CURSOR_SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 #[derive(Clone, Copy)]
 pub(super) struct Found<'a> {
     pub(super) table: &'a SlotTable,
-    position: usize,
+    pub(super) position: usize,
     pub(super) record: Record<'a>,
 }
 
@@ -187,8 +187,8 @@ impl HashEngine {
     /// The position of a key that has not expired; one that has is removed.
     pub(super) fn live_position(&mut self, at: Address<'_>, hash: u64, now: UnixMs) -> Option<usize> {
         let database = self.databases.get_mut(usize::from(at.db.0))?.as_mut()?;
-        let position = database.find(at.slot, hash, at.key)?;
-        if database.record(at.slot, position).is_expired(now) {
+        let (position, record) = database.find_record(at.slot, hash, at.key)?;
+        if record.is_expired(now) {
             database.remove(at.slot, hash, position);
             return None;
         }
@@ -523,6 +523,18 @@ impl Engine for HashEngine {
     fn set_string(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()> {
         self.put_value(at, expiry, string_value(value), now);
         Ok(())
+    }
+
+    fn increment(&mut self, at: Address<'_>, increment: i64, now: UnixMs) -> Option<i64> {
+        let hash = hash_of(at.key);
+        let database = database_mut(&mut self.databases, at.db);
+        let (position, record) = database.find_record(at.slot, hash, at.key).unzip();
+        let live = record.filter(|record| !record.is_expired(now));
+        let Payload::Int(old) = live.map_or(Payload::Int(0), Record::payload) else { return None };
+        let (new, expires_at) = (old.checked_add(increment)?, live.and_then(Record::expires_at));
+        self.clock = clock_of(now);
+        database.put((at.slot, hash, at.key), position, expires_at, NewValue::Inline(Payload::Int(new)), self.clock);
+        Some(new)
     }
 
     fn set_text(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()> {

@@ -6,6 +6,8 @@
 //! keys, and reads only what the stage before it prefetched. A field or member of a large value takes the
 //! same stages again, in the value's own table.
 
+use smallvec::SmallVec;
+
 use super::HashEngine;
 use super::cpu;
 use super::dense::{DenseTable, hash_of};
@@ -14,60 +16,69 @@ use super::slot_table::{Large, SlotTable};
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::LookUp;
 
-type Of<T> = [Option<T>; LOOK_AHEAD_COMMANDS_MAX];
+type Batch<T> = SmallVec<[T; LOOK_AHEAD_COMMANDS_MAX]>;
+
+/// A look-up under way.
+#[derive(Clone, Copy)]
+struct Probe<'a> {
+    table: &'a DenseTable,
+    hash: u64,
+    /// The likely position of the record, once the index has arrived.
+    position: Option<usize>,
+}
 
 /// Prefetches what the first [`LOOK_AHEAD_COMMANDS_MAX`] look-ups will read.
 pub(super) fn read(engine: &HashEngine, look_ups: &[LookUp<'_>]) {
-    let mut slots: Of<&SlotTable> = [None; LOOK_AHEAD_COMMANDS_MAX];
-    let mut tables: Of<(&DenseTable, u64)> = [None; LOOK_AHEAD_COMMANDS_MAX];
-    for ((look_up, slot), table) in look_ups.iter().zip(&mut slots).zip(&mut tables) {
-        let at = look_up.at;
-        *slot = engine.database(at.db).and_then(|database| database.slot(at.slot));
-        if let Some(slot) = *slot {
+    let mut keys: Batch<Probe<'_>> = Batch::new();
+    // Each run of look-ups of one key has one probe.
+    let mut runs: Batch<(&SlotTable, &[LookUp<'_>])> = Batch::new();
+    let is_same_key = |one: &LookUp<'_>, next: &LookUp<'_>| {
+        (one.at.slot, one.at.db) == (next.at.slot, next.at.db) && one.at.key == next.at.key
+    };
+    for run in look_ups[..look_ups.len().min(LOOK_AHEAD_COMMANDS_MAX)].chunk_by(is_same_key) {
+        let at = run[0].at;
+        if let Some(slot) = engine.database(at.db).and_then(|database| database.slot(at.slot)) {
             cpu::prefetch(slot);
-            *table = Some((&slot.table, hash_of(at.key)));
+            keys.push(Probe { table: &slot.table, hash: hash_of(at.key), position: None });
+            runs.push((slot, run));
         }
     }
-    let positions = records(&tables);
-    let mut any = false;
-    for (((look_up, slot), position), table) in look_ups.iter().zip(slots).zip(positions).zip(&mut tables) {
-        *table = None;
+    records(&mut keys);
+    let mut members: Batch<Probe<'_>> = Batch::new();
+    for (&(slot, run), key) in runs.iter().zip(&keys) {
         // In a slot without large values, nothing waits for the record.
-        if let (Some(member), Some(slot), Some(position)) = (look_up.member, slot, position)
-            && !slot.large_values().is_empty()
+        if !slot.large_values().is_empty()
+            && run.iter().any(|look_up| look_up.member.is_some())
+            && let Some(position) = key.position
             && let Payload::Large(index) = slot.table.record(position).payload()
-            && let Some(members) = slot.large(index).members()
+            && let Some(table) = slot.large(index).members()
         {
-            cpu::prefetch(members);
-            *table = Some((members, hash_of(member)));
-            any = true;
+            cpu::prefetch(table);
+            for member in run.iter().filter_map(|look_up| look_up.member) {
+                members.push(Probe { table, hash: hash_of(member), position: None });
+            }
         }
     }
-    if any {
-        records(&tables);
-    }
+    records(&mut members);
 }
 
-/// Prefetches the record with a hash in each table. Answers their likely positions.
-fn records(tables: &Of<(&DenseTable, u64)>) -> Of<usize> {
-    for (table, hash) in tables.iter().flatten() {
-        table.prefetch_positions(*hash);
+/// Prefetches the record of each probe, and notes its likely position.
+fn records(probes: &mut [Probe<'_>]) {
+    for probe in &*probes {
+        probe.table.prefetch_positions(probe.hash);
     }
-    let mut positions = [None; LOOK_AHEAD_COMMANDS_MAX];
-    for (table, position) in tables.iter().zip(&mut positions) {
-        let Some((table, hash)) = table else { continue };
+    for Probe { table, hash, position } in &mut *probes {
         *position = table.candidate(*hash);
         match *position {
             Some(position) => table.entries().prefetch(position),
             None => table.entries().prefetch_end(),
         }
     }
-    for (table, position) in tables.iter().zip(positions) {
-        if let (Some((table, _)), Some(position)) = (table, position) {
-            table.entries()[position].prefetch();
+    for probe in &*probes {
+        if let Some(position) = probe.position {
+            probe.table.entries()[position].prefetch();
         }
     }
-    positions
 }
 
 impl Large {

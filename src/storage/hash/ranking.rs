@@ -32,6 +32,9 @@ const INNER_MAX: usize = 32;
 /// Positions of a leaf between the scores that a search prefetches first: about the square root of its length.
 const SEARCH_STRIDE: usize = 10;
 
+/// Positions of a leaf that are compared at once.
+const INDEX_GROUP: usize = 16;
+
 /// What the positions stand for.
 #[derive(Clone, Copy)]
 pub(super) struct Items<'a> {
@@ -86,7 +89,11 @@ impl Leaf {
     /// The index of a position that is here. No score is read.
     fn index_of(&self, position: u32) -> usize {
         cpu::prefetch(self);
-        self.items().iter().position(|&item| item == position).expect("the tree has every position in its place")
+        // A group is compared without branches, so with vector instructions.
+        let has_it = |group: &[u32; INDEX_GROUP]| group.iter().fold(false, |found, &item| found | (item == position));
+        let start = self.items().as_chunks().0.iter().take_while(|group| !has_it(group)).count() * INDEX_GROUP;
+        let within = self.items()[start..].iter().position(|&item| item == position);
+        start + within.expect("the tree has every position in its place")
     }
 
     /// The number of items for which `is_before` holds, which must be those at the beginning.
@@ -214,7 +221,12 @@ impl Ranking {
 
     /// Removes the item at a position, which is there, with the score that `items` says.
     pub(super) fn remove(&mut self, items: Items<'_>, position: u32) {
-        remove_from(&mut self.root, items, position);
+        self.remove_ranked(items, position, None);
+    }
+
+    /// The same for an item whose rank may be known, which saves the search.
+    pub(super) fn remove_ranked(&mut self, items: Items<'_>, position: u32, rank: Option<usize>) {
+        remove_from(&mut self.root, items, position, rank);
         while let Node::Inner(children) = &mut self.root {
             match children.len() {
                 0 => *self = Self::new(),
@@ -287,16 +299,7 @@ impl Ranking {
         loop {
             match node {
                 Node::Leaf(leaf) => return Some((leaf.items(), rank)),
-                Node::Inner(children) => {
-                    let mut children = children.iter();
-                    node = loop {
-                        let child = children.next()?;
-                        if rank < child.count as usize {
-                            break &child.node;
-                        }
-                        rank -= child.count as usize;
-                    };
-                }
+                Node::Inner(children) => node = &children[child_with_rank(children, &mut rank)?].node,
             }
         }
     }
@@ -305,6 +308,12 @@ impl Ranking {
     pub(super) fn walk(&self, ranks: Range<usize>, reverse: bool, visit: &mut dyn FnMut(u32) -> bool) {
         walk_node(&self.root, ranks, reverse, visit);
     }
+}
+
+/// The index of the child that has a rank, which becomes the rank within that child.
+#[inline]
+fn child_with_rank(children: &[Child], rank: &mut usize) -> Option<usize> {
+    children.iter().position(|child| rank.checked_sub(child.count as usize).map(|rest| *rank = rest).is_none())
 }
 
 /// The index of the child that has, or would have, the item at a position. Members are read only where scores are equal.
@@ -379,16 +388,20 @@ fn insert_into(node: &mut Node, items: Items<'_>, position: u32, edges: Edges) -
     }
 }
 
-fn remove_from(node: &mut Node, items: Items<'_>, position: u32) {
+fn remove_from(node: &mut Node, items: Items<'_>, position: u32, mut rank: Option<usize>) {
     match node {
         Node::Leaf(leaf) => {
-            let index = leaf.index_of(position);
+            let index = rank.unwrap_or_else(|| leaf.index_of(position));
+            debug_assert_eq!(leaf.items()[index], position, "the rank is that of the item");
             leaf.remove(index);
         }
         Node::Inner(children) => {
-            let index = child_of(children, items, items.score(position), position);
+            let index = match &mut rank {
+                Some(rank) => child_with_rank(children, rank).expect("the rank is below the length"),
+                None => child_of(children, items, items.score(position), position),
+            };
             let child = &mut children[index];
-            remove_from(&mut child.node, items, position);
+            remove_from(&mut child.node, items, position, rank);
             child.count -= 1;
             if child.count == 0 {
                 children.remove(index);

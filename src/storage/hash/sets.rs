@@ -7,9 +7,11 @@ use super::record::Payload;
 use super::set_members::{LargeSet, SetMembers};
 use super::slot_table::Large;
 use super::{HashEngine, clock_of, database_mut, small_set};
+use crate::storage::collections::draw_and_remove;
 use crate::storage::sets::SetEncoding;
 use crate::storage::{Address, EncodingSettings, SetEngine, SetRead, StorageError, StorageResult};
 use crate::types::UnixMs;
+use crate::types::rng::Rng;
 
 /// The set of a key that was found.
 pub(super) fn view(found: Found<'_>) -> StorageResult<SetMembers<'_>> {
@@ -119,6 +121,28 @@ impl SetEngine for HashEngine {
             database.remove(at.slot, hash, position);
         }
         Ok(removed)
+    }
+
+    fn set_pop(
+        &mut self,
+        at: Address<'_>,
+        rng: &mut Rng,
+        now: UnixMs,
+        popped: &mut dyn FnMut(&[u8]),
+    ) -> StorageResult<bool> {
+        let Some(found) = self.live(at, now) else { return Ok(false) };
+        let (position, len) = (found.position, view(found)?.len());
+        let (Payload::Large(index), 2..) = (found.record.payload(), len) else {
+            return draw_and_remove(self, at, rng, now, popped);
+        };
+        let drawn = rng.below(len) as usize;
+        self.clock = clock_of(now);
+        let database = database_mut(&mut self.databases, at.db);
+        database.change_large(at.slot, position, index, self.clock, |large, changes| match large {
+            Large::Set(set) => changes.pop_member(set, drawn, popped),
+            _ => unreachable!("it was a set"),
+        });
+        Ok(true)
     }
 
     fn put_set(

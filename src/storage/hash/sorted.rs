@@ -162,7 +162,7 @@ impl LargeZset {
         let hash = hash_of(member);
         let found = self.table.find(hash, member);
         if let Some(position) = found {
-            self.remove_at(hash, position);
+            self.remove_at(hash, position, None);
         }
         found.is_some()
     }
@@ -207,21 +207,20 @@ impl LargeZset {
         leaf[index] as usize
     }
 
-    /// Removes the member at a position, after `visit` has seen it.
-    pub(super) fn remove_position(&mut self, position: usize, visit: &mut dyn FnMut(&[u8], f64)) {
+    /// Removes the member at a position, which has this rank, after `visit` has seen it.
+    pub(super) fn remove_position(&mut self, position: usize, rank: usize, visit: &mut dyn FnMut(&[u8], f64)) {
         let member = self.table.record(position).key();
         visit(member, self.scores[position]);
-        self.remove_at(hash_of(member), position);
+        self.remove_at(hash_of(member), position, Some(rank));
     }
 
-    fn remove_at(&mut self, hash: u64, position: usize) {
+    fn remove_at(&mut self, hash: u64, position: usize, rank: Option<usize>) {
         let last = self.scores.len() - 1;
         let items = Items { table: &self.table, scores: &self.scores };
         // The index arrives while the order is changed.
         self.table.prefetch_positions(hash);
-        self.table.prefetch_positions(hash_of(items.member(last as u32)));
-        self.table.entries()[last.saturating_sub(1)].prefetch();
-        self.ranking.remove(items, position as u32);
+        self.table.prefetch_for_removal();
+        self.ranking.remove_ranked(items, position as u32, rank);
         if position != last {
             self.ranking.rename(items, last as u32, position as u32);
         }
