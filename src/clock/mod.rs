@@ -40,6 +40,8 @@
 //! longer by the difference, as in Redis.
 
 pub mod file;
+#[allow(unsafe_code, reason = "reads the time-stamp counter; see the module")]
+mod tick;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -48,6 +50,7 @@ use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::types::UnixMs;
+pub use tick::Tick;
 
 /// The most by which a jump of the time of day moves the clock at once, in milliseconds.
 pub const LEAP_MAX_MS: i64 = 1_000;

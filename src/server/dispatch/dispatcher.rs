@@ -18,7 +18,7 @@ use super::renames;
 use super::request::Request;
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
-use crate::clock;
+use crate::clock::{self, Tick};
 use crate::cluster::node::router::Router;
 use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
@@ -74,7 +74,7 @@ pub struct Dispatcher<'s> {
     /// How long its commands took, in nanoseconds.
     pub(super) busy_ns: u64,
     /// When the last read ended, if the next command follows it at once: reading the clock costs some percent of a GET.
-    last_read_ended: Option<Instant>,
+    last_read_ended: Option<Tick>,
 }
 
 /// Whether a request that is no command is a line of HTTP. A web page can make a browser send such lines to a port of
@@ -367,7 +367,7 @@ impl<'s> Dispatcher<'s> {
             self.refuse(session, &CommandError::Static(CANNOT_SERVE_TEXT), out);
             return Outcome::Done;
         };
-        let begun = self.last_read_ended.take().unwrap_or_else(clock::instant);
+        let begun = self.last_read_ended.take().unwrap_or_else(Tick::now);
         let context = ReadContext {
             store,
             db: session.db,

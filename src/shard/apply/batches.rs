@@ -6,7 +6,6 @@ use std::task::Waker;
 use super::Execution;
 use super::commands::Commands;
 use super::outcome::{fail, stopped_by};
-use crate::clock;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags};
 use crate::resp::ReplyBuffer;
 use crate::script::as_sent;
@@ -187,8 +186,7 @@ impl<'p> Execution<'_, 'p> {
             }
             Op::Transaction { .. } => return Ok(CommandOutcome::Done),
         };
-        let ended = clock::instant();
-        let nanos = ended.duration_since(std::mem::replace(&mut self.begun, ended)).as_nanos() as u64;
+        let nanos = self.end_command();
         let outcome = result?;
         // The client of a command that may wait goes on waiting when there is nothing.
         let waits = matches!(outcome, CommandOutcome::Nothing) && spec.flags.has(Flags::BLOCKING);

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::guard::{NOT_OWNED, owns_keys};
 use super::outcome::LEFT_OUT;
 use super::{Execution, UNREAD_REPLY_MAX_BYTES};
-use crate::clock;
+use crate::clock::Tick;
 use crate::command::Shared;
 use crate::command::events::EventFilter;
 use crate::fail_point::FailPoint;
@@ -57,7 +57,7 @@ impl Execution<'_, '_> {
             }
         }
         self.executed_calls.extend(call);
-        self.begun = clock::instant();
+        self.begun = Tick::now();
         Ok(())
     }
 

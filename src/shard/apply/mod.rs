@@ -33,7 +33,7 @@ use super::read::store_lock::takes_long;
 use super::recovery::panics::Part;
 use super::slots::Answer;
 use super::write::proposer;
-use crate::clock;
+use crate::clock::{self, Tick};
 use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
 use crate::command::{Shared, table};
@@ -186,7 +186,7 @@ fn execute(
         sweeps: 0,
         part: Part::Other,
         planted: settings.planted.clone(),
-        begun: clock::instant(),
+        begun: Tick::now(),
         tally,
         dirty: 0,
         effects: shard.events.feeds().any().then(Effects::default),
@@ -266,7 +266,7 @@ pub(super) struct Execution<'a, 'p> {
     /// A panic that tests have planted.
     planted: Option<PlantedPanic>,
     /// When the command now executed began: when the one before it ended, so that the clock is read once for each.
-    begun: Instant,
+    begun: Tick,
     tally: Tally,
     /// Changes that the shard has not counted yet.
     dirty: u64,
@@ -357,6 +357,13 @@ impl<'p> Execution<'_, 'p> {
         self.send_effects();
         self.shard.events.invalidations().report(TrackerId::NONE);
         Ok(())
+    }
+
+    /// Nanoseconds of the command that ends now. The next one begins.
+    #[inline]
+    fn end_command(&mut self) -> u64 {
+        let ended = Tick::now();
+        ended.nanos_since(std::mem::replace(&mut self.begun, ended))
     }
 
     fn count_changes(&mut self) {

@@ -9,7 +9,6 @@ use std::task::Waker;
 
 use super::outcome::{LEFT_OUT, fail};
 use super::{Execution, UNREAD_REPLY_MAX_BYTES};
-use crate::clock;
 use crate::command::streams::has_news;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, ReadContext, Waiting, find};
 use crate::resp::{Protocol, ReplyBuffer};
@@ -245,8 +244,7 @@ impl<'p> Execution<'_, 'p> {
         replies: ReplyBuffer,
         outcome: CommandOutcome,
     ) -> Option<Waker> {
-        let (counters, ended) = (&self.shard.counters, clock::instant());
-        let nanos = ended.duration_since(std::mem::replace(&mut self.begun, ended)).as_nanos() as u64;
+        let (nanos, counters) = (self.end_command(), &self.shard.counters);
         self.tally.note(counters, (spec, args), nanos, &outcome, || client.mailbox.origin());
         counters.load.observe(spec, args, nanos, || true);
         if counters.traffic.is_watched() {

@@ -405,7 +405,7 @@ impl Shard {
                 return self.not_executed(batch);
             }
             let mut args = Vec::new();
-            let locked = clock::instant();
+            let locked = clock::Tick::now();
             let mut begun = locked;
             // Who waits for the lock waits for one command, or one transaction.
             while (inner > 0 || begun - locked < READ_TURN_MAX)

@@ -5,10 +5,9 @@
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Instant;
 
 use super::prefetch::DISK_READ_MIN_NS;
-use crate::clock;
+use crate::clock::Tick;
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler, ReadContext, Shared};
 use crate::level::Level;
@@ -31,7 +30,7 @@ pub struct Read<'a> {
     /// Its arguments, the name first.
     pub args: &'a [&'a [u8]],
     /// When it began.
-    pub begun: Instant,
+    pub begun: Tick,
     /// Whether it counts as a command: a part of one does not.
     pub is_counted: bool,
 }
@@ -64,15 +63,15 @@ impl Shard {
         reply: &mut Reply<'_>,
         tally: &mut Tally,
         mailbox: &Mailbox,
-    ) -> (CommandOutcome, Instant, u64) {
+    ) -> (CommandOutcome, Tick, u64) {
         let &Read { spec, args, begun, is_counted } = read;
         let start = reply.len();
         let outcome = self.execute_read(spec, context, args, reply, tally).unwrap_or_else(|error| {
             tracing::error!(%error, command = spec.name, "a read failed");
             fail(CommandError::Text(format!("ERR {error}")), reply, start)
         });
-        let ended = clock::instant();
-        let nanos = ended.duration_since(begun).as_nanos() as u64;
+        let ended = Tick::now();
+        let nanos = ended.nanos_since(begun);
         if nanos >= DISK_READ_MIN_NS {
             self.note_disk_reads(context.store);
         }

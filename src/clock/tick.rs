@@ -1,0 +1,129 @@
+//! The clock that times single commands.
+//!
+//! It is read once for every command. `clock_gettime` waits for all earlier instructions before it reads the processor's
+//! time-stamp counter, so the cache misses of consecutive commands cannot overlap. This clock reads the counter directly, on
+//! machines whose kernel keeps its own time by it: the kernel has checked that it runs at one rate on all cores. Elsewhere it
+//! is the monotonic clock.
+//!
+//! Only statistics and the length of turns go by it. No lease, timeout or expiry does.
+
+use std::ops::Sub;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+/// The time for which the counter is compared with the monotonic clock.
+const CALIBRATION: Duration = Duration::from_micros(500);
+/// Binary places of the counter's rate.
+const RATE_BITS: u32 = 32;
+const CLOCK_SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
+
+static SOURCE: LazyLock<Source> = LazyLock::new(|| Source::of(&std::fs::read(CLOCK_SOURCE).unwrap_or_default()));
+
+/// A point in time, in nanoseconds since an arbitrary moment.
+#[derive(Clone, Copy)]
+pub struct Tick(u64);
+
+impl Tick {
+    /// The present.
+    #[inline]
+    pub fn now() -> Self {
+        SOURCE.now()
+    }
+
+    /// Nanoseconds since an earlier point; 0 if that is later, as it can be by a little on another core.
+    #[inline]
+    pub fn nanos_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl Sub for Tick {
+    type Output = Duration;
+
+    #[inline]
+    fn sub(self, earlier: Self) -> Duration {
+        Duration::from_nanos(self.nanos_since(earlier))
+    }
+}
+
+enum Source {
+    /// The time-stamp counter, with the nanoseconds of one count as a fixed-point number.
+    Counter {
+        rate: u64,
+    },
+    Monotonic {
+        origin: Instant,
+    },
+}
+
+impl Source {
+    /// The source for the kernel's clock source of this name.
+    fn of(name: &[u8]) -> Self {
+        let rate = (name == b"tsc\n").then(calibrate).flatten();
+        rate.map_or_else(|| Self::Monotonic { origin: Instant::now() }, |rate| Self::Counter { rate })
+    }
+
+    #[inline]
+    fn now(&self) -> Tick {
+        Tick(match self {
+            Self::Counter { rate } => ((u128::from(counter()) * u128::from(*rate)) >> RATE_BITS) as u64,
+            Self::Monotonic { origin } => origin.elapsed().as_nanos() as u64,
+        })
+    }
+}
+
+/// The rate of the counter, if it advances.
+fn calibrate() -> Option<u64> {
+    let (begun, first) = read_both()?;
+    while begun.elapsed() < CALIBRATION {
+        std::hint::spin_loop();
+    }
+    let (ended, last) = read_both()?;
+    let rate = ((ended - begun).as_nanos() << RATE_BITS).checked_div(last.checked_sub(first)?.into())?;
+    rate.try_into().ok()
+}
+
+/// The monotonic clock and the counter at one moment: the closest of some attempts, since the thread may be preempted in one.
+fn read_both() -> Option<(Instant, u64)> {
+    const ATTEMPTS: usize = 8;
+    let attempts = (0..ATTEMPTS).map(|_| (counter(), Instant::now(), counter()));
+    let (before, instant, after) = attempts.min_by_key(|(before, _, after)| after.wrapping_sub(*before))?;
+    Some((instant, before.midpoint(after)))
+}
+
+#[cfg(all(target_arch = "x86_64", not(miri)))]
+#[inline]
+fn counter() -> u64 {
+    // SAFETY: RDTSC is part of x86-64 and touches no memory.
+    unsafe { std::arch::x86_64::_rdtsc() }
+}
+
+#[cfg(not(all(target_arch = "x86_64", not(miri))))]
+fn counter() -> u64 {
+    0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_source_keeps_the_pace_of_the_monotonic_clock() {
+        for name in [std::fs::read(CLOCK_SOURCE).unwrap_or_default(), b"hpet\n".to_vec()] {
+            let source = Source::of(&name);
+            // The two outer and the two inner readings enclose the ticks, however long the thread is held up.
+            let (outer, first, inner) = (Instant::now(), source.now(), Instant::now());
+            std::thread::sleep(Duration::from_millis(5));
+            let (least, last, most) = (inner.elapsed(), source.now(), outer.elapsed());
+            assert!((least * 9 / 10..most * 11 / 10).contains(&(last - first)), "{:?} in {most:?}", last - first);
+            assert_eq!(first.nanos_since(last), 0);
+        }
+    }
+
+    #[test]
+    fn the_counter_is_not_used_unless_the_kernel_does() {
+        for name in [&b""[..], b"kvm-clock\n", b"tsc-early\n"] {
+            assert!(matches!(Source::of(name), Source::Monotonic { .. }));
+        }
+    }
+}
