@@ -51,49 +51,45 @@ const TABLE_SLOTS: usize = 1024;
 /// A name and the command it is of.
 #[derive(Clone, Copy)]
 struct Named {
-    name: Name,
+    start: Start,
     spec: &'static CommandSpec,
-    /// The name has other bytes than letters, so the form alone does not identify it.
-    has_punctuation: bool,
+    /// The name is longer than its start, or has other bytes than letters: the start alone does not identify it.
+    is_ambiguous: bool,
 }
 
 static TABLE: LazyLock<Box<[Option<Named>; TABLE_SLOTS]>> = LazyLock::new(|| {
     let mut table = Box::new([None; TABLE_SLOTS]);
     for spec in all() {
-        let name = Name::new(spec.name.as_bytes()).expect("names of commands are short");
-        let mut slot = name.slot();
+        let name = spec.name.as_bytes();
+        let start = Start::of(name);
+        let mut slot = start.slot();
         while table[slot].is_some() {
             slot = (slot + 1) % TABLE_SLOTS;
         }
-        table[slot] = Some(Named { name, spec, has_punctuation: spec.name.contains(['_', '-']) });
+        let is_ambiguous = name.len() > Start::BYTES || !name.iter().all(u8::is_ascii_alphabetic);
+        table[slot] = Some(Named { start, spec, is_ambiguous });
     }
     table
 });
 
-/// A name in a form in which comparing ignores case and costs two comparisons of words.
+/// The first bytes of a name and its length, in a form in which comparing ignores case.
 ///
 /// Clearing one bit turns a lower-case letter into its upper case, and nothing else into a letter. So for
-/// names of letters alone, as those of most commands are, this form is the same exactly when the name is,
+/// short names of letters alone, as those of most commands are, this form is the same exactly when the name is,
 /// but for case.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Name {
-    words: [u64; 3],
+struct Start {
+    word: u64,
     len: usize,
 }
 
-impl Name {
-    /// No command has a longer name.
-    const MAX_BYTES: usize = 24;
+impl Start {
+    const BYTES: usize = size_of::<u64>();
 
     #[inline]
-    fn new(name: &[u8]) -> Option<Self> {
+    fn of(name: &[u8]) -> Self {
         const UPPER: u64 = 0xdfdf_dfdf_dfdf_dfdf;
-        if name.len() > Self::MAX_BYTES {
-            return None;
-        }
-        let (first, rest) = name.split_at(name.len().min(8));
-        let (second, third) = rest.split_at(rest.len().min(8));
-        Some(Self { words: [word(first) & UPPER, word(second) & UPPER, word(third) & UPPER], len: name.len() })
+        Self { word: word(&name[..name.len().min(Self::BYTES)]) & UPPER, len: name.len() }
     }
 
     /// The slot where the search for the name begins.
@@ -101,9 +97,7 @@ impl Name {
     fn slot(self) -> usize {
         /// The golden ratio's fraction: spreads the input over the high bits.
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-        let [first, second, third] = self.words;
-        let hash = (first ^ second.rotate_left(29) ^ third.rotate_left(43)).wrapping_mul(SPREAD);
-        (hash >> (u64::BITS - TABLE_SLOTS.ilog2())) as usize
+        ((self.word ^ self.len as u64).wrapping_mul(SPREAD) >> (u64::BITS - TABLE_SLOTS.ilog2())) as usize
     }
 }
 
@@ -126,17 +120,21 @@ fn word(bytes: &[u8]) -> u64 {
 /// The command of a name, in any case.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
-    let asked = Name::new(name)?;
+    let asked = Start::of(name);
     let table = &**TABLE;
     let mut slot = asked.slot();
-    while let Some(Named { name: other, spec, has_punctuation }) = table[slot] {
-        if other == asked {
-            let same = !has_punctuation || spec.name.as_bytes().eq_ignore_ascii_case(name);
-            return same.then_some(spec);
+    while let Some(named) = &table[slot] {
+        if named.start == asked && (!named.is_ambiguous || is_named(named.spec, name)) {
+            return Some(named.spec);
         }
         slot = (slot + 1) % TABLE_SLOTS;
     }
     None
+}
+
+#[inline(never)]
+fn is_named(spec: &CommandSpec, name: &[u8]) -> bool {
+    spec.name.as_bytes().eq_ignore_ascii_case(name)
 }
 
 /// The likely positions of a request's key, and of its field or member. For reading ahead: a wrong guess costs a vain look.

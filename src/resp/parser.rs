@@ -200,21 +200,18 @@ impl RequestParser {
         else {
             return false;
         };
-        let before = out.len();
+        let (before, mut rest) = (out.len(), &buffer[cursor..]);
         for _ in 0..count {
-            match short_number(buffer, cursor) {
-                Some((length, start))
-                    if buffer[cursor] == b'$'
-                        && length as i64 <= limits.max_bulk_bytes
-                        && start + length + 2 <= buffer.len() =>
-                {
-                    out.push(start..start + length);
-                    cursor = start + length + 2;
-                }
-                _ => {
-                    out.truncate(before);
-                    return false;
-                }
+            if let Some((length, header_bytes)) = short_bulk_header(rest)
+                && length as i64 <= limits.max_bulk_bytes
+                && let Some(behind) = rest.get(header_bytes + length + 2..)
+            {
+                let start = cursor + header_bytes;
+                out.push(start..start + length);
+                (cursor, rest) = (start + length + 2, behind);
+            } else {
+                out.truncate(before);
+                return false;
             }
         }
         self.forget_args();
@@ -470,7 +467,7 @@ const SHORT_MAX: i64 = 999;
 /// Reads a header of up to three digits that has arrived with its line end: nearly all headers.
 /// Answers the number and where the next line begins. Everything else, right or wrong, is left to
 /// the longer way.
-#[inline]
+#[inline(always)]
 fn short_number(buffer: &[u8], at: usize) -> Option<(usize, usize)> {
     let digit = |byte: u8| usize::from(byte.wrapping_sub(b'0'));
     match *buffer.get(at + 1..)? {
@@ -481,6 +478,14 @@ fn short_number(buffer: &[u8], at: usize) -> Option<(usize, usize)> {
         }
         _ => None,
     }
+}
+
+/// The same for the header of a bulk string at the front of `bytes`, with one check of their length: no complete bulk
+/// string is shorter than the longest such header.
+#[inline(always)]
+fn short_bulk_header(bytes: &[u8]) -> Option<(usize, usize)> {
+    let header = bytes.first_chunk::<6>().filter(|header| header[0] == b'$')?;
+    short_number(header, 0)
 }
 
 #[cfg(test)]

@@ -64,6 +64,20 @@ fn names_are_upper_case_and_unique() {
 }
 
 #[test]
+fn every_byte_of_a_name_counts() {
+    for spec in all() {
+        for position in 0..spec.name.len() {
+            for flipped in [0x01, 0x20, 0x80] {
+                let mut name = spec.name.as_bytes().to_vec();
+                name[position] ^= flipped;
+                let expected = all().find(|other| other.name.as_bytes().eq_ignore_ascii_case(&name));
+                assert_eq!(find(&name).map(|it| it.name), expected.map(|it| it.name));
+            }
+        }
+    }
+}
+
+#[test]
 fn words_are_little_endian() {
     let bytes = *b"ABCDEFGH";
     for len in 0..=bytes.len() {

@@ -84,6 +84,18 @@ fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 
+/// Whether a request passes [`Dispatcher::checked`] at a glance, has its declared name, and is answered as usual.
+#[inline(always)]
+fn is_ordinary(session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    spec.level.is_in_force()
+        && spec.subcommands.is_empty()
+        && spec.arity.accepts(args.len())
+        && session.authenticated
+        && !session.only_listens()
+        && session.reply_mode == ReplyMode::On
+        && renames::of_node().is_none()
+}
+
 impl<'s> Dispatcher<'s> {
     /// A dispatcher for one turn of a connection.
     pub fn new(server: &'s Arc<Server>, router: &'s Arc<Router>, now: UnixMs) -> Self {
@@ -142,15 +154,20 @@ impl<'s> Dispatcher<'s> {
     }
 
     /// Takes the lock of a shard's store, if this node may serve its reads. One lock is held at a time.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lock(&mut self, position: usize) {
         if self.store.as_ref().is_none_or(|&(locked, _)| locked != position) {
-            self.release();
-            let Some(shard) = self.router.target(position).local() else { return };
-            self.store = shard.read_timed(&mut self.tally).map(|store| (position, store));
-            if self.shared.is_none() {
-                self.shared = Some(shard.shared());
-            }
+            self.lock_another(position);
+        }
+    }
+
+    #[inline(never)]
+    fn lock_another(&mut self, position: usize) {
+        self.release();
+        let Some(shard) = self.router.target(position).local() else { return };
+        self.store = shard.read_timed(&mut self.tally).map(|store| (position, store));
+        if self.shared.is_none() {
+            self.shared = Some(shard.shared());
         }
     }
 
@@ -167,6 +184,27 @@ impl<'s> Dispatcher<'s> {
         }
         session.reply_start = out.len();
         let spec = renames::find(args[0]);
+        let outcome = match spec {
+            Some(spec) if is_ordinary(session, spec, args) => {
+                self.dispatch_checked(&mut Request { session, batches, spec, args, out })
+            }
+            _ => self.dispatch_any(session, batches, (spec, args), out),
+        };
+        if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::Paused) {
+            session.spend_caching(spec.map_or(args[0], |spec| spec.name.as_bytes()));
+        }
+        outcome
+    }
+
+    /// Dispatches a request that may not be [ordinary](is_ordinary).
+    #[inline(never)]
+    fn dispatch_any(
+        &mut self,
+        session: &mut Session,
+        batches: &mut PendingBatches,
+        (spec, args): (Option<&'static CommandSpec>, &[&[u8]]),
+        out: &mut ReplyBuffer,
+    ) -> Outcome {
         let restored: Vec<&[u8]>;
         let args = match spec.filter(|spec| renames::of_node().is_some_and(|it| it.name_of(spec).is_some())) {
             Some(spec) => {
@@ -175,15 +213,11 @@ impl<'s> Dispatcher<'s> {
             }
             None => args,
         };
-        let outcome = if session.reply_mode == ReplyMode::On {
+        if session.reply_mode == ReplyMode::On {
             self.dispatch_loudly(session, batches, (spec, args), out)
         } else {
             self.dispatch_silently(session, batches, (spec, args), out)
-        };
-        if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::Paused) {
-            session.spend_caching(args[0]);
         }
-        outcome
     }
 
     fn dispatch_loudly(
@@ -258,7 +292,7 @@ impl<'s> Dispatcher<'s> {
         outcome
     }
 
-    /// The command, if the client may run it with so many arguments.
+    /// The command, if the client may run it with so many arguments. A new check also belongs in [`is_ordinary`].
     #[inline]
     fn checked(
         &self,

@@ -269,7 +269,6 @@ impl Dispatcher<'_> {
     fn write(&mut self, request: &mut Request<'_>, routed @ Routed { position, .. }: Routed) -> Outcome {
         let Request { spec, args, .. } = *request;
         let target = self.router.target(position);
-        let shard = target.serving();
         if let Some(error) = self.server.write_refusal(spec.judged_as(args), Some(target)) {
             return self.reject_write(request, &error);
         }
@@ -277,7 +276,7 @@ impl Dispatcher<'_> {
             return Outcome::FlushFirst;
         }
         if self.server.spans_engines(spec, request.session.db, args) {
-            match shard {
+            match target.serving() {
                 _ if !request.batches.is_empty() => return Outcome::FlushFirst,
                 Some(_) => return self.cross_engine(request, position),
                 // It goes alone to whoever leads.
