@@ -24,7 +24,7 @@ impl<'p> Execution<'_, 'p> {
     /// Executes an entry whose clients wait on this node.
     pub(super) fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
         let Proposal { batches, ops, local, answers, notifications, messages, step, offers, .. } = proposal;
-        let mut local = Commands::new(Records::over(local));
+        let mut local = Commands::new(Records::over(local), 0);
         let (mut args, mut local_args) = (Vec::new(), Vec::new());
         let mut ops = ops.iter();
         let mut failure = None;
@@ -104,7 +104,9 @@ impl<'p> Execution<'_, 'p> {
                     outcome = fail(CommandError::Static(stopped_by(error)), &mut replies.reply(batch.protocol), start);
                 } else {
                     self.send_effects();
-                    failure = self.serve_behind(batch, offers, wakers).err();
+                    if let Err(error) = self.serve_behind(batch, offers, wakers) {
+                        failure = Some(error);
+                    }
                 }
                 if batch.wants_ends {
                     ends.push(replies.len());

@@ -172,7 +172,7 @@ fn execute(
         shared,
         settings,
         header,
-        commands: Commands::new(records),
+        commands: Commands::new(records, header.seed),
         index,
         term,
         is_captured: shard.slots.begin_entry(&header, settings),

@@ -186,7 +186,7 @@ impl Database {
     }
 
     /// The record at a position that was found.
-    #[inline]
+    #[inline(always)]
     pub(super) fn record(&self, slot: Slot, position: usize) -> Record<'_> {
         self.slot(slot).expect("the position was found").table.record(position)
     }

@@ -238,12 +238,13 @@ impl DenseTable {
         with_table!(&self.positions, _few => (), tags => cpu::prefetch(tags.as_slice()), table => table.prefetch(hash));
     }
 
-    /// Starts loading what a removal reads of the last record, which moves, and the record that the next removal moves.
-    #[inline]
-    pub(super) fn prefetch_for_removal(&self) {
-        let last = self.entries.len() - 1;
-        self.prefetch_positions(hash_at(&self.entries, last));
-        self.entries[last.saturating_sub(1)].prefetch();
+    /// Starts loading what the removal of these records reads: of them, and of as many last ones, which take their places.
+    /// Each stage reads only what the one before it has prefetched.
+    pub(super) fn prefetch_removals(&self, positions: &[usize]) {
+        positions.iter().for_each(|&position| self.entries.prefetch_for_write(position));
+        let touched = (self.len() - positions.len()..self.len()).chain(positions.iter().copied());
+        touched.clone().for_each(|position| self.entries[position].prefetch());
+        touched.for_each(|position| self.prefetch_positions(hash_at(&self.entries, position)));
     }
 
     /// The positions of all records with this hash, in no particular order. There is more than one

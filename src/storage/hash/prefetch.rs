@@ -4,7 +4,8 @@
 //! the slot's table, its index, its entries, the record. None is in the processor's caches, and
 //! one look-up after the other waits for memory four times. So each stage prefetches one of these places for all
 //! keys, and reads only what the stage before it prefetched. A field or member of a large value takes the
-//! same stages again, in the value's own table.
+//! same stages again, in the value's own table. So do pops, which name no member: the members that they will take follow from
+//! the order of a sorted set, or from the seeds of their commands.
 
 use smallvec::SmallVec;
 
@@ -14,7 +15,9 @@ use super::dense::{DenseTable, hash_of};
 use super::record::Payload;
 use super::slot_table::{Large, SlotTable};
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
-use crate::storage::LookUp;
+use crate::storage::{Address, LookUp};
+use crate::types::UnixMs;
+use crate::types::rng::Rng;
 
 type Batch<T> = SmallVec<[T; LOOK_AHEAD_COMMANDS_MAX]>;
 
@@ -78,6 +81,32 @@ fn records(probes: &mut [Probe<'_>]) {
         if let Some(position) = probe.position {
             probe.table.entries()[position].prefetch();
         }
+    }
+}
+
+impl HashEngine {
+    /// Prefetches what consecutive pops from a large set will read, each of which draws with its own generator.
+    pub fn prefetch_random_pops(&self, at: Address<'_>, generators: impl Iterator<Item = Rng>) {
+        if let Some(Large::Set(set)) = self.large_value(at)
+            && set.records().has_pages()
+        {
+            let draws = generators.zip((1..=set.len() as u64).rev()).take(LOOK_AHEAD_COMMANDS_MAX);
+            let positions: Batch<usize> = draws.map(|(mut rng, len)| rng.below(len) as usize).collect();
+            set.table().prefetch_removals(&positions);
+        }
+    }
+
+    /// The same for so many pops from the low end of a large sorted set or, when `reverse`, from its high end.
+    pub fn prefetch_ranked_pops(&self, at: Address<'_>, count: usize, reverse: bool) {
+        if let Some(Large::Zset(zset)) = self.large_value(at) {
+            zset.prefetch_removals(if reverse { zset.len().saturating_sub(count)..zset.len() } else { 0..count });
+        }
+    }
+
+    fn large_value(&self, at: Address<'_>) -> Option<&Large> {
+        let found = self.live(at, UnixMs(i64::MIN))?;
+        let Payload::Large(index) = found.record.payload() else { return None };
+        Some(found.table.large(index))
     }
 }
 

@@ -91,7 +91,8 @@ impl Leaf {
         cpu::prefetch(self);
         // A group is compared without branches, so with vector instructions.
         let has_it = |group: &[u32; INDEX_GROUP]| group.iter().fold(false, |found, &item| found | (item == position));
-        let start = self.items().as_chunks().0.iter().take_while(|group| !has_it(group)).count() * INDEX_GROUP;
+        let (groups, _) = self.items().as_chunks::<INDEX_GROUP>();
+        let start = groups.iter().take_while(|group| !has_it(group)).count() * INDEX_GROUP;
         let within = self.items()[start..].iter().position(|&item| item == position);
         start + within.expect("the tree has every position in its place")
     }
@@ -210,7 +211,7 @@ impl Ranking {
     /// Adds the item at a position.
     pub(super) fn insert(&mut self, items: Items<'_>, position: u32) {
         let edges = Edges { left: true, right: true };
-        if let Some(right) = insert_into(&mut self.root, items, position, edges) {
+        if let Some(right) = insert_into(&mut self.root, items, (position, items.key(position)), edges) {
             let left = std::mem::replace(&mut self.root, Node::Inner(Vec::with_capacity(INNER_MAX + 1)));
             if let Node::Inner(children) = &mut self.root {
                 children.push(Child::of(left, items));
@@ -288,18 +289,23 @@ impl Ranking {
     }
 
     /// The position of the item with a rank.
-    pub(super) fn nth(&self, rank: usize) -> Option<u32> {
-        let (leaf, index) = self.leaf_of(rank)?;
-        leaf.get(index).copied()
-    }
-
-    /// The positions in the leaf that has a rank, and the index of the rank among them.
-    pub(super) fn leaf_of(&self, mut rank: usize) -> Option<(&[u32], usize)> {
+    pub(super) fn nth(&self, mut rank: usize) -> Option<u32> {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(leaf) => return Some((leaf.items(), rank)),
+                Node::Leaf(leaf) => return leaf.items().get(rank).copied(),
                 Node::Inner(children) => node = &children[child_with_rank(children, &mut rank)?].node,
+            }
+        }
+    }
+
+    /// Starts loading the last leaf that may have a score.
+    pub(super) fn prefetch_leaf(&self, score: f64) {
+        let mut node = &self.root;
+        loop {
+            match node {
+                Node::Leaf(leaf) => return cpu::prefetch(&**leaf),
+                Node::Inner(children) => node = &children[count_up_to(children, score).saturating_sub(1)].node,
             }
         }
     }
@@ -317,21 +323,35 @@ fn child_with_rank(children: &[Child], rank: &mut usize) -> Option<usize> {
 }
 
 /// The index of the child that has, or would have, the item at a position. Members are read only where scores are equal.
+#[inline]
 fn child_of(children: &[Child], items: Items<'_>, score: f64, position: u32) -> usize {
-    cpu::prefetch(children);
-    let behind = children.partition_point(|child| {
-        if child.score == score {
-            child.low == position || items.member(child.low) < items.member(position)
-        } else {
-            child.score < score
-        }
-    });
+    // The nodes further up are few, and stay in the caches.
+    if let Node::Leaf(_) = children[0].node {
+        cpu::prefetch(children);
+    }
+    let candidates = &children[..count_up_to(children, score)];
+    let behind = match candidates.last() {
+        Some(last) if last.score == score => count_up_to_member(candidates, items, score, position),
+        _ => candidates.len(),
+    };
     behind.saturating_sub(1)
 }
 
+/// The number of children whose lowest score is not above `score`.
+#[inline]
+fn count_up_to(children: &[Child], score: f64) -> usize {
+    children.partition_point(|child| child.score <= score)
+}
+
+/// The number of such children whose lowest item is not behind the one at a position.
+#[inline(never)]
+fn count_up_to_member(children: &[Child], items: Items<'_>, score: f64, position: u32) -> usize {
+    let member = items.member(position);
+    children.partition_point(|child| child.score < score || child.low == position || items.member(child.low) < member)
+}
+
 /// Inserts, and answers the node to the right of this one if it had to be split.
-fn insert_into(node: &mut Node, items: Items<'_>, position: u32, edges: Edges) -> Option<Child> {
-    let key = items.key(position);
+fn insert_into(node: &mut Node, items: Items<'_>, (position, key): (u32, (f64, &[u8])), edges: Edges) -> Option<Child> {
     match node {
         Node::Leaf(leaf) => {
             let index = leaf.count_before(items, |score, other| items.is_before(score, other, key));
@@ -363,7 +383,7 @@ fn insert_into(node: &mut Node, items: Items<'_>, position: u32, edges: Edges) -
             let last = children.len() - 1;
             let child = &mut children[index];
             let edges = Edges { left: edges.left && index == 0, right: edges.right && index == last };
-            let split = insert_into(&mut child.node, items, position, edges);
+            let split = insert_into(&mut child.node, items, (position, key), edges);
             child.count += 1;
             if index == 0 && !items.is_before(child.score, child.low, key) {
                 (child.low, child.score) = (position, key.0);
@@ -473,11 +493,16 @@ fn walk_node(node: &Node, ranks: Range<usize>, reverse: bool, visit: &mut dyn Fn
                 })
             } else {
                 let mut first = 0;
-                children.iter().all(|child| {
-                    let before = first;
+                for child in children {
+                    if first >= ranks.end {
+                        break;
+                    }
+                    if !walk_child(child, first) {
+                        return false;
+                    }
                     first += child.count as usize;
-                    walk_child(child, before)
-                })
+                }
+                true
             }
         }
     }

@@ -143,6 +143,13 @@ pub(super) fn replace(blob: &mut Blob, key: &[u8], expires_at: Option<UnixMs>, p
     });
 }
 
+/// The length of a key that takes more than one byte, and the number of those.
+#[cold]
+fn long_key_length(bytes: &[u8]) -> (usize, usize) {
+    let (length, used) = read_varint(bytes).expect("records are verified when they are made");
+    (length as usize, used)
+}
+
 /// A read view of a record. Records were made by [`create`] or verified on loading, so reading
 /// one does not fail.
 #[derive(Clone, Copy)]
@@ -177,17 +184,12 @@ impl<'a> Record<'a> {
     }
 
     /// Key and payload.
-    #[inline]
+    #[inline(always)]
     fn split(self) -> (&'a [u8], &'a [u8]) {
         let start = if self.tag() & EXPIRES == 0 { 1 } else { 9 };
         let rest = &self.0[start..];
         let first = rest[0];
-        let (length, used) = if first < 0x80 {
-            (usize::from(first), 1)
-        } else {
-            let (length, used) = read_varint(rest).expect("records are verified when they are made");
-            (length as usize, used)
-        };
+        let (length, used) = if first < 0x80 { (usize::from(first), 1) } else { long_key_length(rest) };
         rest[used..].split_at(length)
     }
 

@@ -100,8 +100,6 @@ impl LargeSet {
 
     /// Removes the member at a position and gives out its record. The last one takes its place.
     pub(super) fn take(&mut self, position: usize) -> Blob {
-        self.records().prefetch_for_write(position);
-        self.table.prefetch_for_removal();
         let blob = self.table.swap_remove(hash_of(self.table.record(position).key()), position);
         self.bytes -= record_bytes(&blob);
         blob

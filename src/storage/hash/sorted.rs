@@ -2,11 +2,14 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use super::compact_zset;
 use super::dense::{DenseTable, hash_of, prefetched, record_bytes};
 use super::paged::Paged;
 use super::ranking::{Items, Ranking};
 use super::record::{self, Payload, Record};
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::ScanCursor;
 use crate::storage::zsets::{ScoreRule, VisitMember, ZaddOutcome, ZsetEdge, compare, partition_rank};
 use crate::types::rng::Rng;
@@ -187,24 +190,25 @@ impl LargeZset {
         self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position as u32);
     }
 
-    /// The position of the member with a rank, which is about to be removed.
-    ///
-    /// Its neighbours are likely to follow, so they are prefetched in two stages: the entries of those two ranks away, and
-    /// the records of the nearest, whose entries the previous call prefetched.
+    /// The position of the member with a rank.
     pub(super) fn position_of_rank(&self, rank: usize) -> usize {
-        let (leaf, index) = self.ranking.leaf_of(rank).expect("the rank is below the length");
-        let neighbours = |distance: usize| {
-            let both = [index.wrapping_sub(distance), index + distance];
-            both.into_iter().filter_map(|index| leaf.get(index)).map(|&position| position as usize)
-        };
-        for position in neighbours(2) {
-            self.table.entries().prefetch_for_write(position);
-            self.scores.prefetch_for_write(position);
+        self.ranking.nth(rank).expect("the rank is below the length") as usize
+    }
+
+    /// Starts loading what the removal of the members with some ranks reads, if the set is too large for the caches.
+    pub(super) fn prefetch_removals(&self, ranks: Range<usize>) {
+        if !self.scores.has_pages() {
+            return;
         }
-        for position in neighbours(1) {
-            self.table.entries()[position].prefetch();
-        }
-        leaf[index] as usize
+        let mut positions: SmallVec<[usize; LOOK_AHEAD_COMMANDS_MAX]> = SmallVec::new();
+        self.ranking.walk(ranks, false, &mut |position| {
+            self.scores.prefetch_for_write(position as usize);
+            positions.push(position as usize);
+            true
+        });
+        // The last members take their places, which the order has to be told.
+        (self.len() - positions.len()..self.len()).for_each(|last| self.ranking.prefetch_leaf(self.scores[last]));
+        self.table.prefetch_removals(&positions);
     }
 
     /// Removes the member at a position, which has this rank, after `visit` has seen it.
@@ -217,9 +221,11 @@ impl LargeZset {
     fn remove_at(&mut self, hash: u64, position: usize, rank: Option<usize>) {
         let last = self.scores.len() - 1;
         let items = Items { table: &self.table, scores: &self.scores };
-        // The index arrives while the order is changed.
-        self.table.prefetch_positions(hash);
-        self.table.prefetch_for_removal();
+        if rank.is_none() {
+            // The index arrives while the order is changed. Removals by rank are prefetched in groups.
+            self.table.prefetch_positions(hash_of(items.member(last as u32)));
+            self.table.entries()[last.saturating_sub(1)].prefetch();
+        }
         self.ranking.remove_ranked(items, position as u32, rank);
         if position != last {
             self.ranking.rename(items, last as u32, position as u32);

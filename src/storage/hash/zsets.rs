@@ -9,6 +9,7 @@ use super::record::Payload;
 use super::slot_table::Large;
 use super::sorted::LargeZset;
 use super::{HashEngine, clock_of, compact_zset, database_mut};
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::storage::{Address, EncodingSettings, StorageError, StorageResult, ZsetEngine, ZsetRead};
 use crate::types::UnixMs;
@@ -121,6 +122,11 @@ impl ZsetEngine for HashEngine {
                 let count = ranks.len();
                 for done in 0..count {
                     let rank = if reverse { ranks.end - 1 - done } else { ranks.start };
+                    if count > 1 && done.is_multiple_of(LOOK_AHEAD_COMMANDS_MAX) {
+                        let group = LOOK_AHEAD_COMMANDS_MAX.min(count - done);
+                        let first = if reverse { rank + 1 - group } else { rank };
+                        zset.prefetch_removals(first..first + group);
+                    }
                     changes.remove_rank(zset, rank, &mut **removed.borrow_mut());
                 }
                 count

@@ -3,6 +3,15 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
+fn whole_doubles_are_read_exactly_at_every_length() {
+    for length in 1..=25 {
+        for digits in ["9".repeat(25), "0".repeat(25), "0090071992547409931234567".to_owned()] {
+            assert_eq!(parse_f64(&digits.as_bytes()[..length]), digits[..length].parse().ok());
+        }
+    }
+}
+
+#[test]
 fn signed_integers_are_strict() {
     for (text, value) in [
         ("0", 0),

@@ -2,6 +2,7 @@
 
 mod large_values;
 mod model;
+mod pops;
 mod snapshots;
 mod zsets;
 
@@ -68,6 +69,20 @@ fn strings_have_redis_encodings() {
     assert_eq!((encoding(&engine, "key"), get(&engine, "key").unwrap()), ("raw", b"123".to_vec()));
     append(&mut engine, "new", b"");
     assert_eq!((encoding(&engine, "new"), get(&engine, "new").unwrap()), ("raw", Vec::new()));
+}
+
+#[test]
+fn an_increment_keeps_a_live_expiry_and_leaves_other_values_alone() {
+    let (mut engine, later) = (engine(), UnixMs(NOW.0 + 1));
+    engine.set_string(at("key"), b"5", Expiry::At(NOW), NOW).unwrap();
+    assert_eq!(engine.increment(at("key"), -7, NOW), Some(-2));
+    assert_eq!(engine.meta(at("key"), NOW).unwrap().unwrap().expires_at, Some(NOW));
+    assert_eq!(engine.increment(at("key"), i64::MAX, later), Some(i64::MAX));
+    assert_eq!((engine.len(DB), engine.expires(DB)), (1, 0));
+    assert_eq!(engine.increment(at("key"), 1, later), None);
+    assert_eq!(get(&engine, "key").unwrap(), i64::MAX.to_string().as_bytes());
+    append(&mut engine, "edited", b"1");
+    assert_eq!(engine.increment(at("edited"), 1, NOW), None);
 }
 
 #[test]

@@ -146,6 +146,7 @@ fn change(
         }
         ("hash", 0..4) => engine.set_field_expiry(at, first, time, now).map(text),
         ("hash", _) => engine.hash_remove(at, &elements, now).map(text),
+        ("set", 0..3) => engine.set_pop(at, rng, now, &mut |member| seen.push(member.to_vec())).map(text),
         ("set", _) => engine.set_remove(at, &elements, now).map(text),
         ("zset", 0..4) => engine.zset_remove(at, &elements, now).map(text),
         ("zset", way) => {
