@@ -19,3 +19,4 @@ pub mod socket;
 pub mod stream;
 mod tracking;
 pub mod waiter;
+mod waiting;

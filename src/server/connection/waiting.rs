@@ -1,0 +1,193 @@
+//! A connection between two turns: it waits for its socket, for a command or for the end of a pause, and reads what arrives.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+
+use tokio::io::AsyncReadExt;
+
+use super::buffers::fresh_buffer;
+use super::serve::Connection;
+use super::socket::End;
+use crate::limits::{INPUT_ROOM_FACTOR, READ_CHUNK_BYTES, UNAUTHENTICATED_QUERY_MAX_BYTES};
+use crate::server::dispatch::dispatcher::drops_replies;
+use crate::server::replies::Pending;
+
+impl Connection {
+    /// Waits for something and looks after the client meanwhile. `Err` when the connection ends first.
+    pub(super) async fn attend<T>(
+        &mut self,
+        work: &mut Pin<Box<dyn Future<Output = T> + Send + '_>>,
+    ) -> Result<T, End> {
+        self.note_buffers();
+        std::future::poll_fn(|cx| {
+            if let Poll::Ready(done) = work.as_mut().poll(cx) {
+                return Poll::Ready(Ok(done));
+            }
+            let may_wait_for_ever = self.session.client.waits.load(Ordering::Relaxed);
+            self.poll_client(cx, may_wait_for_ever).map(Err)
+        })
+        .await
+    }
+
+    /// Waits for a command and appends its reply. If the client is killed or goes away meanwhile, the command goes on
+    /// without it, unless it is one that waits for a key to have something.
+    pub(super) async fn finish_command(&mut self, mut pending: Pending) -> Result<(), End> {
+        let reply = match self.attend(&mut pending).await {
+            Ok(reply) => reply,
+            Err(end) => {
+                let waiter = self.session.client.waiter.lock().clone();
+                let Some(waiter) = waiter else {
+                    tokio::spawn(pending);
+                    return Err(end);
+                };
+                // Who sends nothing more may still read. What there was for the client already is its own.
+                waiter.end(false);
+                let reply = pending.await;
+                if !waiter.is_served() {
+                    return Err(end);
+                }
+                reply
+            }
+        };
+        if !drops_replies(&mut self.session) {
+            self.socket.output.push(reply.bytes);
+        }
+        Ok(())
+    }
+
+    /// Waits until a pause of clients may be over.
+    pub(super) async fn wait_unpaused(&mut self) -> Result<(), End> {
+        self.note_buffers();
+        let server = Arc::clone(&self.server);
+        let mut over = std::pin::pin!(server.wait_unpaused());
+        std::future::poll_fn(|cx| match over.as_mut().poll(cx) {
+            Poll::Ready(()) => Poll::Ready(Ok(())),
+            Poll::Pending => self.poll_client(cx, true).map(Err),
+        })
+        .await
+    }
+
+    /// Looks after a client that waits for something: sends what it takes. Ready when the connection ends; that the client
+    /// goes away shows only if its socket is read, and what it sends is kept then.
+    fn poll_client(&mut self, cx: &mut Context<'_>, reads: bool) -> Poll<End> {
+        if reads && self.socket.is_dead {
+            return Poll::Ready(End::Gone);
+        }
+        while self.session.client.mailbox.poll_poked(cx).is_ready() {
+            if self.session.client.is_killed() {
+                return Poll::Ready(End::Closed);
+            }
+            if self.socket.output.unsent() > 0
+                && let Err(end) = self.socket.enforce_limits()
+            {
+                return Poll::Ready(end);
+            }
+        }
+        if reads && self.session.client.inbox.has_pushes() && !self.session.holds_pushes() {
+            self.session.take_pushes(&self.server, &mut self.socket.output);
+            if let Err(end) = self.flush() {
+                return Poll::Ready(end);
+            }
+            self.note_buffers();
+        }
+        if let Poll::Ready(end) = self.socket.poll_send(cx) {
+            return Poll::Ready(end);
+        }
+        while reads && self.socket.stream.poll_read_ready(cx).is_ready() {
+            match self.poll_fill(cx) {
+                Poll::Ready(Ok(())) => self.note_buffers(),
+                Poll::Ready(Err(end)) => return Poll::Ready(end),
+                Poll::Pending => break,
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Waits until there is something to read or to show, and sends meanwhile what the client takes.
+    pub(super) async fn wait(&mut self) -> Result<(), End> {
+        loop {
+            self.note_buffers();
+            let wants_write = self.socket.output.unsent() > 0;
+            let (mut poked, mut writable, mut read) = (false, false, false);
+            std::future::poll_fn(|cx| {
+                poked = self.session.client.mailbox.poll_poked(cx).is_ready();
+                writable = wants_write && self.socket.stream.poll_write_ready(cx).is_ready();
+                // A buffer is taken only when there is something to read into it.
+                if self.socket.stream.poll_read_ready(cx).is_ready() {
+                    match self.poll_fill(cx) {
+                        Poll::Ready(Err(end)) => return Poll::Ready(Err(end)),
+                        filled => read = filled.is_ready(),
+                    }
+                }
+                if poked || writable || read || self.socket.is_dead { Poll::Ready(Ok(())) } else { Poll::Pending }
+            })
+            .await?;
+            if writable {
+                self.socket.note_activity();
+                self.flush()?;
+            }
+            if self.socket.is_dead && !read {
+                return Err(End::Gone);
+            }
+            let client = &self.session.client;
+            if read || client.is_killed() || client.monitor.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            if client.inbox.has_pushes() {
+                // Publishers that are ready go first, so that one write has all their messages.
+                tokio::task::yield_now().await;
+                self.session.take_pushes(&self.server, &mut self.socket.output);
+                self.flush()?;
+            } else {
+                self.socket.look_after()?;
+            }
+        }
+    }
+
+    /// Reads what has come. A short read tells the runtime that the socket is empty, so that the
+    /// next wait needs no system call to find that out.
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
+        if self.input.capacity() == 0 {
+            self.input = fresh_buffer();
+        }
+        self.drop_consumed();
+        // A large argument is given room as it arrives, not for what was announced. Room that is not
+        // filled costs no memory, every move to a larger place leaves the smaller one to be reclaimed.
+        if self.input.capacity() - self.input.len() < READ_CHUNK_BYTES {
+            let wanted = self.parser.wanted().unwrap_or(0).min(self.input.len() * (INPUT_ROOM_FACTOR - 1));
+            self.input.reserve(wanted.max(READ_CHUNK_BYTES));
+        }
+        let read = std::pin::pin!(self.socket.stream.read_buf(&mut self.input)).poll(cx);
+        match read {
+            Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Gone)),
+            Poll::Ready(Ok(count)) => {
+                let stats = &self.server.stats;
+                stats.bytes_in.fetch_add(count as u64, Ordering::Relaxed);
+                stats.reads.fetch_add(1, Ordering::Relaxed);
+                self.session.client.bytes_in.fetch_add(count as u64, Ordering::Relaxed);
+            }
+            Poll::Ready(Err(error)) => {
+                tracing::debug!(client = %self.session.client.peer, %error, "reading from a client failed");
+                return Poll::Ready(Err(End::Gone));
+            }
+            Poll::Pending => {
+                self.release_input();
+                return Poll::Pending;
+            }
+        }
+        let kept = self.input.len();
+        if kept > self.server.limits.query_bytes.load(Ordering::Relaxed)
+            || (kept > UNAUTHENTICATED_QUERY_MAX_BYTES && !self.server.admits(&self.session.client))
+        {
+            if let Some(unsaid) = self.server.may_say(&self.session.client) {
+                tracing::warn!(client = %self.session.client.peer, unsaid, "closing a client that exceeded the query buffer limit");
+            }
+            self.server.stats.query_limit_disconnections.fetch_add(1, Ordering::Relaxed);
+            return Poll::Ready(Err(End::Gone));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
