@@ -111,13 +111,13 @@ fn write_process(page: &mut Exposition, server: &Server) {
             "Authentication attempts with a wrong username or password.",
             &stats.auth_failures,
         ),
-        ("network_received_bytes_total", "Bytes received from clients.", &stats.bytes_in),
-        ("network_sent_bytes_total", "Bytes sent to clients.", &stats.bytes_out),
         ("tls_failed_handshakes_total", "Failed TLS handshakes with clients.", &tls.failed_handshakes),
         ("tls_failed_reloads_total", "Failed TLS certificate reloads.", &tls.failed_reloads),
     ] {
         page.single(name, help, value.load(Relaxed));
     }
+    page.single("network_received_bytes_total", "Bytes received from clients.", stats.bytes_in.sum());
+    page.single("network_sent_bytes_total", "Bytes sent to clients.", stats.bytes_out.sum());
     let expiries = tls.expiries().into_iter().filter_map(|(file, expiry)| Some((file, expiry?.unix_seconds)));
     page.labelled(
         "tls_expiry_time_seconds",

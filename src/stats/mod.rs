@@ -19,6 +19,7 @@ pub mod process;
 pub mod scripts;
 pub mod scrub;
 pub mod slowlog;
+pub mod striped;
 pub mod traffic;
 pub mod waits;
 

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::striped::StripedCounter;
+
 /// Samples over which the momentary rates are averaged.
 const RATE_SAMPLES: usize = 16;
 
@@ -17,13 +19,13 @@ pub struct Stats {
     /// Commands processed.
     pub commands: AtomicU64,
     /// Bytes received.
-    pub bytes_in: AtomicU64,
+    pub bytes_in: StripedCounter,
     /// Bytes sent.
-    pub bytes_out: AtomicU64,
+    pub bytes_out: StripedCounter,
     /// Reads from sockets.
-    pub reads: AtomicU64,
+    pub reads: StripedCounter,
     /// Writes to sockets.
-    pub writes: AtomicU64,
+    pub writes: StripedCounter,
     /// Clients closed because they did not read their replies.
     pub output_limit_disconnections: AtomicU64,
     /// Clients closed because of `maxmemory-clients`.
@@ -98,7 +100,7 @@ impl Rate {
 impl Stats {
     /// Takes a sample of the rates; called ten times a second.
     pub fn sample_rates(&self, now_ms: i64) {
-        let values = [&self.commands, &self.bytes_in, &self.bytes_out].map(|counter| counter.load(Ordering::Relaxed));
+        let values = [self.commands.load(Ordering::Relaxed), self.bytes_in.sum(), self.bytes_out.sum()];
         let mut rates = self.rates.lock();
         for (rate, value) in rates.iter_mut().zip(values) {
             rate.sample(value, now_ms);
@@ -116,10 +118,6 @@ impl Stats {
             &self.connections,
             &self.rejected_connections,
             &self.commands,
-            &self.bytes_in,
-            &self.bytes_out,
-            &self.reads,
-            &self.writes,
             &self.output_limit_disconnections,
             &self.evicted_clients,
             &self.query_limit_disconnections,
@@ -130,6 +128,9 @@ impl Stats {
             &self.denied_databases,
         ] {
             counter.store(0, Ordering::Relaxed);
+        }
+        for counter in [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes] {
+            counter.reset();
         }
         *self.rates.lock() = Default::default();
     }

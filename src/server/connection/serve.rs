@@ -125,13 +125,13 @@ impl Connection {
     async fn serve(&mut self) -> End {
         // Since when no step is sure to have let others have a turn.
         let mut turn_began = None;
-        // All threads would contend for its count if each turn had a clone.
-        let server = Arc::clone(&self.server);
+        // All threads would contend for their counts if each turn had clones.
+        let (server, mut router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         loop {
             let step = if turn_began.is_some_and(|began| self.is_turn_over(began)) {
                 Step::Yield
             } else {
-                self.process(&server)
+                self.process(&server, &mut router)
             };
             turn_began = self.may_keep_turn(&step).then(|| turn_began.unwrap_or_else(clock::instant));
             let done = match step {
@@ -171,8 +171,8 @@ impl Connection {
         self.socket.output.unsent() >= OUTPUT_TURN_BYTES || began.elapsed().as_nanos() >= TURN_MAX_NS.into()
     }
 
-    /// Takes care of complete requests in the input, as far as that goes without waiting.
-    fn process(&mut self, server: &Arc<Server>) -> Step {
+    /// Takes care of complete requests in the input, as far as that goes without waiting. `router` is the same as the connection's.
+    fn process(&mut self, server: &Arc<Server>, router: &mut Arc<Router>) -> Step {
         if self.server.client_memory.is_limited() {
             self.note_buffers();
         }
@@ -188,10 +188,12 @@ impl Connection {
             return Step::Drained;
         }
         if self.batches.is_empty() {
-            server.routing.refresh(&mut self.router);
+            server.routing.refresh(router);
+            if !Arc::ptr_eq(router, &self.router) {
+                self.router = Arc::clone(router);
+            }
         }
-        let router = Arc::clone(&self.router);
-        let mut dispatcher = Dispatcher::new(server, &router, now);
+        let mut dispatcher = Dispatcher::new(server, router, now);
         let replies_max_bytes = server.limits.replies_max_bytes.load(Ordering::Relaxed);
         self.socket.output.limit(replies_max_bytes);
         self.socket.make_room();

@@ -82,8 +82,8 @@ impl Socket {
                 Ok(count) => {
                     self.output.advance(count, recycle);
                     let stats = &self.server.stats;
-                    stats.bytes_out.fetch_add(count as u64, Ordering::Relaxed);
-                    stats.writes.fetch_add(1, Ordering::Relaxed);
+                    stats.bytes_out.add(count as u64);
+                    stats.writes.add(1);
                     self.client.bytes_out.fetch_add(count as u64, Ordering::Relaxed);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

@@ -165,8 +165,8 @@ impl Connection {
             Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Gone)),
             Poll::Ready(Ok(count)) => {
                 let stats = &self.server.stats;
-                stats.bytes_in.fetch_add(count as u64, Ordering::Relaxed);
-                stats.reads.fetch_add(1, Ordering::Relaxed);
+                stats.bytes_in.add(count as u64);
+                stats.reads.add(1);
                 self.session.client.bytes_in.fetch_add(count as u64, Ordering::Relaxed);
             }
             Poll::Ready(Err(error)) => {

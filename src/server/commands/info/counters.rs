@@ -18,8 +18,8 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     out.field("total_connections_received", stats.connections.load(Relaxed));
     out.field("total_commands_processed", stats.commands.load(Relaxed));
     out.field("instantaneous_ops_per_sec", commands_rate);
-    out.field("total_net_input_bytes", stats.bytes_in.load(Relaxed));
-    out.field("total_net_output_bytes", stats.bytes_out.load(Relaxed));
+    out.field("total_net_input_bytes", stats.bytes_in.sum());
+    out.field("total_net_output_bytes", stats.bytes_out.sum());
     out.zeros(&["total_net_repl_input_bytes", "total_net_repl_output_bytes"]);
     out.field("instantaneous_input_kbps", kilobytes(in_rate));
     out.field("instantaneous_output_kbps", kilobytes(out_rate));
@@ -60,8 +60,8 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     out.zeros(&["unexpected_error_replies"]);
     out.field("total_error_replies", shard.errors.total());
     out.zeros(&["dump_payload_sanitizations"]);
-    out.field("total_reads_processed", stats.reads.load(Relaxed));
-    out.field("total_writes_processed", stats.writes.load(Relaxed));
+    out.field("total_reads_processed", stats.reads.sum());
+    out.field("total_writes_processed", stats.writes.sum());
     out.zeros(&["io_threaded_reads_processed", "io_threaded_writes_processed"]);
     out.field("client_query_buffer_limit_disconnections", stats.query_limit_disconnections.load(Relaxed));
     out.field("client_output_buffer_limit_disconnections", stats.output_limit_disconnections.load(Relaxed));

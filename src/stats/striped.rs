@@ -1,0 +1,57 @@
+//! A counter that many threads add to without contending for one cache line.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// Threads beyond this number share stripes.
+const STRIPES: usize = 16;
+
+/// Processors fetch cache lines in pairs.
+#[derive(Default)]
+#[repr(align(128))]
+struct Stripe(AtomicU64);
+
+/// A sum that is added to often and read seldom.
+#[derive(Default)]
+pub struct StripedCounter(Box<[Stripe; STRIPES]>);
+
+impl StripedCounter {
+    /// Adds to the calling thread's stripe.
+    #[inline]
+    pub fn add(&self, amount: u64) {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local! {
+            static THREAD: usize = THREADS.fetch_add(1, Relaxed);
+        }
+        self.0[THREAD.with(|thread| thread % STRIPES)].0.fetch_add(amount, Relaxed);
+    }
+
+    /// The total of all threads.
+    pub fn sum(&self) -> u64 {
+        self.0.iter().fold(0, |sum, stripe| sum.wrapping_add(stripe.0.load(Relaxed)))
+    }
+
+    /// Sets it to zero.
+    pub fn reset(&self) {
+        self.0.iter().for_each(|stripe| stripe.0.store(0, Relaxed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_threads_than_stripes_are_all_counted_and_reset() {
+        let counter = StripedCounter::default();
+        std::thread::scope(|scope| {
+            for _ in 0..2 * STRIPES {
+                scope.spawn(|| (0..100).for_each(|_| counter.add(3)));
+            }
+        });
+        assert_eq!(counter.sum(), 2 * STRIPES as u64 * 300);
+        assert!(counter.0.iter().filter(|stripe| stripe.0.load(Relaxed) > 0).count() > 1);
+        counter.reset();
+        assert_eq!(counter.sum(), 0);
+    }
+}
