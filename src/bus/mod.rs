@@ -16,6 +16,8 @@
 //! | `outbox` | the bounded queue before a connection's writer, which writes all there is at once |
 //! | `link` | the side that dials |
 //! | `inbound` | the side that is dialled |
+//! | `error` | why a call has no answer |
+//! | `status`, `strangers` | what is told of connections, and of those that were refused |
 //!
 //! # Who may talk
 //! Nodes that have a secret in common, and with TLS a certificate of the cluster's authority. Where there is neither, whoever reaches the
@@ -39,6 +41,7 @@
 //! [`BusError::Timeout`] mean that nobody knows. Nothing is sent twice. Requests of one connection *begin*
 //! in the order in which they were sent: the first step of their handling is taken one after the other.
 
+mod error;
 mod frame;
 mod greeting;
 mod inbound;
@@ -47,11 +50,13 @@ mod lobby;
 mod outbox;
 mod secret;
 mod socket;
+mod status;
+mod strangers;
 mod stream;
 mod tls;
 
 use std::any::Any;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -68,20 +73,23 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use error::BusError;
 pub use frame::Body;
 pub use link::PendingCall;
 pub(crate) use lobby::Lobby;
 pub use outbox::Urgency;
 pub use secret::Secrets;
 pub use socket::Listener;
+pub use status::PeerStats;
 pub use tls::{Tls, TlsError};
 
-use crate::level::Level;
-use crate::limits::{BUS_STRANGERS_LOGGED_MAX, SNAPSHOT_DEFAULT_BYTES_PER_SECOND};
+use crate::limits::SNAPSHOT_DEFAULT_BYTES_PER_SECOND;
 use crate::types::NodeId;
+use error::PANICKED;
 use greeting::{Binding, Own};
 use inbound::Inbound;
 use link::Link;
+use strangers::Strangers;
 
 /// The services of raft; see `raft::peers`. Other layers number theirs from [`SERVICE_FIRST_FREE`].
 pub(crate) mod services {
@@ -159,62 +167,6 @@ impl From<NodeId> for Target {
     }
 }
 
-/// Why a call has no answer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BusError {
-    /// The peer cannot be connected to. The request was not sent.
-    #[error("cannot connect to {0}")]
-    Unreachable(String),
-    /// Nobody said where the node is. The request was not sent.
-    #[error("the address of node {0} is not known")]
-    NoAddress(u64),
-    /// Who answers there is not who was meant. The request was not sent.
-    #[error("handshake failed: {0}")]
-    Stranger(String),
-    /// The connection broke. Whether the request was handled is unknown.
-    #[error("connection lost")]
-    Disconnected,
-    /// There was no answer in time. Whether the request was handled is unknown.
-    #[error("the request timed out")]
-    Timeout,
-    /// The peer's service said no.
-    #[error("refused: {0}")]
-    Refused(String),
-    /// The peer's service panicked. Whether the request was handled is unknown.
-    #[error("internal error on the peer: {PANICKED}")]
-    Panicked,
-    /// The peer has no such service, or not for this node. The request was not handled.
-    #[error("service unavailable: {0}")]
-    Unserved(String),
-    /// The request is longer than a frame may be. It was not sent.
-    #[error("the request is too large")]
-    TooLarge,
-    /// This bus has been shut down.
-    #[error("the bus is closed")]
-    Closed,
-}
-
-impl BusError {
-    /// The request certainly was not handled.
-    pub fn is_unsent(&self) -> bool {
-        match self {
-            BusError::Unreachable(_)
-            | BusError::NoAddress(_)
-            | BusError::Stranger(_)
-            | BusError::Unserved(_)
-            | BusError::TooLarge => true,
-            BusError::Disconnected
-            | BusError::Timeout
-            | BusError::Refused(_)
-            | BusError::Panicked
-            | BusError::Closed => false,
-        }
-    }
-}
-
-/// The refusal that stands for [`BusError::Panicked`]. Released nodes match this text, so it must not change.
-const PANICKED: &str = "the request's handler panicked";
-
 /// A request as a service sees it.
 #[derive(Clone, Debug)]
 pub struct Incoming {
@@ -261,31 +213,6 @@ pub struct BusOptions {
     pub secrets: Secrets,
 }
 
-/// One connection, for INFO and CLUSTER LINKS.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerStats {
-    /// Who is at the other end; `None` while not connected to an address.
-    pub node: Option<NodeId>,
-    /// Where.
-    pub address: String,
-    /// What the connection is for.
-    pub class: Class,
-    /// The peer dialled it.
-    pub is_inbound: bool,
-    /// How long it has been connected; `None` when it is not.
-    pub connected_for: Option<Duration>,
-    /// Bytes received, over all connections of this link.
-    pub bytes_in: u64,
-    /// Bytes sent, over all connections of this link.
-    pub bytes_out: u64,
-    /// Frames received, or parts of large ones, over all connections of this link.
-    pub frames_in: u64,
-    /// Frames sent, over all connections of this link.
-    pub frames_out: u64,
-    /// Bytes that wait to be sent.
-    pub queued_bytes: u64,
-}
-
 /// Who this node is to others.
 #[derive(Clone, Copy)]
 struct Identity {
@@ -308,18 +235,6 @@ struct Shared {
     strangers: Mutex<Strangers>,
     tls: Option<Tls>,
     secrets: Secrets,
-}
-
-/// Who was refused since when, and why.
-struct Strangers {
-    since: Instant,
-    named: HashSet<(String, String)>,
-}
-
-impl Default for Strangers {
-    fn default() -> Self {
-        Self { since: Instant::now(), named: HashSet::new() }
-    }
 }
 
 impl Shared {
@@ -350,24 +265,6 @@ impl Shared {
     fn service(&self, number: u8, is_member: bool) -> Option<Service> {
         let services = self.services.read();
         services.get(&number).filter(|service| is_member || service.is_for_guests).cloned()
-    }
-
-    /// Says once who was refused and why; again only after many others, and not within an hour.
-    fn log_stranger(&self, address: &str, why: &str) {
-        const HOUR: Duration = Duration::from_secs(3600);
-        const WHY_MAX_CHARS: usize = 400;
-        // Some of it may be the stranger's words: they make no lines, and other numbers are no other reason.
-        let why: String =
-            why.chars().take(WHY_MAX_CHARS).map(|char| if char.is_control() { ' ' } else { char }).collect();
-        let reason = why.replace(|char: char| char.is_ascii_digit(), "");
-        let mut strangers = self.strangers.lock();
-        if strangers.named.len() >= BUS_STRANGERS_LOGGED_MAX && strangers.since.elapsed() >= HOUR {
-            *strangers = Strangers::default();
-        }
-        let has_room = strangers.named.len() < BUS_STRANGERS_LOGGED_MAX;
-        if has_room && strangers.named.insert((address.to_owned(), reason)) {
-            tracing::warn!(%address, %why, "bus connection refused; repeats are not logged");
-        }
     }
 
     fn add_inbound(&self, inbound: &Arc<Inbound>) {
@@ -498,16 +395,6 @@ impl Bus {
         nodes
     }
 
-    /// The nodes to which this one has dialled a connection that is open, with their addresses.
-    pub fn dialled(&self) -> BTreeMap<NodeId, String> {
-        let links = self.shared.links.read();
-        let open = links.iter().filter_map(|((target, _), link)| match target {
-            Target::Node(node) => link.connected().map(|_| *node),
-            Target::Address(_) => None,
-        });
-        open.filter_map(|node| Some((node, self.address(node)?))).collect()
-    }
-
     /// Forgets the address of a node that has left the cluster. Open connections to it stay until they end.
     pub fn forget(&self, node: NodeId) {
         self.shared.addresses.write().remove(&node);
@@ -625,74 +512,6 @@ impl Bus {
     /// Ready when the queue to a peer is below its bound.
     pub fn poll_room(&self, target: &Target, class: Class, context: &mut Context<'_>) -> Poll<()> {
         self.link(target, class).poll_room(context)
-    }
-
-    /// All connections, and those that were.
-    pub fn peers(&self) -> Vec<PeerStats> {
-        let mut stats = BTreeMap::new();
-        for ((target, class), link) in self.shared.links.read().iter() {
-            let connected = link.connected();
-            let node = match target {
-                Target::Node(node) => Some(*node),
-                Target::Address(_) => connected.map(|(_, peer)| peer.node),
-            };
-            let peer = PeerStats {
-                node,
-                address: self.shared.address_of(target).unwrap_or_default(),
-                class: *class,
-                is_inbound: false,
-                connected_for: connected.map(|(since, _)| since),
-                bytes_in: link.counters.bytes_in.load(Relaxed),
-                bytes_out: link.counters.bytes_out.load(Relaxed),
-                frames_in: link.counters.frames_in.load(Relaxed),
-                frames_out: link.counters.frames_out.load(Relaxed),
-                queued_bytes: link.queued_bytes() as u64,
-            };
-            stats.insert((target.clone(), *class), peer);
-        }
-        let inbound = self.shared.inbound.lock();
-        let inbound = inbound.iter().map(|inbound| PeerStats {
-            node: Some(inbound.node),
-            address: inbound.address.to_string(),
-            class: inbound.class,
-            is_inbound: true,
-            connected_for: Some(inbound.since.elapsed()),
-            bytes_in: inbound.counters.bytes_in.load(Relaxed),
-            bytes_out: inbound.counters.bytes_out.load(Relaxed),
-            frames_in: inbound.counters.frames_in.load(Relaxed),
-            frames_out: inbound.counters.frames_out.load(Relaxed),
-            queued_bytes: inbound.queued_bytes() as u64,
-        });
-        stats.into_values().chain(inbound).collect()
-    }
-
-    /// The newest feature level that a node's build knows; `None` while this node is not connected to it.
-    pub fn newest_level_of(&self, node: NodeId) -> Option<Level> {
-        let links = self.shared.links.read();
-        let of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));
-        // The node may have been restarted with another build, and an old connection not be given up yet.
-        let newest = of_node.filter_map(|(_, link)| link.connected()).min_by_key(|&(age, _)| age);
-        newest.map(|(_, peer)| peer.newest_level)
-    }
-
-    /// Whether this node has tried to dial another and has no connection that it dialled.
-    pub fn is_out_of_reach(&self, node: NodeId) -> bool {
-        let links = self.shared.links.read();
-        let mut of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node)).peekable();
-        of_node.peek().is_some() && of_node.all(|(_, link)| link.connected().is_none())
-    }
-
-    /// The other node that answers at a node's address, as the last call of a class has found.
-    pub fn found_instead_of(&self, node: NodeId, class: Class) -> Option<NodeId> {
-        self.shared.links.read().get(&(Target::Node(node), class))?.wrong_node()
-    }
-
-    /// Whether there is a connection to a node, in either direction.
-    pub fn is_connected(&self, node: NodeId) -> bool {
-        let links = self.shared.links.read();
-        let mut of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));
-        of_node.any(|(_, link)| link.connected().is_some())
-            || self.shared.inbound.lock().iter().any(|inbound| inbound.node == node && inbound.is_alive())
     }
 
     /// Bytes per second at which this node sends snapshots, all together.

@@ -1,0 +1,41 @@
+//! The log of refused connections, which strangers cannot flood.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Shared;
+use crate::limits::BUS_STRANGERS_LOGGED_MAX;
+
+/// Who was refused since when, and why.
+pub(super) struct Strangers {
+    since: Instant,
+    named: HashSet<(String, String)>,
+}
+
+impl Default for Strangers {
+    fn default() -> Self {
+        Self { since: Instant::now(), named: HashSet::new() }
+    }
+}
+
+impl Shared {
+    /// Says once who was refused and why; again only after many others, and not within an hour.
+    pub(super) fn log_stranger(&self, address: &str, why: &str) {
+        const HOUR: Duration = Duration::from_secs(3600);
+        const WHY_MAX_CHARS: usize = 400;
+        // Some of it may be the stranger's words: they make no lines, and other numbers are no other reason.
+        let why: String =
+            why.chars().take(WHY_MAX_CHARS).map(|char| if char.is_control() { ' ' } else { char }).collect();
+        let reason = why.replace(|char: char| char.is_ascii_digit(), "");
+        let mut strangers = self.strangers.lock();
+        if strangers.named.len() >= BUS_STRANGERS_LOGGED_MAX && strangers.since.elapsed() >= HOUR {
+            *strangers = Strangers::default();
+        }
+        let has_room = strangers.named.len() < BUS_STRANGERS_LOGGED_MAX;
+        if has_room && strangers.named.insert((address.to_owned(), reason)) {
+            tracing::warn!(%address, %why, "bus connection refused; repeats are not logged");
+        }
+    }
+}
