@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::frame::{Body, Header, Kind, OutFrame};
 use super::greeting::{self, GREETING_MAX_BYTES, GreetingError, Peer};
-use super::link::{AbortOnDrop, Counters};
+use super::link::Counters;
 use super::lobby::Lobby;
 use super::outbox::{Outbox, Urgency, write_frames};
 use super::socket::{Listener, Socket};
@@ -265,6 +265,9 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             if !service.takes_place {
                 break None;
             }
+            if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
+                break Some(place);
+            }
             tokio::select! {
                 place = Arc::clone(&places).acquire_owned() => break Some(place.expect("the semaphore is never closed")),
                 // Nobody reads pings meanwhile, and the other is not to take this node for dead. If nothing ends for so long, a new
@@ -282,6 +285,23 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             }
             drop(place);
         });
+    }
+}
+
+/// A task that ends with its owner.
+struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
+
+impl<T> Future for AbortOnDrop<T> {
+    type Output = Result<T, tokio::task::JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(context)
+    }
+}
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 

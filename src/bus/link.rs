@@ -5,7 +5,7 @@
 //! dials. A connection on which an answer is due but nothing arrives, not even the answer to a ping, is
 //! given up: TCP alone takes minutes to notice that the other side is gone.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -66,7 +66,7 @@ pub(super) struct Counters {
 
 #[derive(Default)]
 struct State {
-    pending: HashMap<u64, oneshot::Sender<Reply>>,
+    pending: BTreeMap<u64, oneshot::Sender<Reply>>,
     last_request: u64,
     is_running: bool,
     connected: Option<(Instant, Peer)>,
@@ -86,6 +86,14 @@ impl State {
     /// Something has come from the peer. What is unanswered is waited for anew.
     fn note_sign_of_life(&mut self) {
         self.silent_since = (!self.pending.is_empty()).then(Instant::now);
+    }
+
+    /// Leaves out of the peer's silence a time in which the link's task did not run, as behind a long command.
+    fn excuse(&mut self, absence: Duration) {
+        let now = Instant::now();
+        for since in [&mut self.silent_since, &mut self.writing].into_iter().flatten() {
+            *since = now.min(*since + absence);
+        }
     }
 }
 
@@ -162,7 +170,7 @@ impl Link {
                 });
             }
             state.is_running = true;
-            shared.runtime.spawn(Arc::clone(self).run(Arc::clone(shared)));
+            shared.runtime_for(self.class).spawn(Arc::clone(self).run(Arc::clone(shared)));
         }
         Ok(state)
     }
@@ -247,8 +255,6 @@ impl Link {
             state.connected = Some((Instant::now(), peer));
             state.note_sign_of_life();
         }
-        // Its own task, so that neither direction waits for the other; ended with this one.
-        let reading = AbortOnDrop(tokio::spawn(Arc::clone(self).read(reader)));
         let writing = async {
             while let Some(frames) = self.outbox.take().await {
                 self.counters.frames_out.fetch_add(frames.len() as u64, Relaxed);
@@ -268,8 +274,9 @@ impl Link {
             }
             io::ErrorKind::NotConnected.into()
         };
+        // One task: whatever holds up the reader holds up the watch too, which then does not blame the peer.
         let error = tokio::select! {
-            error = reading => error.unwrap_or_else(io::Error::other),
+            error = self.read(reader) => error,
             error = writing => error,
             () = self.watch() => io::ErrorKind::TimedOut.into(),
         };
@@ -312,7 +319,7 @@ impl Link {
     }
 
     /// Answers why there is nothing more to read.
-    async fn read(self: Arc<Self>, mut reader: FrameReader<tokio::io::ReadHalf<BusStream>>) -> io::Error {
+    async fn read(&self, mut reader: FrameReader<tokio::io::ReadHalf<BusStream>>) -> io::Error {
         loop {
             let heard = |count: usize| {
                 self.counters.bytes_in.fetch_add(count as u64, Relaxed);
@@ -357,9 +364,11 @@ impl Link {
     /// Ends when the peer has been silent for too long.
     async fn watch(&self) {
         loop {
-            tokio::time::sleep(WATCH_INTERVAL).await;
+            let due = Instant::now() + WATCH_INTERVAL;
+            tokio::time::sleep_until(due).await;
             let silence = {
-                let state = self.state.lock();
+                let mut state = self.state.lock();
+                state.excuse(due.elapsed());
                 if state.writing.is_some_and(|since| since.elapsed() > STALLED_WRITE_MAX) {
                     return;
                 }
@@ -378,23 +387,6 @@ impl Link {
     }
 }
 
-/// A task that ends with its owner.
-pub(super) struct AbortOnDrop<T>(pub(super) tokio::task::JoinHandle<T>);
-
-impl<T> Future for AbortOnDrop<T> {
-    type Output = Result<T, tokio::task::JoinError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context)
-    }
-}
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// A request that was sent; yields the answer. Dropped, it forgets the answer.
 pub struct PendingCall {
     receiver: oneshot::Receiver<Reply>,
@@ -406,7 +398,10 @@ impl Future for PendingCall {
     type Output = Reply;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
-        Pin::new(&mut self.receiver).poll(context).map(|reply| reply.unwrap_or(Err(BusError::Disconnected)))
+        let reply = std::task::ready!(Pin::new(&mut self.receiver).poll(context));
+        // The link has forgotten the request.
+        self.link = Weak::new();
+        Poll::Ready(reply.unwrap_or(Err(BusError::Disconnected)))
     }
 }
 

@@ -56,7 +56,7 @@ mod stream;
 mod tls;
 
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -223,14 +223,16 @@ struct Identity {
 struct Shared {
     /// Where connections are served, whoever makes them.
     runtime: Handle,
+    /// Where the connections of [`Class::Forward`] that this node dials are served instead.
+    forward_runtime: OnceLock<Handle>,
     identity: RwLock<Identity>,
     /// Counts the changes of identity. All connections end at a change.
     changes: watch::Sender<u64>,
     closed: std::sync::atomic::AtomicBool,
-    services: RwLock<HashMap<u8, Service>>,
-    addresses: RwLock<HashMap<NodeId, String>>,
-    overrides: RwLock<HashMap<NodeId, String>>,
-    links: RwLock<HashMap<(Target, Class), Arc<Link>>>,
+    services: RwLock<BTreeMap<u8, Service>>,
+    addresses: RwLock<BTreeMap<NodeId, String>>,
+    overrides: RwLock<BTreeMap<NodeId, String>>,
+    links: RwLock<BTreeMap<(Target, Class), Arc<Link>>>,
     inbound: Mutex<Vec<Arc<Inbound>>>,
     strangers: Mutex<Strangers>,
     tls: Option<Tls>,
@@ -240,6 +242,11 @@ struct Shared {
 impl Shared {
     fn is_closed(&self) -> bool {
         self.closed.load(Relaxed)
+    }
+
+    /// Where a connection that this node dials is served.
+    fn runtime_for(&self, class: Class) -> &Handle {
+        self.forward_runtime.get().filter(|_| class == Class::Forward).unwrap_or(&self.runtime)
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
@@ -309,6 +316,7 @@ impl Bus {
         let local_address = listener.local_addr()?;
         let shared = Arc::new(Shared {
             runtime: Handle::current(),
+            forward_runtime: OnceLock::new(),
             identity: RwLock::new(Identity { cluster, node }),
             changes: watch::Sender::new(0),
             closed: Default::default(),
@@ -342,6 +350,12 @@ impl Bus {
     /// The runtime it was started on: its own tasks belong there, and those of raft's groups.
     pub fn runtime(&self) -> &Handle {
         &self.shared.runtime
+    }
+
+    /// Serves the connections of [`Class::Forward`] that this node dials on the runtime of their callers, so that neither a request
+    /// nor its answer wakes another thread. The first call counts.
+    pub fn forward_on(&self, runtime: Handle) {
+        self.shared.forward_runtime.get_or_init(|| runtime);
     }
 
     /// This node.

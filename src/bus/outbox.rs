@@ -109,6 +109,7 @@ impl Outbox {
             if is_empty {
                 gathered_at = None;
                 self.work.notified().await;
+                let_others_join().await;
             } else {
                 let at = *gathered_at.get_or_insert_with(|| Instant::now() + Duration::from_micros(BUS_GATHER_US));
                 // Whether it is time or something came, the queue is looked at.
@@ -139,6 +140,20 @@ impl Inner {
         self.waiting.drain(..).for_each(Waker::wake);
         std::mem::take(&mut self.frames)
     }
+}
+
+/// Lets the tasks that are ready add their frames. The runtime runs the task that was woken last first, so each frame would get a
+/// system call of its own. Unlike tokio's `yield_now`, this asks the operating system for no events.
+async fn let_others_join() {
+    let mut is_back = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut is_back, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Writes frames with as few calls as the operating system allows. `go_on` is called when some of their bytes were taken and more are
@@ -198,6 +213,18 @@ mod tests {
         let mut taking = std::pin::pin!(outbox.take());
         let taken = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         assert!(matches!(taken, Poll::Ready(Some(frames)) if frames.len() == 2), "at once");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn frames_of_tasks_that_are_ready_leave_together() {
+        let outbox = std::sync::Arc::new(Outbox::default());
+        let writer = tokio::spawn(async move {
+            for outbox in std::iter::repeat_n(outbox.clone(), 10) {
+                tokio::spawn(async move { outbox.push(frame(b"a"), Urgency::Now) });
+            }
+            outbox.take().await.expect("open").len()
+        });
+        assert_eq!(writer.await.expect("no panic"), 10);
     }
 
     #[tokio::test]

@@ -206,7 +206,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             // Memory grows with what arrives, not with what is announced.
             let missing = wanted.saturating_sub(self.buffer.len());
             let chunk = self.limit.saturating_add(HEADER_BYTES).min(BUS_READ_CHUNK_BYTES);
-            self.buffer.reserve(missing.clamp(chunk, 16 * chunk));
+            // While a frame of the buffer is in use, more room means a new buffer.
+            if self.buffer.capacity() - self.buffer.len() < missing.clamp(chunk / 4, 16 * chunk) {
+                self.buffer.reserve(missing.clamp(chunk, 16 * chunk));
+            }
             let count = self.stream.read_buf(&mut self.buffer).await?;
             read(count);
             if count == 0 {

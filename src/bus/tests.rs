@@ -441,3 +441,28 @@ fn tls_files_that_cannot_be_used_are_named() {
     std::fs::write(at("other-key"), rcgen::KeyPair::generate().expect("a key").serialize_pem()).expect("written");
     assert!(load("certificate", "other-key", "authority").contains("cannot be used together"));
 }
+
+#[tokio::test]
+async fn a_peer_is_not_blamed_for_a_long_command_on_the_forwarding_thread() {
+    let (a, b) = pair().await;
+    let workers = crate::runtime::start_threads("worker", 1).expect("starts");
+    a.forward_on(workers.handle().clone());
+    let answer_later = || async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        Ok(Body::default())
+    };
+    b.serve(SLOW, Arc::new(move |_| Box::pin(answer_later())));
+    let forward = move |bus: &Bus| {
+        bus.start_call(&NodeId(2).into(), Class::Forward, SLOW, 0, Body::default(), Urgency::Now).expect("queued")
+    };
+    assert_eq!(forward(&a).await, Ok(Bytes::new()));
+    assert_eq!(workers.metrics().num_alive_tasks(), 1, "the connection is served there");
+    let answer = workers.spawn(async move {
+        let call = forward(&a);
+        std::thread::sleep(Duration::from_millis(1100));
+        call.await
+    });
+    let answer = answer.await.expect("no panic");
+    workers.shutdown_background();
+    assert_eq!(answer, Ok(Bytes::new()));
+}

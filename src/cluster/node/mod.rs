@@ -126,6 +126,7 @@ impl std::ops::Deref for OptionalNode {
 impl ClusterNode {
     /// A node that has opened nothing yet.
     pub(super) fn new(name: String, number: NodeId, port: u16, bus: Arc<Bus>, factory: ShardFactory) -> Self {
+        bus.forward_on(Handle::current());
         Self {
             name,
             number,
