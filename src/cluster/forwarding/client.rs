@@ -129,7 +129,7 @@ pub async fn execute_at(
         let local = target.local().filter(|shard| shard.is_leader() || may_ask_replica);
         let local = local.or(opened_since.as_ref().filter(|shard| shard.is_leader()));
         let not_leader = if let Some(shard) = local {
-            match shard.execute(batch, mailbox, options).await {
+            match Box::pin(shard.execute(batch, mailbox, options)).await {
                 Executed::Done(replies) => return Ok(replies),
                 Executed::Moved(moved) => return Err(moved),
                 Executed::Refused(text) => return refused(text),
@@ -256,15 +256,20 @@ async fn call(bus: &Bus, target: &Target, leader: NodeId, payload: Bytes, only_r
         if !elected {
             std::future::pending::<()>().await;
         }
-        if only_reads {
-            return;
-        }
         // A leader that has handed over still learns what became of the writes, and answers.
-        let sign_of_life = || bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), GRACE);
-        while tokio::join!(sign_of_life(), tokio::time::sleep(GRACE)).0.is_ok() {}
+        if !only_reads {
+            Box::pin(until_silent(bus, leader)).await;
+        }
     };
     tokio::select! {
+        biased;
         answer = asked => answer,
         () = other_leads => Err(BusError::Timeout),
     }
+}
+
+async fn until_silent(bus: &Bus, node: NodeId) {
+    let peer = node.into();
+    let sign_of_life = || bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), GRACE);
+    while tokio::join!(sign_of_life(), tokio::time::sleep(GRACE)).0.is_ok() {}
 }

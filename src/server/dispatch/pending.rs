@@ -389,9 +389,9 @@ impl PendingBatches {
     }
 
     fn assemble(&mut self, protocol: Protocol, out: &mut ReplyBuffer) {
-        let held = self.held.to_vec();
+        let held = std::mem::take(&mut self.held).into_vec();
         let replies: SmallVec<[Vec<u8>; 4]> =
-            self.parts[..self.active].iter().map(|part| part.replies.to_vec()).collect();
+            self.parts[..self.active].iter_mut().map(|part| std::mem::take(&mut part.replies).into_vec()).collect();
         let (mut held, mut routes) = (&held[..], &self.routes[..]);
         for item in &self.order {
             match *item {

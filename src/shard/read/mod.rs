@@ -1,5 +1,6 @@
 //! The read path: the store's lock, the execution of reads, and batches that must wait for a barrier or the disk.
 
+mod look_ahead;
 mod prefetch;
 pub(super) mod replica;
 pub(super) mod serve;

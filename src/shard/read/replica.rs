@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLockReadGuard;
 use tokio::sync::watch;
 
+use super::look_ahead::Prefetcher;
 use super::store_lock::READ_TIMEOUT;
 use crate::clock;
 use crate::command::CommandOutcome;
@@ -374,6 +375,7 @@ impl Shard {
         let mut ends = Vec::with_capacity(batch.len());
         let mut outcome = CommandOutcome::Done;
         let mut records = Records::over(&batch.local);
+        let mut prefetcher = Prefetcher::new(batch);
         let mut tally = Tally::default();
         let (mut missed, mut inner) = (false, 0);
         let mut ops = batch.ops.iter();
@@ -419,6 +421,7 @@ impl Shard {
                     }
                 }
                 let Op::Read { spec, db } = *op else { continue };
+                prefetcher.advance(&store, &mut args);
                 if records.next(&mut args).is_err() {
                     return Executed::Refused("ERR a forwarded command was damaged");
                 }
