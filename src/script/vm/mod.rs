@@ -15,6 +15,7 @@ mod layout;
 mod region;
 mod stack;
 mod strings;
+mod written_pages;
 
 use std::cell::Cell;
 use std::ffi::c_void;
