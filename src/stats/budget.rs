@@ -30,6 +30,18 @@ const SLACK_DIVISOR: u64 = 256;
 /// For each keyspace its persistent keys, then its volatile keys.
 pub type Usage = SmallVec<[[Amount; 2]; 4]>;
 
+/// A change of a replica's persistent or volatile keys in a keyspace.
+pub struct Change {
+    /// The keyspace's number.
+    pub keyspace: usize,
+    /// The keys expire.
+    pub is_volatile: bool,
+    /// Their amount before.
+    pub before: Amount,
+    /// Their amount after.
+    pub after: Amount,
+}
+
 /// The state of one scope.
 #[derive(Clone, Copy, Default)]
 struct Scope {
@@ -41,6 +53,19 @@ struct Scope {
     is_shrinking: bool,
     /// The keys that no policy may evict exceed the limit.
     is_exhausted: bool,
+    /// The bytes of its data, and of those that a policy may evict.
+    bytes: u64,
+    evictable_bytes: u64,
+    /// The data were above the limit when the scope was last judged.
+    is_over: bool,
+    /// Writers wait for eviction here.
+    holds_writers: bool,
+}
+
+impl Scope {
+    fn demands_eviction(&self) -> bool {
+        self.limit > 0 && self.bytes > self.limit - slack_bytes(self.limit) && self.evictable_bytes > 0
+    }
 }
 
 struct State {
@@ -48,6 +73,8 @@ struct State {
     /// By keyspace.
     policies: Vec<Policy>,
     scopes: Vec<Scope>,
+    /// How many scopes are over their limits, hold writers up, and are exhausted.
+    troubled: [usize; 3],
     /// `maxmemory`
     max_bytes: u64,
     /// The least memory beside the data in the last window and in this one, and when this one began.
@@ -112,13 +139,40 @@ fn slack_bytes(limit: u64) -> u64 {
 }
 
 impl State {
-    fn evictable_bytes(&self, scope: usize) -> u64 {
-        keyspaces_in(&self.usage, scope).map(|it| evictable(self.usage[it], self.policies[it]).bytes).sum()
+    /// To be called when the policies may have changed.
+    fn count_evictable_bytes(&mut self) {
+        for scope in 0..self.scopes.len() {
+            let of = |keyspace: usize| evictable(self.usage[keyspace], self.policies[keyspace]).bytes;
+            self.scopes[scope].evictable_bytes = keyspaces_in(&self.usage, scope).map(of).sum();
+        }
     }
 
-    fn demands_eviction(&self, scope: usize) -> bool {
-        let limit = self.scopes[scope].limit;
-        limit > 0 && bytes_in(&self.usage, scope) > limit - slack_bytes(limit) && self.evictable_bytes(scope) > 0
+    fn apply(&mut self, &Change { keyspace, is_volatile, before, after }: &Change) {
+        let total = &mut self.usage[keyspace][usize::from(is_volatile)];
+        *total = *total + after - before;
+        let node = self.scopes.len() - 1;
+        for number in std::iter::once(node).chain((keyspace != node).then_some(keyspace)) {
+            let scope = &mut self.scopes[number];
+            scope.bytes = scope.bytes + after.bytes - before.bytes;
+            if self.policies[keyspace].evicts(is_volatile) {
+                scope.evictable_bytes = scope.evictable_bytes + after.bytes - before.bytes;
+            }
+        }
+    }
+
+    fn judge_scope(&mut self, number: usize) {
+        let troubles = |scope: &Scope| [scope.is_over, scope.holds_writers, scope.is_exhausted].map(usize::from);
+        let scope = &mut self.scopes[number];
+        let before = troubles(scope);
+        scope.is_over = scope.limit > 0 && scope.bytes > scope.limit;
+        if !scope.is_over {
+            (scope.grace, scope.is_shrinking) = (0, false);
+        }
+        scope.is_exhausted = scope.is_over && scope.bytes - scope.evictable_bytes > scope.limit;
+        scope.holds_writers = scope.is_over && !scope.is_exhausted && scope.bytes > scope.grace;
+        for ((count, before), after) in self.troubled.iter_mut().zip(before).zip(troubles(scope)) {
+            *count = *count + after - before;
+        }
     }
 }
 
@@ -130,6 +184,7 @@ impl Budget {
             usage: smallvec![Default::default(); keyspaces.len() + 1],
             policies: vec![Policy::NoEviction; keyspaces.len() + 1],
             scopes: limits.map(|limit| Scope { limit, ..Scope::default() }).collect(),
+            troubled: [0; 3],
             max_bytes: 0,
             overhead: ([u64::MAX; 2], clock::instant()),
             held_until: BTreeMap::new(),
@@ -240,8 +295,9 @@ impl Budget {
         self.free_bytes.store(if max_bytes == 0 { u64::MAX } else { max_bytes.saturating_sub(used_bytes) }, Relaxed);
         let own = self.keyspaces.iter().map(|keyspace| keyspace.limit.policy).chain([None]);
         state.policies = own.map(|own| policy.map_or(Policy::NoEviction, |policy| own.unwrap_or(policy))).collect();
+        state.count_evictable_bytes();
         let node = self.keyspaces.len();
-        let data_bytes = bytes_in(&state.usage, node);
+        let data_bytes = state.scopes[node].bytes;
         let ([before, least], since) = &mut state.overhead;
         if since.elapsed() >= OVERHEAD_WINDOW {
             (*before, *least, *since) = (*least, u64::MAX, clock::instant());
@@ -257,17 +313,14 @@ impl Budget {
         }
         state.held_until.retain(|_, until| *until > clock::instant());
         self.is_active.store(state.scopes.iter().any(|scope| scope.limit > 0), Relaxed);
-        self.judge(state);
+        self.judge(state, 0..node);
     }
 
-    /// Takes in that the data of a replica have changed. An empty list stands for no data.
-    pub fn note_usage(&self, before: &Usage, after: &Usage) {
+    /// Takes in that the data of a replica have changed.
+    pub fn note_changes(&self, changes: &[Change]) {
         let state = &mut *self.state.lock();
-        for (position, total) in state.usage.as_flattened_mut().iter_mut().enumerate() {
-            let of = |usage: &Usage| usage.as_flattened().get(position).copied().unwrap_or_default();
-            *total = *total + of(after) - of(before);
-        }
-        self.judge(state);
+        changes.iter().for_each(|change| state.apply(change));
+        self.judge(state, changes.iter().map(|change| change.keyspace));
     }
 
     /// Takes in that a replica has loaded a snapshot and reported its data. Meanwhile they were taken for memory beside the data.
@@ -277,22 +330,22 @@ impl Budget {
         let node = &mut state.scopes[self.keyspaces.len()];
         if node.limit > 0 {
             node.limit = state.max_bytes;
-            self.judge(state);
+            self.judge(state, []);
         }
     }
 
     /// Takes in that eviction has freed bytes in a scope. While the data shrink to a lower limit, writers get half of them.
-    pub fn note_freed(&self, scope: usize, freed_bytes: u64) {
+    pub fn note_freed(&self, number: usize, freed_bytes: u64) {
         let state = &mut *self.state.lock();
-        let grace = bytes_in(&state.usage, scope) + freed_bytes / 2;
-        let scope = &mut state.scopes[scope];
+        let scope = &mut state.scopes[number];
+        let grace = scope.bytes + freed_bytes / 2;
         if scope.is_shrinking {
             scope.grace = if scope.grace == 0 {
                 grace
             } else {
                 scope.grace.saturating_sub(freed_bytes / 2).clamp(1, grace.max(1))
             };
-            self.judge(state);
+            self.judge(state, [number]);
         }
     }
 
@@ -304,30 +357,24 @@ impl Budget {
         } else {
             state.held_until.remove(&follower);
         }
-        self.judge(state);
+        self.judge(state, []);
     }
 
-    fn judge(&self, state: &mut State) {
-        let (mut holds, mut is_over) = (!state.held_until.is_empty(), false);
-        for number in 0..state.scopes.len() {
-            let (bytes, evictable_bytes) = (bytes_in(&state.usage, number), state.evictable_bytes(number));
-            let scope = &mut state.scopes[number];
-            if scope.limit == 0 || bytes <= scope.limit {
-                *scope = Scope { limit: scope.limit, ..Scope::default() };
-            } else {
-                scope.is_exhausted = bytes - evictable_bytes > scope.limit;
-                holds |= !scope.is_exhausted && bytes > scope.grace;
-                is_over = true;
-            }
-            if state.demands_eviction(number) {
+    /// Judges the node, and the keyspaces that have changed.
+    fn judge(&self, state: &mut State, changed: impl IntoIterator<Item = usize>) {
+        let node = self.keyspaces.len();
+        for number in changed.into_iter().filter(|&number| number != node).chain([node]) {
+            state.judge_scope(number);
+            if state.scopes[number].demands_eviction() {
                 self.demanded.notify_one();
             }
         }
-        let (node, keyspaces) = state.scopes.split_last().expect("the node is a scope");
+        let ([over, holding, exhausted], node) = (state.troubled, &state.scopes[node]);
+        let (holds, is_over) = (holding > 0 || !state.held_until.is_empty(), over > 0);
         if node.limit > 0 {
             self.is_full.store(node.is_exhausted, Relaxed);
         }
-        self.has_full_keyspace.store(keyspaces.iter().any(|scope| scope.is_exhausted), Relaxed);
+        self.has_full_keyspace.store(exhausted > usize::from(node.is_exhausted), Relaxed);
         if self.holds_writers.swap(holds, Relaxed) && !holds {
             self.room.notify_waiters();
         }
@@ -344,7 +391,7 @@ impl Budget {
         let Scope { limit, grace, is_exhausted, .. } = state.scopes[scope];
         let inside = keyspaces_in(&state.usage, scope);
         let policy = |(keyspace, &policy)| if inside.contains(&keyspace) { policy } else { Policy::NoEviction };
-        state.demands_eviction(scope).then(|| Demand {
+        state.scopes[scope].demands_eviction().then(|| Demand {
             scope,
             target_bytes: limit - 2 * slack_bytes(limit),
             ceiling_bytes: (!is_exhausted).then_some(limit.max(grace)),
@@ -374,7 +421,7 @@ impl Budget {
         let (state, node) = (self.state.lock(), self.keyspaces.len());
         match state.scopes[node].limit {
             0 => 0,
-            limit => used_bytes.saturating_sub(bytes_in(&state.usage, node) + max_bytes.saturating_sub(limit)),
+            limit => used_bytes.saturating_sub(state.scopes[node].bytes + max_bytes.saturating_sub(limit)),
         }
     }
 
@@ -396,13 +443,40 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::eviction::Order;
+    use crate::types::eviction::{KeyspaceLimit, Order};
+    use crate::types::rng::Rng;
 
     const POLICY: Option<Policy> = Some(Policy::Volatile(Order::Lru));
 
     fn hold(budget: &Budget, persistent: u64, volatile: u64) -> (bool, bool) {
-        budget.note_usage(&budget.usage(), &smallvec![[persistent, volatile].map(|bytes| Amount { keys: 1, bytes })]);
+        hold_in(budget, 0, [persistent, volatile]);
         (budget.holds_writers(), budget.is_full())
+    }
+
+    fn hold_in(budget: &Budget, keyspace: usize, bytes: [u64; 2]) {
+        budget.note_changes(&[false, true].map(|is_volatile| {
+            let before = budget.usage()[keyspace][usize::from(is_volatile)];
+            Change { keyspace, is_volatile, before, after: Amount { keys: 1, bytes: bytes[usize::from(is_volatile)] } }
+        }));
+    }
+
+    #[test]
+    fn judging_the_changed_keyspaces_gives_the_verdict_on_all() {
+        let limit = KeyspaceLimit { max_bytes: 100, policy: None };
+        let keyspace = |prefix: u8| MeteredKeyspace { name: String::new(), db: Db(0), prefix: vec![prefix], limit };
+        let (budget, mut rng) = (Budget::new((0..3).map(keyspace).collect()), Rng::new(1));
+        budget.note_memory(0, || (350, POLICY));
+        for _ in 0..2000 {
+            hold_in(&budget, rng.below(4) as usize, [rng.below(110), rng.below(40)]);
+            let usage = budget.usage();
+            let scopes = [100, 100, 100, 350].into_iter().enumerate().map(|(scope, limit)| {
+                let persistent: u64 = usage[keyspaces_in(&usage, scope)].iter().map(|it| it[0].bytes).sum();
+                (persistent > limit, persistent <= limit && bytes_in(&usage, scope) > limit)
+            });
+            let (exhausted, holding): (Vec<bool>, Vec<bool>) = scopes.unzip();
+            assert_eq!(budget.holds_writers(), holding.contains(&true));
+            assert_eq!((budget.has_full_keyspace(), budget.is_full()), (exhausted[..3].contains(&true), exhausted[3]));
+        }
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub fn prefixes_of<'p, T>(
 }
 
 /// An index of a list of keyspaces, each given by its database and prefix.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct PrefixIndex(Vec<(Db, Vec<u8>, usize)>);
 
 impl PrefixIndex {

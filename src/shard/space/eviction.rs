@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use smallvec::smallvec;
+use smallvec::{SmallVec, smallvec};
 
 use crate::clock;
 use crate::command::events::{EventClass, EventFilter};
@@ -21,8 +21,8 @@ use crate::shard::events::key_events::KeyEvent;
 use crate::shard::log_entry::Records;
 use crate::shard::{CommandBatch, Shard, log_entry};
 use crate::stats::Counters;
-use crate::stats::budget::{Usage, bytes_in};
-use crate::storage::hash::KeyClass;
+use crate::stats::budget::{Change, Usage, bytes_in};
+use crate::storage::hash::{KeyClass, SeenAmounts};
 use crate::storage::store::Store;
 use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, StorageResult};
 use crate::types::eviction::{Amount, Order, Policy};
@@ -66,37 +66,42 @@ pub struct Offer {
 /// The data of a replica as the node's budget knows them. They leave the budget with the replica.
 pub(in crate::shard) struct Reported {
     counters: Arc<Counters>,
-    usage: Mutex<Usage>,
+    usage: Mutex<(Usage, SeenAmounts)>,
 }
 
 impl Reported {
     /// Begins to meter a store that has no keys yet.
     pub(in crate::shard) fn new(counters: &Arc<Counters>, store: &mut Store) -> Self {
         store.hash_engine_mut().meter(counters.budget.keyspaces().iter().map(|keyspace| &keyspace.prefix[..]));
-        Self { counters: Arc::clone(counters), usage: Mutex::default() }
+        let usage = smallvec![Default::default(); counters.budget.keyspaces().len() + 1];
+        Self { counters: Arc::clone(counters), usage: Mutex::new((usage, SeenAmounts::default())) }
     }
 
     /// Tells the budget what the store holds.
     pub(super) fn update(&self, store: &Store) {
         let budget = &self.counters.budget;
-        let mut usage: Usage = smallvec![Default::default(); budget.keyspaces().len() + 1];
-        store.hash_engine().for_each_class(|class, amount| {
-            if amount != Amount::default() {
-                let sum = &mut usage[budget.keyspace_of(class.db, class.prefix)][usize::from(class.is_volatile)];
-                *sum = *sum + amount;
-            }
+        let (usage, seen) = &mut *self.usage.lock();
+        let mut changes: SmallVec<[Change; 4]> = SmallVec::new();
+        store.hash_engine().for_each_change(seen, |KeyClass { db, prefix, is_volatile }, before, after| {
+            let keyspace = budget.keyspace_of(db, prefix);
+            let sum = &mut usage[keyspace][usize::from(is_volatile)];
+            *sum = *sum + after - before;
+            changes.push(Change { keyspace, is_volatile, before, after });
         });
-        let mut reported = self.usage.lock();
-        if *reported != usage {
-            budget.note_usage(&reported, &usage);
-            *reported = usage;
+        if !changes.is_empty() {
+            budget.note_changes(&changes);
         }
     }
 }
 
 impl Drop for Reported {
     fn drop(&mut self) {
-        self.counters.budget.note_usage(self.usage.get_mut(), &Usage::new());
+        let mut changes = Vec::new();
+        for (keyspace, amounts) in self.usage.get_mut().0.iter().enumerate() {
+            let gone = |(is_volatile, &before)| Change { keyspace, is_volatile, before, after: Amount::default() };
+            changes.extend([false, true].into_iter().zip(amounts).map(gone));
+        }
+        self.counters.budget.note_changes(&changes);
     }
 }
 
@@ -110,8 +115,8 @@ impl Shard {
 
     /// The bytes of this replica in a scope, as they were reported last.
     pub fn reported_bytes(&self, scope: usize) -> u64 {
-        let usage = self.space.reported.usage.lock();
-        if scope < usage.len() { bytes_in(&usage, scope) } else { 0 }
+        let (usage, _) = &*self.space.reported.usage.lock();
+        if scope < usage.len() { bytes_in(usage, scope) } else { 0 }
     }
 
     /// Sets how long a log may grow that is kept in memory only.

@@ -113,7 +113,7 @@ pub use access::{IgnoredAccesses, Tracking, counts_accesses, track_accesses};
 pub use clocks::ClockCursor;
 pub use fields::HashFields;
 pub use list_view::ListElements;
-pub use sampling::{KeyClass, Sample};
+pub use sampling::{KeyClass, Sample, SeenAmounts};
 pub use set_members::SetMembers;
 pub use sharing::snapshot_bytes;
 pub use slab::idle_bytes;

@@ -3,7 +3,7 @@
 //! Sampling is systematic: it takes every n-th wanted key in the order of slots, from a random start. The census says how many
 //! wanted keys a slot has. So a few volatile keys among millions cost the look at their own slots only.
 
-use super::census::{Counts, GROUP, GROUPS};
+use super::census::{Counts, GROUP, GROUPS, Mark, PrefixList};
 use super::database::Database;
 use super::expiry::DUE_BYTES;
 use super::record::Record;
@@ -28,6 +28,10 @@ pub struct KeyClass<'a> {
     pub is_volatile: bool,
 }
 
+/// The amounts that [`HashEngine::for_each_change`] has seen, by database and class.
+#[derive(Default)]
+pub struct SeenAmounts(Vec<(Mark, Vec<Amount>)>);
+
 /// A key that may be evicted.
 pub struct Sample<'a> {
     /// Its database.
@@ -47,22 +51,40 @@ impl HashEngine {
     /// When the engine has had keys.
     pub fn meter<'p>(&mut self, prefixes: impl Iterator<Item = &'p [u8]>) {
         assert!(self.databases.is_empty(), "prefixes are metered from the first key on");
-        let mut prefixes: Vec<Vec<u8>> = prefixes.filter(|prefix| !prefix.is_empty()).map(<[u8]>::to_vec).collect();
-        // A prefix sorts before all that begin with it.
-        prefixes.sort_unstable_by(|one, other| other.cmp(one));
-        prefixes.dedup();
-        self.databases.prefixes = prefixes.into();
+        self.databases.prefixes = PrefixList::new(prefixes).into();
     }
 
-    /// Visits each class with the amount of its keys. Hidden keys count, since they take memory.
-    pub fn for_each_class(&self, mut visit: impl FnMut(KeyClass<'_>, Amount)) {
-        for (db, database) in self.numbered() {
-            let classes = &database.census().classes;
-            let rest = database.amount() - classes.iter().map(|counts| counts.amount).sum();
-            let amounts = std::iter::once(rest).chain(classes[1..].iter().map(|counts| counts.amount));
-            for ((prefix, is_volatile), Amount { keys, bytes }) in database.census().meanings().zip(amounts) {
-                let bytes = bytes + keys * index_bytes(is_volatile);
-                visit(KeyClass { db, prefix, is_volatile }, Amount { keys, bytes });
+    /// Visits each class whose amount has changed since it was seen, with the amounts before and after. Hidden keys count, since
+    /// they take memory.
+    pub fn for_each_change(&self, seen: &mut SeenAmounts, mut visit: impl FnMut(KeyClass<'_>, Amount, Amount)) {
+        let prefixes = &self.databases.prefixes;
+        seen.0.resize_with(seen.0.len().max(self.databases.len()), Default::default);
+        for (db, (mark, amounts)) in (0..).map(Db).zip(&mut seen.0) {
+            let database = self.database(db);
+            if database.is_some() {
+                amounts.resize(prefixes.class_count(), Amount::default());
+            }
+            let all = 0..amounts.len();
+            let mut look_at = |class: usize| {
+                let Amount { keys, bytes } = match database {
+                    Some(database) if class == 0 => database.amount() - database.census().counted,
+                    Some(database) => database.census().classes[class].amount,
+                    None => Amount::default(),
+                };
+                let (prefix, is_volatile) = prefixes.meaning(class);
+                let after = Amount { keys, bytes: bytes + keys * index_bytes(is_volatile) };
+                let before = std::mem::replace(&mut amounts[class], after);
+                if before != after {
+                    visit(KeyClass { db, prefix, is_volatile }, before, after);
+                }
+            };
+            match database.and_then(|database| database.census().changed_since(*mark)) {
+                Some(changed) => changed.for_each(&mut look_at),
+                None => all.for_each(&mut look_at),
+            }
+            match database {
+                Some(database) => *mark = database.census().mark,
+                None => (*mark, *amounts) = Default::default(),
             }
         }
     }
@@ -188,12 +210,46 @@ mod tests {
 
     const NOW: UnixMs = UnixMs(1_000_000);
 
+    type Amounts = std::collections::BTreeMap<(Db, Vec<u8>, bool), Amount>;
+
+    fn follow(engine: &HashEngine, seen: &mut SeenAmounts, amounts: &mut Amounts) {
+        engine.for_each_change(seen, |class, before, after| {
+            let known = amounts.insert((class.db, class.prefix.to_vec(), class.is_volatile), after);
+            assert_eq!(known.unwrap_or_default(), before);
+        });
+        amounts.retain(|_, amount| *amount != Amount::default());
+    }
+
+    #[test]
+    fn following_a_write_looks_at_its_class_only() {
+        let mut engine = HashEngine::new(EncodingSettings::default());
+        let prefixes: Vec<String> = (0..1000).map(|number| format!("k{number}:")).collect();
+        engine.meter(prefixes.iter().map(String::as_bytes));
+        let mut mark = Mark::default();
+        for (number, prefix) in prefixes.iter().cycle().take(3000).enumerate() {
+            engine.set_string(Address::new(Db(0), prefix.as_bytes()), b"v", Expiry::Clear, NOW).unwrap();
+            let census = engine.database(Db(0)).unwrap().census();
+            assert!(number == 0 || census.changed_since(mark).unwrap().count() <= 3);
+            mark = census.mark;
+        }
+    }
+
     #[test]
     fn counts_and_samples_agree_with_the_keys_after_any_writes() {
         let mut engine = HashEngine::new(EncodingSettings::default());
         engine.meter([&b"a"[..], b"ab"].into_iter());
-        let mut rng = Rng::new(1);
-        for _ in 0..5000 {
+        let (mut rng, mut seen, mut followed) = (Rng::new(1), SeenAmounts::default(), Amounts::new());
+        for step in 0..5000 {
+            if rng.below(8) == 0 {
+                follow(&engine, &mut seen, &mut followed);
+                let mut all = Amounts::new();
+                follow(&engine, &mut SeenAmounts::default(), &mut all);
+                assert_eq!(followed, all, "step {step}");
+            }
+            if step % 1000 == 500 {
+                engine.clear();
+                continue;
+            }
             let mut key = || format!("{}{}", ["a", "ab", "c", "a{t}", "{t}"][rng.below(5) as usize], rng.below(60));
             let (key, other) = (key(), key());
             let at = Address::new(Db(0), key.as_bytes());
@@ -210,7 +266,7 @@ mod tests {
             .unwrap();
         }
         let mut all_keys = 0;
-        engine.for_each_class(|class, amount| {
+        engine.for_each_change(&mut SeenAmounts::default(), |class, _, amount| {
             let is_it =
                 |it: KeyClass<'_>| (it.db, it.prefix, it.is_volatile) == (class.db, class.prefix, class.is_volatile);
             let samples = engine.sample(is_it, (Order::Lru, 1), NOW, rng);
