@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::command::{CommandSpec, Flags};
 use crate::shard::queue::command_batch::Op;
 use crate::shard::{CommandBatch, Shard};
-use crate::storage::EngineKind;
+use crate::storage::StorageResult;
 use crate::storage::rows::RowEngine;
-use crate::storage::store::Footprint;
+use crate::storage::store::{Footprint, Store};
 
 /// Most live rows that are copied to shrink an engine's files while the shard still takes writes.
 const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
@@ -68,12 +68,17 @@ impl Shard {
         self.store.read().footprint()
     }
 
-    /// Replaces the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocking.
-    pub fn shrink_files(&self, room_bytes: u64) {
-        self.shrink_engines(&[EngineKind::Lsm, EngineKind::BTree], room_bytes);
+    /// The bytes of the replica's data, in memory or in files. Blocking.
+    pub fn data_bytes(&self) -> u64 {
+        self.store.read().data_bytes()
     }
 
-    fn shrink_engines(&self, kinds: &[EngineKind], room_bytes: u64) {
+    /// Replaces the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocking.
+    pub fn shrink_files(&self, room_bytes: u64) {
+        self.shrink_engines(|store| store.shrink_files(room_bytes));
+    }
+
+    fn shrink_engines(&self, shrink: impl FnOnce(&mut Store) -> StorageResult<()>) {
         if !self.has_replayed() || self.store.read().row_engine_bits() == 0 {
             return;
         }
@@ -83,7 +88,7 @@ impl Shard {
         }
         // Their forks have the files open.
         self.drop_trials();
-        if let Err(error) = store.shrink_files(kinds, room_bytes) {
+        if let Err(error) = shrink(&mut store) {
             // An engine may be closed now: nobody must get to the store.
             self.stop();
             drop(store);
@@ -115,20 +120,25 @@ impl Shard {
 
     /// Gives back the disk space of flushed databases and of large deletions, if that is much. Blocking.
     pub fn release_dead_space(&self) {
+        let Some(estimation) = self.store.try_read().map(|store| store.estimation_job()) else { return };
+        if let Some(Err(error)) = estimation.map(|job| job()) {
+            tracing::warn!(shard = self.id.0, %error, "cannot measure the space of deleted values");
+        }
         let Some(store) = self.store.try_read() else { return };
+        let reserve = self.log.reserve();
+        let room_bytes = reserve.free_bytes() / 4;
         let (is_hollow, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
-        let (sparse_copy_bytes, has_waiting_batch) = (store.sparse_copy_bytes(), store.has_waiting_batch());
+        let (is_sparse, has_waiting_batch) = (store.is_due_for_shrinking(room_bytes), store.has_waiting_batch());
         let directories = store.row_directories();
         drop(store);
         // A crash may have left them.
         self.remove_replaced_files(&directories);
-        let reserve = self.log.reserve();
         if reserve.is_tight() {
-            self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(reserve.free_bytes() / 4));
+            self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(room_bytes));
         } else if is_hollow {
             self.shrink_files(0);
-        } else if let Some(room_bytes) = sparse_copy_bytes.filter(|&bytes| bytes <= reserve.free_bytes() / 4) {
-            self.shrink_engines(&[EngineKind::BTree], room_bytes);
+        } else if is_sparse {
+            self.shrink_engines(|store| store.advance_shrinking(room_bytes));
         }
         if has_waiting_batch {
             self.advance_batches();

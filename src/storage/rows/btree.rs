@@ -17,6 +17,7 @@ mod checksum;
 mod cursor;
 mod header;
 mod map;
+mod mirror;
 mod page;
 mod sync;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use std::io::{self, Write};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, MdbError, RoTxn, RwTxn, WithoutTls};
@@ -44,6 +46,7 @@ use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 use crate::{disk, fail_point};
 use checksum::{Coverage, FIRST_ROW, MARKER_ROW};
+use mirror::Mirror;
 use page::META_PAGES;
 use sync::SyncedFile;
 use tree::{Origin, Tree};
@@ -63,7 +66,8 @@ pub(super) struct BTreeStore {
     file: Arc<SyncedFile>,
     last: RwLock<Arc<Commit>>,
     /// Held while the file may be ahead of `last`.
-    committing: Mutex<()>,
+    committing: Mutex<Option<Mirror>>,
+    peak_row_bytes: AtomicU64,
     map_bytes: u64,
     damage: DamageReport,
     directory: PathBuf,
@@ -99,9 +103,10 @@ impl BTreeStore {
             .flatten()
             .ok_or_else(|| origin.damaged("the environment has no main table"))?;
         let file = Arc::new(SyncedFile::new(file, META_PAGES as usize * tree.page_bytes(), options.durable));
-        let (last, committing) = (RwLock::new(Commit::new(tree, &env)?), Mutex::new(()));
+        let (last, committing) = (RwLock::new(Commit::new(tree, &env)?), Mutex::new(None));
         let (map_bytes, log) = (env.info().map_size as u64, options.log.clone());
-        Ok(Self { env, table, file, last, committing, map_bytes, damage, directory: path.to_owned(), log })
+        let (peak_row_bytes, directory) = (AtomicU64::new(0), path.to_owned());
+        Ok(Self { env, table, file, last, committing, peak_row_bytes, map_bytes, damage, directory, log })
     }
 
     fn last(&self) -> Arc<Commit> {
@@ -156,7 +161,9 @@ impl BTreeStore {
 
     /// Commits a batch. The rows of `coverage` get a checksum.
     fn commit(&self, rows: &Rows, removed: &[RowRange], coverage: &Coverage) -> StorageResult<()> {
-        let _committing = self.committing.lock();
+        let mut committing = self.committing.lock();
+        // After an error it is unknown what the mirror would have to follow.
+        let mirror = committing.take();
         let last = self.last();
         let tree = &last.tree;
         tree.check_file(&self.file.file)?;
@@ -167,6 +174,8 @@ impl BTreeStore {
         self.write_in_transaction(rows, removed, coverage).map_err(|error| self.explain(error))?;
         let next = Commit::new(tree.reload(&self.file.file)?, &self.env)?;
         *self.last.write() = next;
+        self.peak_row_bytes.fetch_max(tree.used_bytes(), Relaxed);
+        *committing = mirror.and_then(|mirror| mirror.follow(rows, removed, coverage));
         Ok(())
     }
 }
@@ -191,6 +200,22 @@ impl OrderedStore for BTreeStore {
 
     fn reusable_bytes(&self) -> u64 {
         self.usage().disk_bytes.saturating_sub(self.last().tree.used_bytes())
+    }
+
+    fn peak_row_bytes(&self) -> u64 {
+        self.peak_row_bytes.load(Relaxed)
+    }
+
+    fn begin_mirror(&self, path: &Path, options: &RowOptions) -> StorageResult<()> {
+        self.open_mirror(path, options)
+    }
+
+    fn extend_mirror(&self) -> StorageResult<bool> {
+        self.copy_to_mirror()
+    }
+
+    fn end_mirror(&self) -> StorageResult<bool> {
+        self.close_mirror()
     }
 
     fn removes_ranges_cheaply(&self) -> bool {

@@ -23,18 +23,22 @@ const RANGES_MAX: usize = 4096;
 pub(super) struct DeadRanges(Mutex<Vec<(RowRange, u64)>>);
 
 impl DeadRanges {
-    pub(super) fn note(&self, db: &DB, removed: &[RowRange]) {
-        let large = removed.iter().zip(sizes(db, removed)).filter(|(_, bytes)| *bytes >= RANGE_MIN_BYTES);
+    /// Remembers the large ranges, and returns the bytes of the small ones.
+    pub(super) fn note(&self, db: &DB, removed: &[RowRange]) -> u64 {
+        let sizes = sizes(db, removed);
+        let large = removed.iter().zip(sizes.iter().copied()).filter(|(_, bytes)| *bytes >= RANGE_MIN_BYTES);
         let mut ranges = self.0.lock();
         let room = RANGES_MAX - ranges.len();
         ranges.extend(large.take(room).map(|(range, bytes)| (range.clone(), bytes)));
+        sizes.iter().filter(|bytes| **bytes < RANGE_MIN_BYTES).sum()
     }
 
-    /// `pending` are ranges that are about to be removed.
-    pub(super) fn is_worth_compacting(&self, db: &DB, pending: &[RowRange], file_bytes: u64) -> bool {
+    /// `pending` are ranges that are about to be removed. `row_bytes` are dead too, and go when the memtable is written out.
+    pub(super) fn is_worth_compacting(&self, db: &DB, pending: &[RowRange], row_bytes: u64, file_bytes: u64) -> bool {
         let ranges = self.0.lock();
         let pending = sizes(db, pending).into_iter().filter(|bytes| *bytes >= RANGE_MIN_BYTES);
-        let dead_bytes: u64 = ranges.iter().map(|(_, bytes)| *bytes).chain(pending).sum();
+        let dead_bytes: u64 =
+            ranges.iter().map(|(_, bytes)| *bytes).chain(pending).fold(row_bytes, u64::saturating_add);
         ranges.len() == RANGES_MAX || dead_bytes >= DEAD_MIN_BYTES.max(file_bytes / DEAD_MIN_FRACTION)
     }
 

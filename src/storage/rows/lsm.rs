@@ -41,6 +41,7 @@ use view::{LsmView, Shortcuts};
 
 use super::damage::DamageReport;
 use super::dead_ranges::DeadRanges;
+use super::dead_rows::DeadRows;
 use super::format::RowRange;
 use super::frozen::PinnedRows;
 use super::options::{LogSync, RowOptions};
@@ -175,6 +176,7 @@ pub(super) struct LsmStore {
     /// Ranges removed since the memtable was begun.
     ranges: AtomicU64,
     dead: DeadRanges,
+    dead_rows: Arc<DeadRows>,
     shortcuts: Shortcuts,
     damage: DamageReport,
 }
@@ -193,6 +195,7 @@ impl LsmStore {
             closed: Arc::default(),
             ranges: AtomicU64::new(0),
             dead: DeadRanges::default(),
+            dead_rows: Arc::default(),
             shortcuts: Shortcuts::new(&shared.rows),
             damage: DamageReport::default(),
         })
@@ -224,6 +227,7 @@ impl LsmStore {
         if had_rows && !has_rows() {
             self.closed.fetch_add(1, Ordering::AcqRel);
             self.ranges.store(0, Ordering::Relaxed);
+            self.dead_rows.reset();
         }
         Ok(())
     }
@@ -293,7 +297,7 @@ impl OrderedStore for LsmStore {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.shortcuts.write(rows, removed, || self.db.write_opt(batch, &options))?;
-        self.dead.note(&self.db, removed);
+        self.dead_rows.note(rows, self.dead.note(&self.db, removed));
         self.ranges.fetch_add(removed.len() as u64, Ordering::Relaxed);
         Ok(())
     }
@@ -315,7 +319,14 @@ impl OrderedStore for LsmStore {
     }
 
     fn is_worth_compacting(&self, pending: &[RowRange]) -> bool {
-        self.dead.is_worth_compacting(&self.db, pending, self.property(properties::TOTAL_SST_FILES_SIZE))
+        let file_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
+        self.dead.is_worth_compacting(&self.db, pending, self.dead_rows.bytes(), file_bytes)
+    }
+
+    fn estimation_job(&self) -> Option<SyncJob> {
+        let (db, dead_rows) = (Arc::downgrade(&self.db), Arc::clone(&self.dead_rows));
+        let job: SyncJob = Box::new(move || db.upgrade().map_or(Ok(()), |db| Ok(dead_rows.estimate(&db)?)));
+        self.dead_rows.has_changed().then_some(job)
     }
 
     fn compaction_job(&self) -> SyncJob {

@@ -46,6 +46,7 @@ mod counted_btree;
 mod damage;
 mod databases;
 mod dead_ranges;
+mod dead_rows;
 mod engine;
 mod field_expiry;
 mod field_times;
@@ -76,6 +77,7 @@ mod renewal;
 mod savepoint;
 mod set_view;
 mod sets;
+mod shrink;
 mod slot_counts;
 mod slots;
 mod store;
@@ -160,6 +162,7 @@ pub struct RowEngine {
     lender: Lender,
     /// Only in a B+ tree. Before `files`, so that its thread ends first.
     writer: Option<Writer>,
+    shrinker: Option<shrink::Shrinker>,
     /// Before `files`, so that reads in the background end first.
     readable: Readable,
     /// Nobody outside of the engine has a strong reference, except during a batch or a read of a fork.
@@ -257,6 +260,7 @@ impl RowEngine {
         Ok(Self {
             lender: Lender::default(),
             writer: None,
+            shrinker: None,
             readable: Readable::new(&files),
             files,
             borrowed: Borrowed::default(),

@@ -1,7 +1,7 @@
 //! Gives the disk space of dead rows back to the file system.
 //!
 //! LMDB never shrinks its file, and RocksDB needs free space to compact, or to go on at all after a full disk. So on a full disk,
-//! and when little of a file is in use, the live rows are copied into a new directory, which takes the place of the old one:
+//! and when little of a file is in use (`shrink`), the live rows are copied into a new directory, which takes the place of the old one:
 //!
 //! 1. `ENGINE.new` is written and synced. The old files stay in use if that fails.
 //! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. From here on the copy counts.
@@ -28,11 +28,9 @@ const ROW_OVERHEAD_BYTES: u64 = 16;
 /// Least gain for which a copy is made.
 const GAIN_MIN_BYTES: u64 = 256 << 10;
 /// Size from which files with few or no keys are replaced although the disk has room.
-const HOLLOW_MIN_BYTES: u64 = 16 << 20;
-/// A file is sparse at this many times the size of its rows. Copy-on-write alone makes a busy file three or four times as large.
-const SPARSE_FACTOR: u64 = 8;
-/// Most rows of a sparse file, which bounds the pause of the shard.
-const SPARSE_ROWS_MAX_BYTES: u64 = 32 << 20;
+pub(super) const HOLLOW_MIN_BYTES: u64 = 16 << 20;
+/// Rows in the overlay from which its removals are written soon, however small the files are.
+const WAITING_ROWS_MIN: usize = 128;
 /// Dead rows that are swept before the live ones are measured.
 const SWEEP_MAX_ROWS: usize = 100_000;
 
@@ -74,17 +72,12 @@ impl RowEngine {
         self.has_no_keys() && self.files.stored_bytes() >= HOLLOW_MIN_BYTES
     }
 
-    /// The room that a copy of the B+ tree needs, if its file is mostly free pages and can be replaced now.
-    pub(in crate::storage) fn sparse_copy_bytes(&self) -> Option<u64> {
-        let file_bytes = self.files.stored_bytes();
-        let row_bytes = file_bytes.saturating_sub(self.reusable_bytes()) + self.overlay.bytes() as u64;
-        let is_sparse = file_bytes >= HOLLOW_MIN_BYTES.max(row_bytes * SPARSE_FACTOR);
-        let can_be_copied = row_bytes <= SPARSE_ROWS_MAX_BYTES && self.damage().is_none();
-        // The pages of a copy may be half full.
-        (is_sparse && can_be_copied && self.can_be_replaced()).then_some(2 * row_bytes)
+    /// The bytes that the rows take, about.
+    pub(in crate::storage) fn row_bytes(&self) -> u64 {
+        self.files.stored_bytes().saturating_sub(self.reusable_bytes()) + self.overlay.bytes() as u64
     }
 
-    fn can_be_replaced(&self) -> bool {
+    pub(super) fn can_be_replaced(&self) -> bool {
         let is_in_use = self.entry_open || self.loading || Arc::strong_count(&self.users.0) > 1;
         // A replacement would lose the mark of an unfinished copy from another replica.
         !is_in_use && matches!(Self::must_rebuild(&self.directory), Ok(false))
@@ -95,15 +88,22 @@ impl RowEngine {
         self.has_ended_batch() || self.has_waiting_removals()
     }
 
-    /// A few removals in the overlay may stand for most of a file.
+    /// A few removals in the overlay may stand for most of a file, and every walk steps over them.
     fn has_waiting_removals(&self) -> bool {
-        self.overlay.has_removals() && self.files.stored_bytes() >= HOLLOW_MIN_BYTES && self.can_start_batch()
+        let may_write = || !self.entry_open && !self.loading && self.backlog.is_none();
+        self.overlay.has_removals()
+            && (self.overlay.len() >= WAITING_ROWS_MIN || self.files.stored_bytes() >= HOLLOW_MIN_BYTES)
+            && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
     }
 
-    /// Does for an idle B+ tree what further entries would: ends a batch, and starts one for the removals that wait.
+    /// Does for an idle engine what further entries would: ends a batch, and writes the removals that wait.
     pub(in crate::storage) fn advance_batches(&mut self) -> StorageResult<()> {
         self.retry()?;
-        if self.has_waiting_removals() { self.start_batch() } else { Ok(()) }
+        match self.writer {
+            _ if !self.has_waiting_removals() => Ok(()),
+            Some(_) => self.start_batch(),
+            None => self.write_out(),
+        }
     }
 
     /// Rows that are only in memory.
@@ -120,6 +120,10 @@ impl RowEngine {
         self.files.is_worth_compacting(self.overlay.removed())
     }
 
+    pub(in crate::storage) fn estimation_job(&self) -> Option<SyncJob> {
+        self.files.estimation_job().map(|job| self.users.during(job))
+    }
+
     /// A job that makes the removal of ranges durable, and then drops their rows from the files.
     pub(in crate::storage) fn prepare_compaction(&mut self) -> StorageResult<SyncJob> {
         self.write_out()?;
@@ -132,6 +136,8 @@ impl RowEngine {
         options: &RowOptions,
         room_bytes: u64,
     ) -> StorageResult<bool> {
+        // Its copy takes room, and has the same directory.
+        self.shrinker = None;
         if !self.can_be_replaced() {
             return Ok(false);
         }
@@ -254,7 +260,7 @@ impl RowEngine {
     }
 }
 
-fn remove(directory: &Path) -> io::Result<()> {
+pub(super) fn remove(directory: &Path) -> io::Result<()> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

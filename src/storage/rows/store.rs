@@ -1,8 +1,10 @@
 //! What rows need of an ordered key-value store.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::format::RowRange;
+use super::options::RowOptions;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 
@@ -47,7 +49,27 @@ pub(super) trait OrderedStore: Send + Sync {
     fn reusable_bytes(&self) -> u64 {
         0
     }
-    /// Whether removed ranges, with these that are about to be, take enough space for a `compaction_job`.
+    /// The most bytes that the rows of a file with free pages have taken since it was opened.
+    fn peak_row_bytes(&self) -> u64 {
+        0
+    }
+    /// Begins a compact copy in a new directory, which follows all writes. Slow.
+    fn begin_mirror(&self, _path: &Path, _options: &RowOptions) -> StorageResult<()> {
+        Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
+    }
+    /// Copies a few more rows to the mirror, and returns whether it has all. Runs beside reads and writes.
+    fn extend_mirror(&self) -> StorageResult<bool> {
+        Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
+    }
+    /// Closes the mirror, and returns whether it is durable and has exactly the store's rows.
+    fn end_mirror(&self) -> StorageResult<bool> {
+        Ok(false)
+    }
+    /// A job that measures the latest removals for `is_worth_compacting`, if there are any. It runs beside reads and writes.
+    fn estimation_job(&self) -> Option<SyncJob> {
+        None
+    }
+    /// Whether removed rows and ranges, with these that are about to be, take enough space for a `compaction_job`.
     fn is_worth_compacting(&self, _pending: &[RowRange]) -> bool {
         false
     }

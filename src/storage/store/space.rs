@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::Store;
-use crate::storage::rows::RowEngine;
+use crate::storage::rows::{RowEngine, RowOptions};
 use crate::storage::{Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
 use crate::types::SlotSet;
 
@@ -43,22 +43,41 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::is_hollow)
     }
 
-    /// The room that a copy of the B+ tree needs, if its file is mostly free pages.
-    pub fn sparse_copy_bytes(&self) -> Option<u64> {
-        self.btree.as_ref()?.sparse_copy_bytes()
+    /// The bytes of all data, in memory or in files, about. Unlike [`Self::footprint`] it does not look at each slot.
+    pub fn data_bytes(&self) -> u64 {
+        self.hash.usage().memory_bytes + self.lsm.iter().chain(&self.btree).map(RowEngine::row_bytes).sum::<u64>()
+    }
+
+    /// Whether [`Self::advance_shrinking`] has work to do.
+    pub fn is_due_for_shrinking(&self, room_bytes: u64) -> bool {
+        self.btree.as_ref().is_some_and(|engine| engine.is_due_for_shrinking(room_bytes))
+    }
+
+    /// Starts a background copy of a sparse B+ tree file if that fits into `room_bytes`, or puts a finished copy in the file's
+    /// place. To be called between entries.
+    ///
+    /// # Errors
+    /// As for [`Self::shrink_files`].
+    pub fn advance_shrinking(&mut self, room_bytes: u64) -> StorageResult<()> {
+        self.replace_files(EngineKind::BTree, |engine, options| engine.advance_shrinking(options, room_bytes))
     }
 
     /// Whether [`Self::advance_batches`] has work to do.
     pub fn has_waiting_batch(&self) -> bool {
-        self.btree.as_ref().is_some_and(RowEngine::has_waiting_batch)
+        self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
-    /// Ends the B+ tree's last batch, and starts one for the removals that wait. To be called between entries.
+    /// Ends the B+ tree's last batch, and writes the removals that wait. To be called between entries.
     ///
     /// # Errors
     /// As for [`Self::commit`].
     pub fn advance_batches(&mut self) -> StorageResult<()> {
-        self.btree.as_mut().map_or(Ok(()), RowEngine::advance_batches)
+        self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
+    }
+
+    /// A job that measures the LSM engine's latest removals for [`Self::has_dead_ranges`].
+    pub fn estimation_job(&self) -> Option<SyncJob> {
+        self.lsm.as_ref()?.estimation_job()
     }
 
     /// Whether [`Self::prepare_compaction`] has work to do.
@@ -74,33 +93,38 @@ impl Store {
         self.lsm.as_mut().map(RowEngine::prepare_compaction).transpose()
     }
 
-    /// Replaces the files of these row engines by a copy of its live rows, where that frees space and the copy fits into `room_bytes`.
+    /// Replaces the files of each row engine by a copy of its live rows, where that frees space and the copy fits into `room_bytes`.
     /// Engines without keys need no room. To be called between entries.
     ///
     /// # Errors
     /// When an engine was closed and cannot be opened again. The store must not be used then.
-    pub fn shrink_files(&mut self, kinds: &[EngineKind], room_bytes: u64) -> StorageResult<()> {
-        for &kind in kinds {
-            let options = self.files.1.clone();
-            let Some(engine) = self.slot_of_engine(kind) else { continue };
-            match engine.write_replacement(&options, room_bytes) {
-                Ok(true) => {}
-                Ok(false) => continue,
-                Err(error) => {
-                    tracing::warn!(engine = kind.name(), %error, "the engine's files cannot be shrunk now");
-                    continue;
-                }
+    pub fn shrink_files(&mut self, room_bytes: u64) -> StorageResult<()> {
+        [EngineKind::Lsm, EngineKind::BTree].into_iter().try_for_each(|kind| {
+            self.replace_files(kind, |engine, options| engine.write_replacement(options, room_bytes))
+        })
+    }
+
+    /// Reopens an engine on its copy, if `prepare` says that one is ready.
+    fn replace_files(
+        &mut self,
+        kind: EngineKind,
+        prepare: impl FnOnce(&mut RowEngine, &RowOptions) -> StorageResult<bool>,
+    ) -> StorageResult<()> {
+        let options = self.files.1.clone();
+        let Some(engine) = self.slot_of_engine(kind) else { return Ok(()) };
+        match prepare(engine, &options) {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => {
+                tracing::warn!(engine = kind.name(), %error, "the engine's files cannot be shrunk now");
+                return Ok(());
             }
-            let before_bytes = engine.usage().disk_bytes;
-            *self.slot_of_engine(kind) = None;
-            RowEngine::install_replacement(&self.files.0.join(kind.name()))?;
-            self.open_engine(kind)?;
-            tracing::info!(
-                engine = kind.name(),
-                before_bytes,
-                "compacted the engine's files by copying their live rows"
-            );
         }
+        let before_bytes = engine.usage().disk_bytes;
+        *self.slot_of_engine(kind) = None;
+        RowEngine::install_replacement(&self.files.0.join(kind.name()))?;
+        self.open_engine(kind)?;
+        tracing::info!(engine = kind.name(), before_bytes, "compacted the engine's files by copying their live rows");
         Ok(())
     }
 }

@@ -6,14 +6,23 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use crate::storage::rows::format::RowRange;
+use crate::storage::rows::format::{RowRange, after_row};
 
 /// Most gaps of an engine. All are forgotten when there are more.
 const GAPS_MAX: usize = 4096;
 
-/// The end of each gap by its start. Gaps are not empty, and neither overlap nor touch.
+/// How often a gap is split in a row. The gap above a queue would otherwise leave a tiny one behind each new row.
+const SPLITS_MAX: u8 = 8;
+
+struct Gap {
+    end: Vec<u8>,
+    /// The splits that lie between it and a range that a walk has noted, less the merges.
+    splits: u8,
+}
+
+/// The gaps by their starts. They are not empty, and neither overlap nor touch.
 #[derive(Default)]
-pub(super) struct Gaps(BTreeMap<Vec<u8>, Vec<u8>>);
+pub(super) struct Gaps(BTreeMap<Vec<u8>, Gap>);
 
 impl Gaps {
     /// Notes that a range holds no row.
@@ -21,26 +30,48 @@ impl Gaps {
         if start >= end {
             return;
         }
-        while let Some((other_start, other_end)) =
-            self.0.range::<[u8], _>((Unbounded, Included(&end[..]))).next_back().filter(|(_, other)| **other >= start)
-        {
-            let (other_start, other_end) = (other_start.clone(), other_end.clone());
+        while let Some((other_start, other)) = self.last_from(&end).filter(|(_, other)| other.end >= start) {
+            let (other_start, other_end) = (other_start.clone(), other.end.clone());
             self.0.remove(&other_start);
             (start, end) = (start.min(other_start), end.max(other_end));
         }
         if self.0.len() >= GAPS_MAX {
             self.0.clear();
         }
-        self.0.insert(start, end);
+        self.0.insert(start, Gap { end, splits: 0 });
     }
 
-    /// Notes that a row was written. Its gap now ends at it: queues grow upwards and leave their tombstones below.
+    /// The last gap that starts at or before a row.
+    fn last_from(&self, row: &[u8]) -> Option<(&Vec<u8>, &Gap)> {
+        self.0.range::<[u8], _>((Unbounded, Included(row))).next_back()
+    }
+
+    /// Notes that a row was written, which splits its gap. If that has happened too often, only the lower part stays: queues grow
+    /// upwards and leave their tombstones below.
     pub(super) fn written(&mut self, row: &[u8]) {
-        let Some((start, end)) = self.0.range_mut::<[u8], _>((Unbounded, Included(row))).next_back() else { return };
+        let has_room = self.0.len() < GAPS_MAX;
+        let before = self.0.range_mut::<[u8], _>((Unbounded, Included(row))).next_back();
+        let Some((start, gap)) = before.filter(|(_, gap)| *row < gap.end[..]) else { return };
+        let is_split = has_room && gap.splits < SPLITS_MAX;
+        gap.splits += u8::from(is_split);
+        let upper = Gap { end: std::mem::replace(&mut gap.end, row.to_vec()), splits: gap.splits };
         if start[..] == *row {
             self.0.remove(row);
-        } else if *row < end[..] {
-            *end = row.to_vec();
+        }
+        if is_split && after_row(row) < upper.end {
+            self.0.insert(after_row(row), upper);
+        }
+    }
+
+    /// Notes that a row was removed, which joins the gaps on both sides of it.
+    pub(super) fn removed(&mut self, row: &[u8]) {
+        if self.last_from(row).is_none_or(|(_, lower)| lower.end != row) {
+            return;
+        }
+        let upper = self.0.remove(&after_row(row));
+        let lower = self.0.range_mut::<[u8], _>((Unbounded, Included(row))).next_back();
+        if let (Some((_, lower)), Some(upper)) = (lower, upper) {
+            *lower = Gap { end: upper.end, splits: lower.splits.min(upper.splits).saturating_sub(1) };
         }
     }
 
@@ -50,9 +81,8 @@ impl Gaps {
     }
 
     fn take_first(&self, rest: &mut RowRange) -> Option<RowRange> {
-        let before = self.0.range::<[u8], _>((Unbounded, Included(&rest.start[..]))).next_back();
-        if let Some((_, end)) = before.filter(|(_, end)| **end > rest.start) {
-            rest.start.clone_from(end);
+        if let Some((_, gap)) = self.last_from(&rest.start).filter(|(_, gap)| gap.end > rest.start) {
+            rest.start.clone_from(&gap.end);
         }
         if rest.start >= rest.end {
             return None;
@@ -65,14 +95,14 @@ impl Gaps {
     fn take_last(&self, rest: &mut RowRange) -> Option<RowRange> {
         let mut before = self.0.range::<[u8], _>((Unbounded, Excluded(&rest.end[..])));
         let mut gap = before.next_back();
-        if let Some((start, _)) = gap.filter(|(_, end)| **end >= rest.end) {
+        if let Some((start, _)) = gap.filter(|(_, gap)| gap.end >= rest.end) {
             rest.end.clone_from(start);
             gap = before.next_back();
         }
         if rest.start >= rest.end {
             return None;
         }
-        let start = gap.map_or(&rest.start, |(_, end)| end.max(&rest.start)).clone();
+        let start = gap.map_or(&rest.start, |(_, gap)| (&gap.end).max(&rest.start)).clone();
         Some(RowRange { end: std::mem::replace(&mut rest.end, start.clone()), start })
     }
 }

@@ -178,6 +178,53 @@ fn an_old_pending_entry_does_not_make_walks_cross_the_acknowledged_ones() {
 }
 
 #[test]
+fn rows_that_come_and_go_at_random_places_do_not_make_walks_cross_the_old_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut rng) = (open(dir.path()), Rng::new(7));
+    store.write(&(0..20_000).map(|number| (numbered(number), None)).collect(), &[]).unwrap();
+    let mut live = std::collections::VecDeque::new();
+    let mut run = |steps| {
+        for _ in 0..steps {
+            live.push_back([numbered(rng.below(20_000)), rng.next_u64().to_le_bytes().to_vec()].concat());
+            let mut rows = Rows::from([(live[live.len() - 1].clone(), Some(Vec::new()))]);
+            rows.extend((live.len() > 10).then(|| (live.pop_front().unwrap(), None)));
+            store.write(&rows, &[]).unwrap();
+            let mut seen = 0;
+            let visit = &mut |_: &[u8], _: &[u8]| {
+                seen += 1;
+                Ok(true)
+            };
+            store.view().unwrap().walk(b"E", b"F", false, visit).unwrap();
+            assert_eq!(seen, live.len());
+        }
+    };
+    run(1);
+    let skipped = counted(PerfMetric::InternalDeleteSkippedCount, || run(300));
+    assert!(skipped < 30_000, "{skipped} tombstones");
+}
+
+#[test]
+fn removals_are_worth_a_flush_by_the_bytes_that_they_free() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut rng) = (open(dir.path()), Rng::new(5));
+    let mut value =
+        |number| (0..if number < 400 { 3000 } else { 1 }).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+    store.write(&(0..5000).map(|number| (numbered(number), Some(value(number)))).collect(), &[]).unwrap();
+    store.sync_job()().unwrap();
+    let remove = |numbers: std::ops::Range<u64>| {
+        store.write(&numbers.map(|number| (numbered(number), None)).collect(), &[]).unwrap();
+        store.estimation_job().unwrap()().unwrap();
+        assert!(store.estimation_job().is_none());
+        store.is_worth_compacting(&[])
+    };
+    assert!(!remove(400..5000), "many small rows");
+    store.sync_job()().unwrap();
+    assert!(remove(0..350), "a few large ones");
+    store.compaction_job()().unwrap();
+    assert!(!store.is_worth_compacting(&[]));
+}
+
+#[test]
 fn a_flush_does_not_wait_for_a_slow_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = database_options(shared(&RowOptions::default()), -1).unwrap();

@@ -69,6 +69,8 @@ impl Shortcuts {
             self.rows.set(owner, row, value.as_deref());
             if value.is_some() {
                 gaps.written(row);
+            } else {
+                gaps.removed(row);
             }
         }
         Ok(())
