@@ -45,5 +45,6 @@ pub mod scrub;
 pub mod shared;
 pub mod start;
 
+pub use capacity::release_log;
 pub use migration::AssignError;
 pub use node::ClusterNode;

@@ -3,6 +3,9 @@
 //! Deleting a key frees nothing by itself: the log and the last snapshot still hold it, and so do the files of a row engine. So a
 //! node that is low on disk lends its [reserve](crate::disk::Reserve) to shrink those files, to snapshot every group, and to drop the
 //! log. It does so again whenever entries were applied, until ordinary writes fit.
+//!
+//! A node with room does the same when it is nearly idle and those files are much larger than its data: further writes, which
+//! would replace them, may never come.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,6 +13,7 @@ use std::time::{Duration, Instant};
 use super::Server;
 use crate::clock;
 use crate::cluster::metadata::Metadata;
+use crate::cluster::release_log;
 use crate::disk::Purpose;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
@@ -24,10 +28,21 @@ const PAUSE_FACTOR: u32 = 4;
 const RETRY: Duration = Duration::from_secs(5);
 /// How often engines are asked for dead space while the disk has room.
 const DEAD_SPACE_PERIOD: Duration = Duration::from_secs(2);
+/// The log and the snapshots are outdated at this many times the size of the data, plus a minimum.
+const OUTDATED_FACTOR: u64 = 4;
+const OUTDATED_MIN_BYTES: u64 = 16 << 20;
+/// A node is nearly idle if it logs in this period at most one entry for so many bytes of the log and the snapshots.
+const IDLE_PERIOD: Duration = Duration::from_secs(10);
+const IDLE_BYTES_PER_ENTRY: u64 = 256 << 10;
+/// The pause after a compaction that has left them outdated.
+const FUTILE_PAUSE: Duration = Duration::from_secs(300);
+/// The log deletes its segments within this time after a purge.
+const PURGE_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs for as long as the process. `alone` is the metadata of a standalone server.
 pub(super) async fn watch(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
     tokio::spawn(release_dead_space(Arc::clone(&server)));
+    tokio::spawn(release_outdated(Arc::clone(&server), alone.clone()));
     let reserve = server.log.reserve();
     let mut last: Option<(Instant, Duration, u64)> = None;
     loop {
@@ -63,6 +78,40 @@ async fn release_dead_space(server: Arc<Server>) {
     }
 }
 
+/// The bytes of the log and the snapshots, if they are much more than the data and new snapshots fit.
+fn outdated_bytes(server: &Server) -> Option<u64> {
+    let log = server.log.stats();
+    let held_bytes = log.bytes + log.spare_bytes + server.sum(|shard| shard.stats.snapshot_bytes());
+    let excess_bytes = held_bytes.checked_sub(OUTDATED_MIN_BYTES)?;
+    let data_bytes = block_in_place(|| server.sum(Shard::data_bytes));
+    let fits = 2 * data_bytes <= server.log.reserve().free_bytes() && !server.log.is_disk_full();
+    (fits && excess_bytes >= OUTDATED_FACTOR * data_bytes).then_some(held_bytes)
+}
+
+async fn release_outdated(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
+    loop {
+        let appends = server.log.stats().appends;
+        tokio::time::sleep(IDLE_PERIOD).await;
+        let (entries, shards) = (server.log.stats().appends.saturating_sub(appends), server.replicas());
+        let is_due = outdated_bytes(&server).is_some_and(|bytes| entries <= bytes / IDLE_BYTES_PER_ENTRY);
+        if !is_due || shards.iter().any(|shard| shard.sends_copies() || shard.snapshot_running()) {
+            continue;
+        }
+        // The new segment would otherwise begin in a spare file of full size.
+        block_in_place(|| server.log.drop_spares());
+        let outdated = shards.into_iter().filter(|it| it.status().snapshot_index < it.status().applied).collect();
+        take_snapshots(&server, alone.as_ref(), outdated, true).await;
+        if let Some(node) = server.cluster.as_ref() {
+            release_log(node).await;
+        }
+        tokio::time::sleep(PURGE_DELAY).await;
+        block_in_place(|| server.log.drop_spares());
+        if outdated_bytes(&server).is_some() {
+            tokio::time::sleep(FUTILE_PAUSE).await;
+        }
+    }
+}
+
 /// What a snapshot of one shard does to the disk.
 #[derive(Clone, Copy)]
 struct Cost {
@@ -93,24 +142,30 @@ async fn compact(server: &Server, alone: Option<&Arc<Metadata>>) {
     let (costs, room_bytes) = block_in_place(|| prepare(server, &shards));
     let chosen = plan(&costs, room_bytes);
     let is_complete = chosen.len() == shards.len();
-    if is_complete && let Err(error) = block_in_place(|| log.seal_segment()) {
-        tracing::debug!(%error, "cannot start a new log segment");
-    }
-    for shard in chosen.into_iter().map(|index| &shards[index]) {
-        if let Err(error) = shard.snapshot().await {
-            tracing::debug!(shard = shard.id().0, %error, "cannot take a snapshot while the disk is full");
-        }
-    }
-    if is_complete
-        && let Some(metadata) = alone.or_else(|| server.cluster.as_ref()?.metadata())
-        && let Err(error) = metadata.snapshot().await
-    {
-        tracing::debug!(%error, "cannot take a metadata snapshot while the disk is full");
-    }
+    let chosen = chosen.into_iter().map(|index| Arc::clone(&shards[index])).collect();
+    take_snapshots(server, alone, chosen, is_complete).await;
     block_in_place(|| {
         log.drop_spares();
         log.reserve().refresh();
     });
+}
+
+/// Takes snapshots of some shards. `frees_log` says that no other shard needs the log.
+async fn take_snapshots(server: &Server, alone: Option<&Arc<Metadata>>, shards: Vec<Arc<Shard>>, frees_log: bool) {
+    if frees_log && let Err(error) = block_in_place(|| server.log.seal_segment()) {
+        tracing::debug!(%error, "cannot start a new log segment");
+    }
+    for shard in shards {
+        if let Err(error) = shard.snapshot().await {
+            tracing::debug!(shard = shard.id().0, %error, "cannot take a snapshot to free disk space");
+        }
+    }
+    if frees_log
+        && let Some(metadata) = alone.or_else(|| server.cluster.as_ref()?.metadata())
+        && let Err(error) = metadata.snapshot().await
+    {
+        tracing::debug!(%error, "cannot take a metadata snapshot to free disk space");
+    }
 }
 
 /// Shrinks the files of row engines. Answers what each shard's snapshot costs, and the room that there is for them.

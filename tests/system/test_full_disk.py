@@ -188,3 +188,29 @@ def test_engine_files_shrink_after_a_large_deletion(server, engine, removal):
     node.start()
     assert node.call("MGET", "other", "hash") == [b"kept" if removal == "DEL" else None, None]
     assert node.call("EXISTS", "hash") == 0
+
+
+def stored_bytes(node):
+    """The log, the snapshots and the engines' files."""
+    total = 0
+    for path in node.directory.rglob("*"):
+        with contextlib.suppress(FileNotFoundError):
+            total += path.stat().st_size
+    return total
+
+
+@pytest.mark.slow
+def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
+    nodes = [server({"shards": 1, "snapshot-log-bytes": "16mb"}, engine) for engine in ("hash", "lsm", "btree")]
+    kept = []
+    for node in nodes:
+        values = write(node, range(800))
+        kept.append({key: values.pop(key) for key in list(values)[:10]})
+        assert stored_bytes(node) > 32 << 20
+        node.call("DEL", *values)
+    for node, values in zip(nodes, kept, strict=True):
+        wait_until("the space is back", lambda node=node: stored_bytes(node) < 8 << 20, 60)
+        node.kill()
+        node.start()
+        assert_holds(node, values)
+        assert node.call("DBSIZE") == len(values)

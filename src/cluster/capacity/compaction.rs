@@ -115,7 +115,7 @@ impl Plan {
 }
 
 /// Deletes the log that snapshots have replaced, also the tail that is usually kept for replicas that are a little behind.
-async fn release_log(node: &ClusterNode) {
+pub async fn release_log(node: &ClusterNode) {
     let shards = node.shards.all();
     let groups: Vec<&Group> = shards.iter().map(|it| it.group()).chain(node.metadata().map(|it| it.group())).collect();
     for group in groups.into_iter().filter(|group| !group.sends_copies()) {

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+pub use self::compaction::release_log;
 pub(super) use self::ledger::{Admission, Request};
 use crate::clock;
 use crate::cluster::plan::Space;
