@@ -51,6 +51,9 @@ FAMILIES = [
     Family("geo", "GEOADD @geo 13.4 52.5 here; GEOSEARCH @geo FROMMEMBER here BYRADIUS 1 km"),
     Family("streams", "XADD @capped MAXLEN 50 * f v; XLEN @stream; XRANGE @stream - + COUNT 10"),
     Family("groups", "XREADGROUP GROUP g c COUNT 10 STREAMS @stream 0; XPENDING @stream g - + 10; XACK @stream g 0-1"),
+    Family(
+        "consumers", "XGROUP CREATECONSUMER @stream g d; XINFO CONSUMERS @stream g; XGROUP DELCONSUMER @stream g d"
+    ),
     Family("sort", "SORT @small ALPHA"),
     Family("transactions", "WATCH @counter; MULTI; INCR @counter; GET @string; EXEC"),
     Family("scripts", f"EVALSHA {SCRIPT_SHA} 1 @counter"),

@@ -4,7 +4,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dimensions import Dimension, Scene
@@ -12,7 +12,9 @@ from families import Family, prepare, run_all
 from harness import Server
 
 FACTOR = 10
-IDLE_SAMPLE_SECONDS = 0.3
+IDLE_SAMPLE_SECONDS = 0.25
+# A cost that seems to grow is measured again with samples this many times as long.
+CONFIRMATIONS = (1, 2, 4)
 
 
 @dataclass(frozen=True)
@@ -44,15 +46,16 @@ def cpu_seconds(server: Server) -> float:
     return time.clock_gettime(~server.process.pid << 3 | 2)
 
 
-def idle_cores(server: Server) -> float:
-    """The CPU that a server uses without requests. The least of a few samples leaves out the aftermath of filling it."""
+def idle_cores(servers: list[Server]) -> list[float]:
+    """The CPU that each server uses without requests. The less of two samples leaves out the aftermath of filling it."""
 
-    def sample() -> float:
-        begun, before = time.monotonic(), cpu_seconds(server)
+    def sample() -> list[float]:
+        begun, before = time.monotonic(), [cpu_seconds(server) for server in servers]
         time.sleep(IDLE_SAMPLE_SECONDS)
-        return (cpu_seconds(server) - before) / (time.monotonic() - begun)
+        elapsed = time.monotonic() - begun
+        return [(cpu_seconds(server) - start) / elapsed for server, start in zip(servers, before, strict=True)]
 
-    return min(sample() for _ in range(3))
+    return [min(pair) for pair in zip(sample(), sample(), strict=True)]
 
 
 @contextmanager
@@ -86,12 +89,12 @@ def request_us(server: Server, idle: float, family: Family, method: Method) -> f
 
 
 def compare(servers: list[tuple[Server, float]], family: Family, method: Method) -> Cost:
-    """Takes the least of alternating samples, since noise only adds time. Growth has to survive as many rounds again."""
+    """Takes the least of alternating samples, since noise only adds time. Growth has to survive further, longer rounds."""
     samples: list[list[float]] = [[], []]
-    for _ in range(2):
+    for factor in CONFIRMATIONS:
         for _ in range(method.rounds):
             for (server, idle), own in zip(servers, samples, strict=True):
-                own.append(request_us(server, idle, family, method))
+                own.append(request_us(server, idle, family, replace(method, seconds=factor * method.seconds)))
         cost = Cost(family, min(samples[0]), min(samples[1]))
         if cost.ratio <= method.threshold:
             break
@@ -106,5 +109,6 @@ def measure(
         filled_server(dimension, dimension.size, engine) as small,
         filled_server(dimension, FACTOR * dimension.size, engine) as large,
     ):
-        servers = [(server, idle_cores(server)) for server in (small, large)]
+        time.sleep(dimension.settle_seconds)
+        servers = list(zip((small, large), idle_cores([small, large]), strict=True))
         return [compare(servers, family, method) for family in families], [idle for _, idle in servers]

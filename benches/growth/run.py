@@ -40,8 +40,8 @@ def parse_options() -> argparse.Namespace:
     ]:
         parser.add_argument(flag, type=some_of(names), default=names, metavar="A,B", help=f"of {', '.join(names)}")
     parser.add_argument("--scale", type=float, default=1, help="multiplies each N (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=0.05, help="of each sample (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=3, help="samples of each cost (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=0.02, help="of each sample (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=2, help="samples of each cost (default: %(default)s)")
     parser.add_argument("--pipeline", type=int, default=0, help="sends a family's commands so many times at once")
     parser.add_argument("--threshold", type=float, default=2, help="a greater ratio is flagged (default: %(default)s)")
     options = parser.parse_args()
