@@ -8,7 +8,7 @@
 //!
 //! | file | what it is |
 //! |---|---|
-//! | `blob` | bytes behind one thin pointer; with `slab` and `cpu` the only unsafe code |
+//! | `blob` | bytes behind a six-byte address; with `slab` and `cpu` the only unsafe code |
 //! | `slab` | memory for blobs, in steps of four bytes |
 //! | `allocation` | the allocator's size classes |
 //! | `record` | the bytes of a key with its value |
@@ -52,7 +52,7 @@
 
 mod access;
 mod allocation;
-#[allow(unsafe_code, reason = "a header and bytes behind one thin pointer; see the module")]
+#[allow(unsafe_code, reason = "a header and bytes behind a six-byte address; see the module")]
 mod blob;
 mod census;
 mod changes;
