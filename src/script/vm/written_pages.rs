@@ -250,6 +250,7 @@ mod tests {
                     usize::from(scene.call(image, writes, UNIT_BYTES * 3 / 2) < scene.images[image].len());
             }
         }
-        assert!(partial_copies > 4 * COPIES_MIN, "{partial_copies}");
+        // With pages of 16 or 64 KiB, all pages are soon written and the protection never starts anew.
+        assert!(partial_copies > COPIES_MIN, "{partial_copies}");
     }
 }
