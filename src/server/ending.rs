@@ -15,6 +15,7 @@ use super::Server;
 use super::save::SaveError;
 use super::supervisor::{self, State};
 use crate::raft::SnapshotError;
+use crate::shard::Shard;
 
 /// How often is looked whether something that is in the way is over.
 const POLL: Duration = Duration::from_millis(10);
@@ -213,7 +214,8 @@ impl Server {
                 // What was sent before the writes were held up may be on its way still.
                 let router = self.router();
                 join_all(router.shards().map(|shard| shard.apply_all())).await;
-                let now = (self.waiting_bytes(), self.sum(|shard| shard.stats.dirty.load(Relaxed)));
+                let waiting = self.sum(Shard::prefetching_writes) + self.waiting_bytes();
+                let now = (waiting, self.sum(|shard| shard.stats.dirty.load(Relaxed)));
                 if now.0 == 0 && before == Some(now) {
                     break;
                 }

@@ -101,6 +101,20 @@ def test_other_clients_are_served_during_a_read_from_the_disk(server, engine):
         assert slow.read() == b"new"
 
 
+def test_a_pause_waits_for_a_write_whose_rows_are_being_read(server):
+    node = server(SETTINGS, "lsm")
+    fill(node)
+    restart([node])
+    with node.client() as slow, node.client() as other:
+        read_from_disk(node, other)
+        send_and_hold(node, slow, "key:0080", ("SET", "key:0080", "late"))
+        # It waits for a second, and then gives up.
+        assert other.call("CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
+        wait_until("the pause has noticed the write", lambda: "still in flight" in node.log_tail(), within_s=10)
+        node.call("DEBUG", "HOLD-READ", "OFF")
+        assert slow.read() == "OK"
+
+
 def test_forwarded_commands_and_followers_wait_without_the_lock(cluster):
     nodes = cluster(settings=SETTINGS | {"read-policy": "stale"}, engine="lsm").nodes
     fill(nodes[0])

@@ -7,7 +7,7 @@ pub(super) mod serve;
 pub(super) mod store_lock;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::{Mutex, RwLockReadGuard};
 use tokio::sync::Notify;
@@ -26,6 +26,8 @@ pub(super) struct Reads {
     /// The last seen numbers of keys, and of keys that expire, by database.
     seen_keys: Mutex<BTreeMap<Db, (u64, u64)>>,
     credit: prefetch::Credit,
+    /// Batches with writes that wait for their rows.
+    prefetching_writes: AtomicU64,
 }
 
 impl Shard {

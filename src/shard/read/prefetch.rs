@@ -7,8 +7,8 @@
 //! *credit*. A read that has really gone to the disk fills the credit; probes, and reads that found their row in the page cache,
 //! use it up.
 
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, mpsc};
 
 use tokio::sync::oneshot;
@@ -66,6 +66,22 @@ impl Credit {
                 drop(done);
             });
         }
+    }
+}
+
+/// Counts as one for as long as it lives.
+struct Counted<'a>(&'a AtomicU64);
+
+impl<'a> Counted<'a> {
+    fn new(count: &'a AtomicU64) -> Self {
+        count.fetch_add(1, Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
     }
 }
 
@@ -137,8 +153,14 @@ impl Shard {
         }
     }
 
+    /// Batches with writes that were admitted, and wait for their rows before they are submitted.
+    pub fn prefetching_writes(&self) -> u64 {
+        self.reads.prefetching_writes.load(Relaxed)
+    }
+
     /// Waits until the rows that a batch will probably read are in memory.
     pub async fn prefetch_rows(&self, batch: &CommandBatch) {
+        let _counted = (!batch.is_read_only()).then(|| Counted::new(&self.reads.prefetching_writes));
         let mut look_ups = LookUps::default();
         look_ups.add(Records::over(&batch.log));
         look_ups.add(Records::over(&batch.local));
