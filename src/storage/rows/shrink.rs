@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -22,6 +23,9 @@ const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// The pause after a copy has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(300);
 
+/// The bytes of all copies that this process is making. They share the room on the disk.
+static PLANNED_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// Owns the thread and the directory of a copy. Dropping it gives the copy up.
 pub(super) struct Shrinker {
     /// The thread stops when the sender is dropped.
@@ -29,10 +33,16 @@ pub(super) struct Shrinker {
     files: Arc<dyn OrderedStore>,
     /// `None` once the copy is to stay.
     path: Option<PathBuf>,
+    planned_bytes: u64,
 }
 
 impl Shrinker {
-    fn start(files: &Arc<dyn OrderedStore>, path: PathBuf, options: &RowOptions) -> StorageResult<Self> {
+    fn start(
+        files: &Arc<dyn OrderedStore>,
+        path: PathBuf,
+        options: &RowOptions,
+        planned_bytes: u64,
+    ) -> StorageResult<Self> {
         let ((sender, stop), given) = (channel(), (Arc::clone(files), path.clone(), options.clone()));
         let thread = thread::Builder::new().name("kvorum-shrink".to_owned()).spawn(move || {
             let (files, path, options) = given;
@@ -42,7 +52,8 @@ impl Shrinker {
                 let _ = stop.recv_timeout(FAILURE_PAUSE);
             }
         })?;
-        Ok(Self { running: Some((sender, thread)), files: Arc::clone(files), path: Some(path) })
+        PLANNED_BYTES.fetch_add(planned_bytes, Relaxed);
+        Ok(Self { running: Some((sender, thread)), files: Arc::clone(files), path: Some(path), planned_bytes })
     }
 
     fn has_ended(&self) -> bool {
@@ -73,6 +84,7 @@ impl Drop for Shrinker {
         if let Some(path) = &self.path {
             give_up(&*self.files, path);
         }
+        PLANNED_BYTES.fetch_sub(self.planned_bytes, Relaxed);
     }
 }
 
@@ -86,7 +98,8 @@ impl RowEngine {
                 let row_bytes = self.row_bytes();
                 let has_halved = self.files.peak_row_bytes() >= HOLLOW_MIN_BYTES.max(2 * row_bytes);
                 let is_sparse = file_bytes >= HOLLOW_MIN_BYTES.max(SPARSE_FACTOR * row_bytes);
-                (has_halved || is_sparse) && row_bytes <= room_bytes && !self.has_garbage()
+                let fits = row_bytes + PLANNED_BYTES.load(Relaxed) <= room_bytes;
+                (has_halved || is_sparse) && fits && !self.has_garbage()
             }
         };
         is_due && self.damage().is_none() && self.can_be_replaced()
@@ -103,7 +116,8 @@ impl RowEngine {
             return Ok(false);
         }
         let Some(mut shrinker) = self.shrinker.take() else {
-            self.shrinker = Some(Shrinker::start(&self.files, self.directory.with_extension("new"), options)?);
+            let path = self.directory.with_extension("new");
+            self.shrinker = Some(Shrinker::start(&self.files, path, options, self.row_bytes())?);
             return Ok(false);
         };
         self.write_out()?;
