@@ -229,7 +229,7 @@ where
     W: AsyncWrite + Unpin,
 {
     let mut said = Said::new(&own.binding);
-    let ours = Opening::new(class as u8)?;
+    let ours = Opening::new(class.code())?;
     said.add(&ours.encode());
     send(writer, Kind::Hello, ours.encode()).await?;
     let payload = receive(reader, Side::Dialled).await?;

@@ -114,15 +114,21 @@ pub const SERVICE_FIRST_FREE: u8 = 32;
 pub enum Class {
     /// Raft's own messages, and what is as small and as urgent.
     Raft = 0,
-    /// Commands of clients, published messages and invalidations.
+    /// Commands of clients, and invalidations.
     Forward = 1,
     /// Snapshots, and whatever is long.
     Bulk = 2,
+    /// Published messages, which must not wait for a busy worker. The other node sees a second connection of [`Class::Forward`].
+    Publish,
     /// Whatever a newer node that dialled wants it for.
     Other = 255,
 }
 
 impl Class {
+    fn code(self) -> u8 {
+        (if self == Class::Publish { Class::Forward } else { self }) as u8
+    }
+
     fn from_code(code: u8) -> Self {
         match code {
             0 => Class::Raft,
@@ -136,7 +142,7 @@ impl Class {
     pub fn name(self) -> &'static str {
         match self {
             Class::Raft => "raft",
-            Class::Forward => "forward",
+            Class::Forward | Class::Publish => "forward",
             Class::Bulk => "bulk",
             Class::Other => "other",
         }

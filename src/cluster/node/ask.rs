@@ -257,8 +257,19 @@ impl ClusterNode {
         service: u8,
         question: &Q,
     ) -> Result<A, NodeError> {
+        self.call_on(Class::Forward, peer, service, question).await
+    }
+
+    /// The same on another connection.
+    pub(in crate::cluster) async fn call_on<Q: Encode, A: Decode<()>>(
+        &self,
+        class: Class,
+        peer: impl Into<Target>,
+        service: u8,
+        question: &Q,
+    ) -> Result<A, NodeError> {
         let payload = crate::codec::encode(question)?;
-        let answer = self.bus.call(&peer.into(), Class::Forward, service, 0, payload, ASK_TIMEOUT).await;
+        let answer = self.bus.call(&peer.into(), class, service, 0, payload, ASK_TIMEOUT).await;
         crate::codec::decode(&answer?).map_err(NodeError::from)
     }
 

@@ -126,7 +126,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
         loop {
             let mut body = Body::from(head.clone());
             body.push(records.clone());
-            if bus.call(&id.into(), Class::Forward, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await.is_ok() {
+            if bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await.is_ok() {
                 peer.slot_lease.renew(node.request_slot_lease(id)).await;
                 break;
             }

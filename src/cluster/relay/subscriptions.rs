@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use crate::bus::Class;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
 use crate::limits::PUBSUB_QUESTIONS_IN_FLIGHT_MAX;
@@ -74,7 +75,7 @@ impl ClusterNode {
 
     /// Asks a peer for the slots in which it has subscribers.
     pub(super) async fn request_slot_lease(&self, peer: NodeId) -> Option<SlotBits> {
-        self.call(peer, services::GRANT_SLOT_LEASE, &()).await.ok()
+        self.call_on(Class::Publish, peer, services::GRANT_SLOT_LEASE, &()).await.ok()
     }
 
     /// Waits until all nodes send the messages of this node's shard channels.
