@@ -90,6 +90,10 @@ impl ProgramPages {
 /// The private read-only mappings of files in which no page was changed, by a relocation or a debugger for instance.
 fn unchanged_file_mappings(smaps: &str) -> Vec<Range<usize>> {
     let (mut found, mut candidate) = (Vec::new(), None);
+    // Every process has a stack. An emulated /proc that reports none cannot be trusted about changed pages.
+    if smaps.lines().filter_map(|line| line.strip_prefix("Anonymous:")).all(|size| size.trim() == "0 kB") {
+        return found;
+    }
     for line in smaps.lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["Anonymous:" | "Swap:", kib, _] if kib != "0" => candidate = None,
@@ -123,5 +127,6 @@ mod tests {
         ]
         .map(|(head, changed, swapped)| format!("{head}\nAnonymous: {changed} kB\nSwap: {swapped} kB\nVmFlags: rd\n"));
         assert_eq!(unchanged_file_mappings(&smaps.concat()), [0x1000..0x2000, 0xa000..0xb000]);
+        assert!(unchanged_file_mappings(&smaps[0]).is_empty(), "no changed page is reported at all");
     }
 }
