@@ -23,7 +23,7 @@ pub(super) struct Shortcuts {
     gaps: Mutex<Gaps>,
     /// Held by a write, and shared by readers while they note what they have read.
     writing: RwLock<()>,
-    /// Writes that have ended. A row is cached only if none has since its read began, so no write waits for that read.
+    /// Writes that have ended. A row or a gap is noted only if none has since its read began, so no write waits for that read.
     writes: AtomicU64,
     options: ReadOptions,
     memory_options: ReadOptions,
@@ -44,6 +44,14 @@ impl Shortcuts {
 
     pub(super) fn owner(&self) -> Owner {
         Owner(self.owner.load(Ordering::Acquire))
+    }
+
+    /// Notes what a read has found, if the count of writes is still that of its beginning.
+    fn unless_written_since(&self, writes: u64, note: impl FnOnce()) {
+        let _unchanged = self.writing.read();
+        if self.writes.load(Ordering::Acquire) == writes {
+            note();
+        }
     }
 
     /// Runs `write`, which writes this batch to the database, and follows it.
@@ -102,11 +110,7 @@ impl StoreView for LsmView<'_> {
         let read = self.db.get_pinned_opt(row, &shortcuts.options).map_err(StorageError::from);
         fail_point::reach_read(row);
         if let Some(value) = self.damage.watch(read)? {
-            let unchanged = shortcuts.writing.read();
-            if shortcuts.writes.load(Ordering::Acquire) == writes {
-                shortcuts.rows.set(shortcuts.owner(), row, Some(&value[..]));
-            }
-            drop(unchanged);
+            shortcuts.unless_written_since(writes, || shortcuts.rows.set(shortcuts.owner(), row, Some(&value[..])));
             found(&value);
         }
         Ok(())
@@ -177,7 +181,7 @@ impl LsmView<'_> {
 
     /// Finds the next row however many tombstones precede it, and notes their range.
     fn cross_gap(&self, part: &RowRange, reverse: bool) -> StorageResult<DBRawIterator<'_>> {
-        let _unchanged = self.shortcuts.writing.read();
+        let writes = self.shortcuts.writes.load(Ordering::Acquire);
         let rows = seek(self.db, ReadOptions::default(), (&part.start, &part.end), reverse);
         rows.status()?;
         let mut gap = part.clone();
@@ -186,7 +190,7 @@ impl LsmView<'_> {
             Some(row) => gap.end = row.to_vec(),
             None => {}
         }
-        self.shortcuts.gaps.lock().add(gap);
+        self.shortcuts.unless_written_since(writes, || self.shortcuts.gaps.lock().add(gap));
         Ok(rows)
     }
 }
