@@ -18,7 +18,7 @@
 //! | `send`, `receive` | snapshots on the bus |
 //! | [`clock`] | the clocks that leases are measured on |
 //! | `lease`, `votes` | when a leader may read without asking; what a voter that forgot something may do |
-//! | `quiescence`, `heartbeats`, `ticks` | idle groups: their state, their coalesced heartbeats, and when raft's clock runs |
+//! | `quiescence`, `peers::heartbeats`, `ticks` | idle groups: their state, their coalesced heartbeats, and when raft's clock runs |
 //! | `candidacy` | when a replica may stand for election |
 //! | `tally` | whose votes make a leader |
 //! | `acknowledged` | what the voters have acknowledged, and when it was sent |
@@ -46,7 +46,6 @@ pub mod codec;
 mod copies;
 mod demand;
 pub mod group;
-mod heartbeats;
 mod joining;
 mod lease;
 pub mod log;
@@ -71,6 +70,7 @@ mod tally;
 mod ticks;
 pub mod types;
 mod votes;
+mod waking;
 mod wire;
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The groups of this node, as other nodes reach them: raft's services on the bus.
 
+mod heartbeats;
+
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::future::Future;
@@ -11,7 +13,6 @@ use openraft::Raft;
 use parking_lot::{Mutex, RwLock};
 
 use super::copies::Copies;
-use super::heartbeats;
 use super::lease::Gate;
 use super::log::SharedLog;
 use super::reads::ReadIndex;

@@ -11,15 +11,15 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::clock::boottime_ns;
-use super::lease::{Gate, lease_of};
-use super::options::Timing;
-use super::peers::{Member, Registry};
-use super::screen::Screen;
-use super::types::{LeaderId, LogId, Vote};
+use super::{Member, Registry};
 use crate::bus::{Answer, Bus, Class, Incoming, services};
 use crate::codec::{self, Decode, Encode};
 use crate::level::Level;
+use crate::raft::clock::boottime_ns;
+use crate::raft::lease::{Gate, lease_of};
+use crate::raft::options::Timing;
+use crate::raft::screen::Screen;
+use crate::raft::types::{LeaderId, LogId, Vote};
 use crate::types::NodeId;
 
 /// Longest election timeouts without a new entry after which a group is idle.
