@@ -121,7 +121,8 @@ def timed(contender: Contender, name: str, pipeline: int, requests: int, keys: i
             rows += found
     contender.settle()
     cpu_us = (contender.cpu_seconds() - before) * 1e6 / (share * len(routes))
-    rate = min(float(row["rps"]) for row in rows) * len(routes)
+    # redis-benchmark counts whole milliseconds, and reports a rate of 0 for a run that took less than one.
+    rate = min(float(row["rps"]) or share * 1000 for row in rows) * len(routes)
     return Run(round(rate), max(float(row["p99_latency_ms"]) for row in rows), round(cpu_us, 2))
 
 
