@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use kvorum::cli::arguments::Invocation;
+use kvorum::cli::arguments::{Invocation, command};
 use kvorum::cli::terminal::{print, print_error};
 use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE, secrets};
 use kvorum::server::{daemon, restart, runtime_files};
@@ -47,6 +47,9 @@ fn main() -> ExitCode {
             kvorum::cli::export(options).map(|text| Some((text, EXIT_OK))).map_err(Into::into)
         }
         Invocation::Repair(options) => kvorum::server::repair(options).map(|text| Some((text, EXIT_OK))),
+        Invocation::Reference(reference) => {
+            reference.generate(command()).map(|text| Some((text, EXIT_OK))).map_err(Into::into)
+        }
         Invocation::Server { .. } => Ok(None),
     };
     match done {

@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use clap::{Arg, ArgAction, Command};
 
 use super::cluster_arguments::{cluster_command, cluster_options};
+use super::reference::{self, Reference};
 use super::transfer_arguments::{export_command, export_invocation, import_command, import_invocation};
 use crate::cli::{ClusterOptions, ExportOptions, ImportOptions};
 use crate::server::banner::version;
@@ -69,6 +70,8 @@ pub enum Invocation {
     Export(ExportOptions),
     /// `kvorum repair`.
     Repair(RepairOptions),
+    /// `kvorum completions` and `kvorum man`.
+    Reference(Reference),
 }
 
 impl Invocation {
@@ -85,6 +88,8 @@ impl Invocation {
             Some(("import", import)) => Ok(import_invocation(import)),
             Some(("export", export)) => Ok(export_invocation(export)),
             Some(("repair", repair)) => Ok(Self::Repair(RepairOptions::from(repair))),
+            Some(("completions", shell)) => Ok(Self::Reference(Reference::completions(shell))),
+            Some(("man", man)) => Ok(Self::Reference(Reference::man_pages(man))),
             _ => unreachable!("clap insists on a subcommand, and `server` can only be the first argument"),
         }
     }
@@ -93,7 +98,7 @@ impl Invocation {
     pub fn settings(&self) -> Result<Settings, LoadError> {
         match self {
             Self::Server { sources, .. } => Settings::read(sources),
-            Self::Cluster(_) | Self::Import(_) | Self::Export(_) | Self::Repair(_) => Settings::load(None, &[]),
+            _ => Settings::load(None, &[]),
         }
     }
 }
@@ -111,6 +116,7 @@ pub fn command() -> Command {
         .subcommand(import_command())
         .subcommand(export_command())
         .subcommand(repair_command())
+        .subcommands(reference::commands())
 }
 
 fn server_command() -> Command {

@@ -11,6 +11,7 @@ mod export;
 mod import;
 mod pipeline;
 mod progress;
+mod reference;
 pub mod secrets;
 pub mod terminal;
 mod transfer_arguments;
