@@ -72,6 +72,10 @@ build: setup-build ## build the server
 install: build ## put the program into PREFIX/bin (~/.cargo)
 	install -D $(KVORUM) $(PREFIX)/bin/kvorum
 
+.PHONY: dist
+dist: build ## build a tarball and a Debian package in dist/
+	scripts/dist $(KVORUM) dist
+
 .PHONY: check
 check: setup-build ## find errors without making a program: the quickest answer
 	cargo check --config profile.release.package.kvorum.incremental=true --release --locked --all-targets
@@ -116,6 +120,10 @@ upgrade: setup build release-build ## upgrade a loaded cluster node by node from
 	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) tests/system/test_upgrade.py $(ARGS)
 release-build: setup-build
 	scripts/build-release $(RELEASE) $(RELEASE_BIN)
+
+.PHONY: test-packages
+test-packages: setup build ## install the .deb, the tarball, the crate and the Git repository, and run a server from each
+	$(PYTEST) tests/system/test_packages.py $(ARGS)
 
 .PHONY: lint
 lint: setup ## rustfmt, clippy, documentation, ruff, mypy, shellcheck, dependencies
