@@ -29,6 +29,7 @@
 //! | [`slots`] | `Slots` | slot ownership and migration |
 //! | [`locks`] | `Locking` | the shard's part in transactions across shards |
 //! | `moving.rs` | `Keyspaces` | migration of keys between engines |
+//! | [`offline`], [`resolution`] | | replay outside of a server, and which shard's keys count in a restore |
 //! | `fault_injection.rs` | `PlantedDefects` | bugs that tests inject |
 //!
 //! # Invariants
@@ -48,9 +49,11 @@ mod lifecycle;
 pub mod locks;
 pub mod log_entry;
 mod moving;
+pub mod offline;
 mod queue;
 mod read;
 mod recovery;
+pub mod resolution;
 mod scratch;
 mod scripts;
 pub mod slots;

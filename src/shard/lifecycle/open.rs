@@ -34,7 +34,7 @@ use crate::stats::ShardStats;
 use crate::storage::keyed_hash;
 use crate::storage::rows::{LogSync, RowOptions};
 use crate::storage::store::Store;
-use crate::types::SlotSet;
+use crate::types::{LogIndex, SlotSet};
 
 impl Shard {
     /// Opens the store, restores the last snapshot, replays the log, and starts the proposer.
@@ -43,53 +43,9 @@ impl Shard {
     /// # Errors
     /// When files cannot be read or are damaged; the error names them.
     pub async fn open(options: ShardOptions) -> Result<Arc<Self>, ShardError> {
-        keyed_hash::draw_secret(clock::entropy());
         let log_end = options.log.view(options.id).last_index().unwrap_or_default();
-        let panics = Panics::open(&options.dir, options.cluster.is_some(), log_end)?;
-        let slow_scripts = SlowScripts::open(&options.dir, log_end)?;
-        let failed_parts = FailedParts::open(&options.dir)?;
-        let history = History::open(&options.dir, options.cluster.is_some())?;
-        let keyspaces = Keyspaces::new(Arc::clone(&options.rules));
-        let log = Arc::clone(&options.log);
-        let rows = RowOptions { log: LogSync::new(move || log.sync()), ..options.rows };
-        // Other tasks answer clients meanwhile.
-        let mut store = block_in_place(|| Store::open(&options.dir, options.rules, &options.encoding, &rows))?;
-        store.set_slots(options.first_slots.clone(), SlotSet::new(), false);
-        if options.cluster.is_some() {
-            store.join_cluster();
-        }
-        let queue = Queue::new(clock::entropy(), options.cluster.is_some());
-        let (Shared { databases, bulk_max_bytes, .. }, encoding) = (options.shared, options.encoding);
-        queue.change_settings(|settings| {
-            (settings.databases, settings.bulk_max_bytes) = (databases, bulk_max_bytes);
-            settings.encoding = encoding.clone();
-        });
-        let shard = Arc::new(Self {
-            id: options.id,
-            node: options.node,
-            keyspaces,
-            slots: Slots::new(Holdings::new(options.id, options.first_slots), failed_parts, options.dir.clone()),
-            locks: Locking::default(),
-            space: Space::new(&options.counters, &mut store),
-            store: RwLock::new(store),
-            shared: RwLock::new(options.shared),
-            queue,
-            events: Events::new(clock::entropy(), Arc::clone(&options.pubsub)),
-            group: OnceLock::new(),
-            log: Arc::clone(&options.log),
-            applied: Applied::new(log_end),
-            time: Time::default(),
-            expiry: ActiveExpiry::new(),
-            snapshots: SnapshotSchedule::new(options.snapshot_log_bytes, options.snapshot_log_entries),
-            lifecycle: Lifecycle::new(options.cluster.is_some(), history.is_foreign()),
-            recovery: Recovery::new(history, Integrity::open(&options.dir, options.cluster.is_some()), panics),
-            scripts: Scripts::new(slow_scripts),
-            reads: Reads::default(),
-            defects: PlantedDefects::default(),
-            counters: options.counters,
-            pubsub: options.pubsub,
-            stats: ShardStats::default(),
-        });
+        let shard = Self::assemble(&options, SlowScripts::open(&options.dir, log_end)?, log_end)?;
+        let encoding = options.encoding;
         let machine = Machine::new(Arc::clone(&shard));
         let group_options = GroupOptions {
             id: options.id,
@@ -117,5 +73,63 @@ impl Shard {
         }
         shard.keep_running("the shard maintenance task", ticker::tick_forever(Arc::clone(&shard)));
         Ok(shard)
+    }
+
+    /// Opens the store and builds the parts, without a group or a task.
+    pub(in crate::shard) fn assemble(
+        options: &ShardOptions,
+        slow_scripts: SlowScripts,
+        log_end: LogIndex,
+    ) -> Result<Arc<Self>, ShardError> {
+        keyed_hash::draw_secret(clock::entropy());
+        let panics = Panics::open(&options.dir, options.cluster.is_some(), log_end)?;
+        let failed_parts = FailedParts::open(&options.dir)?;
+        let history = History::open(&options.dir, options.cluster.is_some())?;
+        let keyspaces = Keyspaces::new(Arc::clone(&options.rules));
+        let log = Arc::clone(&options.log);
+        let rows = RowOptions { log: LogSync::new(move || log.sync()), ..options.rows.clone() };
+        // Other tasks answer clients meanwhile.
+        let mut store =
+            block_in_place(|| Store::open(&options.dir, Arc::clone(&options.rules), &options.encoding, &rows))?;
+        store.set_slots(options.first_slots.clone(), SlotSet::new(), false);
+        if options.cluster.is_some() {
+            store.join_cluster();
+        }
+        let queue = Queue::new(clock::entropy(), options.cluster.is_some());
+        let Shared { databases, bulk_max_bytes, .. } = options.shared;
+        queue.change_settings(|settings| {
+            (settings.databases, settings.bulk_max_bytes) = (databases, bulk_max_bytes);
+            settings.encoding = options.encoding.clone();
+        });
+        Ok(Arc::new(Self {
+            id: options.id,
+            node: options.node,
+            keyspaces,
+            slots: Slots::new(
+                Holdings::new(options.id, options.first_slots.clone()),
+                failed_parts,
+                options.dir.clone(),
+            ),
+            locks: Locking::default(),
+            space: Space::new(&options.counters, &mut store),
+            store: RwLock::new(store),
+            shared: RwLock::new(options.shared),
+            queue,
+            events: Events::new(clock::entropy(), Arc::clone(&options.pubsub)),
+            group: OnceLock::new(),
+            log: Arc::clone(&options.log),
+            applied: Applied::new(log_end),
+            time: Time::default(),
+            expiry: ActiveExpiry::new(),
+            snapshots: SnapshotSchedule::new(options.snapshot_log_bytes, options.snapshot_log_entries),
+            lifecycle: Lifecycle::new(options.cluster.is_some(), history.is_foreign()),
+            recovery: Recovery::new(history, Integrity::open(&options.dir, options.cluster.is_some()), panics),
+            scripts: Scripts::new(slow_scripts),
+            reads: Reads::default(),
+            defects: PlantedDefects::default(),
+            counters: Arc::clone(&options.counters),
+            pubsub: Arc::clone(&options.pubsub),
+            stats: ShardStats::default(),
+        }))
     }
 }

@@ -150,6 +150,11 @@ impl Shard {
         self.locks.known.read().locks.epoch()
     }
 
+    /// Looks at the transactions, as far as this replica has applied its log.
+    pub(super) fn with_locks<T>(&self, look: impl FnOnce(&Locks) -> T) -> T {
+        look(&self.locks.known.read().locks)
+    }
+
     /// Whether there is any transaction, even a committed one.
     pub(super) fn has_transactions(&self) -> bool {
         !self.locks.known.read().locks.is_empty()

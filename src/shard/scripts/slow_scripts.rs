@@ -100,6 +100,12 @@ impl SlowScripts {
         Ok(Self { path, noted: Mutex::new(known.clone()), known })
     }
 
+    /// The notes for a log in which no script was cut off, so that no time ends one.
+    pub(in crate::shard) fn all_finished(dir: &Path) -> Self {
+        let known = Notes { finished: (LogIndex(u64::MAX), u64::MAX), ..Notes::default() };
+        Self { path: dir.join(FILE_NAME), noted: Mutex::new(known.clone()), known }
+    }
+
     fn note(&self, change: impl FnOnce(&mut Notes)) -> io::Result<()> {
         let mut noted = self.noted.lock();
         change(&mut noted);

@@ -1,0 +1,178 @@
+//! A shard outside of any server, for restores: it has no raft group and no tasks, and its time is that of its last entry.
+//!
+//! Entries go through the same state machine as on a follower. Its files are scratch: nothing is synced.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::apply::Machine;
+use super::locks::Step;
+use super::log_entry::{Encoder, HEADER_BYTES, Header, ROWS_OF, settings_of};
+use super::queue::Settings;
+use super::resolution::{Share, Standing};
+use super::scripts::slow_scripts::SlowScripts;
+use super::{Shard, ShardImage, ShardOptions, snapshot};
+use crate::command::Shared;
+use crate::command::events::EventFilter;
+use crate::level::Level;
+use crate::limits::{BULK_MAX_BYTES_DEFAULT, DATABASES_MAX};
+use crate::raft::{FsyncPolicy, LogOptions, SharedLog, SnapshotJob, StateMachine};
+use crate::storage::digest::{Digest, digest_store};
+use crate::storage::rows::RowOptions;
+use crate::storage::{EncodingSettings, EngineKind, KeyspaceRules};
+use crate::types::{Db, LogIndex, NodeId, ShardId, SlotSet};
+
+/// What decides the effect of a shard's entries, and is neither in them nor in its snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The shard's number.
+    pub id: ShardId,
+    /// The slots with which it began.
+    pub first_slots: SlotSet,
+    /// See [`Shared::one_shard`].
+    pub one_shard: bool,
+    /// Whether it is a shard of a cluster.
+    pub in_cluster: bool,
+    /// How many databases there are.
+    pub databases: u16,
+}
+
+/// A shard that only applies the entries that it is given. Every method blocks, and scripts need a stack of
+/// [`THREAD_STACK_BYTES`](crate::limits::THREAD_STACK_BYTES).
+pub struct OfflineShard {
+    machine: Machine,
+    shard: Arc<Shard>,
+    /// The term of the last entry.
+    term: u64,
+}
+
+impl OfflineShard {
+    /// Opens a shard in an empty directory, from the body of a whole snapshot that ends with the entry `(term, index)`.
+    ///
+    /// # Errors
+    /// When the body is damaged or too new, or the directory cannot be written.
+    pub fn open(dir: &Path, origin: &Origin, (term, index): (u64, LogIndex), body: &Path) -> io::Result<Self> {
+        let log = LogOptions { has_threads: false, ..LogOptions::new(FsyncPolicy::Memory) };
+        let options = ShardOptions {
+            id: origin.id,
+            node: NodeId(0),
+            dir: dir.to_owned(),
+            log: SharedLog::open(&dir.join("log"), log).map_err(io::Error::other)?,
+            // The snapshot names the engines.
+            rules: Arc::new(KeyspaceRules::new(EngineKind::Hash, Vec::new())),
+            first_slots: origin.first_slots.clone(),
+            encoding: EncodingSettings::DEFAULT,
+            rows: RowOptions { durable: false, ..RowOptions::default() },
+            shared: Shared {
+                databases: origin.databases,
+                bulk_max_bytes: BULK_MAX_BYTES_DEFAULT,
+                one_shard: origin.one_shard,
+                events: EventFilter::OFF,
+            },
+            snapshot_log_bytes: u64::MAX,
+            snapshot_log_entries: u64::MAX,
+            counters: Arc::default(),
+            pubsub: Arc::default(),
+            cluster: None,
+        };
+        let shard = Shard::assemble(&options, SlowScripts::all_finished(dir), LogIndex(0)).map_err(io::Error::other)?;
+        if origin.in_cluster {
+            shard.store.write().join_cluster();
+        }
+        let mut machine = Machine::new(Arc::clone(&shard));
+        machine.restore(index, term, body, 0)?;
+        Ok(Self { machine, shard, term })
+    }
+
+    /// The term and the index of the last entry.
+    pub fn last(&self) -> (u64, LogIndex) {
+        (self.term, self.shard.applied_index())
+    }
+
+    /// Applies the next entry. Raft's own entries have no payload.
+    ///
+    /// # Errors
+    /// When the entry is damaged or too new, or the engines' files cannot be written. The shard is useless then.
+    pub fn apply(&mut self, term: u64, payload: Option<&Bytes>) -> io::Result<()> {
+        let index = LogIndex(self.shard.applied_index().0 + 1);
+        if let Some(payload) = payload {
+            let mut adopts_rows = false;
+            settings_of(payload, |name, _| adopts_rows |= name == ROWS_OF).map_err(io::Error::other)?;
+            if adopts_rows {
+                return Err(io::Error::other("the replicas adopted a state that does not follow from their log"));
+            }
+            self.machine.apply(index, term, payload)?;
+        } else {
+            self.machine.skip(index, term)?;
+        }
+        self.term = term;
+        // A server would keep the rows in memory and refuse writes.
+        if self.shard.space.is_engine_full() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    /// The shard's slots and transactions.
+    pub fn standing(&self) -> Standing {
+        let in_cluster = self.shard.store.read().is_in_cluster();
+        self.shard.with_locks(|locks| Standing::new(&self.shard.holdings(), locks, in_cluster))
+    }
+
+    /// Writes a body from which [`open`](Self::open) makes the same shard again.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn save(&self, body: &Path) -> io::Result<()> {
+        let job = Box::new(snapshot::begin_whole(&self.shard).map_err(io::Error::other)?);
+        let mut out = BufWriter::new(File::create(body)?);
+        job.write(&mut out)?;
+        out.flush()
+    }
+
+    /// The digest of the keys that are visible and live at the time of the last entry.
+    ///
+    /// # Errors
+    /// When the engines' files cannot be read.
+    pub fn digest(&self) -> io::Result<Digest> {
+        digest_store(&self.shard.store.read(), self.shard.time.applied()).map_err(io::Error::other)
+    }
+
+    /// Commits the transactions of a share, and returns the keys of its slots with their number, expired ones included.
+    ///
+    /// # Errors
+    /// When the engines' files cannot be read or written.
+    pub fn into_image(mut self, share: &Share) -> io::Result<(ShardImage, u64)> {
+        let last = self.shard.applied_index().0;
+        if self.shard.store.read().engines().any(|(_, engine)| engine.applied() > Some(last)) {
+            return Err(io::Error::other("the image has rows of later log entries"));
+        }
+        if !share.commits.is_empty() {
+            let entry = self.entry_that_commits(share)?;
+            self.apply(self.term, Some(&entry))?;
+        }
+        let mut store = self.shard.store.write();
+        let hidden = store.hidden().difference(&share.slots);
+        store.set_slots(share.slots.clone(), hidden, false);
+        let keys_of = |db| store.engines().map(|(_, engine)| engine.len(Db(db))).sum::<u64>();
+        // The setting may have grown since the image was taken.
+        let databases = (0..DATABASES_MAX).rfind(|&db| keys_of(db) > 0).map_or(0, |db| db + 1);
+        let keys = (0..databases).map(keys_of).sum();
+        drop(store);
+        self.shard.set_shared(Shared { databases, ..self.shard.shared() });
+        Ok((self.shard.image(None).map_err(io::Error::other)?, keys))
+    }
+
+    fn entry_that_commits(&self, share: &Share) -> io::Result<Bytes> {
+        let steps: Vec<Step> = share.commits.iter().map(|&(id, time)| Step::Commit { id, time }).collect();
+        let now = share.commits.iter().map(|&(_, time)| time).fold(self.shard.time.applied(), Ord::max);
+        let mut entry = vec![0; HEADER_BYTES];
+        let seed = self.shard.applied_index().0;
+        Header { level: Level::TRANSACTIONS, now, seed, origin: 0, sequence: 0 }.write(&mut entry);
+        let (mut encoder, encoding) = (Encoder(&mut entry), self.shard.store.read().encoding().clone());
+        Settings { databases: self.shard.shared().databases, encoding, ..Settings::default() }.write(&mut encoder);
+        encoder.lock_steps(&crate::codec::encode(&steps)?);
+        Ok(entry.into())
+    }
+}
