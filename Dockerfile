@@ -30,7 +30,12 @@ FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="kvorum" \
       org.opencontainers.image.description="A Redis-protocol store that loses no acknowledged write" \
       org.opencontainers.image.licenses="Apache-2.0"
-RUN groupadd --system --gid 999 kvorum \
+# Backups to S3 verify the server with the system's CAs.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --system --gid 999 kvorum \
     && useradd --system --uid 999 --gid kvorum --home-dir /data --no-create-home kvorum \
     && install -d -o kvorum -g kvorum -m 750 /data
 COPY --from=build /build/target/release/kvorum /usr/local/bin/kvorum

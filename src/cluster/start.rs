@@ -118,6 +118,7 @@ impl ClusterNode {
         tokio::spawn(addresses::announce_forever(Arc::downgrade(self)));
         tokio::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));
         tokio::spawn(balancing::balance_forever(Arc::downgrade(self)));
+        coordinator::forming::start(self);
         tokio::spawn(controller::follow(server, Arc::clone(self)));
     }
 }

@@ -58,6 +58,8 @@ impl Source for Health {
         let router = server.router();
         let reason = if self.is_ending.load(Relaxed) {
             "the server is shutting down"
+        } else if let Some(why) = server.cluster.as_ref().and_then(|node| node.why_not_caught_up()) {
+            return Some(why);
         } else if router.is_empty() {
             "this node is not in a cluster yet"
         } else if !router.targets().iter().any(|target| reaches_leader(server, target)) {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tikv_jemalloc_ctl::{epoch, stats};
 
-pub use crate::stats::machine::{allowed_total, machine_total};
+pub use crate::stats::machine::{allowed_total, container_limit, machine_total};
 use crate::storage::hash;
 
 /// Bytes, by the allocator's statistics.

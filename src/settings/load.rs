@@ -46,6 +46,8 @@ pub struct Sources {
     pub reads_standard_input: bool,
     /// The command line.
     pub flags: Vec<Flag>,
+    /// The memory limit of the process's container, if it has one.
+    pub memory_limit_bytes: Option<u64>,
 }
 
 /// The content of a file or of standard input.
@@ -150,6 +152,8 @@ impl Settings {
         for flag in &flags {
             loader.directive(&flag.name, &flag.values, Place::CommandLine)?;
         }
+        loader.fit_memory(sources.memory_limit_bytes);
+        loader.read_password_file()?;
         loader.finish();
         loader.check()?;
 

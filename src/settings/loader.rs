@@ -106,6 +106,10 @@ impl Loader {
                            'appendonly yes' or a save point";
             return Err(LoadError::Conflict { place: place(Setting::ClusterEnabled), message });
         }
+        if !settings.bool(Setting::ClusterEnabled) && !settings.string(Setting::ClusterPeers).is_empty() {
+            let message = "'cluster-peers' needs 'cluster-enabled yes'";
+            return Err(LoadError::Conflict { place: place(Setting::ClusterPeers), message });
+        }
         if let Some(user) = self.progress.users.first().filter(|_| !settings.string(Setting::Aclfile).is_empty()) {
             let message = "'user' lines and 'aclfile' are mutually exclusive; move the users to the ACL file";
             return Err(LoadError::Conflict { place: user.place.clone(), message });

@@ -16,6 +16,7 @@
 //!   caller of [`Settings::set_many`].
 
 mod bytes;
+mod container;
 pub mod descriptors;
 mod error;
 mod ignored;
@@ -23,6 +24,7 @@ mod keyspaces;
 mod load;
 mod loader;
 mod page;
+pub mod peers;
 mod redis;
 mod rewrite;
 mod spec;

@@ -100,7 +100,7 @@ with_ignored_settings! {
         IoThreads: "io-threads", Kind::Int { min: 0, max: 256 }, "0", START;
     }
     Cluster {
-        /// Run as a cluster node. `kvorum cluster create` forms a cluster from such nodes.
+        /// Run as a cluster node. `kvorum cluster create` or `cluster-peers` forms a cluster from such nodes.
         ClusterEnabled: "cluster-enabled", Kind::Bool, "no", START;
         /// TCP port of the cluster bus, which connects the nodes. 0 means `port` plus 10000, or `tls-port` plus 10000
         /// if plain TCP is disabled.
@@ -112,6 +112,14 @@ with_ignored_settings! {
             "", START.sensitive();
         /// File to read `cluster-secret` from.
         ClusterSecretFile: "cluster-secret-file", Kind::String, "", START;
+        /// Cluster bus addresses of the nodes, as `HOST` or `HOST:PORT`; the default port is this node's. A node with an
+        /// empty data directory joins the cluster of these nodes. If all of them answer and are empty, they create one.
+        ClusterPeers: "cluster-peers", words(super::peers::canonical, "addresses, each HOST or HOST:PORT"), "", START;
+        /// Replicas per shard of a cluster that `cluster-peers` creates. It cannot be changed afterwards.
+        ClusterInitialReplicas: "cluster-initial-replicas", Kind::Int { min: 1, max: 1024 }, "3", START;
+        /// Number of shards of a cluster that `cluster-peers` creates. With 0, it follows the nodes and their cores.
+        ClusterInitialShards: "cluster-initial-shards", Kind::Int { min: 0, max: crate::limits::SHARDS_MAX as i64 }, "0",
+            START;
     }
     Tls {
         /// Encrypt the cluster bus, and accept only nodes with a certificate signed by the CA. Every node needs
@@ -290,6 +298,9 @@ with_ignored_settings! {
     Memory {
         /// Memory limit of this node. `maxmemory-policy` applies when it is reached. 0 means no limit.
         Maxmemory: "maxmemory", SIZE, "0", RUNTIME;
+        /// Default of `maxmemory`, in percent of the memory limit of the container or control group, if it has one. The
+        /// default LSM caches shrink to fit too. 0 disables this. The Docker image sets 70.
+        ContainerMemoryPercent: "container-memory-percent", Kind::Int { min: 0, max: 100 }, "0", START;
         /// Which keys to evict when `maxmemory` is reached. `noeviction` refuses writes instead.
         MaxmemoryPolicy: "maxmemory-policy", Kind::Enum(&["volatile-lru", "volatile-lfu", "volatile-random",
             "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"]), "noeviction", CLUSTER_WIDE;
@@ -333,6 +344,8 @@ with_ignored_settings! {
     Security {
         /// Password of the default user. If empty, no password is required.
         Requirepass: "requirepass", Kind::String, "", RUNTIME.sensitive();
+        /// File to read `requirepass` from at startup, if that setting is empty.
+        RequirepassFile: "requirepass-file", Kind::String, "", START;
         /// Allow the DEBUG command. `local` allows it only for clients on this machine.
         EnableDebugCommand: "enable-debug-command", CONSENT, "no", START;
         /// Allow CONFIG SET to change protected settings, such as `dbfilename`. `local` allows it only for clients on

@@ -11,17 +11,25 @@ pub fn machine_total() -> u64 {
     kibibytes * 1024
 }
 
-/// Memory that the kernel could give to processes without swapping, in bytes; see `MemAvailable` in proc(5).
+/// Memory that the kernel could give to processes without swapping, in bytes; see `MemAvailable` in proc(5). In a
+/// container that file describes the host, so the container's limit bounds the result.
 pub fn available() -> Option<u64> {
     let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+    let bytes = line.split_whitespace().next()?.parse::<u64>().ok()? * 1024;
+    Some(bytes.min(container_limit().unwrap_or(u64::MAX)))
 }
 
 /// Memory that this process may use, in bytes: the machine's, or what its control groups leave it, as in a container.
 pub fn allowed_total() -> u64 {
+    container_limit().unwrap_or_else(machine_total)
+}
+
+/// The memory limit of this process's control groups in bytes, if it is below the machine's memory. Version 1 shows the
+/// absence of a limit as a huge number.
+pub fn container_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    group_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(u64::MAX).min(machine_total())
+    group_limit(Path::new("/sys/fs/cgroup"), &groups).filter(|limit| *limit < machine_total())
 }
 
 /// The lowest limit of the groups that a process is in, by the text of its `/proc/<pid>/cgroup`, and of those around them.

@@ -7,6 +7,7 @@ pub mod balancing;
 pub(super) mod census;
 mod detector;
 pub mod error;
+pub(super) mod forming;
 pub mod join;
 pub mod orders;
 mod progress;

@@ -11,4 +11,6 @@ pub(in crate::cluster) struct CoordinatorState {
     pub(super) evidence: Mutex<Option<Evidence>>,
     /// Held during an attempt to join or create a cluster.
     pub(super) joining: tokio::sync::Mutex<()>,
+    /// With `cluster-peers`, why this node has not joined and caught up since its start.
+    pub(super) waiting: Mutex<Option<String>>,
 }

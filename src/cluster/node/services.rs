@@ -70,3 +70,7 @@ pub(in crate::cluster) const FLUSH_MESSAGES: u8 = SERVICE_FIRST_FREE + 57;
 pub(in crate::cluster) const TRANSACT: u8 = SERVICE_FIRST_FREE + 60;
 /// Has this key something for a blocked client? See `remote_probe`.
 pub(in crate::cluster) const KEY_PROBE: u8 = SERVICE_FIRST_FREE + 70;
+/// How far have you come in forming a cluster? See `forming`.
+pub(in crate::cluster) const STANDING: u8 = SERVICE_FIRST_FREE + 120;
+/// Add me to your cluster; see `forming`.
+pub(in crate::cluster) const ADMIT: u8 = SERVICE_FIRST_FREE + 121;

@@ -46,5 +46,6 @@ fn outside(node: &ClusterNode, as_json: bool) -> String {
         _ => "has no metadata yet",
     };
     let troubles = node.troubles().into_iter().map(|trouble| format!("this node reports a problem: {trouble}\n"));
-    format!("node {} {what}\n{}", node.name, troubles.collect::<String>())
+    let waiting = node.why_not_caught_up().map(|why| format!("{why}\n"));
+    format!("node {} {what}\n{}", node.name, troubles.chain(waiting).collect::<String>())
 }

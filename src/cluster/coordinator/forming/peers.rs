@@ -1,0 +1,124 @@
+//! The list in `cluster-peers`, this node's place in it, and what peers tell each other.
+
+use std::net::{IpAddr, UdpSocket};
+
+use futures_util::future::join_all;
+use sha2::{Digest, Sha256};
+
+use super::decision::Stage;
+use crate::cluster::metadata::records::{NodeRecord, address};
+use crate::cluster::node::{ClusterNode, addresses};
+use crate::codec::{Decode, Encode};
+use crate::settings::{Setting, peers};
+
+/// The bus addresses of the listed nodes, in order.
+pub(super) struct PeerList(Vec<(String, u16)>);
+
+impl PeerList {
+    pub(super) fn of(node: &ClusterNode) -> Self {
+        let text = node.factory.settings.string(Setting::ClusterPeers);
+        let listed = text.split_whitespace().filter_map(peers::split);
+        Self(listed.map(|(host, port)| (host.to_owned(), port.unwrap_or(node.bus_port))).collect())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn host(&self, at: usize) -> &str {
+        &self.0[at].0
+    }
+
+    pub(super) fn bus_port(&self, at: usize) -> u16 {
+        self.0[at].1
+    }
+
+    pub(super) fn address(&self, at: usize) -> String {
+        address(self.host(at), self.bus_port(at))
+    }
+
+    pub(super) fn contains(&self, wanted: &str) -> bool {
+        (0..self.len()).any(|at| self.address(at) == wanted)
+    }
+
+    /// Equal for equal lists. A guest's frame is too small for the list itself.
+    pub(super) fn digest(&self) -> [u8; 32] {
+        let addresses: Vec<String> = (0..self.len()).map(|at| self.address(at)).collect();
+        Sha256::digest(addresses.join(" ")).into()
+    }
+
+    /// The entry that this node announces, or else the first that resolves to its bus.
+    pub(super) async fn own_position(&self, node: &ClusterNode) -> Option<usize> {
+        let own = Introduction::of(node);
+        let is_announced = |(host, port): &(String, u16)| {
+            own.host.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(host)) && *port == own.bus_port
+        };
+        if let Some(at) = self.0.iter().position(is_announced) {
+            return Some(at);
+        }
+        let bound = node.bus.local_address().ip();
+        let is_local = |ip: IpAddr| if bound.is_unspecified() { UdpSocket::bind((ip, 0)).is_ok() } else { ip == bound };
+        let resolving = self.0.iter().map(|(host, port)| async move {
+            *port == node.bus_port
+                && tokio::net::lookup_host((host.as_str(), *port))
+                    .await
+                    .is_ok_and(|mut found| found.any(|it| is_local(it.ip())))
+        });
+        join_all(resolving).await.into_iter().position(|is_own| is_own)
+    }
+}
+
+/// A node as it describes itself.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) struct Introduction {
+    pub(super) name: String,
+    /// `None` if it announces no host.
+    pub(super) host: Option<String>,
+    port: u16,
+    pub(super) bus_port: u16,
+}
+
+impl Introduction {
+    pub(super) fn of(node: &ClusterNode) -> Self {
+        let endpoint = addresses::endpoint(node);
+        Self {
+            name: node.name.clone(),
+            host: endpoint.announced_host,
+            port: endpoint.announced_port.unwrap_or(endpoint.port),
+            bus_port: endpoint.announced_bus_port.unwrap_or(endpoint.bus_port),
+        }
+    }
+
+    /// Its record in the metadata. `host` is used if it announces none.
+    pub(super) fn record(self, host: &str) -> NodeRecord {
+        let host = self.host.unwrap_or_else(|| host.to_owned());
+        NodeRecord { name: self.name, host, port: self.port, bus_port: self.bus_port }
+    }
+}
+
+/// A peer's answer to a node that has no metadata.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) struct Standing {
+    pub(super) node: Introduction,
+    pub(super) stage: Stage,
+    pub(super) list_digest: [u8; 32],
+}
+
+impl Standing {
+    pub(super) fn of(node: &ClusterNode, list: &PeerList) -> Self {
+        Self { node: Introduction::of(node), stage: stage(node), list_digest: list.digest() }
+    }
+}
+
+pub(super) fn stage(node: &ClusterNode) -> Stage {
+    let cluster = node.bus.cluster();
+    match node.metadata() {
+        _ if cluster == 0 => Stage::Empty,
+        // A member has no state while it replays its log, and no metadata while it recovers them.
+        Some(metadata) if node.state().is_none() && node.peers.saved().is_empty() => {
+            let has_voters = !metadata.group().status().voters.is_empty();
+            if has_voters { Stage::Voting(cluster) } else { Stage::Invited(cluster) }
+        }
+        _ => Stage::Member(cluster),
+    }
+}

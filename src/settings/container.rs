@@ -1,0 +1,57 @@
+//! Defaults that come from a container: its memory limit, and a password in a mounted file.
+
+use std::fs::File;
+
+use super::error::{LoadError, Place, excerpt};
+use super::loader::Loader;
+use super::redis::read_bounded;
+use super::spec::Value;
+use super::table::Setting;
+
+/// The caches that `maxmemory` does not count, and the percentage of the container's limit that each takes at most.
+const CACHE_PERCENTS: [(Setting, u64); 2] = [(Setting::LsmBlockCacheBytes, 10), (Setting::LsmWriteBufferBytes, 5)];
+/// The least value of `lsm-write-buffer-bytes`.
+const CACHE_MIN_BYTES: u64 = 1 << 20;
+
+impl Loader {
+    /// Obeys `container-memory-percent`. Settings that were written keep their values.
+    pub(super) fn fit_memory(&mut self, limit_bytes: Option<u64>) {
+        let percent = self.settings.unsigned(Setting::ContainerMemoryPercent);
+        let Some(limit_bytes) = limit_bytes.filter(|_| percent > 0) else { return };
+        let share = |percent: u64| limit_bytes / 100 * percent;
+        let caches = CACHE_PERCENTS.map(|(setting, percent)| {
+            (setting, share(percent).max(CACHE_MIN_BYTES).min(self.settings.unsigned(setting)))
+        });
+        for (setting, bytes) in caches.into_iter().chain([(Setting::Maxmemory, share(percent))]) {
+            if !self.places.contains_key(&setting) {
+                self.set_default(setting, Value::Number(bytes.cast_signed()));
+            }
+        }
+    }
+
+    /// Obeys `requirepass-file`. The password becomes a default, so that CONFIG REWRITE does not copy it.
+    pub(super) fn read_password_file(&mut self) -> Result<(), LoadError> {
+        let name = self.settings.string(Setting::RequirepassFile);
+        // An empty `requirepass` must not open a server whose operator has named a password file.
+        if name.is_empty() || !self.settings.string(Setting::Requirepass).is_empty() {
+            return Ok(());
+        }
+        let refuse = |reason: String| LoadError::Value {
+            place: self.places.get(&Setting::RequirepassFile).cloned().unwrap_or(Place::CommandLine),
+            name: "requirepass-file".to_owned(),
+            value: excerpt(&name),
+            reason,
+        };
+        let bytes = File::open(self.settings.path(Setting::RequirepassFile)).and_then(read_bounded);
+        let bytes = bytes.map_err(|error| refuse(error.to_string()))?;
+        let text = String::from_utf8(bytes).map_err(|_| refuse("the file is not UTF-8 text".to_owned()))?;
+        let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        if password.is_empty() || password.contains('\n') {
+            return Err(refuse("the file must hold one line, the password".to_owned()));
+        }
+        self.places.remove(&Setting::Requirepass);
+        self.settings.defaults.retain(|(setting, _)| *setting != Setting::Requirepass);
+        self.set_default(Setting::Requirepass, Value::Text(password.to_owned()));
+        Ok(())
+    }
+}
