@@ -104,6 +104,11 @@ impl Users {
         Ok(())
     }
 
+    /// Takes over a user of another list, if that has it.
+    pub fn copy_user(&mut self, name: &[u8], from: &Self) {
+        self.0.extend(from.get(name).map(|user| (name.to_vec(), Arc::clone(user))));
+    }
+
     /// Makes this the only password of the default user. With an empty one it needs none.
     pub fn set_default_password(&mut self, password: &str) {
         let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };

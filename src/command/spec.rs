@@ -321,6 +321,7 @@ pub enum ServerCommand {
     Replconf,
     Replicaof,
     Reset,
+    Restoring,
     Role,
     Save,
     Script,

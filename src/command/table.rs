@@ -38,6 +38,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     server::TOOL_COMMANDS,
     server::DIAGNOSIS_COMMANDS,
     server::TRAFFIC_COMMANDS,
+    server::RESTORING_COMMANDS,
     server::TRANSACTION_COMMANDS,
     blocking::COMMANDS,
     &scripts::SCRIPT_CALLS,

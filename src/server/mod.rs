@@ -33,6 +33,7 @@ mod remote;
 pub mod repair;
 pub mod replies;
 pub mod restart;
+mod restoring;
 mod routing;
 pub mod run;
 pub mod runtime_files;

@@ -323,6 +323,10 @@ impl Subscriber for Server {
         self.know_keyspaces(lists);
     }
 
+    fn obey_restore(&self) {
+        self.obey_restore();
+    }
+
     fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError> {
         let set = self.settings.set_many(&[(setting, value)], Origin::Local, |_changed| {
             self.apply_settings();

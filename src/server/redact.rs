@@ -16,6 +16,7 @@ pub(super) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<
             b"setuser" | b"getuser" | b"deluser" | b"dryrun" => shown[2..].fill(REDACTED),
             _ => return None,
         },
+        ServerCommand::Restoring if args.get(1)?.eq_ignore_ascii_case(b"end") => shown[2..].fill(REDACTED),
         ServerCommand::Migrate => {
             let mut at = 6;
             while let Some(option) = args.get(at).filter(|option| !option.eq_ignore_ascii_case(b"keys")) {

@@ -209,6 +209,7 @@ impl Server {
         let metadata = self.metadata().ok_or("CLUSTERDOWN this node is not in a cluster")?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut proposed = Changes::new();
+        let unknown = |why| format!("ERR outcome unknown: {why}");
         let changing = async {
             let _turn = self.scripts.changing.lock().await;
             loop {
@@ -224,7 +225,9 @@ impl Server {
                 let epoch = metadata.epoch();
                 proposed = decide(metadata)?;
                 let transaction = Transaction::new(Some(epoch), proposed.clone());
-                if proposed.is_empty() || self.commit(metadata, transaction, deadline).await? {
+                if proposed.is_empty()
+                    || self.commit_metadata(metadata, transaction, deadline).await.map_err(unknown)?
+                {
                     return Ok(());
                 }
             }
@@ -235,16 +238,20 @@ impl Server {
         })
     }
 
-    /// Answers false after a conflict.
-    async fn commit(&self, metadata: &Metadata, transaction: Transaction, deadline: Instant) -> Result<bool, String> {
-        let committed = match self.cluster.as_ref() {
+    /// Answers false after a conflict. After an error the outcome is unknown.
+    pub(super) async fn commit_metadata(
+        &self,
+        metadata: &Metadata,
+        transaction: Transaction,
+        deadline: Instant,
+    ) -> Result<bool, String> {
+        match self.cluster.as_ref() {
             Some(node) => node.commit_everywhere(transaction, deadline).await.map_err(|error| error.to_string()),
             None => match metadata.transact(transaction).await {
                 Err(MetadataError::Conflict) => Ok(false),
                 other => other.map(|()| true).map_err(|error| error.to_string()),
             },
-        };
-        committed.map_err(|why| format!("ERR outcome unknown: {why}"))
+        }
     }
 }
 

@@ -32,7 +32,7 @@ impl Server {
     /// Whether a client is sent to the leaders of its keys, and asks every node about all keys.
     #[inline]
     pub(super) fn redirects(&self, session: &Session) -> bool {
-        session.kind.is_member() || self.limits.redirects.load(Relaxed)
+        (session.kind.is_member() || self.limits.redirects.load(Relaxed)) && !session.client.restores.load(Relaxed)
     }
 
     /// The shards for whose keys this node answers such a client: those of which it is the primary. After READONLY a replica

@@ -115,8 +115,9 @@ impl Server {
     /// Checks a client that has just begun to wait or to listen. A change since the generation that allowed it has not seen that.
     pub(super) fn check_again(&self, client: &Client, generation: u64) {
         let users = self.acl.users.read();
+        let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();
         if self.acl.generation.load(Relaxed) != generation
-            && !users.get(&client.login.lock().user).is_some_and(|user| may_go_on(client, user))
+            && (is_closed() || !users.get(&client.login.lock().user).is_some_and(|user| may_go_on(client, user)))
         {
             client.kill();
         }
@@ -132,6 +133,18 @@ impl Server {
         edit: impl Fn(&mut Users) -> Result<T, String>,
     ) -> Result<T, String> {
         let _turn = self.acl.changing.lock().await;
+        let result = self.edit_users(client, command, edit).await;
+        client.end_changing_users();
+        result
+    }
+
+    /// The same for a caller that holds `acl.changing`, and calls [`Client::end_changing_users`] afterwards.
+    pub(super) async fn edit_users<T>(
+        &self,
+        client: &Client,
+        command: [&str; 2],
+        edit: impl Fn(&mut Users) -> Result<T, String>,
+    ) -> Result<T, String> {
         client.login.lock().is_changing_users = true;
         let edit = |users: &mut Users| {
             let in_force = self.acl.users();
@@ -143,16 +156,10 @@ impl Server {
             }
         };
         let mut users = Users::clone(&self.acl.users());
-        let result = match self.acl.shared.get().filter(|shared| shared.is_member()) {
+        match self.acl.shared.get().filter(|shared| shared.is_member()) {
             Some(shared) => shared.change(&users, edit).await.unwrap_or_else(|error| Err(error.to_string())),
             None => edit(&mut users).inspect(|_| self.set_users(users, false)),
-        };
-        let mut login = client.login.lock();
-        login.is_changing_users = false;
-        if login.is_revoked {
-            client.kill();
         }
-        result
     }
 
     /// Makes `requirepass` the password of the default user.

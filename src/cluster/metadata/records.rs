@@ -50,6 +50,15 @@ pub fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
+/// A restore from a backup that has not ended. Until it has, only one connection reaches the data.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RestoreRecord {
+    /// That connection: the run ID of its server, and its client ID.
+    pub owner: String,
+    /// What is being restored, for people.
+    pub source: String,
+}
+
 /// A live import that holds the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ImportRecord {

@@ -16,6 +16,7 @@
 //! | `cluster/member-ports` | nothing: all nodes knew level 5 when the cluster was created |
 //! | `cluster/paused` | nothing: no moves begin |
 //! | `cluster/replicas` | the replication factor; without it, the most replicas that a shard has |
+//! | `cluster/restore` | a [`RestoreRecord`], while a backup is being loaded |
 //! | `cluster/ring` | the ring, see `ring` |
 //! | `cluster/sharding` | the [`Sharding`], once the number of shards may change |
 //! | `details/NNNN` | a node's [`NodeDetails`]; NNNN as for `node` |
@@ -35,8 +36,8 @@ use std::sync::{Arc, LazyLock};
 use super::keyspace_records;
 use super::owners::{Claims, Owners};
 use super::records::{
-    Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, ShardCount,
-    ShardRecord, Sharding,
+    Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, RestoreRecord,
+    ShardCount, ShardRecord, Sharding,
 };
 use super::ring::Ring;
 use crate::cluster::plan::{NodeView, ShardView, View, plan_leaders, plan_moves};
@@ -59,6 +60,8 @@ const LEVEL: &str = "cluster/level";
 const MEMBER_PORTS: &str = "cluster/member-ports";
 const PAUSED: &str = "cluster/paused";
 const REPLICAS: &str = "cluster/replicas";
+/// The name of the [`RestoreRecord`].
+pub const RESTORE: &str = "cluster/restore";
 const RING: &str = "cluster/ring";
 const SHARDING: &str = "cluster/sharding";
 const DETAILS: &str = "details/";
@@ -97,6 +100,8 @@ pub struct ClusterState {
     pub is_paused: bool,
     /// The live import, if one has not ended.
     pub import: Option<ImportRecord>,
+    /// The restore from a backup, if one has not ended.
+    pub restore: Option<RestoreRecord>,
     /// All shards.
     pub shards: BTreeMap<ShardId, ShardRecord>,
     /// The rule for their number, and those that come and go.
@@ -152,6 +157,7 @@ impl ClusterState {
         state.founded = prefixed(map, FOUNDED).map(|(name, _)| read_key(name, FOUNDED)).collect::<io::Result<_>>()?;
         state.removed = prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<_>>()?;
         state.import = map.get(IMPORT).map(|value| crate::codec::decode(value)).transpose()?;
+        state.restore = map.get(RESTORE).map(|value| crate::codec::decode(value)).transpose()?;
         state.sharding = map.get(SHARDING).map(|value| crate::codec::decode(value)).transpose()?.unwrap_or_default();
         state.began_with_member_ports = map.contains_key(MEMBER_PORTS);
         state.is_paused = map.contains_key(PAUSED);

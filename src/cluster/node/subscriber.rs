@@ -14,6 +14,8 @@ pub trait Subscriber: Send + Sync + 'static {
     fn set_router(&self, router: Router);
     /// Takes note of lists of keyspaces, before any key moves from one to the other.
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);
+    /// Closes the data to clients if the metadata have a restore.
+    fn obey_restore(&self);
     /// Obeys a setting of the cluster.
     ///
     /// # Errors

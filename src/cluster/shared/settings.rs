@@ -87,8 +87,9 @@ impl ClusterNode {
         committed.map_err(SharedError::from).and(self.obey_settings(server))
     }
 
-    /// Makes this node obey what the cluster's settings have become since it last looked.
+    /// Makes this node obey what the cluster's settings have become since it last looked, and a restore that closes it.
     pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
+        server.obey_restore();
         let mut obeyed = self.shared.applied.lock();
         // Read under the lock, so that an older value never follows a newer one.
         let Some(state) = self.state() else { return Ok(()) };

@@ -33,6 +33,7 @@ mod misc;
 mod persistence;
 mod pubsub;
 mod replication;
+mod restoring;
 pub(super) mod scripts;
 mod scrub;
 mod sentinel;
@@ -109,6 +110,7 @@ pub fn execute(
         ServerCommand::Replconf => replication::replconf(call),
         ServerCommand::Replicaof => replication::replicaof(call),
         ServerCommand::Reset => connection::reset(call),
+        ServerCommand::Restoring => restoring::restoring(call),
         ServerCommand::Role => replication::role(call),
         ServerCommand::Save => persistence::save(call),
         ServerCommand::Script => scripts::script(call),

@@ -91,6 +91,8 @@ pub struct Client {
     pub tracker: Mutex<Option<Arc<Tracker>>>,
     /// Its progress, after SYNC or PSYNC.
     pub replica: OnceLock<RedisReplica>,
+    /// It is loading a backup (`RESTORING BEGIN`), and is never redirected.
+    pub restores: AtomicBool,
     /// It is to be closed.
     killed: AtomicBool,
     /// Its name and its library's.
@@ -171,6 +173,7 @@ impl Client {
             inbox: Inbox::new(id, move || woken.poke()),
             tracker: Mutex::default(),
             replica: OnceLock::new(),
+            restores: AtomicBool::new(false),
             killed: AtomicBool::new(false),
             labels: Mutex::default(),
             mailbox,
@@ -225,6 +228,15 @@ impl Client {
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.mailbox.poke();
+    }
+
+    /// Ends its change of users. It is closed if that has left it without permission.
+    pub(in crate::server) fn end_changing_users(&self) {
+        let mut login = self.login.lock();
+        login.is_changing_users = false;
+        if login.is_revoked {
+            self.kill();
+        }
     }
 
     /// Whether it was ordered to close.

@@ -28,6 +28,12 @@ fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     }
 }
 
+/// Is true for a request that has to wait for the end of a restore.
+fn needs_whole_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    matches!(spec.handler, Handler::Server(ServerCommand::Save | ServerCommand::Bgsave))
+        || (reaches_data(spec, args) && !spec.flags.has(Flags::PUBSUB))
+}
+
 impl Dispatcher<'_> {
     /// Answers `None` if the request may be executed or queued. For a user without restrictions that is one relaxed load.
     #[inline]
@@ -45,14 +51,16 @@ impl Dispatcher<'_> {
         let is_unknown = |server: &Server| server.acl.shared.get().is_some_and(|shared| shared.is_unknown());
         // Before the user is looked up, because the list may arrive at any moment.
         let lacks_users = is_unknown(self.server) && !self.router.is_empty() && reaches_data(spec, args);
-        if request.session.user_generation != self.server.acl.generation.load(Relaxed)
-            && let Some(outcome) = self.refresh_user(request)
-        {
-            return Some(outcome);
+        let mut closed = None;
+        if request.session.user_generation != self.server.acl.generation.load(Relaxed) {
+            if let Some(outcome) = self.refresh_user(request) {
+                return Some(outcome);
+            }
+            closed = self.server.restore_refusal(&request.session.client).filter(|_| needs_whole_data(spec, args));
         }
         let is_admitted = spec.flags.has(Flags::NO_AUTH) || self.server.admits(&request.session.client);
         let error = match self.check(request.session, spec, args) {
-            Ok(()) if is_admitted && !lacks_users => return None,
+            Ok(()) if is_admitted && !lacks_users && closed.is_none() => return None,
             _ if !request.batches.is_empty() => return Some(Outcome::FlushFirst),
             _ if lacks_users && !is_unknown(self.server) => return Some(Outcome::Paused),
             _ if lacks_users => CommandError::Static(CANNOT_SERVE_TEXT),
@@ -62,7 +70,7 @@ impl Dispatcher<'_> {
                 self.server.log_denial(&request.session.client, request.session.user.name(), &denial, context);
                 CommandError::Text(denial.error(request.session.user.name()))
             }
-            _ => NO_AUTH,
+            _ => closed.filter(|_| is_admitted).map_or(NO_AUTH, CommandError::Static),
         };
         self.release();
         let error = self.spoil_transaction(request.session, args[0], error);
@@ -88,7 +96,7 @@ impl Dispatcher<'_> {
         };
         request.session.user = Arc::clone(user);
         request.session.authenticated = request.session.client.authenticated.load(Relaxed);
-        if is_confirmed {
+        if is_confirmed && !self.server.restore_concerns(&request.session.client) {
             request.session.user_generation = acl.generation.load(Relaxed);
         }
         None

@@ -15,6 +15,7 @@ mod crossing;
 pub mod dispatcher;
 pub mod driven;
 pub mod gather;
+mod key_count;
 mod owner;
 pub mod pending;
 mod redirect;

@@ -12,12 +12,12 @@ use super::fence::FencingToken;
 use super::source::{Chunk, Fault};
 use super::status::Phase;
 use crate::cluster::node::errors::{NO_LEADER, OUT_OF_MEMORY};
-use crate::cluster::node::router::{Args, NO_SHARDS, Route, Router, Target};
-use crate::command::{Combine, CommandSpec, Flags, Handler, find};
+use crate::cluster::node::router::{Args, Route, Router, Target};
+use crate::command::{CommandSpec, Flags, Handler, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
-use crate::server::dispatch::all_keys::{AllKeys, is_indivisible};
+use crate::server::dispatch::all_keys::is_indivisible;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
@@ -75,24 +75,7 @@ impl<'s> Sink<'s> {
 
     /// Fails if a database has a key.
     pub(super) async fn check_empty(&self) -> Result<(), String> {
-        let (router, dbsize) = (self.server.router(), find(b"DBSIZE").expect("it is in the table"));
-        let check = |replies: &[u8]| match ReplyReader::new(replies).find(|it| *it != b":0\r\n") {
-            Some(reply) => Err(ReplyReader::new(reply).error().map_or(HAS_KEYS.into(), lossy).into_owned()),
-            None => Ok(()),
-        };
-        if self.server.may_migrate_slots() && !router.is_empty() {
-            for db in self.server.databases() {
-                let command = AllKeys::new(self.server, Mailbox::new(), db, OPTIONS);
-                check(&command.combined((dbsize, Combine::Sum), &[b"DBSIZE"], SlotSet::all()).await.bytes)?;
-            }
-            return Ok(());
-        }
-        for target in router.targets() {
-            let mut batch = CommandBatch::default();
-            self.server.databases().for_each(|db| batch.push_read(dbsize, db, &[b"DBSIZE"]));
-            check(&self.execute(target, batch).await)?;
-        }
-        if router.is_empty() { Err(NO_SHARDS.to_owned()) } else { Ok(()) }
+        if self.server.count_all_keys().await? == 0 { Ok(()) } else { Err(HAS_KEYS.to_owned()) }
     }
 
     /// Deletes all keys.

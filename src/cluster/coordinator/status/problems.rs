@@ -35,6 +35,12 @@ pub(super) fn problems(facts: &Facts) -> Vec<String> {
     lines.extend(describe_shortfalls(state, &facts.survey, &facts.plan).0);
     lines.extend(missing_voters(facts));
     lines.extend(unhealthy_replicas(facts));
+    lines.extend(state.restore.as_ref().map(|restore| {
+        format!(
+            "clients get LOADING while {} is restored; if that was interrupted, repeat 'kvorum restore' or add --abort",
+            restore.source
+        )
+    }));
     lines
 }
 

@@ -28,7 +28,8 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     let snapshots_ok = router.shards().all(|shard| shard.stats.snapshot_ok());
     let status = |ok: bool| if ok { "ok" } else { "err" };
     out.title("Persistence");
-    out.zeros(&["loading", "async_loading", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
+    out.field("loading", u8::from(server.restore_record().is_some()));
+    out.zeros(&["async_loading", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
     out.field("current_fork_perc", "0.00");
     out.zeros(&["current_save_keys_processed", "current_save_keys_total"]);
     out.field("rdb_changes_since_last_save", server.unsaved_changes());

@@ -1,0 +1,49 @@
+//! Counts the keys of all databases and shards, wherever their leaders are.
+
+use std::sync::Arc;
+
+use super::all_keys::AllKeys;
+use super::gather::execute_batch;
+use crate::cluster::node::router::NO_SHARDS;
+use crate::command::{Combine, find};
+use crate::resp::{Protocol, ReplyReader};
+use crate::server::Server;
+use crate::server::replies::lossy;
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
+use crate::types::{ReadPolicy, SlotSet};
+
+const OPTIONS: ExecuteOptions =
+    ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
+
+/// The sum of replies to DBSIZE, or the first error among them.
+fn sum(replies: &[u8]) -> Result<u64, String> {
+    let count = |reply: &[u8]| match ReplyReader::new(reply).error() {
+        Some(error) => Err(lossy(error).into_owned()),
+        None => lossy(reply).trim_start_matches(':').trim_end().parse::<u64>().map_err(|error| error.to_string()),
+    };
+    ReplyReader::new(replies).map(count).sum()
+}
+
+impl Server {
+    /// The number of keys. The error is a shard's error reply.
+    pub(in crate::server) async fn count_all_keys(self: &Arc<Self>) -> Result<u64, String> {
+        let (router, dbsize) = (self.router(), find(b"DBSIZE").expect("it is in the table"));
+        if router.is_empty() {
+            return Err(NO_SHARDS.to_owned());
+        }
+        let mut keys = 0;
+        if self.may_migrate_slots() {
+            for db in self.databases() {
+                let command = AllKeys::new(self, Mailbox::new(), db, OPTIONS);
+                keys += sum(&command.combined((dbsize, Combine::Sum), &[b"DBSIZE"], SlotSet::all()).await.bytes)?;
+            }
+            return Ok(keys);
+        }
+        for target in router.targets() {
+            let mut batch = CommandBatch::default();
+            self.databases().for_each(|db| batch.push_read(dbsize, db, &[b"DBSIZE"]));
+            keys += sum(&execute_batch(self, target, &mut batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec())?;
+        }
+        Ok(keys)
+    }
+}
