@@ -76,6 +76,8 @@ impl ClusterNode {
         server.metadata.transact(Transaction::new(None, changes)).await?;
         block_in_place(|| {
             self.log.sync().context("cannot sync the log")?;
+            // After a crash they are opened as replicas, without `adopt_shards`.
+            server.shards.iter().for_each(|shard| shard.note_conversion());
             server.data_dir.rename_to_first_node()?;
             FailPoint::ConversionPrepared.reach();
             anyhow::Ok(datadir::set_cluster_id(server.data_dir.path(), id, &peers)?)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 
@@ -187,6 +188,7 @@ pub struct Group {
     timing: Timing,
     /// Entries that stay in the log behind a snapshot, unless this is the only replica.
     log_tail_entries: u64,
+    pub(super) is_held_for_archive: AtomicBool,
     leadership: watch::Receiver<Leadership>,
     /// Closed when the state machine is dropped.
     machine_gone: tokio::sync::Mutex<tokio::sync::mpsc::Receiver<()>>,
@@ -290,6 +292,7 @@ impl Group {
             peers,
             timing,
             log_tail_entries,
+            is_held_for_archive: AtomicBool::new(false),
             leadership,
             machine_gone: machine_gone.into(),
         };
@@ -613,7 +616,8 @@ impl Group {
     /// far as they lie near the end of the node's log. What one group keeps holds up the deletion of segments for all, so
     /// a group that is hardly written to has to be asked now and then.
     ///
-    /// A replica that is sent a copy of the state has the log held for it until it has caught up, while there is room.
+    /// A replica that is sent a copy of the state has the log held for it until it has caught up, and the archive of backups
+    /// until it has the entries, while there is room.
     ///
     /// # Errors
     /// [`SnapshotError::Stopped`].
@@ -629,7 +633,7 @@ impl Group {
             (recent.max((contained + 1).saturating_sub(self.log_tail_entries)).min(contained + 1), recent)
         };
         let kept = self.first_held(recent).await?.map_or(usual, |held| held.min(usual));
-        match kept.checked_sub(1) {
+        match self.keep_for_archive(kept).await?.checked_sub(1) {
             Some(upto) if self.log.purged().is_none_or(|purged| purged.index < upto) => {
                 self.raft.trigger().purge_log(upto).await.map_err(|_| SnapshotError::Stopped)?;
                 if self.member().is_none() {
@@ -682,7 +686,8 @@ impl Group {
         self.member().is_some_and(|member| member.copies.are_held())
     }
 
-    /// Drops the log up to an entry that a snapshot of this node contains: who lacks any of it needs the snapshot.
+    /// Drops the log up to an entry that a snapshot of this node contains: who lacks any of it needs the snapshot. Backups
+    /// hold nothing against it; see [`Group::release`].
     ///
     /// # Errors
     /// When the group has ended.

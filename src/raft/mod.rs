@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`log`] | the shared write-ahead log |
 //! | [`group`], `options` | a group's handle: propose, read gate, snapshot; what it is opened with |
+//! | `archiving` | the log that backups need, and the entry at which an image is taken |
 //! | `joining` | a group that was opened without a bus gets one |
 //! | `role` | the roles of a node in a group |
 //! | [`state_machine`] | openraft's state machine, made of a [`StateMachine`] |
@@ -39,6 +40,7 @@
 //! - The log is purged only up to a snapshot that is on disk.
 
 mod acknowledged;
+mod archiving;
 mod blocking;
 mod candidacy;
 pub mod clock;

@@ -288,8 +288,8 @@ async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
         interval.tick().await;
         server.log.set_tail_bytes(own_log_bytes(&server));
         let now = newest(&server);
-        let sends_copies = server.replicas().iter().any(|shard| shard.sends_copies());
-        if now == seen && !sends_copies {
+        let is_held = server.replicas().iter().any(|shard| shard.sends_copies() || shard.group().is_held_for_archive());
+        if now == seen && !is_held {
             continue;
         }
         let metadata = alone.as_ref().or_else(|| server.cluster.as_ref()?.metadata());
@@ -325,7 +325,9 @@ fn own_log_bytes(server: &Server) -> u64 {
 fn straggler(server: &Server) -> Option<Arc<Shard>> {
     let replicas = server.replicas();
     let tails = if server.cluster.is_some() { 2 } else { 1 };
-    let bound = tails * own_log_bytes(server) + 2 * server.log.stats().current_bytes;
+    // No snapshot frees what waits for the archive.
+    let unarchived_bytes = server.sum(|shard| shard.group().unarchived_bytes());
+    let bound = tails * own_log_bytes(server) + 2 * server.log.stats().current_bytes + unarchived_bytes;
     if replicas.len() == 1 || server.log.stats().bytes <= bound {
         return None;
     }

@@ -124,7 +124,7 @@ pub async fn release_log(node: &ClusterNode) {
         let followers = status.matched.iter().filter(|(node, _)| !unheard.contains(node)).map(|(_, index)| *index);
         if let Some(index) = followers.fold(status.snapshot_index, Option::min) {
             // A group that has stopped reports that elsewhere.
-            let _ = group.purge(LogIndex(index)).await;
+            let _ = group.release(LogIndex(index)).await;
         }
     }
     tokio::time::sleep(PURGE_DELAY).await;

@@ -1,7 +1,8 @@
 //! The coordinator's questions about the number of shards: how many cores the nodes have, and which shards are done with.
 //!
 //! A shard is done with when two things hold, in this order. Its log says that it is retired: it has no slot, and never takes
-//! one again. And afterwards the leader of every other shard says that it waits for no answer from it.
+//! one again. And afterwards the leader of every other shard says that it waits for no answer from it. Where backups are
+//! made, its log must be archived too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -140,6 +141,7 @@ async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> 
     // A loss of power must not undo it: the shard would take slots, and be deleted with them.
     let is_retired = is_to_retire
         && (shard.holdings().is_retired() || shard.retire().await)
+        && !shard.group().archive_lacks(shard.applied_index())
         && sync_majority(node, &shard).await.is_ok();
     let is_current = shard.read_barrier().await;
     is_current

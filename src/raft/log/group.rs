@@ -214,6 +214,11 @@ impl GroupInner {
         self.total_bytes - self.purged_bytes
     }
 
+    /// Bytes of the entries from `first` on, about.
+    pub(super) fn bytes_from(&self, first: u64) -> u64 {
+        self.total_bytes - first.checked_sub(1).map_or(self.purged_bytes, |index| self.bytes_upto(index))
+    }
+
     /// Adds an entry behind the last; an empty log may begin anywhere.
     pub(super) fn push(&mut self, entry: Entry) -> io::Result<()> {
         let index = entry.log_id.index;

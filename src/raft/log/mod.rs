@@ -14,6 +14,7 @@
 //! | `recovery`, `scan` | from segments back to memory |
 //! | `damage` | what cannot be read, and what it costs each group |
 //! | `owner` | who may use a group's part of the log |
+//! | `archiving` | holding and reading entries for backups |
 //! | `storage` | openraft's traits, on [`GroupLog`] |
 //! | `threads` | the writer's thread and the one that syncs every second |
 //!
@@ -34,6 +35,7 @@
 //! behind the last `synced` record is the expected end of the log. In either case nothing is cut that was on disk according to
 //! the lock file (`recovery`), or that a segment had before it had its name.
 
+mod archiving;
 mod damage;
 mod file;
 mod flushes;
@@ -60,6 +62,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
+pub use archiving::ArchiveHold;
 pub use damage::{OnlyVoter, Snapshots};
 pub use file::{LogFile, LogFiles, OsFiles, StallReason};
 pub use owner::GroupView;
@@ -426,6 +429,7 @@ impl Shared {
 pub struct SharedLog {
     shared: Arc<Shared>,
     threads: Mutex<Vec<std::thread::JoinHandle<()>>>,
+    archive_hold: RwLock<Option<ArchiveHold>>,
 }
 
 impl SharedLog {
@@ -437,7 +441,7 @@ impl SharedLog {
         let shared = Arc::new(recovery::open(dir, options)?);
         let threads = if shared.has_threads { threads::start(&shared) } else { Ok(Vec::new()) };
         let threads = threads.map_err(|error| LogError::io(dir, error))?;
-        Ok(Arc::new(Self { shared, threads: Mutex::new(threads) }))
+        Ok(Arc::new(Self { shared, threads: Mutex::new(threads), archive_hold: RwLock::default() }))
     }
 
     /// Which of these groups the log in a directory has nothing of, not even a purge. Reads it and changes nothing. Blocking.

@@ -79,7 +79,7 @@ impl SharedLog {
 /// What others than a group's owner may know of its part of the log.
 #[derive(Clone)]
 pub struct GroupView {
-    log: Arc<SharedLog>,
+    pub(super) log: Arc<SharedLog>,
     group: Arc<GroupState>,
 }
 

@@ -233,7 +233,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 /// Reads a run of entries from its segment. Blocking.
-fn read_run(shared: &Shared, group: u32, run: &Run, out: &mut Vec<Entry>) -> io::Result<()> {
+pub(super) fn read_run(shared: &Shared, group: u32, run: &Run, out: &mut Vec<Entry>) -> io::Result<()> {
     let segment = run.at.segment;
     let path = || segment::path(&shared.dir, segment);
     let found = shared.segments.read().get(&segment).cloned();

@@ -156,6 +156,7 @@ impl Execution<'_, '_> {
         let Ok(result) = result else {
             if !self.store.may_have_changed() {
                 self.shard.log_panic(self.index, self.ordinal, spec, args);
+                self.shard.note_departure(self.index, "a command panicked");
                 return Ok(fail(CommandError::Static(LEFT_OUT), reply, start));
             }
             return Err(self.shard.note_panic(self.index, part, Some(spec), args));

@@ -161,7 +161,7 @@ fn execute(
         tally.note_waits(&shard.counters, waited);
     }
     if store.begin_entry(index.0, term) {
-        shard.set_rows_are_foreign(true);
+        shard.note_rows_of_lost_entries(store.ahead_until());
     }
     store.set_encoding(&settings.encoding);
     store.hash_engine_mut().set_clock(header.now);
@@ -226,7 +226,7 @@ fn execute(
 fn skip(shard: &Shard, index: LogIndex, term: u64) -> io::Result<()> {
     let mut store = shard.lock_for_machine();
     if store.begin_entry(index.0, term) {
-        shard.set_rows_are_foreign(true);
+        shard.note_rows_of_lost_entries(store.ahead_until());
     }
     shard.note_applied(index);
     shard.engine_result(store.commit(index.0)).map_err(io::Error::other)

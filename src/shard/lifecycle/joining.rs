@@ -23,6 +23,7 @@ impl Shard {
         self.group().join(&cluster.bus)?;
         self.tell_time(self.group());
         self.begin_with_slots(first_slots);
+        self.note_conversion();
         self.queue.fence_entries();
         self.lifecycle.replicated.store(true, Ordering::Release);
         // No entry without a fence may be under way when another replica can lead.

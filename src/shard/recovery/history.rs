@@ -34,6 +34,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::departure::LastDeparture;
 use crate::clock;
 use crate::level::Level;
 use crate::raft::{MembershipError, ProposeError, SnapshotError};
@@ -65,6 +66,7 @@ pub(in crate::shard) struct History {
     loss_accepted_until: Mutex<Option<Instant>>,
     /// Somebody brings things in order.
     is_busy: AtomicBool,
+    pub(super) departure: LastDeparture,
 }
 
 impl History {
@@ -79,6 +81,7 @@ impl History {
             withheld: AtomicU64::new(0),
             loss_accepted_until: Mutex::default(),
             is_busy: AtomicBool::new(false),
+            departure: LastDeparture::open(dir)?,
         })
     }
 
@@ -137,8 +140,16 @@ impl Shard {
         }
     }
 
+    /// The files of an engine hold entries up to `ahead_until` that are not those of the log.
+    #[cold]
+    pub(in crate::shard) fn note_rows_of_lost_entries(&self, ahead_until: u64) {
+        self.note_departure(LogIndex(ahead_until), "an engine's files hold writes that the log has lost");
+        self.set_rows_are_foreign(true);
+    }
+
     /// An entry says whose rows are the shard's.
     pub(in crate::shard) fn note_rows_of(&self, node: NodeId, index: LogIndex) {
+        self.note_departure(index, "the replicas adopted a state that does not follow from their log");
         self.recovery.history.owner.store(node.0, Ordering::Relaxed);
         // What was decided is done.
         *self.recovery.history.loss_accepted_until.lock() = None;
@@ -149,6 +160,7 @@ impl Shard {
     /// A part of an entry was left out here, see `panics` and `slow_scripts`.
     #[cold]
     pub(in crate::shard) fn note_left_out(&self, index: LogIndex) {
+        self.note_departure(index, "a command was left out or a script was cut off");
         self.withhold_up_to(index);
         self.set_rows_are_foreign(true);
     }
@@ -240,6 +252,10 @@ impl Shard {
     /// Drops the log that does not lead to the state here: who has not come as far gets a snapshot.
     async fn withhold_log(&self) -> Result<(), String> {
         let upto = LogIndex(self.recovery.history.withheld.load(Ordering::Relaxed));
+        // No other replica could be sent the log meanwhile, or could archive it later.
+        if !self.is_replicated() && self.group().archive_lacks(upto) {
+            return Ok(());
+        }
         while self.status().snapshot_index.unwrap_or(0) < upto.0 {
             match self.snapshot().await {
                 Ok(_) => {}
@@ -277,7 +293,7 @@ impl Shard {
     }
 
     /// Writes so many entries that have no effect, many at a time. Answers whether all were applied.
-    async fn write_nothing(&self, count: u64) -> bool {
+    pub(in crate::shard) async fn write_nothing(&self, count: u64) -> bool {
         let mut entry = vec![0; HEADER_BYTES];
         Header { level: Level::FIRST, now: UnixMs(0), seed: 0, origin: 0, sequence: 0 }.write(&mut entry);
         // No leader has this term.

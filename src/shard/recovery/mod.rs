@@ -1,5 +1,6 @@
 //! Detects a damaged or diverged replica, and decides how it recovers.
 
+pub(super) mod departure;
 pub(super) mod history;
 pub(super) mod integrity;
 pub(super) mod panics;

@@ -133,6 +133,11 @@ impl Shard {
         *self.slots.holdings.read() == *self.slots.first.read()
     }
 
+    /// The slots with which the shard began.
+    pub(super) fn first_slots(&self) -> SlotSet {
+        self.slots.first.read().owned().clone()
+    }
+
     /// Replaces the first slots of a shard that has taken part in no migration.
     pub(super) fn begin_with_slots(&self, first: SlotSet) {
         let mut store = self.lock_for_machine();

@@ -24,7 +24,7 @@ use crate::shard::locks::Mode;
 use crate::shard::log_entry::Encoder;
 use crate::storage::store::Store;
 use crate::storage::{KeyspaceRules, StorageError, StorageResult};
-use crate::types::{ShardId, SlotSet};
+use crate::types::{LogIndex, ShardId, SlotSet};
 
 pub(super) const IMAGE: u8 = 0;
 pub(super) const CAPTURED: u8 = 1;
@@ -153,6 +153,7 @@ impl Shard {
         tracing::error!(shard = self.id.0, source = source.0, %why, "cannot apply a migration chunk");
         let mut spoilt = self.slots.spoilt.lock();
         if !spoilt.contains(&id) {
+            self.note_departure(LogIndex(place.1), "a chunk of a migration could not be applied");
             // The hash engine has no files that could be ahead.
             if store.row_engine_bits() != 0 {
                 self.slots.failed_parts.lock().note(source, place)?;

@@ -1,6 +1,7 @@
 //! Snapshots and images of a shard, and the schedule that decides when a snapshot is taken.
 
 mod body;
+pub(super) mod frozen;
 pub(super) mod image;
 
 use std::sync::Arc;

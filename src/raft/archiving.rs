@@ -1,0 +1,62 @@
+//! A group's part in backups: it purges no entry that the archive lacks, and names the entry at which its state is frozen.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::blocking::blocking;
+use super::group::{Group, SnapshotError};
+use super::types::LogId;
+use crate::types::LogIndex;
+
+impl Group {
+    /// Lowers the first entry that a purge would keep to the first that the archive lacks. Without room on the disk it does not:
+    /// writes matter more than the backup, whose archiver then finds the gap.
+    pub(super) async fn keep_for_archive(&self, kept: u64) -> Result<u64, SnapshotError> {
+        let Some(needed) = self.log.first_unarchived().filter(|needed| needed.0 < kept) else {
+            self.is_held_for_archive.store(false, Relaxed);
+            return Ok(kept);
+        };
+        let log = self.log.clone();
+        let is_held = blocking(move || log.may_be_held()).await.map_err(|_| SnapshotError::Stopped)?;
+        self.is_held_for_archive.store(is_held, Relaxed);
+        Ok(if is_held { needed.0 } else { kept })
+    }
+
+    /// Whether the last purge stopped at what the archive lacks, so that the log is to be trimmed again soon.
+    pub fn is_held_for_archive(&self) -> bool {
+        self.is_held_for_archive.load(Relaxed)
+    }
+
+    /// Whether the archive wants an entry that it does not have yet.
+    pub fn archive_lacks(&self, index: LogIndex) -> bool {
+        self.log.first_unarchived().is_some_and(|first| first <= index)
+    }
+
+    /// Bytes of the log that the archive lacks.
+    pub fn unarchived_bytes(&self) -> u64 {
+        self.log.first_unarchived().map_or(0, |first| self.log.bytes_from(first))
+    }
+
+    /// Like [`Group::purge`], but keeps what the archive lacks.
+    ///
+    /// # Errors
+    /// When the group has ended.
+    pub async fn release(&self, upto: LogIndex) -> Result<(), SnapshotError> {
+        match self.keep_for_archive(upto.0 + 1).await?.checked_sub(1) {
+            Some(upto) => self.purge(LogIndex(upto)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Runs `look` on the state machine's task, between two entries. Answers also the last applied entry.
+    ///
+    /// # Errors
+    /// When the group has ended.
+    pub async fn between_entries<T: Send + 'static>(
+        &self,
+        look: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<(Option<LogId>, T), SnapshotError> {
+        let looked =
+            self.raft().with_state_machine(|machine| Box::pin(std::future::ready((machine.gate.applied_id(), look()))));
+        looked.await.map_err(|_| SnapshotError::Stopped)
+    }
+}

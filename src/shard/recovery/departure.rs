@@ -1,0 +1,95 @@
+//! The last entry at which a shard's state departed from what a replay of its log gives. A backup must not cross it.
+//!
+//! A state departs when a command panics or is left out, a script is cut off, a part of a migration fails, an engine's files hold
+//! entries that the log has lost, the replicas adopt one replica's rows, or a standalone server becomes a cluster. The log may be
+//! archived after a restart, so the index is on disk, in the file `last-departure`, before the entry counts as applied.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+
+use super::panics::replace_file;
+use crate::shard::Shard;
+use crate::storage::{StorageError, StorageResult};
+use crate::types::LogIndex;
+
+const FILE_NAME: &str = "last-departure";
+
+/// Why a replay of the log would give another state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Departure {
+    /// The first entry with which an image has all of the difference.
+    pub index: LogIndex,
+    /// What happened, for operators.
+    pub reason: String,
+}
+
+/// The contents of the file: the index, a space and the reason.
+pub(super) struct LastDeparture {
+    path: PathBuf,
+    last: Mutex<Option<Departure>>,
+}
+
+impl LastDeparture {
+    pub(super) fn open(dir: &Path) -> StorageResult<Self> {
+        let path = dir.join(FILE_NAME);
+        let parse = |text: &str| {
+            let (index, reason) = text.trim_end().split_once(' ')?;
+            Some(Departure { index: LogIndex(index.parse().ok()?), reason: reason.to_owned() })
+        };
+        let damaged = || StorageError::Corrupt { what: "note of a departure", detail: path.display().to_string() };
+        let last = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => Some(parse(&read?).ok_or_else(damaged)?),
+        };
+        Ok(Self { path, last: Mutex::new(last) })
+    }
+
+    fn note(&self, index: LogIndex, reason: &str) -> io::Result<()> {
+        let mut last = self.last.lock();
+        if last.as_ref().is_some_and(|last| last.index >= index) {
+            return Ok(());
+        }
+        *last = Some(Departure { index, reason: reason.to_owned() });
+        replace_file(&self.path, &format!("{} {reason}\n", index.0))
+    }
+}
+
+impl Shard {
+    /// The last departure that this replica knows of.
+    pub fn last_departure(&self) -> Option<Departure> {
+        self.recovery.history.departure.last.lock().clone()
+    }
+
+    /// Notes that a replay up to an entry does not give this replica's state.
+    #[cold]
+    pub(in crate::shard) fn note_departure(&self, index: LogIndex, reason: &str) {
+        if let Err(error) = self.recovery.history.departure.note(index, reason) {
+            tracing::error!(shard = self.id.0, %error, "cannot record that a backup needs a new image");
+        }
+    }
+
+    /// Notes that the next entries are those of a cluster's shard, which has other first slots. Blocking.
+    pub fn note_conversion(&self) {
+        self.note_departure(LogIndex(self.applied_index().0 + 1), "the server became a cluster");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_departure_outlives_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || LastDeparture::open(dir.path());
+        assert_eq!(*open().unwrap().last.lock(), None);
+        open().unwrap().note(LogIndex(9), "a command panicked").unwrap();
+        open().unwrap().note(LogIndex(4), "a replay met an earlier one").unwrap();
+        let expected = Departure { index: LogIndex(9), reason: "a command panicked".to_owned() };
+        assert_eq!(*open().unwrap().last.lock(), Some(expected));
+        std::fs::write(dir.path().join(FILE_NAME), "nine").unwrap();
+        assert!(open().is_err());
+    }
+}
