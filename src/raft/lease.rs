@@ -38,6 +38,7 @@ use super::Role;
 use super::acknowledged::Acknowledged;
 use super::clock::boottime_ns as now_ns;
 use super::demand::Demand;
+use super::hold::Hold;
 use super::quiescence::Quiescence;
 use super::types::{LogId, TypeConfig};
 use crate::types::{LogIndex, NodeId};
@@ -82,6 +83,8 @@ pub(super) struct Gate {
     /// The index of the newest entry that the machine was given, plus 1: clients may have been told of its effects, although
     /// it does not count as applied yet.
     given_next: AtomicU64,
+    /// Whether the next entry has to wait.
+    pub(super) hold: Hold,
     /// This node is the only voter, so that no other can lead: its lease never ends.
     pub(super) only_voter: AtomicBool,
     /// More voters were asked for: from then on even an only voter goes by its lease.
@@ -123,6 +126,7 @@ impl Default for Gate {
             applied_next: AtomicU64::new(0),
             applied_id: Mutex::default(),
             given_next: AtomicU64::new(0),
+            hold: Hold::default(),
             only_voter: AtomicBool::new(false),
             may_grow: AtomicBool::new(false),
             ignores_lease: AtomicBool::new(false),

@@ -21,6 +21,7 @@
 //! | `lease`, `votes` | when a leader may read without asking; what a voter that forgot something may do |
 //! | `quiescence`, `peers::heartbeats`, `ticks` | idle groups: their state, their coalesced heartbeats, and when raft's clock runs |
 //! | `candidacy` | when a replica may stand for election |
+//! | `hold` | pauses a leader's state machine for the mark of a backup |
 //! | `tally` | whose votes make a leader |
 //! | `acknowledged` | what the voters have acknowledged, and when it was sent |
 //! | `reads`, `members` | read indexes; voters, learners, and handing leadership over |
@@ -48,6 +49,7 @@ pub mod codec;
 mod copies;
 mod demand;
 pub mod group;
+mod hold;
 mod joining;
 mod lease;
 pub mod log;

@@ -195,15 +195,18 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     {
         let mut turns = entries.ready_chunks(APPLY_TURN_ENTRIES);
         while let Some(turn) = turns.next().await {
-            let is_full = turn.len() == APPLY_TURN_ENTRIES;
-            let apply = || turn.into_iter().try_for_each(|entry| self.apply_entry(entry?));
-            if is_full {
+            if turn.len() == APPLY_TURN_ENTRIES {
                 // A long log is replayed beside the runtime's other tasks: heartbeats, say. A machine that left the runtime
                 // for each entry would start threads faster than a busy processor runs them.
-                block_in_place(apply)?;
+                block_in_place(|| turn.into_iter().try_for_each(|entry| self.apply_entry(entry?)))?;
                 tokio::task::yield_now().await;
-            } else {
-                apply()?;
+                continue;
+            }
+            for entry in turn {
+                if self.gate.hold.is_set() {
+                    self.gate.hold.wait().await;
+                }
+                self.apply_entry(entry?)?;
             }
         }
         Ok(())
