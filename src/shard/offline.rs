@@ -176,3 +176,6 @@ impl OfflineShard {
         Ok(entry.into())
     }
 }
+
+#[cfg(test)]
+mod tests;
