@@ -40,6 +40,7 @@ class Peer:
 
 PEERS = {"redis8": Peer("redis", "8.8", "trixie", "8"), "valkey": Peer("valkey", "9.1", "forky", "9")}
 KVROCKS_VERSION = "2.14"
+CONTAINER_TOOLS = ("kubernetes-server=1.34", "kubernetes-helm=4", "etcd", "docker-compose")
 
 
 def build(peer: Peer, prefix: Path) -> None:
@@ -76,6 +77,19 @@ def program(peer: str, name: str | None = None) -> Path:
             install(peer, prefix)
             (prefix / ".complete").touch()
     return prefix / "bin" / (name or server)
+
+
+def container_tool(name: str) -> Path:
+    """The path of helm, etcd, docker-compose or a Kubernetes server, for `make test-kubernetes`."""
+    prefix = cache_dir() / "peers" / "containers"
+    with alone("peer-containers"):
+        if not (prefix / ".complete").exists():
+            if not shutil.which("micromamba"):
+                raise Unavailable(f"put micromamba on the PATH, to install {', '.join(CONTAINER_TOOLS)}")
+            shutil.rmtree(prefix, ignore_errors=True)
+            output_of("micromamba", "create", "-y", "-p", prefix, "-c", "conda-forge", *CONTAINER_TOOLS)
+            (prefix / ".complete").touch()
+    return prefix / "bin" / name
 
 
 @functools.cache

@@ -1,0 +1,57 @@
+# Three nodes on one Docker host, which form a cluster by themselves. docs/containers.md says how to run them.
+name: kvorum
+
+x-node: &node
+  image: kvorum
+  pull_policy: never
+  restart: unless-stopped
+  stop_grace_period: 60s
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  # maxmemory follows from this limit.
+  mem_limit: ${KVORUM_MEMORY:-1g}
+  environment:
+    KVORUM_CLUSTER_SECRET: ${KVORUM_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
+    KVORUM_PASSWORD: ${KVORUM_PASSWORD:?set it to the password for clients}
+  # The password reaches the server through a pipe, so it is on no command line. The service's name is the node's host name.
+  entrypoint:
+    - bash
+    - -c
+    - >-
+      exec kvorum server --defaults /etc/kvorum/container.toml
+      --cluster-enabled yes --cluster-peers node-1,node-2,node-3
+      --requirepass-file <(printenv KVORUM_PASSWORD) --http-port 9121 "$$@"
+    - kvorum
+  healthcheck:
+    test:
+      - CMD
+      - bash
+      - -c
+      - exec 3<>/dev/tcp/127.0.0.1/9121 && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && read -r -t 2 -u 3 _ code _ && [[ $$code == 200 ]]
+    interval: 5s
+    timeout: 3s
+    start_period: 5m
+
+services:
+  node-1:
+    <<: *node
+    build: ../..
+    command: [--cluster-announce-ip, node-1]
+    ports: ["127.0.0.1:7001:6379"]
+    volumes: ["node-1:/data"]
+  node-2:
+    <<: *node
+    command: [--cluster-announce-ip, node-2]
+    ports: ["127.0.0.1:7002:6379"]
+    volumes: ["node-2:/data"]
+  node-3:
+    <<: *node
+    command: [--cluster-announce-ip, node-3]
+    ports: ["127.0.0.1:7003:6379"]
+    volumes: ["node-3:/data"]
+
+volumes:
+  node-1:
+  node-2:
+  node-3:

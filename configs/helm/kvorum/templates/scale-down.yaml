@@ -1,0 +1,31 @@
+# It runs before every upgrade, because only the cluster knows its members. If it fails, Helm deletes no pod.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "kvorum.name" . }}-scale-down
+  labels: {{- include "kvorum.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {{- include "kvorum.labels" . | nindent 8 }}
+        app.kubernetes.io/component: scale-down
+    spec:
+      {{- include "kvorum.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: scale-down
+          {{- include "kvorum.container" . | nindent 10 }}
+          # Kubernetes expands $(NAME) in a command, and $$ is its escape for $.
+          command: [bash, -c, {{ .Files.Get "files/scale-down.sh" | replace "$" "$$" | quote }}]
+          env:
+            - {name: NODES, value: {{ int .Values.nodes | quote }}}
+            - {name: STATEFUL_SET, value: {{ include "kvorum.name" . | quote }}}
+            - {name: DOMAIN, value: {{ include "kvorum.domain" . | quote }}}
+            {{- include "kvorum.password" . | nindent 12 }}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: 128Mi}

@@ -1,0 +1,72 @@
+# docs/containers.md explains these values.
+
+image:
+  # Required: build the repository's Dockerfile, and push the image to your registry.
+  repository: ""
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of pods. Change it with `helm upgrade` only, which moves the data off a pod before it is deleted.
+nodes: 3
+# These two apply when the cluster is created. 0 shards means that their number follows the nodes and their cores.
+replicasPerShard: 3
+shards: 0
+
+auth:
+  # A Secret with the keys `password` and `cluster-secret`. If empty, the chart generates one, and keeps it.
+  existingSecret: ""
+
+# More settings, in TOML. A change restarts the pods one at a time.
+config: ""
+
+# maxmemory and the number of threads follow from the limits.
+resources:
+  requests: {cpu: 500m, memory: 2Gi}
+  limits: {memory: 2Gi}
+
+persistence:
+  size: 10Gi
+  # If empty, the default class.
+  storageClass: ""
+
+service:
+  type: ClusterIP
+  annotations: {}
+clusterDomain: cluster.local
+
+placement:
+  # `required` puts at most one pod on a machine. `preferred` also runs on fewer machines, and then may not survive the loss of one.
+  machines: required
+  # `required` leaves a pod pending rather than fill the zones unevenly.
+  zones: preferred
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+# An existing service account, for example one that may write to the backup bucket. Its token is not mounted.
+serviceAccountName: ""
+
+# For example certificates, which `config` then names.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# Both need the Prometheus Operator.
+monitoring:
+  serviceMonitor: false
+  rules: false
+  interval: 30s
+  labels: {}
+
+backup:
+  # s3://BUCKET/PREFIX, or file:///PATH on a volume that all pods share. If empty, there are no backups.
+  url: ""
+  s3:
+    endpoint: ""
+    region: ""
+    # A Secret with the keys `access-key-id` and `secret-access-key`.
+    existingSecret: ""
+    # Use the credentials that the cloud gives to the pod instead.
+    instanceCredentials: false
