@@ -7,6 +7,7 @@
 //! | [`types`] | pure values: slots, numbers, globs |
 //! | [`clock`] | the time that expiry goes by |
 //! | [`datadir`] | a node's directory: whose it is, and what may open it |
+//! | [`backup`] | the archive of backups, in a directory or an S3 bucket |
 //! | [`bus`] | connections between nodes |
 //! | [`resp`] | bytes to requests, replies to bytes |
 //! | [`pubsub`] | pushes to clients: messages of channels, invalidations of cached keys |
@@ -28,6 +29,7 @@
 //! `ARCHITECTURE.md` tells how a request passes through them.
 
 pub mod acl;
+pub mod backup;
 pub mod bus;
 pub mod certificates;
 pub mod cli;

@@ -23,6 +23,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("datadir", &["types"]),
     ("clock", &["types"]),
+    ("backup", &["types"]),
     ("bus", &["types"]),
     ("resp", &["types"]),
     ("pubsub", &["types", "resp"]),
@@ -38,7 +39,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard", "acl", "script",
+            "shard", "acl", "script", "backup",
         ],
     ),
     ("metrics", &["types", "bus", "stats"]),
@@ -46,10 +47,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         "server",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard", "acl", "script", "cluster", "metrics",
+            "shard", "acl", "script", "cluster", "metrics", "backup",
         ],
     ),
-    ("cli", &["types", "clock", "resp", "storage", "settings", "server"]),
+    ("cli", &["types", "clock", "resp", "storage", "settings", "server", "backup"]),
 ];
 
 /// What every layer may use, and what uses nothing but each other.

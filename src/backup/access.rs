@@ -1,0 +1,209 @@
+//! From a URL and credentials to a client of the storage.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
+use reqwest::Url;
+
+use super::error::{ArchiveError, Result};
+use crate::certificates::{Authorities, Source};
+
+/// How long a request may make no progress. The client counts the upload of a request's body as no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Retries bridge a throttled or dropped request. An outage is reported, and the caller tries again later.
+const RETRIES_MAX: usize = 5;
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// The variables with which ECS and EKS point a container to its role.
+const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", AmazonS3ConfigKey::RoleArn),
+    ("AWS_ROLE_SESSION_NAME", AmazonS3ConfigKey::RoleSessionName),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", AmazonS3ConfigKey::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
+];
+
+/// How to reach an `s3://` URL. A directory needs none of it.
+#[derive(Clone, Default)]
+pub struct Access {
+    /// The server's `http://` or `https://` URL; `None` for Amazon S3.
+    pub endpoint: Option<String>,
+    /// The bucket's region; `None` for `us-east-1`.
+    pub region: Option<String>,
+    /// A PEM file with the CAs to trust instead of the system's.
+    pub ca_file: Option<PathBuf>,
+    /// Who signs the requests.
+    pub credentials: Credentials,
+}
+
+/// The credentials for S3.
+#[derive(Clone, Default)]
+pub enum Credentials {
+    /// None were given, so S3 cannot be used.
+    #[default]
+    None,
+    /// An access key.
+    Keys {
+        /// The key's ID.
+        access_key_id: String,
+        /// Its secret.
+        secret_access_key: String,
+        /// The token of a temporary key.
+        session_token: Option<String>,
+    },
+    /// The role of the machine or container, from the cloud's metadata service.
+    Instance,
+}
+
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // An endpoint that has not been checked yet may contain a password.
+        f.debug_struct("Access").field("credentials", &self.credentials).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::None => "None",
+            Self::Keys { .. } => "Keys",
+            Self::Instance => "Instance",
+        })
+    }
+}
+
+impl Credentials {
+    pub(super) fn secrets(&self) -> Vec<String> {
+        let Self::Keys { access_key_id, secret_access_key, session_token } = self else { return Vec::new() };
+        [secret_access_key, access_key_id].into_iter().chain(session_token).cloned().collect()
+    }
+}
+
+/// A client, and the archive's place in its storage.
+pub(super) struct Location {
+    pub(super) client: Arc<dyn ObjectStore>,
+    pub(super) root: Path,
+    /// The same place, if it is a directory.
+    pub(super) directory: Option<PathBuf>,
+}
+
+fn invalid(text: impl Into<String>) -> ArchiveError {
+    ArchiveError::Configuration(text.into())
+}
+
+/// No error quotes the text, which may contain a password.
+fn parse(text: &str, what: &str, forms: &str) -> Result<Url> {
+    let url = Url::parse(text).map_err(|error| invalid(format!("{what} must be {forms} ({error})")))?;
+    // A slash in a secret key ends the authority early, and leaves the `@` in the path.
+    if !url.username().is_empty() || url.password().is_some() || (url.has_host() && text.contains('@')) {
+        return Err(invalid(format!("{what} must not contain credentials; write an '@' in a path as %40")));
+    }
+    if url.query().is_some() || url.fragment().is_some() {
+        return Err(invalid(format!("{what} must not contain '?' or '#'; write them as %3F and %23")));
+    }
+    Ok(url)
+}
+
+/// Sends no request and touches no directory.
+pub(super) fn locate(text: &str, access: &Access) -> Result<Location> {
+    const FORMS: &str = "file:///ABSOLUTE/PATH or s3://BUCKET/PREFIX";
+    let url = parse(text, "the backup URL", FORMS)?;
+    let root = Path::from_url_path(url.path())
+        .map_err(|_| invalid("the path of the backup URL has an empty segment or a control character"))?;
+    let has_slashes = text.split_once(':').is_some_and(|(_, rest)| rest.starts_with("//"));
+    match (url.scheme(), url.host_str()) {
+        ("file", None) if has_slashes && !root.is_root() => {
+            let client = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true);
+            Ok(Location { client: Arc::new(client), root, directory: url.to_file_path().ok() })
+        }
+        ("s3", Some(bucket)) if url.port().is_none() => {
+            Ok(Location { client: s3(bucket, access)?, root, directory: None })
+        }
+        _ => Err(invalid(format!("the backup URL must be {FORMS}"))),
+    }
+}
+
+fn s3(bucket: &str, access: &Access) -> Result<Arc<dyn ObjectStore>> {
+    let is_name =
+        |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
+    let region = access.region.as_deref().unwrap_or("us-east-1");
+    if !is_name(bucket) || !is_name(region) {
+        return Err(invalid("the names of the S3 bucket and region may have only letters, digits, '-', '.' and '_'"));
+    }
+    let retry = RetryConfig {
+        backoff: BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() },
+        max_retries: RETRIES_MAX,
+        ..RetryConfig::default()
+    };
+    let mut builder = with_credentials(AmazonS3Builder::new(), &access.credentials)?
+        .with_bucket_name(bucket)
+        .with_region(region)
+        .with_retry(retry);
+    // The default limit on a whole request would end the download of a large image.
+    let mut options = ClientOptions::new().with_timeout_disabled().with_read_timeout(STALL_TIMEOUT);
+    if let Some(endpoint) = &access.endpoint {
+        const FORMS: &str = "https://HOST[:PORT] or http://HOST[:PORT]";
+        let endpoint = parse(endpoint, "the S3 endpoint", FORMS)?;
+        match endpoint.scheme() {
+            "https" => {}
+            // Loading the system's CAs fails on a machine that has none. Only a role is fetched over TLS.
+            "http" => {
+                let needs_tls = matches!(access.credentials, Credentials::Instance);
+                options = options.with_allow_http(true).with_no_system_certificates(!needs_tls);
+            }
+            _ => return Err(invalid(format!("the S3 endpoint must be {FORMS}"))),
+        }
+        builder = builder.with_endpoint(endpoint.as_str());
+    }
+    if let Some(path) = &access.ca_file {
+        let authorities = Authorities::read(Source("the S3 CA file", path)).map_err(|why| invalid(why.to_string()))?;
+        options = options.with_no_system_certificates(true);
+        for der in authorities.certificates() {
+            options =
+                options.with_root_certificate(Certificate::from_der(der).map_err(|why| invalid(why.to_string()))?);
+        }
+    }
+    // reqwest panics without a default provider. The call fails only if one is installed already.
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    let client = builder.with_client_options(options).build();
+    Ok(Arc::new(client.map_err(|error| invalid(format!("cannot create the S3 client: {}", causes(&error))))?))
+}
+
+/// A builder without keys would ask the metadata service, so only `Instance` gets one.
+fn with_credentials(builder: AmazonS3Builder, credentials: &Credentials) -> Result<AmazonS3Builder> {
+    match credentials {
+        Credentials::None => Err(invalid(
+            "an s3:// URL needs credentials: an access key ID and a secret access key, or 'instance' for the machine's role",
+        )),
+        Credentials::Keys { access_key_id, secret_access_key, session_token } => {
+            // The ID and the token become headers.
+            if credentials.secrets().iter().any(|it| it.is_empty() || !it.bytes().all(|b| b.is_ascii_graphic())) {
+                return Err(invalid("an S3 key or token is empty, or contains a space or a character outside ASCII"));
+            }
+            let builder = builder.with_access_key_id(access_key_id).with_secret_access_key(secret_access_key);
+            Ok(session_token.iter().fold(builder, AmazonS3Builder::with_token))
+        }
+        Credentials::Instance => {
+            let set = ROLE_VARIABLES.iter().filter_map(|(name, key)| Some((*key, std::env::var(name).ok()?)));
+            Ok(set.fold(builder, |builder, (key, value)| builder.with_config(key, value)))
+        }
+    }
+}
+
+/// An error with those of its causes that its text omits, such as a refused connection or an unknown CA.
+pub(super) fn causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |error| error.source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}

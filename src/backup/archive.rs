@@ -1,0 +1,108 @@
+//! The handle of an archive, and its small objects.
+
+use std::fmt;
+use std::sync::Arc;
+
+use object_store::PutMode;
+use parking_lot::Mutex;
+
+use super::access::Access;
+use super::envelope::short_digest;
+use super::error::{ArchiveError, Result};
+use super::names::{BatchRef, LabelRef, Name};
+use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId};
+use super::store::{Store, encode};
+use crate::codec::{Decode, Encode};
+use crate::types::UnixMs;
+
+/// What a writer had uploaded before a batch of marks. It lets a reader notice that one of these objects is gone.
+#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
+pub(super) struct Trail {
+    pub(super) batch: Option<BatchRef>,
+    pub(super) flush: Option<LabelRef>,
+}
+
+/// An archive of backups. Clones share their connections.
+#[derive(Clone)]
+pub struct Archive {
+    pub(super) store: Arc<Store>,
+    pub(super) trail: Arc<Mutex<Option<(ChainId, Trail)>>>,
+}
+
+impl fmt::Debug for Archive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Archive").field(&self.url()).finish()
+    }
+}
+
+impl Archive {
+    /// Checks a `file://` or `s3://` URL and the credentials' form, without any request to the storage.
+    pub fn open(url: &str, access: &Access) -> Result<Self> {
+        Ok(Self { store: Arc::new(Store::open(url, access)?), trail: Arc::default() })
+    }
+
+    /// The URL, which contains no credentials.
+    pub fn url(&self) -> &str {
+        &self.store.url
+    }
+
+    /// The archive's ID; `None` if nobody has claimed the place.
+    pub async fn id(&self) -> Result<Option<ArchiveId>> {
+        self.store.optional(Name::Id).await
+    }
+
+    pub(super) async fn existing_id(&self) -> Result<ArchiveId> {
+        self.id().await?.ok_or_else(|| ArchiveError::NoArchive(self.store.url_of(Name::Id)))
+    }
+
+    /// Gives the archive this ID unless it has one, and returns the one that it has.
+    pub async fn claim(&self, id: ArchiveId) -> Result<ArchiveId> {
+        // Some servers ignore the condition of a write.
+        if let Some(id) = self.id().await? {
+            return Ok(id);
+        }
+        let body = encode(&id)?;
+        self.store.put(Name::Id, PutMode::Create, move |out| out.write_all(&body)).await?;
+        self.store.value(Name::Id).await
+    }
+
+    /// The chains that have objects, in no order.
+    pub async fn chains(&self) -> Result<Vec<ChainId>> {
+        self.store.chains().await
+    }
+
+    /// Stores users, functions and settings. A coordinator does so anew in each term, because retention deletes older copies.
+    pub async fn put_meta(&self, chain: ChainId, now: UnixMs, content: Vec<u8>) -> Result<MetaId> {
+        let id = MetaId { time: now, digest: short_digest(&content) };
+        self.store.put_bytes(Name::Meta(chain, id), content).await.map(|()| id)
+    }
+
+    /// What [`Archive::put_meta`] has stored.
+    pub async fn meta(&self, chain: ChainId, id: MetaId) -> Result<Vec<u8>> {
+        Ok(self.store.get(Name::Meta(chain, id)).await?.0)
+    }
+
+    /// Completes a full backup, after checking that all objects that it needs exist.
+    pub async fn put_manifest(&self, chain: ChainId, manifest: &Manifest) -> Result<()> {
+        if !manifest.images.keys().eq(manifest.mark.shards.keys()) {
+            return Err(ArchiveError::Invalid("a full backup whose images and mark have different shards"));
+        }
+        self.plan_shards(chain, manifest, &manifest.mark).await?;
+        self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(manifest)?).await
+    }
+
+    /// The full backups of a chain, oldest first.
+    pub async fn manifests(&self, chain: ChainId) -> Result<Vec<Manifest>> {
+        let mut manifests = Vec::new();
+        for object in self.store.list(format!("{chain}/full"), 0).await? {
+            // Retention may delete one meanwhile.
+            manifests.extend(self.store.optional::<Manifest>(object.name).await?);
+        }
+        Ok(manifests)
+    }
+
+    /// Records why a chain has ended.
+    pub async fn put_break(&self, chain: ChainId, end: &Break) -> Result<()> {
+        self.store.put_bytes(Name::Break(chain), encode(end)?).await
+    }
+}

@@ -1,0 +1,129 @@
+//! What an archive can restore. Only the objects after each chain's newest full backup are listed.
+
+use std::collections::BTreeMap;
+
+use super::archive::Archive;
+use super::error::Result;
+use super::names::Name;
+use super::objects::{ArchiveId, Break, ChainId, Manifest, Mark};
+use crate::types::{LogIndex, ShardId, UnixMs};
+
+/// The most labelled marks that a chain shows. A restore finds all.
+const LABELLED_MAX: usize = 100;
+
+/// An overview of an archive.
+#[derive(Clone, Debug)]
+pub struct Catalog {
+    /// The archive.
+    pub id: ArchiveId,
+    /// Oldest first. Those without a full backup come last.
+    pub chains: Vec<Chain>,
+}
+
+/// An overview of a chain.
+#[derive(Clone, Debug)]
+pub struct Chain {
+    /// The chain.
+    pub id: ChainId,
+    /// Its full backups, oldest first.
+    pub fulls: Vec<Manifest>,
+    /// The times of its first and last restorable marks.
+    pub restorable: Option<(UnixMs, UnixMs)>,
+    /// Why it has ended.
+    pub broken: Option<Break>,
+    /// Its newest restorable marks with a label, oldest first.
+    pub labelled: Vec<Mark>,
+}
+
+impl Catalog {
+    /// The times between restorable ranges.
+    pub fn gaps(&self) -> Vec<(UnixMs, UnixMs)> {
+        let ranges: Vec<_> = self.chains.iter().filter_map(|chain| chain.restorable).collect();
+        ranges.windows(2).map(|pair| (pair[0].1, pair[1].0)).filter(|(from, to)| from < to).collect()
+    }
+}
+
+impl Chain {
+    /// No later mark may be restored.
+    pub(super) fn limit(&self) -> UnixMs {
+        let newest_full = self.fulls.last().map_or(UnixMs(i64::MIN), |full| full.mark.time);
+        self.broken.as_ref().map_or(UnixMs(i64::MAX), |end| end.time.max(newest_full))
+    }
+}
+
+/// By shard, its first image and the last entry that it can be brought to; `None` without an image.
+type Ends = BTreeMap<ShardId, Option<(LogIndex, LogIndex)>>;
+
+impl Archive {
+    /// The chains with their full backups and breaks only.
+    pub(super) async fn outline(&self) -> Result<Catalog> {
+        let (id, mut chains) = (self.existing_id().await?, Vec::new());
+        for id in self.chains().await? {
+            let (fulls, broken) = (self.manifests(id).await?, self.store.optional(Name::Break(id)).await?);
+            chains.push(Chain { id, fulls, broken, restorable: None, labelled: Vec::new() });
+        }
+        chains.sort_by_key(|chain| chain.fulls.first().map_or(UnixMs(i64::MAX), |full| full.mark.time));
+        Ok(Catalog { id, chains })
+    }
+
+    /// Reads the overview. It trusts the names of images and segments; [`Archive::verify`] reads them.
+    pub async fn catalog(&self) -> Result<Catalog> {
+        let mut catalog = self.outline().await?;
+        for chain in &mut catalog.chains {
+            let Some(newest) = self.newest_mark(chain).await? else { continue };
+            let range = chain.fulls[0].mark.time..=newest.time;
+            let mut labels = self.labels(chain.id).await?;
+            labels.retain(|label| range.contains(&label.time));
+            for label in labels.split_off(labels.len().saturating_sub(LABELLED_MAX)) {
+                chain.labelled.extend(self.store.optional::<Mark>(Name::Label(chain.id, label)).await?);
+            }
+            chain.restorable = Some(range.into_inner());
+        }
+        Ok(catalog)
+    }
+
+    /// The newest mark that the segments reach, or once reached. `None` without a full backup.
+    pub(super) async fn newest_mark(&self, chain: &Chain) -> Result<Option<Mark>> {
+        let Some(full) = chain.fulls.last() else { return Ok(None) };
+        let (mut best, mut reached, mut ends) = (full.mark.clone(), None, Ends::new());
+        for name in self.batches(chain.id, full.mark.time).await?.into_iter().rev() {
+            if name.last <= best.time {
+                break;
+            }
+            let batch = self.batch(chain.id, name).await?;
+            reached = reached.max(batch.reached);
+            for mark in batch.marks.into_iter().rev() {
+                if mark.time > best.time
+                    && mark.time <= chain.limit()
+                    && (Some(mark.time) <= reached || self.reaches(chain.id, full, &mark, &mut ends).await?)
+                {
+                    best = mark;
+                }
+            }
+        }
+        Ok(Some(best))
+    }
+
+    async fn reaches(&self, chain: ChainId, full: &Manifest, mark: &Mark, ends: &mut Ends) -> Result<bool> {
+        for (&shard, id) in &mark.shards {
+            let range = match ends.get(&shard).copied() {
+                Some(known) => known,
+                None => self.range_of(chain, full, shard).await?,
+            };
+            ends.insert(shard, range);
+            if !range.is_some_and(|(first, last)| (first..=last).contains(&id.index)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn range_of(&self, chain: ChainId, full: &Manifest, shard: ShardId) -> Result<Option<(LogIndex, LogIndex)>> {
+        let images = match full.images.get(&shard) {
+            Some(index) => vec![*index],
+            None => self.images(chain, shard).await?.iter().map(|image| image.index).collect(),
+        };
+        let (Some(&first), Some(&last)) = (images.first(), images.last()) else { return Ok(None) };
+        Ok(Some((first, self.segments(chain, shard, last).await?.last().map_or(last, |segment| segment.last))))
+    }
+}

@@ -1,0 +1,220 @@
+//! The bytes of every object.
+//!
+//! ```text
+//! magic          8 bytes "kvorumBK"
+//! header length  u32
+//! header         format version u32 = 1 | build: run | feature level u8 | architecture: run | object name: run | attributes
+//! header check   SHA-256 of all that precedes
+//! blocks         for each: length u32, 1 to 1 MiB | stored length u32 | an LZ4 block, or the bytes if the lengths are equal
+//! end            u32 = 0
+//! check          SHA-256 of all that precedes
+//! ```
+//!
+//! Numbers are little endian; a run is a varint length and that many bytes. Only images have attributes. The name binds an object
+//! to its place. **A later version must keep the header's frame and its first two fields**: they tell it from a damaged object.
+
+use std::io::{self, Read, Write};
+
+use ring::digest::{Context, SHA256};
+
+use super::objects::Origin;
+use crate::codec::{DecodeError, Reader, push_sized};
+use crate::level::Level;
+
+const MAGIC: &[u8; 8] = b"kvorumBK";
+const VERSION: u32 = 1;
+const BLOCK_BYTES: usize = 1 << 20;
+/// The attributes of an image are mostly a set of slots.
+pub(super) const HEADER_MAX_BYTES: usize = 256 << 10;
+
+/// Why an object cannot be read.
+#[derive(Debug)]
+pub(super) enum Fault {
+    Damaged(String),
+    TooNew { build: String, reason: String },
+    Read(io::Error),
+    Write(io::Error),
+}
+
+impl From<DecodeError> for Fault {
+    fn from(error: DecodeError) -> Self {
+        Self::Damaged(error.to_string())
+    }
+}
+
+fn damaged(reason: &str) -> Fault {
+    Fault::Damaged(reason.to_owned())
+}
+
+/// The first 64 bits of a SHA-256, which keep the names of different objects apart.
+pub(super) fn short_digest(bytes: &[u8]) -> u64 {
+    ring::digest::digest(&SHA256, bytes).as_ref()[..8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+impl Origin {
+    pub(super) fn of_this_build() -> Self {
+        Self {
+            level: Level::in_force().0,
+            build: env!("CARGO_PKG_VERSION").to_owned(),
+            architecture: std::env::consts::ARCH.to_owned(),
+        }
+    }
+}
+
+/// Wraps what is written to it. Without [`Encoder::finish`] the output is not a valid object.
+pub(super) struct Encoder<W> {
+    out: W,
+    hash: Context,
+    block: Vec<u8>,
+}
+
+impl<W: Write> Encoder<W> {
+    pub(super) fn new(out: W, name: &str, origin: &Origin, attributes: &[u8]) -> io::Result<Self> {
+        let mut header = VERSION.to_le_bytes().to_vec();
+        push_sized(&mut header, origin.build.as_bytes());
+        header.push(origin.level);
+        push_sized(&mut header, origin.architecture.as_bytes());
+        push_sized(&mut header, name.as_bytes());
+        header.extend_from_slice(attributes);
+        assert!(header.len() <= HEADER_MAX_BYTES, "a header has a bounded size");
+        let mut encoder = Self { out, hash: Context::new(&SHA256), block: Vec::new() };
+        encoder.emit(&[MAGIC, &(header.len() as u32).to_le_bytes(), &header])?;
+        encoder.emit_check()?;
+        Ok(encoder)
+    }
+
+    fn emit(&mut self, pieces: &[&[u8]]) -> io::Result<()> {
+        pieces.iter().try_for_each(|piece| {
+            self.hash.update(piece);
+            self.out.write_all(piece)
+        })
+    }
+
+    fn emit_check(&mut self) -> io::Result<()> {
+        let check = self.hash.clone().finish();
+        self.emit(&[check.as_ref()])
+    }
+
+    fn emit_block(&mut self) -> io::Result<()> {
+        let mut block = std::mem::take(&mut self.block);
+        let packed = lz4_flex::block::compress(&block);
+        let stored = if packed.len() < block.len() { &packed } else { &block };
+        self.emit(&[&(block.len() as u32).to_le_bytes(), &(stored.len() as u32).to_le_bytes(), stored])?;
+        block.clear();
+        self.block = block;
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<W> {
+        if !self.block.is_empty() {
+            self.emit_block()?;
+        }
+        self.emit(&[&0u32.to_le_bytes()])?;
+        self.emit_check()?;
+        Ok(self.out)
+    }
+}
+
+impl<W: Write> Write for Encoder<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.block.len() == BLOCK_BYTES {
+            self.emit_block()?;
+        }
+        let taken = bytes.len().min(BLOCK_BYTES - self.block.len());
+        self.block.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    /// An object is all or nothing, so a part of it need not reach the storage.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A header whose checksum and name are right.
+pub(super) struct Header {
+    pub(super) origin: Origin,
+    pub(super) attributes: Vec<u8>,
+}
+
+/// Unwraps an object: first the header, then the body.
+pub(super) struct Decoder<R> {
+    input: R,
+    hash: Context,
+}
+
+impl<R: Read> Decoder<R> {
+    pub(super) fn new(input: R) -> Self {
+        Self { input, hash: Context::new(&SHA256) }
+    }
+
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Fault> {
+        self.input.read_exact(bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => damaged("it is truncated"),
+            _ => Fault::Read(error),
+        })?;
+        self.hash.update(bytes);
+        Ok(())
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
+        let mut bytes = [0; N];
+        self.fill(&mut bytes).map(|()| bytes)
+    }
+
+    fn length(&mut self, max: usize) -> Result<usize, Fault> {
+        let length = u32::from_le_bytes(self.array()?) as usize;
+        if length > max { Err(damaged("a length is out of range")) } else { Ok(length) }
+    }
+
+    fn check(&mut self) -> Result<(), Fault> {
+        let expected = self.hash.clone().finish();
+        if self.array::<32>()? == expected.as_ref() { Ok(()) } else { Err(damaged("its SHA-256 does not match")) }
+    }
+
+    pub(super) fn header(&mut self, name: &str) -> Result<Header, Fault> {
+        if self.array()? != *MAGIC {
+            return Err(damaged("it does not begin like an object of a kvorum backup"));
+        }
+        let mut header = vec![0; self.length(HEADER_MAX_BYTES)?];
+        self.fill(&mut header)?;
+        self.check()?;
+        let mut reader = Reader::new(&header, "header");
+        let text = |reader: &mut Reader<'_>| reader.sized().map(crate::types::text::key);
+        let (version, build) = (reader.u32()?, text(&mut reader)?);
+        if version != VERSION {
+            let reason = format!("has format version {version}, which this build cannot read");
+            return Err(Fault::TooNew { build, reason });
+        }
+        let level = reader.u8()?;
+        if let Err(unknown) = Level(level).known() {
+            return Err(Fault::TooNew { build, reason: unknown.to_string() });
+        }
+        let (architecture, written_as) = (text(&mut reader)?, reader.sized()?);
+        if written_as != name.as_bytes() {
+            return Err(Fault::Damaged(format!("it was written as {}", written_as.escape_ascii())));
+        }
+        Ok(Header { origin: Origin { level, build, architecture }, attributes: reader.take_rest().to_vec() })
+    }
+
+    /// What `out` has received may be used only if this succeeds.
+    pub(super) fn body(mut self, out: &mut dyn Write) -> Result<(), Fault> {
+        let (mut stored, mut block) = (Vec::new(), Vec::new());
+        while let length @ 1.. = self.length(BLOCK_BYTES)? {
+            stored.resize(self.length(length)?, 0);
+            self.fill(&mut stored)?;
+            if stored.len() < length {
+                block.resize(length, 0);
+                if lz4_flex::block::decompress_into(&stored, &mut block).ok() != Some(length) {
+                    return Err(damaged("a block cannot be decompressed"));
+                }
+            }
+            out.write_all(if stored.len() < length { &block } else { &stored }).map_err(Fault::Write)?;
+        }
+        self.check()?;
+        match self.input.read(&mut [0]).map_err(Fault::Read)? {
+            0 => Ok(()),
+            _ => Err(damaged("bytes follow its end")),
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The content of a `meta` object: what a restore needs besides the keys.
+
+use std::io;
+
+use crate::codec::{self, Decode, Encode};
+
+/// Users, programs and settings at a mark. It is stored, so a change needs a new format version.
+///
+/// The only secrets in it are the users' password hashes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Meta {
+    /// The users in force, as an ACL file.
+    pub users: Vec<u8>,
+    /// The code of each function library.
+    pub libraries: Vec<Vec<u8>>,
+    /// The scripts that SCRIPT LOAD gave to a cluster. A standalone server does not keep its own.
+    pub scripts: Vec<Vec<u8>>,
+    /// The names and values of the cluster-wide settings that differ from their defaults.
+    pub settings: Vec<(String, String)>,
+    /// The keyspaces, as `KeyspaceRules::encode` writes them.
+    pub keyspaces: Vec<u8>,
+    /// The number of databases.
+    pub databases: u16,
+}
+
+impl Meta {
+    /// The bytes to store.
+    ///
+    /// # Errors
+    /// When they cannot be encoded.
+    pub fn to_bytes(&self) -> io::Result<Vec<u8>> {
+        codec::encode(self)
+    }
+
+    /// Reads what [`to_bytes`](Self::to_bytes) wrote.
+    ///
+    /// # Errors
+    /// When the bytes are something else.
+    pub fn from_bytes(bytes: &[u8]) -> io::Result<Self> {
+        codec::decode(bytes)
+    }
+}

@@ -1,0 +1,122 @@
+//! The names of objects.
+//!
+//! Numbers that a listing starts from have a fixed width, so that the order of names is theirs. Segments and batches of marks
+//! begin with their *last* position: a listing from a position then returns exactly the objects that reach beyond it.
+
+use std::fmt;
+
+use super::objects::{ChainId, MetaId};
+use crate::codec::{Decode, Encode};
+use crate::types::{LogIndex, ShardId, UnixMs};
+
+/// Names an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ImageRef {
+    /// Its chain.
+    pub chain: ChainId,
+    /// Its shard.
+    pub shard: ShardId,
+    /// The last entry that it contains.
+    pub index: LogIndex,
+}
+
+/// Names a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SegmentRef {
+    /// Its chain.
+    pub chain: ChainId,
+    /// Its shard.
+    pub shard: ShardId,
+    /// Its last entry.
+    pub last: LogIndex,
+    /// Its first entry.
+    pub first: LogIndex,
+}
+
+/// Names a batch of marks within its chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(super) struct BatchRef {
+    pub(super) last: UnixMs,
+    pub(super) first: UnixMs,
+    pub(super) digest: u64,
+}
+
+/// Names a labelled mark within its chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(super) struct LabelRef {
+    pub(super) time: UnixMs,
+    /// [`FLUSH_KEY`], or a hash of the mark's name.
+    pub(super) key: u64,
+    pub(super) digest: u64,
+}
+
+pub(super) const FLUSH_KEY: u64 = 0;
+
+/// The name of an object, relative to the archive's URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Name {
+    Id,
+    Manifest(ChainId, UnixMs),
+    Image(ImageRef),
+    Segment(SegmentRef),
+    Batch(ChainId, BatchRef),
+    Label(ChainId, LabelRef),
+    Meta(ChainId, MetaId),
+    Break(ChainId),
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Id => f.write_str("id"),
+            Self::Manifest(chain, started) => write!(f, "{chain}/full/{:020}", started.0),
+            Self::Image(it) => write!(f, "{}/image/{}/{:020}", it.chain, it.shard.0, it.index.0),
+            Self::Segment(it) => write!(f, "{}/log/{}/{:020}-{:020}", it.chain, it.shard.0, it.last.0, it.first.0),
+            Self::Batch(chain, it) => {
+                write!(f, "{chain}/marks/{:020}-{:020}-{:016x}", it.last.0, it.first.0, it.digest)
+            }
+            Self::Label(chain, it) => write!(f, "{chain}/labels/{:020}-{:016x}-{:016x}", it.time.0, it.key, it.digest),
+            Self::Meta(chain, it) => write!(f, "{chain}/meta/{:020}-{:016x}", it.time.0, it.digest),
+            Self::Break(chain) => write!(f, "{chain}/break"),
+        }
+    }
+}
+
+fn hex(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}
+
+pub(super) fn parse_chain(text: &str) -> Option<ChainId> {
+    hex(text).map(ChainId).filter(|chain| chain.to_string() == text)
+}
+
+impl Name {
+    /// `None` for a file that is not ours. Such files are never read or deleted.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        if text == "id" {
+            return Some(Self::Id);
+        }
+        let time = |text: &str| text.parse().ok().map(UnixMs);
+        let index = |text: &str| text.parse().ok().map(LogIndex);
+        let shard = |text: &str| text.parse().ok().map(ShardId);
+        let words: Vec<&str> = text.split(['/', '-']).collect();
+        let chain = ChainId(hex(words.first()?)?);
+        let name = match words[1..] {
+            ["full", started] => Self::Manifest(chain, time(started)?),
+            ["image", of, at] => Self::Image(ImageRef { chain, shard: shard(of)?, index: index(at)? }),
+            ["log", of, last, first] => {
+                Self::Segment(SegmentRef { chain, shard: shard(of)?, last: index(last)?, first: index(first)? })
+            }
+            ["marks", last, first, digest] => {
+                Self::Batch(chain, BatchRef { last: time(last)?, first: time(first)?, digest: hex(digest)? })
+            }
+            ["labels", at, key, digest] => {
+                Self::Label(chain, LabelRef { time: time(at)?, key: hex(key)?, digest: hex(digest)? })
+            }
+            ["meta", at, digest] => Self::Meta(chain, MetaId { time: time(at)?, digest: hex(digest)? }),
+            ["break"] => Self::Break(chain),
+            _ => return None,
+        };
+        (name.to_string() == text).then_some(name)
+    }
+}

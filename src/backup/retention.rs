@@ -1,0 +1,125 @@
+//! Deletes what no restore within the retention window needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::archive::Archive;
+use super::error::Result;
+use super::names::Name;
+use super::objects::{ChainId, Manifest};
+use super::store::Listed;
+use crate::types::{LogIndex, ShardId, UnixMs};
+
+/// Full backups that are kept whatever their age.
+const FULLS_MIN: usize = 2;
+/// More than the storage's clock may differ from the cluster's. S3 refuses requests at a quarter of it.
+const SKEW_MS: i64 = 3_600_000;
+
+/// What retention has deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Removed {
+    /// Full backups.
+    pub fulls: u64,
+    /// Objects, the manifests included.
+    pub objects: u64,
+}
+
+/// The time of the oldest full backup to keep: the newest one at or before the window's start.
+pub(super) fn oldest_kept(mut times: Vec<UnixMs>, window_start: UnixMs) -> Option<UnixMs> {
+    times.sort_unstable();
+    let covering = times.iter().rposition(|time| *time <= window_start).unwrap_or(0);
+    times.get(covering.min(times.len().saturating_sub(FULLS_MIN))).copied()
+}
+
+/// Where the needed objects of a chain begin.
+struct Floor {
+    started: UnixMs,
+    marks: UnixMs,
+    meta: UnixMs,
+    images: BTreeMap<ShardId, LogIndex>,
+}
+
+impl Floor {
+    /// `kept` is sorted, oldest first.
+    fn of(kept: &[Manifest]) -> Option<Self> {
+        let base = kept.first()?;
+        let lowest = |shard| kept.iter().filter_map(|full| full.images.get(shard).copied()).min();
+        let mut images: BTreeMap<_, _> = base.images.keys().filter_map(|it| Some((*it, lowest(it)?))).collect();
+        // A shard that was created later is needed from its first image on.
+        for shard in kept.iter().flat_map(|full| full.images.keys()) {
+            images.entry(*shard).or_insert(LogIndex(0));
+        }
+        let meta = kept.iter().map(|full| full.mark.meta.time).min()?;
+        Some(Self { started: base.started, marks: base.mark.time, meta, images })
+    }
+
+    /// `objects` are one folder of marks, labels or meta objects, or the images and segments of one shard.
+    fn unneeded(&self, objects: &[Listed]) -> Vec<Name> {
+        // A shard that no kept backup has is either retired or new. A new one has an object from after the oldest backup began.
+        let is_retired = objects.iter().all(|object| object.modified.0 < self.started.0.saturating_sub(SKEW_MS));
+        let is_before = |shard, index| self.images.get(&shard).map_or(is_retired, |floor| index < *floor);
+        let is_unneeded = |name: &Name| match *name {
+            Name::Image(image) => is_before(image.shard, image.index),
+            Name::Segment(segment) => is_before(segment.shard, segment.last),
+            Name::Batch(_, batch) => batch.last < self.marks,
+            Name::Label(_, label) => label.time < self.marks,
+            Name::Meta(_, meta) => meta.time < self.meta,
+            Name::Id | Name::Manifest(..) | Name::Break(_) => false,
+        };
+        objects.iter().map(|object| object.name).filter(is_unneeded).collect()
+    }
+}
+
+impl Archive {
+    /// Keeps the newest full backup that is older than `window`, all after it, and always the last two. `current` is the chain
+    /// that is being written. A run that was interrupted is completed by a later one.
+    pub async fn retain(&self, now: UnixMs, window: Duration, current: Option<ChainId>) -> Result<Removed> {
+        let chains = self.outline().await?.chains;
+        let start = UnixMs(now.0.saturating_sub(i64::try_from(window.as_millis()).unwrap_or(i64::MAX)));
+        let times = chains.iter().flat_map(|chain| &chain.fulls).map(|full| full.mark.time).collect();
+        let mut removed = Removed::default();
+        let Some(oldest) = oldest_kept(times, start) else { return Ok(removed) };
+        for chain in chains {
+            let id = chain.id;
+            // The current chain keeps a base for its next marks, even if the clock has gone back.
+            let expiring = chain.fulls.len().saturating_sub(usize::from(current == Some(id)));
+            let (expired, kept) =
+                chain.fulls.split_at(chain.fulls[..expiring].iter().take_while(|it| it.mark.time < oldest).count());
+            for full in expired {
+                removed.objects += self.remove(id, vec![Name::Manifest(id, full.started)]).await?;
+                removed.fulls += 1;
+            }
+            if let Some(floor) = Floor::of(kept) {
+                removed.objects += self.trim(id, &floor).await?;
+            } else if current != Some(id) {
+                // A chain that never had a full backup may be a new one, of which the caller has not heard.
+                let objects = self.store.list(id.to_string(), 0).await?;
+                let is_abandoned = objects.iter().all(|it| it.modified.0 < start.0.saturating_sub(SKEW_MS));
+                let has_manifest = objects.iter().any(|it| matches!(it.name, Name::Manifest(..)));
+                if !has_manifest && (is_abandoned || !expired.is_empty()) {
+                    removed.objects += self.remove(id, objects.iter().map(|it| it.name).collect()).await?;
+                }
+            }
+        }
+        Ok(removed)
+    }
+
+    async fn trim(&self, chain: ChainId, floor: &Floor) -> Result<u64> {
+        let (store, mut count) = (&self.store, 0);
+        for folder in ["labels", "marks", "meta"] {
+            count += self.remove(chain, floor.unneeded(&store.list(format!("{chain}/{folder}"), 0).await?)).await?;
+        }
+        let mut shards = BTreeSet::from_iter(store.folders(format!("{chain}/image")).await?);
+        shards.extend(store.folders(format!("{chain}/log")).await?);
+        for shard in shards {
+            let mut objects = store.list(format!("{chain}/image/{shard}"), 0).await?;
+            objects.extend(store.list(format!("{chain}/log/{shard}"), 0).await?);
+            count += self.remove(chain, floor.unneeded(&objects)).await?;
+        }
+        Ok(count)
+    }
+
+    async fn remove(&self, chain: ChainId, names: Vec<Name>) -> Result<u64> {
+        self.store.delete(&chain.to_string(), &names).await.map(|()| names.len() as u64)
+    }
+}

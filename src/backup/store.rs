@@ -1,0 +1,226 @@
+//! Reads, writes, lists and deletes objects by name, and turns the storage's errors into ours.
+
+use std::fmt::Display;
+use std::io;
+
+use futures_util::{StreamExt, stream};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+
+use super::access::{Access, Location, causes, locate};
+use super::envelope::{Decoder, Encoder, Fault};
+use super::error::{ArchiveError, Result};
+use super::names::{Name, parse_chain};
+use super::objects::{ChainId, Origin};
+use crate::codec::{self, Decode, Encode};
+use crate::types::UnixMs;
+use crate::types::text::one_line;
+
+/// The longest cause that an error quotes.
+const CAUSE_MAX_CHARS: usize = 600;
+
+/// An object in a listing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Listed {
+    pub(super) name: Name,
+    pub(super) bytes: u64,
+    /// By the storage's clock.
+    pub(super) modified: UnixMs,
+}
+
+pub(super) struct Store {
+    pub(super) location: Location,
+    pub(super) url: String,
+    secrets: Vec<String>,
+}
+
+/// Starts `work` at once, on a thread where it delays no other task.
+pub(super) fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = T> {
+    let task = tokio::task::spawn_blocking(work);
+    async move {
+        match task.await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(value) => value,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and drops this task too.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+}
+
+pub(super) fn encode(value: &impl Encode) -> Result<Vec<u8>> {
+    codec::encode(value).map_err(|_| ArchiveError::Invalid("a value that has no encoding"))
+}
+
+/// S3 repeats the signed request in some errors, with the key's ID and the token. Only the code and the message are kept.
+pub(super) fn without_secrets(text: &str, secrets: &[String]) -> String {
+    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let mut text = match text.find("<?xml").or_else(|| text.find("<Error")) {
+        Some(at) => format!("{}{}: {}", &text[..at], element("Code").unwrap_or(""), element("Message").unwrap_or("")),
+        None => text.to_owned(),
+    };
+    for secret in secrets {
+        text = text.replace(secret, "(redacted)");
+    }
+    one_line(text.chars().take(CAUSE_MAX_CHARS).collect::<String>()).to_string()
+}
+
+impl Store {
+    pub(super) fn open(url: &str, access: &Access) -> Result<Self> {
+        let location = locate(url, access)?;
+        let secrets = if location.directory.is_some() { Vec::new() } else { access.credentials.secrets() };
+        Ok(Self { location, url: one_line(url.trim_end_matches('/')).to_string(), secrets })
+    }
+
+    pub(super) fn client(&self) -> &dyn ObjectStore {
+        &*self.location.client
+    }
+
+    pub(super) fn path(&self, name: impl Display) -> Path {
+        name.to_string().split('/').fold(self.location.root.clone(), |path, part| path.join(part))
+    }
+
+    pub(super) fn url_of(&self, name: impl Display) -> String {
+        format!("{}/{name}", self.url)
+    }
+
+    pub(super) fn failed(
+        &self,
+        action: &'static str,
+        name: impl Display,
+        error: &dyn std::error::Error,
+    ) -> ArchiveError {
+        ArchiveError::Storage {
+            action,
+            object: self.url_of(name),
+            cause: without_secrets(&causes(error), &self.secrets),
+        }
+    }
+
+    pub(super) fn unreadable(&self, name: Name, error: &object_store::Error) -> ArchiveError {
+        match error {
+            object_store::Error::NotFound { .. } if !causes(error).contains("NoSuchBucket") => self.missing(name),
+            _ => self.failed("read", name, error),
+        }
+    }
+
+    pub(super) fn missing(&self, name: Name) -> ArchiveError {
+        ArchiveError::Missing(self.url_of(name))
+    }
+
+    pub(super) fn damaged(&self, name: Name, reason: impl Display) -> ArchiveError {
+        ArchiveError::Damaged { object: self.url_of(name), reason: reason.to_string() }
+    }
+
+    pub(super) fn fault(&self, name: Name, fault: Fault) -> ArchiveError {
+        match fault {
+            Fault::Damaged(reason) => self.damaged(name, reason),
+            Fault::TooNew { build, reason } => ArchiveError::TooNew { object: self.url_of(name), build, reason },
+            Fault::Read(error) => self.failed("read", name, &error),
+            Fault::Write(source) => ArchiveError::Local { object: self.url_of(name), source },
+        }
+    }
+
+    /// Writes an object in one request and returns its size. With [`PutMode::Create`], an existing object stays.
+    pub(super) async fn put(
+        &self,
+        name: Name,
+        mode: PutMode,
+        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
+    ) -> Result<u64> {
+        let wrap = move || {
+            let mut encoder = Encoder::new(Vec::new(), &name.to_string(), &Origin::of_this_build(), &[])?;
+            write(&mut encoder)?;
+            encoder.finish()
+        };
+        let bytes = blocking(wrap).await.map_err(|error| self.failed("encode", name, &error))?;
+        let (size, may_exist) = (bytes.len() as u64, mode == PutMode::Create);
+        match self.client().put_opts(&self.path(name), bytes.into(), mode.into()).await {
+            Ok(_) => Ok(size),
+            Err(object_store::Error::AlreadyExists { .. }) if may_exist => Ok(size),
+            Err(error) => Err(self.failed("write", name, &error)),
+        }
+    }
+
+    pub(super) async fn put_bytes(&self, name: Name, body: Vec<u8>) -> Result<()> {
+        self.put(name, PutMode::Overwrite, move |out| out.write_all(&body)).await.map(drop)
+    }
+
+    /// The verified body of an object that fits in memory.
+    pub(super) async fn get(&self, name: Name) -> Result<(Vec<u8>, Origin)> {
+        let read = async { self.client().get(&self.path(name)).await?.bytes().await };
+        let bytes = read.await.map_err(|error| self.unreadable(name, &error))?;
+        let unwrap = move || {
+            let (mut decoder, mut body) = (Decoder::new(&bytes[..]), Vec::new());
+            let header = decoder.header(&name.to_string())?;
+            decoder.body(&mut body).map(|()| (body, header.origin))
+        };
+        blocking(unwrap).await.map_err(|fault| self.fault(name, fault))
+    }
+
+    pub(super) async fn value<T: Decode<()>>(&self, name: Name) -> Result<T> {
+        codec::decode(&self.get(name).await?.0).map_err(|error| self.damaged(name, error))
+    }
+
+    pub(super) async fn optional<T: Decode<()>>(&self, name: Name) -> Result<Option<T>> {
+        match self.value(name).await {
+            Err(ArchiveError::Missing(_)) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    pub(super) async fn require(&self, name: Name) -> Result<()> {
+        self.client().head(&self.path(name)).await.map(drop).map_err(|error| self.unreadable(name, &error))
+    }
+
+    fn relative<'a>(&self, path: &'a Path) -> Option<&'a str> {
+        Some(path.as_ref().strip_prefix(self.location.root.as_ref())?.trim_start_matches('/'))
+    }
+
+    /// The objects under `folder` whose first number is at least `from`, sorted: a directory is listed in no order.
+    pub(super) async fn list(&self, folder: String, from: u64) -> Result<Vec<Listed>> {
+        let prefix = self.path(&folder);
+        let mut listing = match from.checked_sub(1) {
+            // '~' sorts after all that can follow a number.
+            Some(before) => {
+                let offset = Path::parse(format!("{prefix}/{before:020}~"));
+                self.client().list_with_offset(Some(&prefix), &offset.map_err(|it| self.failed("list", &folder, &it))?)
+            }
+            None => self.client().list(Some(&prefix)),
+        };
+        let mut objects = Vec::new();
+        while let Some(object) = listing.next().await {
+            let object = object.map_err(|error| self.failed("list", &folder, &error))?;
+            if let Some(name) = self.relative(&object.location).and_then(Name::parse) {
+                let modified = UnixMs(object.last_modified.timestamp_millis());
+                objects.push(Listed { name, bytes: object.size, modified });
+            }
+        }
+        objects.sort_unstable_by_key(|object| object.name);
+        Ok(objects)
+    }
+
+    /// The names of the folders directly under `folder`.
+    pub(super) async fn folders(&self, folder: String) -> Result<Vec<String>> {
+        let prefix = if folder.is_empty() { self.location.root.clone() } else { self.path(&folder) };
+        let listing = self.client().list_with_delimiter(Some(&prefix)).await;
+        let folders = listing.map_err(|error| self.failed("list", &folder, &error))?.common_prefixes;
+        Ok(folders.iter().filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    pub(super) async fn chains(&self) -> Result<Vec<ChainId>> {
+        Ok(self.folders(String::new()).await?.iter().filter_map(|name| parse_chain(name)).collect())
+    }
+
+    /// An object that is gone already counts as deleted.
+    pub(super) async fn delete(&self, folder: &str, names: &[Name]) -> Result<()> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let mut results = self.client().delete_stream(stream::iter(paths).boxed());
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(self.failed("delete from", folder, &error)),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,188 @@
+//! Reads every object of an archive, and checks that none is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use super::archive::Archive;
+use super::error::{ArchiveError, Result};
+use super::marks::label_of;
+use super::names::{ImageRef, Name};
+use super::objects::{ArchiveId, Break, ChainId, EntryId, Manifest, Mark};
+use super::segments::cover;
+use super::store::Listed;
+use crate::types::{LogIndex, ShardId, UnixMs};
+
+const PROBLEMS_MAX: usize = 100;
+
+/// The result of [`Archive::verify`]. The archive is whole if there are no problems.
+#[derive(Debug, Default)]
+pub struct Verified {
+    /// The objects that were read.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The first problems.
+    pub problems: Vec<ArchiveError>,
+    /// How many others there are.
+    pub more_problems: u64,
+}
+
+impl Verified {
+    fn note(&mut self, problem: ArchiveError) {
+        if self.problems.len() < PROBLEMS_MAX {
+            self.problems.push(problem);
+        } else {
+            self.more_problems += 1;
+        }
+    }
+}
+
+/// What the objects of one chain say about each other.
+#[derive(Default)]
+struct Links {
+    fulls: Vec<Manifest>,
+    needed: BTreeSet<Name>,
+    /// By shard, an entry that its log is known to have reached.
+    reached: BTreeMap<ShardId, LogIndex>,
+    /// The last entries of the images, and of the segment that was read last.
+    images: BTreeMap<ImageRef, EntryId>,
+    previous: Option<(ShardId, EntryId)>,
+}
+
+impl Links {
+    fn is_restorable(&self, time: UnixMs) -> bool {
+        self.fulls.first().is_some_and(|full| full.mark.time <= time)
+    }
+
+    fn note_reached(&mut self, shard: ShardId, index: LogIndex) {
+        self.reached.entry(shard).and_modify(|known| *known = index.max(*known)).or_insert(index);
+    }
+}
+
+impl Archive {
+    /// Checks all checksums, and that nothing is missing that a restore needs. `progress` gets the bytes read and their total.
+    /// Fails only if the storage does; damage is in the result.
+    pub async fn verify(&self, progress: impl Fn(u64, u64) + Send + Sync) -> Result<Verified> {
+        let mut verified = Verified::default();
+        match self.existing_id().await {
+            Err(error) if error.is_damage() => verified.note(error),
+            other => drop(other?),
+        }
+        let mut chains = Vec::new();
+        for chain in self.chains().await? {
+            chains.push((chain, self.store.list(chain.to_string(), 0).await?));
+        }
+        let total = chains.iter().flat_map(|(_, objects)| objects).map(|object| object.bytes).sum();
+        for (chain, objects) in &chains {
+            let mut links = Links::default();
+            // Names sort by kind: manifests, images, segments, marks.
+            for object in objects {
+                let before = verified.bytes;
+                match self.verify_object(object.name, &mut links, &|done, _| progress(before + done, total)).await {
+                    // Retention has deleted it meanwhile. If it is needed, that is found below.
+                    Ok(()) | Err(ArchiveError::Missing(_)) => {}
+                    Err(error @ ArchiveError::Storage { .. }) => return Err(error),
+                    Err(error) => verified.note(error),
+                }
+                (verified.objects, verified.bytes) = (verified.objects + 1, before + object.bytes);
+                progress(verified.bytes, total);
+            }
+            self.verify_links(*chain, objects, links, &mut verified).await?;
+        }
+        Ok(verified)
+    }
+
+    async fn verify_object(
+        &self,
+        name: Name,
+        links: &mut Links,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
+    ) -> Result<()> {
+        let store = &self.store;
+        match name {
+            Name::Id => drop(store.value::<ArchiveId>(name).await?),
+            Name::Break(_) => drop(store.value::<Break>(name).await?),
+            Name::Label(..) => drop(store.value::<Mark>(name).await?),
+            Name::Meta(..) => drop(store.get(name).await?),
+            Name::Manifest(chain, _) => {
+                let full: Manifest = store.value(name).await?;
+                links.needed.insert(Name::Meta(chain, full.mark.meta));
+                links
+                    .needed
+                    .extend(full.images.iter().map(|(&shard, &index)| Name::Image(ImageRef { chain, shard, index })));
+                full.mark.shards.iter().for_each(|(shard, id)| links.note_reached(*shard, id.index));
+                links.fulls.push(full);
+            }
+            Name::Image(image) => {
+                let (header, _) = self.read_image(image, Box::new(io::sink()), progress).await?;
+                links.images.insert(image, header.last);
+            }
+            Name::Segment(it) => {
+                links.note_reached(it.shard, it.last);
+                let segment = self.segment(it).await?.0;
+                let image = |index| ImageRef { chain: it.chain, shard: it.shard, index };
+                let images = links.images.range(image(segment.previous.index.min(it.last))..=image(it.last));
+                let previous = links.previous.filter(|(shard, _)| *shard == it.shard).map(|(_, id)| id);
+                let mut known = images.map(|(_, id)| *id).chain(previous);
+                let other = known.find(|id| segment.id_at(id.index).is_some_and(|own| own != *id));
+                links.previous = segment.id_at(it.last).map(|id| (it.shard, id));
+                if let Some(other) = other {
+                    return Err(store.damaged(name, format_args!("it contradicts {other} in an image or segment")));
+                }
+            }
+            Name::Batch(chain, it) => {
+                let batch = self.batch(chain, it).await?;
+                let before = batch.trail.batch.filter(|before| links.is_restorable(before.last));
+                links.needed.extend(before.map(|before| Name::Batch(chain, before)));
+                for mark in &batch.marks {
+                    if links.is_restorable(mark.time) {
+                        links.needed.insert(Name::Meta(chain, mark.meta));
+                        links.needed.extend(label_of(mark)?.map(|label| Name::Label(chain, label)));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn verify_links(
+        &self,
+        chain: ChainId,
+        objects: &[Listed],
+        mut links: Links,
+        verified: &mut Verified,
+    ) -> Result<()> {
+        for name in std::mem::take(&mut links.needed) {
+            // A listing of an archive in use may lack an object that is older than one that it has.
+            if objects.binary_search_by_key(&name, |object| object.name).is_err() {
+                match self.store.require(name).await {
+                    Err(error) if error.is_damage() => verified.note(error),
+                    other => other?,
+                }
+            }
+        }
+        let Some(base) = links.fulls.first().cloned() else { return Ok(()) };
+        let (fulls, broken) = (links.fulls.clone(), self.store.optional(Name::Break(chain)).await.unwrap_or(None));
+        let outline = super::catalog::Chain { id: chain, fulls, broken, restorable: None, labelled: Vec::new() };
+        match self.newest_mark(&outline).await {
+            Ok(mark) => {
+                mark.iter().flat_map(|it| &it.shards).for_each(|(shard, id)| links.note_reached(*shard, id.index))
+            }
+            // The damaged batch has been reported.
+            Err(error) if error.is_damage() => {}
+            Err(error) => return Err(error),
+        }
+        for (shard, end) in links.reached {
+            // A shard that the oldest full backup lacks is restored from its own images, if at all.
+            let image = match base.images.get(&shard) {
+                Some(&index) => Some(ImageRef { chain, shard, index }),
+                None => self.images(chain, shard).await?.first().copied(),
+            };
+            let Some(image) = image else { continue };
+            if let Err(hole) = cover(&self.segments(chain, shard, image.index).await?, image.index, end) {
+                verified.note(self.hole(image, hole));
+            }
+        }
+        Ok(())
+    }
+}
