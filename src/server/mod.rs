@@ -33,6 +33,7 @@ mod remote;
 pub mod repair;
 pub mod replies;
 pub mod restart;
+pub mod restore;
 mod restoring;
 mod routing;
 pub mod run;

@@ -1,0 +1,145 @@
+//! The RDB file of a restore. It gets its name only when it is whole and on disk.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+
+use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
+use crate::shard::ShardImage;
+use crate::storage::rdb::file::FileWriter;
+use crate::storage::rdb::{FIELD_EXPIRY_MAX_MS, SaveOptions};
+use crate::storage::{ExpiringField, Object};
+use crate::types::UnixMs;
+
+/// Progress is reported after so many keys.
+const KEYS_PER_REPORT: u64 = 4096;
+
+/// What becomes of expiry times.
+#[derive(Clone, Copy)]
+pub(super) struct Expiries {
+    /// The time of the mark. What had expired by then is left out, although no sweep may have removed it yet.
+    pub(super) now: UnixMs,
+    pub(super) shift_ms: i64,
+}
+
+impl Expiries {
+    fn is_live(self, expires_at: Option<UnixMs>) -> bool {
+        expires_at.is_none_or(|at| at >= self.now)
+    }
+
+    fn shifted(self, at: UnixMs) -> UnixMs {
+        UnixMs(at.0.saturating_add(self.shift_ms).max(1))
+    }
+
+    /// A hash with its live fields; `None` if it has none.
+    fn hash(self, fields: &[ExpiringField]) -> Option<Object> {
+        let live = || fields.iter().filter(|field| self.is_live(field.expires_at)).cloned();
+        if live().any(|field| field.expires_at.is_some()) {
+            let shift = |at| self.shifted(at).min(UnixMs(FIELD_EXPIRY_MAX_MS));
+            let shifted = live().map(|field| ExpiringField { expires_at: field.expires_at.map(shift), ..field });
+            return Some(Object::ExpiringHash(shifted.collect()));
+        }
+        let pairs: Vec<_> = live().map(|field| (field.field, field.value)).collect();
+        (!pairs.is_empty()).then_some(Object::Hash(pairs))
+    }
+}
+
+/// A file that is being written. Dropping it removes it.
+pub(super) struct Output {
+    path: PathBuf,
+    writer: FileWriter<NamedTempFile>,
+    expiries: Expiries,
+    pub(super) keys: u64,
+    /// One more than the highest database with a key.
+    pub(super) databases: u16,
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+impl Output {
+    pub(super) fn create(path: &Path, libraries: &[Vec<u8>], expiries: Expiries) -> io::Result<Self> {
+        if path.symlink_metadata().is_ok() {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists; a restore replaces no file"));
+        }
+        let file =
+            tempfile::Builder::new().prefix("kvorum-restore-").suffix(".part").tempfile_in(directory_of(path))?;
+        let mut writer = FileWriter::new(file, true)?;
+        writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
+        writer.aux(b"redis-bits", b"64")?;
+        writer.aux(b"ctime", (expiries.now.0 / 1000).to_string().as_bytes())?;
+        writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
+        libraries.iter().try_for_each(|text| writer.library(text))?;
+        Ok(Self { path: path.to_owned(), writer, expiries, keys: 0, databases: 0 })
+    }
+
+    /// Adds the keys of a shard. `report` is told how many have been read.
+    pub(super) fn add(&mut self, image: ShardImage, report: &dyn Fn(u64)) -> io::Result<()> {
+        let (encoding, expiries, mut read) = (image.encoding().clone(), self.expiries, 0u64);
+        let options = SaveOptions { encoding: &encoding, compress: true };
+        image.for_each(&mut |db, key, expires_at, object| {
+            read += 1;
+            if read.is_multiple_of(KEYS_PER_REPORT) {
+                report(read);
+            }
+            let hash;
+            let object = if let Object::ExpiringHash(fields) = object {
+                hash = expiries.hash(fields);
+                hash.as_ref()
+            } else {
+                Some(object)
+            };
+            let Some(object) = object.filter(|_| expiries.is_live(expires_at)) else { return Ok(()) };
+            self.keys += 1;
+            self.databases = self.databases.max(db.0 + 1);
+            self.writer.select(db)?;
+            self.writer.object(key, expires_at.map(|at| expiries.shifted(at)), object, options)
+        })
+    }
+
+    /// Gives the file its name, and returns its size in bytes.
+    pub(super) fn finish(self) -> io::Result<u64> {
+        let file = self.writer.finish()?;
+        file.as_file().sync_all()?;
+        let file = file.persist_noclobber(&self.path)?;
+        crate::disk::sync_dir(directory_of(&self.path))?;
+        Ok(file.metadata()?.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXPIRIES: Expiries = Expiries { now: UnixMs(100), shift_ms: 1000 };
+
+    fn fields(times: &[Option<i64>]) -> Vec<ExpiringField> {
+        let field = |at: &Option<i64>| ExpiringField { field: vec![1], value: vec![2], expires_at: at.map(UnixMs) };
+        times.iter().map(field).collect()
+    }
+
+    #[test]
+    fn a_shift_revives_no_field_that_had_expired_at_the_mark() {
+        let shifted = |times| EXPIRIES.hash(&fields(times));
+        let expected = fields(&[Some(1100), None, Some(FIELD_EXPIRY_MAX_MS)]);
+        assert_eq!(shifted(&[Some(99), Some(100), None, Some(i64::MAX)]), Some(Object::ExpiringHash(expected)));
+        assert_eq!(shifted(&[Some(99), None]), Some(Object::Hash(vec![(vec![1], vec![2])])));
+        assert_eq!(shifted(&[Some(99)]), None);
+    }
+
+    #[test]
+    fn the_file_appears_whole_or_not_at_all_and_replaces_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("out.rdb");
+        let create = || Output::create(&path, &[], EXPIRIES);
+        drop(create().unwrap());
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+        let (first, second) = (create().unwrap(), create().unwrap());
+        assert!(!path.exists());
+        assert_eq!(first.finish().unwrap(), path.metadata().unwrap().len());
+        assert!(second.finish().is_err() && create().is_err());
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+}

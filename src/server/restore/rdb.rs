@@ -1,0 +1,104 @@
+//! Writes the state at a mark into an RDB file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use super::output::{Expiries, Output};
+use super::replay::{Opened, Replayer, on_large_stack};
+use super::{Progress, RestoreError, Stage};
+use crate::backup::{Archive, Plan};
+use crate::shard::resolution::{Share, Standing, resolve};
+
+/// Where and how the file is written.
+#[derive(Clone, Debug)]
+pub struct RdbOptions {
+    /// The file, which must not exist.
+    pub path: PathBuf,
+    /// An existing directory for temporary files.
+    pub work_dir: PathBuf,
+    /// Added to the expiry times of keys and hash fields.
+    pub shift_expiry_ms: i64,
+    /// The texts of the function libraries.
+    pub libraries: Vec<Vec<u8>>,
+}
+
+/// What the file contains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// The number of keys.
+    pub keys: u64,
+    /// Its size.
+    pub bytes: u64,
+    /// One more than the highest database with a key.
+    pub databases: u16,
+    /// Prepared transactions that were committed.
+    pub committed: usize,
+    /// Prepared transactions that were dropped, because they lacked a vote.
+    pub dropped: usize,
+    /// What the operator should know, besides the warnings of the plan.
+    pub warnings: Vec<String>,
+}
+
+/// Writes the keys that were live at a plan's mark. Replaying blocks the calling task.
+///
+/// # Errors
+/// When an object is missing, damaged or too new, or local files cannot be written. No file is left then.
+pub async fn write_rdb(
+    archive: &Archive,
+    plan: &Plan,
+    options: &RdbOptions,
+    progress: &(dyn Fn(Progress) + Send + Sync),
+) -> Result<Written, RestoreError> {
+    let expiries = Expiries { now: plan.mark.time, shift_ms: options.shift_expiry_ms };
+    let output = Output::create(&options.path, &options.libraries, expiries);
+    let mut output = output.map_err(RestoreError::of_file(&options.path))?;
+    let mut replayer = Replayer::new(archive, &options.work_dir, plan.shards.len(), progress)?;
+    let (mut standings, mut waiting) = (BTreeMap::new(), Vec::new());
+    for shard_plan in &plan.shards {
+        let mut opened = replayer.load(shard_plan.image).await?;
+        replayer.replay(&mut opened, shard_plan).await?;
+        let (id, standing) = (opened.header.shard, opened.shard.standing());
+        if let Some(share) = standing.certain_share() {
+            write_share(&mut replayer, opened, &share, &mut output)?;
+        } else {
+            let body = replayer.body_of(id);
+            on_large_stack(|| opened.shard.save(&body)).map_err(RestoreError::of_file(&body))?;
+            waiting.push(opened.header.clone());
+        }
+        standings.insert(id, standing);
+    }
+    let shares = resolve(&standings)?;
+    for header in waiting {
+        let share = &shares[&header.shard];
+        let opened = replayer.open(header)?;
+        write_share(&mut replayer, opened, share, &mut output)?;
+    }
+    let prepared: BTreeSet<_> = standings.values().flat_map(Standing::prepared).collect();
+    let committed: BTreeSet<_> = shares.values().flat_map(|share| &share.commits).map(|(id, _)| id).collect();
+    Ok(Written {
+        keys: output.keys,
+        databases: output.databases,
+        bytes: on_large_stack(|| output.finish()).map_err(RestoreError::of_file(&options.path))?,
+        committed: committed.len(),
+        dropped: prepared.len() - committed.len(),
+        warnings: replayer.warnings.into_iter().filter(|warning| !plan.warnings.contains(warning)).collect(),
+    })
+}
+
+fn write_share(
+    replayer: &mut Replayer<'_>,
+    opened: Opened,
+    share: &Share,
+    output: &mut Output,
+) -> Result<(), RestoreError> {
+    let Opened { shard, header, files } = opened;
+    let written = on_large_stack(|| {
+        let (image, keys) = shard.into_image(share)?;
+        let report = |done| replayer.report(header.shard, Stage::Keys, done, keys);
+        report(0);
+        output.add(image, &report)
+    });
+    drop(files);
+    replayer.shards_done += 1;
+    written.map_err(RestoreError::of_shard(header.shard, header.last.index))
+}

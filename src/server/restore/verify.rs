@@ -1,0 +1,83 @@
+//! Proves that an archive can be replayed: the log from each image must lead to the next image.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::replay::{Opened, Replayer, on_large_stack};
+use super::{Progress, RestoreError};
+use crate::backup::{Archive, ChainId};
+use crate::shard::resolution::Standing;
+use crate::storage::digest::Digest;
+use crate::types::ShardId;
+
+/// What a verification has done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replayed {
+    /// The number of images that were compared with a replay of the image before.
+    pub compared: usize,
+    /// The number of log entries that were applied.
+    pub entries: u64,
+    /// What the operator should know.
+    pub warnings: Vec<String>,
+}
+
+/// Loads every image of the shards in full backups, and replays it up to the next image or to the end of the log. Replaying
+/// blocks the calling task.
+///
+/// # Errors
+/// When a replay fails, or yields other keys, slots or transactions than the next image has.
+pub async fn verify_replay(
+    archive: &Archive,
+    work_dir: &Path,
+    progress: &(dyn Fn(Progress) + Send + Sync),
+) -> Result<Replayed, RestoreError> {
+    let mut shards = BTreeSet::new();
+    for chain in archive.chains().await? {
+        for manifest in archive.manifests(chain).await? {
+            shards.extend(manifest.images.into_keys().map(|shard| (chain, shard)));
+        }
+    }
+    let (mut replayer, mut compared) = (Replayer::new(archive, work_dir, shards.len(), progress)?, 0);
+    for (chain, shard) in shards {
+        compared += verify_shard(archive, &mut replayer, chain, shard).await?;
+        replayer.shards_done += 1;
+    }
+    Ok(Replayed { compared, entries: replayer.entries, warnings: replayer.warnings.into_iter().collect() })
+}
+
+/// Returns the number of comparisons.
+async fn verify_shard(
+    archive: &Archive,
+    replayer: &mut Replayer<'_>,
+    chain: ChainId,
+    shard: ShardId,
+) -> Result<usize, RestoreError> {
+    let (images, log_end) = (archive.images(chain, shard).await?, archive.log_end(chain, shard).await?);
+    let (mut replayed, mut compared) = (None, 0);
+    for (position, &image) in images.iter().enumerate() {
+        let mut opened = replayer.load(image).await?;
+        if let Some((from, state)) = replayed.take() {
+            if state != state_of(&opened)? {
+                return Err(RestoreError::Diverged { chain, shard, from, to: image.index });
+            }
+            compared += 1;
+        }
+        let Some(log_end) = log_end.filter(|end| end.index > image.index) else { continue };
+        // The log may not have reached the image of a running backup yet.
+        let next = images.get(position + 1).filter(|next| next.index <= log_end.index);
+        let end = if let Some(&next) = next { archive.image_header(next).await?.last } else { log_end };
+        replayer.replay(&mut opened, &archive.plan_shard(image, end).await?).await?;
+        if next.is_some() {
+            replayed = Some((image.index, state_of(&opened)?));
+        }
+    }
+    Ok(compared)
+}
+
+fn state_of(opened: &Opened) -> Result<(Digest, Standing), RestoreError> {
+    let digest = on_large_stack(|| opened.shard.digest());
+    Ok((
+        digest.map_err(RestoreError::of_shard(opened.header.shard, opened.header.last.index))?,
+        opened.shard.standing(),
+    ))
+}
