@@ -36,6 +36,7 @@
 //! - Transactions across shards: locks in the log and in snapshots, scripts that are undone, batches that are handed back, and the
 //!   service `TRANSACT`.
 //! - Idle raft groups quiesce, with the service `COALESCED_HEARTBEAT`.
+//! - Backups: the record `backup/record` in the metadata, the services `BACKUP_…`, and the command BACKUP.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -74,6 +75,8 @@ impl Level {
     pub const REDIS_8: Self = Self(5);
     /// Transactions span shards: slots are locked in the log.
     pub const TRANSACTIONS: Self = Self(5);
+    /// Backups: their record in the metadata, and their services.
+    pub const BACKUP: Self = Self(5);
     /// New shards take their slots from as few shards as possible.
     pub const FEW_MIGRATIONS: Self = Self(5);
 

@@ -21,12 +21,14 @@
 //! | `health` | periodic checks between nodes |
 //! | [`restore`] | detects a restored or cloned data directory |
 //! | `migration` | moves slots from shard to shard |
+//! | [`backup`] | archives logs, images and marks; also on a standalone server |
 //! | [`controller`] | makes this node what the metadata says: replicas, members, leaders |
 //! | [`coordinator`] | decides for all nodes: failures, moves, resharding, balance, admin requests, status |
 //! | [`scrub`] | reads stored data in the background, and compares replicas |
 //! | [`start`] | starts all services and tasks |
 //! | [`conversion`] | a standalone server becomes the first node of a cluster |
 
+pub mod backup;
 mod capacity;
 pub mod controller;
 pub mod conversion;

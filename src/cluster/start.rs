@@ -103,6 +103,7 @@ impl ClusterNode {
         addresses::serve(self);
         membership::serve(self);
         crate::cluster::migration::serve(self);
+        crate::cluster::backup::serve(self);
         reports::serve(self);
         balancing::serve(self);
         crate::cluster::scrub::serve(self);

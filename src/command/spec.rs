@@ -283,6 +283,7 @@ pub enum ServerCommand {
     Acl,
     Asking,
     Auth,
+    Backup,
     Bgsave,
     Bgrewriteaof,
     Client,

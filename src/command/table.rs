@@ -35,6 +35,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     server::CLUSTER_COMMANDS,
     server::PUBSUB_COMMANDS,
     server::PROCESS_COMMANDS,
+    server::BACKUP_COMMANDS,
     server::TOOL_COMMANDS,
     server::DIAGNOSIS_COMMANDS,
     server::TRAFFIC_COMMANDS,

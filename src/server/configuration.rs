@@ -24,6 +24,7 @@ pub fn check(settings: Settings) -> anyhow::Result<String> {
     let access = Access::load(&settings)?;
     users::read_configured(&settings).map_err(anyhow::Error::msg)?;
     Tls::open(&settings, &access)?;
+    crate::cluster::backup::Configured::load(&settings)?;
     let mut warnings = warnings(&settings, &renames);
     // Not an error: a supervisor may create it for each start.
     if let Some(directory) = super::unix_socket::missing_directory(&settings) {

@@ -74,6 +74,7 @@ impl Server {
 
     async fn serve_as(self: &Arc<Self>, node: Arc<ClusterNode>) -> anyhow::Result<()> {
         self.cluster.set(Arc::clone(&node));
+        self.backups.get().inspect(|backups| backups.attach(&node));
         self.settings.enable_cluster();
         self.apply_settings();
         node.adopt_settings().await?;

@@ -45,6 +45,7 @@ impl Source for Health {
             write_shards(page, server);
             write_transactions(page, server);
             write_cluster(page, server);
+            super::backups::write_metrics(page, server);
         }
     }
 

@@ -5,6 +5,8 @@
 //! and writes all replies with one call. [`connection`] has sockets and sessions, [`dispatch`] decides where a command is
 //! executed, and [`commands`] has those that concern the session or the process.
 
+mod backup_meta;
+mod backups;
 pub mod banner;
 mod client_kind;
 pub mod commands;

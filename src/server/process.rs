@@ -1,7 +1,7 @@
 //! What all connections of the process share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::connection::clients::{Client, ClientMemory, Clients};
@@ -19,6 +19,7 @@ use super::snapshot_flags::SnapshotFlags;
 use super::tls::Tls;
 use super::transaction::Driver;
 use crate::clock;
+use crate::cluster::backup::Backups;
 use crate::cluster::node::errors::OUT_OF_MEMORY;
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::subscriber::Subscriber;
@@ -149,6 +150,8 @@ pub struct Server {
     pub(super) snapshot_flags: SnapshotFlags,
     /// The RDB files that were written.
     pub saves: Saves,
+    /// Its part in backups, if it has a `backup-url`.
+    pub backups: OnceLock<Arc<Backups>>,
     pub(super) import: Import,
     pub(super) pause: Pause,
     pub(super) shutdown: Shutdown,
@@ -199,6 +202,7 @@ impl Server {
             client_memory: ClientMemory::default(),
             snapshot_flags: SnapshotFlags::default(),
             saves: Saves::new(clock::now().0, changes),
+            backups: OnceLock::new(),
             import: Import::default(),
             pause: Pause::default(),
             shutdown: Shutdown::default(),

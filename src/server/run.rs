@@ -22,6 +22,7 @@ use super::tls::Tls;
 use super::{daemon, logging, memory, repair, runtime_files};
 use crate::clock;
 use crate::clock::file::ClockFile;
+use crate::cluster::backup::{Configured, hold_from_start};
 use crate::cluster::controller::leaders;
 use crate::cluster::metadata::Metadata;
 use crate::cluster::node::ClusterNode;
@@ -73,6 +74,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let access = Access::load(&settings)?;
     let users = super::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
     let tls = Tls::open(&settings, &access)?;
+    let backups = Configured::load(&settings)?;
     tokio::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
     let health = Arc::<Health>::default();
     let _http = serve_http(&settings, &health)?;
@@ -114,10 +116,14 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
     server.start_scripts(alone.as_ref());
     server.start_users(users).map_err(anyhow::Error::msg)?;
+    if let Some(configured) = backups {
+        server.start_backups(configured, alone.clone());
+    }
     tokio::spawn(super::disk_space::watch(Arc::clone(&server), alone.clone()));
     tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
     tokio::spawn(super::transaction::settle_forever(Arc::clone(&server)));
     signals.unless_asked_to_end(initial_load.run(&server)).await?;
+    server.describe_to_backups();
     let facts = BannerFacts {
         addresses: &addresses,
         node_id: server.data_dir.node_id(),
@@ -185,6 +191,9 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
         move || open_log(&settings, machine_went_down, has_copies)
     });
     let log = log.await??;
+    if !settings.string(Setting::BackupUrl).is_empty() {
+        hold_from_start(&log);
+    }
     // Not before the log has written down what may be missing from it.
     if log.is_stalled().is_none()
         && let Err(error) = data_dir.note_boot()
@@ -363,6 +372,7 @@ async fn close_log(server: &Server) -> anyhow::Result<()> {
 
 async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Result<()> {
     tracing::info!("shutting down");
+    server.backups.get().inspect(|backups| backups.end());
     if let Some(node) = server.cluster.as_ref() {
         leaders::hand_everything_over(node).await;
     }

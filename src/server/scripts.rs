@@ -29,8 +29,8 @@ use crate::settings::{Setting, Settings};
 use crate::stats::scripts::ScriptObserver;
 use crate::types::Db;
 
-const LIBRARY: &str = "lua/library/";
-const SCRIPT: &str = "lua/script/";
+pub(super) const LIBRARY: &str = "lua/library/";
+pub(super) const SCRIPT: &str = "lua/script/";
 const FLUSHED: &str = "lua/flushed";
 /// How long a change may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -40,6 +40,6 @@ pub use page::settings_page;
 pub use redis::{Rename, syntax as redis_syntax};
 pub use rewrite::{inherit_permissions, replace_file};
 pub use spec::{Canonical, Group, Kind, SettingSpec, When};
-pub use special::{BindAddress, OutputBufferLimit, OutputBufferLimits, SavePoint, cluster_secret};
+pub use special::{BindAddress, OutputBufferLimit, OutputBufferLimits, SavePoint, cluster_secret, minute_of_day};
 pub use store::{Origin, Settings};
 pub use table::{SETTINGS, Setting};

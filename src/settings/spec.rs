@@ -25,6 +25,8 @@ pub enum Group {
     Storage,
     /// What survives which crash.
     Durability,
+    /// Backups to a directory or S3.
+    Backup,
     /// Memory limits.
     Memory,
     /// Limits of clients.
@@ -50,6 +52,7 @@ impl Group {
             Self::Cluster => "Cluster",
             Self::Storage => "Storage",
             Self::Durability => "Durability",
+            Self::Backup => "Backups",
             Self::Memory => "Memory",
             Self::Clients => "Clients",
             Self::Security => "Security",

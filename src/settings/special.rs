@@ -72,6 +72,20 @@ pub(super) fn size_or_none(_current: &str, asked: &str) -> Result<String, String
 /// Fewer could be found by trying: whoever overhears two nodes that greet each other can try at leisure.
 const CLUSTER_SECRET_MIN_CHARS: usize = 16;
 
+/// Checks `backup-full-at`.
+pub(super) fn time_of_day(_current: &str, asked: &str) -> Result<String, String> {
+    let minute = minute_of_day(asked).map(|minute| format!("{:02}:{:02}", minute / 60, minute % 60));
+    minute.or(asked.is_empty().then(String::new)).ok_or_else(|| "not a time of day".to_owned())
+}
+
+/// Reads `HH:MM` as minutes since midnight.
+pub fn minute_of_day(text: &str) -> Option<u16> {
+    let (hour, minute) = text.split_once(':').filter(|(_, minute)| minute.len() == 2)?;
+    let number =
+        |digits: &str, limit: u16| digits.parse::<u16>().ok().filter(|it| *it < limit && !digits.starts_with('+'));
+    Some(number(hour, 24)? * 60 + number(minute, 60)?)
+}
+
 /// Checks secrets of a cluster, separated by white space.
 ///
 /// # Errors

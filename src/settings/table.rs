@@ -295,6 +295,45 @@ with_ignored_settings! {
         /// Limit on the rate at which the scrub reads on this node.
         ScrubBytesPerSecond: "scrub-bytes-per-second", Kind::Bytes { min: 64 * 1024, max: i64::MAX }, "4mb", RUNTIME;
     }
+    Backup {
+        /// Archive for backups: `file:///DIRECTORY` or `s3://BUCKET/PREFIX`. All nodes need the same value, and a
+        /// directory must be shared between them. Empty disables backups.
+        BackupUrl: "backup-url", Kind::String, "", START;
+        /// Archive the log between full backups, so that any point in time can be restored.
+        BackupContinuous: "backup-continuous", Kind::Bool, "yes", START;
+        /// Interval between full backups, in seconds. With 0, there is no schedule.
+        BackupFullInterval: "backup-full-interval", SMALL_COUNT, "86400", START;
+        /// Time of day in UTC to which the schedule of full backups is aligned. If empty, the interval counts from the
+        /// start of the last full backup.
+        BackupFullAt: "backup-full-at", one(special::time_of_day, "a time of day such as 03:30"), "", START;
+        /// Interval between marks, in milliseconds. It is the precision of a restore to a point in time.
+        BackupMarkIntervalMs: "backup-mark-interval-ms", Kind::Int { min: 10, max: 3_600_000 }, "1000", START;
+        /// Interval between uploads of the log and the marks, in milliseconds. It bounds the writes that are lost if
+        /// all nodes are destroyed.
+        BackupUploadIntervalMs: "backup-upload-interval-ms", Kind::Int { min: 10, max: 3_600_000 }, "10000", START;
+        /// How far back a restore can go, in seconds. Older objects are deleted, but never the last two full backups.
+        /// With 0, nothing is deleted.
+        BackupRetention: "backup-retention", SMALL_COUNT, "604800", START;
+        /// URL of an S3-compatible service. Empty means Amazon S3.
+        BackupS3Endpoint: "backup-s3-endpoint", Kind::String, "", START;
+        /// Region of the bucket.
+        BackupS3Region: "backup-s3-region", Kind::String, "us-east-1", START;
+        /// PEM file with CA certificates that verify the S3 service.
+        BackupS3CaCertFile: "backup-s3-ca-cert-file", Kind::String, "", START;
+        /// Source of the S3 credentials. `explicit` uses the `backup-s3-` settings. `environment` reads
+        /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. `instance` asks the cloud's instance
+        /// metadata service.
+        BackupS3Credentials: "backup-s3-credentials", Kind::Enum(&["explicit", "environment", "instance"]),
+            "explicit", START;
+        /// ID of the S3 access key.
+        BackupS3AccessKeyId: "backup-s3-access-key-id", Kind::String, "", START.sensitive();
+        /// File to read `backup-s3-access-key-id` from.
+        BackupS3AccessKeyIdFile: "backup-s3-access-key-id-file", Kind::String, "", START;
+        /// Secret of the S3 access key.
+        BackupS3SecretAccessKey: "backup-s3-secret-access-key", Kind::String, "", START.sensitive();
+        /// File to read `backup-s3-secret-access-key` from.
+        BackupS3SecretAccessKeyFile: "backup-s3-secret-access-key-file", Kind::String, "", START;
+    }
     Memory {
         /// Memory limit of this node. `maxmemory-policy` applies when it is reached. 0 means no limit.
         Maxmemory: "maxmemory", SIZE, "0", RUNTIME;

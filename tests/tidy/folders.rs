@@ -18,6 +18,7 @@ const CLUSTER_PARTS: &[&str] = &[
     "health",
     "restore",
     "migration",
+    "backup",
     "controller",
     "coordinator",
     "scrub",

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `keyspace/…`, `keyspaces` | lists of keyspaces, see `keyspaces` |
 //! | `acl/users` | the users of all nodes, see `users` |
+//! | `backup/record` | the state of backups, see `backup` |
 //! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |
 //! | `cluster/first-ring` | the ring with which the cluster began, once `cluster/ring` is another |
 //! | `cluster/id` | the cluster's number, 16 bytes |

@@ -21,7 +21,7 @@ pub(super) mod services;
 pub mod shard_factory;
 pub mod subscriber;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -36,6 +36,7 @@ use self::peers::Peers;
 use self::router::{Heard, Target};
 use self::shard_factory::ShardFactory;
 use crate::bus::{Answer, Bus};
+use crate::cluster::backup::Backups;
 use crate::cluster::capacity::CapacityState;
 use crate::cluster::controller::ControllerState;
 use crate::cluster::coordinator::CoordinatorState;
@@ -94,6 +95,7 @@ pub struct ClusterNode {
     /// Whether its data directory is the one that the other nodes know.
     pub(super) verifier: Verifier,
     pub(super) migration: MigrationState,
+    pub(super) backups: OnceLock<Weak<Backups>>,
     pub(super) controller: ControllerState,
     pub(super) coordinator: CoordinatorState,
 }
@@ -150,6 +152,7 @@ impl ClusterNode {
             capacity: CapacityState::default(),
             verifier: Verifier::default(),
             migration: MigrationState::default(),
+            backups: OnceLock::new(),
             controller: ControllerState::default(),
             coordinator: CoordinatorState::default(),
         }

@@ -68,8 +68,18 @@ pub(in crate::cluster) const METADATA_COPY: u8 = SERVICE_FIRST_FREE + 51;
 pub(in crate::cluster) const FLUSH_MESSAGES: u8 = SERVICE_FIRST_FREE + 57;
 /// A call of a transaction across shards; see `participants`.
 pub(in crate::cluster) const TRANSACT: u8 = SERVICE_FIRST_FREE + 60;
+/// How far have you archived? See `backup`.
+pub(in crate::cluster) const BACKUP_PROGRESS: u8 = SERVICE_FIRST_FREE + 80;
+/// An operator's request about backups, to the coordinator.
+pub(in crate::cluster) const BACKUP_ORDER: u8 = SERVICE_FIRST_FREE + 79;
 /// Has this key something for a blocked client? See `remote_probe`.
 pub(in crate::cluster) const KEY_PROBE: u8 = SERVICE_FIRST_FREE + 70;
+/// Where are the shards that you lead? Hold or resume them; see `marks`.
+pub(in crate::cluster) const BACKUP_HOLD: u8 = SERVICE_FIRST_FREE + 83;
+/// A mark before a flush, to the coordinator; see `marks`.
+pub(in crate::cluster) const BACKUP_FLUSH: u8 = SERVICE_FIRST_FREE + 84;
+/// Upload the entries that my log lacks; see `archiver`.
+pub(in crate::cluster) const BACKUP_SEGMENT: u8 = SERVICE_FIRST_FREE + 85;
 /// How far have you come in forming a cluster? See `forming`.
 pub(in crate::cluster) const STANDING: u8 = SERVICE_FIRST_FREE + 120;
 /// Add me to your cluster; see `forming`.

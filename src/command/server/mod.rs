@@ -2,6 +2,7 @@
 //! the process. What runs them is not here: [`Handler::Server`](super::Handler::Server) names it.
 
 mod acl;
+mod backup;
 mod cluster;
 mod connection;
 mod diagnosis;
@@ -14,6 +15,7 @@ mod traffic;
 mod transactions;
 
 pub(super) use acl::COMMANDS as ACL_COMMANDS;
+pub(super) use backup::COMMANDS as BACKUP_COMMANDS;
 pub(super) use cluster::COMMANDS as CLUSTER_COMMANDS;
 pub(super) use connection::COMMANDS as CONNECTION_COMMANDS;
 pub(super) use diagnosis::COMMANDS as DIAGNOSIS_COMMANDS;

@@ -10,6 +10,7 @@
 //!   only through the log.
 
 mod acl;
+mod backup;
 mod balance;
 mod call;
 mod client;
@@ -75,6 +76,7 @@ pub fn execute(
         ServerCommand::Acl => acl::acl(call),
         ServerCommand::Asking => cluster::asking(call),
         ServerCommand::Auth => connection::auth(call),
+        ServerCommand::Backup => backup::backup(call),
         ServerCommand::Bgrewriteaof => persistence::bgrewriteaof(call),
         ServerCommand::Bgsave => persistence::bgsave(call),
         ServerCommand::Client => client::client(call),

@@ -8,6 +8,7 @@ use super::network::BrokenLinks;
 use super::sample::{self, Unowned};
 use crate::bus::Class;
 use crate::clock;
+use crate::cluster::backup::{self, BackupStatus};
 use crate::cluster::coordinator::progress::{JobProgress, describe_shortfalls};
 use crate::cluster::coordinator::survey::Survey;
 use crate::cluster::metadata::METADATA_GROUP;
@@ -36,6 +37,8 @@ pub(super) struct Facts {
     /// Nodes that keep the cluster from the newest feature level, and what they know.
     pub(super) held_back_by: Vec<(NodeId, Option<Level>)>,
     pub(super) jobs: Vec<JobProgress>,
+    /// `None` if no node has a `backup-url`.
+    pub(super) backup: Option<BackupStatus>,
     /// By shard, the number of its slots.
     pub(super) slots: BTreeMap<ShardId, u16>,
     /// By group, the metadata's too.
@@ -58,8 +61,12 @@ impl Facts {
         let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
         let state = node.state().filter(|_| !node.is_removed())?;
         let busy_keys = tokio::time::timeout(METADATA_TIMEOUT, node.busy_keys());
-        let ((reports, unowned), keyspaces, busy_keys) =
-            tokio::join!(sample::gather(node, &state), keyspaces::summary(node), busy_keys);
+        let ((reports, unowned), keyspaces, busy_keys, backup) = tokio::join!(
+            sample::gather(node, &state),
+            keyspaces::summary(node),
+            busy_keys,
+            backup::of_cluster(node, &state)
+        );
         let mut voters: BTreeMap<ShardId, BTreeSet<NodeId>> =
             state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().collect())).collect();
         voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
@@ -78,6 +85,7 @@ impl Facts {
             // The answers have made sure that there are connections.
             held_back_by: node.held_back_by(&state),
             jobs: JobProgress::all(&state, &survey, &plan, &delays),
+            backup,
             slots,
             voters,
             busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),

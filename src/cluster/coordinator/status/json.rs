@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::facts::Facts;
 use super::problems::problems;
+use crate::cluster::backup::BackupStatus;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::StuckLocks;
@@ -20,6 +21,7 @@ pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
         "paused": state.is_paused,
         "settled": facts.is_settled(),
         "jobs": jobs(facts),
+        "backup": facts.backup.as_ref().map(BackupStatus::to_json),
         "cluster": format!("{:032x}", state.id.unwrap_or(0)),
         "epoch": state.epoch,
         "feature_level": {

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, name};
 use super::problems::problems;
+use crate::cluster::backup::BackupStatus;
 use crate::cluster::coordinator::progress::describe_move;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::JobState;
@@ -26,6 +27,7 @@ pub(super) fn status(facts: &Facts) -> String {
     let mut lines = vec![format!("{health}: {}", reboot_advice(facts))];
     let running = facts.jobs.iter().filter(|progress| progress.job.state == JobState::Running);
     let news = problems.into_iter().chain(running.map(|job| job.text())).chain(facts.notes());
+    let news = news.chain(facts.backup.iter().flat_map(BackupStatus::lines));
     lines.extend(news.chain(state.is_paused.then(|| PAUSED.to_owned())).map(|line| format!("- {}", one_line(line))));
     let led = state.shards.keys().filter(|shard| reports.leader(**shard).is_some()).count();
     lines.push(format!(

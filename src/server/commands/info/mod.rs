@@ -1,7 +1,7 @@
 //! `INFO`: sections of `field:value` lines, with the names that tools read.
 //!
 //! Fields of features that are not here are 0, so that tools find what they expect. What is ours alone
-//! stands in the sections `raft`, `engines`, `scrub` and `shards` and in the field `kvorum_version`.
+//! stands in the sections `raft`, `engines`, `scrub`, `backup` and `shards` and in the field `kvorum_version`.
 
 mod counters;
 mod data;
@@ -47,6 +47,7 @@ const SECTIONS: &[Section] = &[
     section("raft", true, data::raft),
     section("engines", true, data::engines),
     section("scrub", true, scrub::scrub),
+    section("backup", true, backup),
     section("shards", true, data::shards),
 ];
 
@@ -78,6 +79,19 @@ impl Writer {
         for name in names {
             self.field(name, 0);
         }
+    }
+}
+
+/// Without a `backup-url` the section has only its first field.
+fn backup(out: &mut Writer, server: &Server) {
+    let status = server.backup_status();
+    out.title("Backup");
+    // INFO is open to more users than BACKUP STATUS, so the texts that name the storage are left out.
+    let is_public = |name: &str| !matches!(name, "url" | "last_failure" | "storage_error" | "gap_reason");
+    let fields = status.fields().into_iter().filter(|(name, _)| is_public(name));
+    let fields = fields.chain([("storage_failing", u8::from(status.storage_error.is_some()).to_string())]);
+    for (name, value) in fields.take(if status.is_enabled { usize::MAX } else { 1 }) {
+        out.field(format_args!("backup_{name}"), value);
     }
 }
 

@@ -1,0 +1,260 @@
+//! Copies the shards that this node leads into the archive: their logs in segments, and their images.
+//!
+//! | file | job |
+//! |---|---|
+//! | `segments` | finds the archive's end, and uploads the applied entries after it |
+//! | `peers` | another replica uploads what the leader's log lacks |
+//! | `images` | a shard's whole state, for a full backup and as a shard's first object in a chain |
+//!
+//! # Invariants
+//! - An archived entry is applied, and on the disks of a majority.
+//! - A segment continues the archive's end, whose log id the uploader has in its own log.
+//! - No segment passes a [`Departure`](crate::shard::Departure) or a missing entry: the chain breaks instead.
+//! - Every replica keeps the entries that the archive lacks, while its disk has room.
+
+mod images;
+mod peers;
+mod segments;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::state::Backups;
+use crate::backup::{ArchiveError, ChainId, EntryId};
+use crate::cluster::metadata::METADATA_GROUP;
+use crate::raft::types::LogId;
+use crate::raft::{FsyncPolicy, SharedLog};
+use crate::shard::Shard;
+use crate::types::{LogIndex, ShardId};
+pub(super) use peers::serve;
+
+/// A segment is uploaded before its interval has passed when it has so many bytes. Only a single entry makes it larger.
+const SEGMENT_BYTES: u64 = 16 << 20;
+/// Segments that a node has in memory at a time.
+const SEGMENTS_AT_ONCE: usize = 2;
+/// The pause between two looks at the shards, which wake none of them.
+const TICK: Duration = Duration::from_millis(50);
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+/// The longest upload interval of a shard that is about to lose a replica with its log.
+const TRANSIT_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a retired shard waits for the storage before the chain breaks, so that the resharding can end.
+const RETIRED_WAIT: Duration = Duration::from_secs(600);
+
+/// Why a step has not succeeded.
+#[derive(Clone, Debug, thiserror::Error)]
+enum Setback {
+    /// It may succeed later.
+    #[error("{0}")]
+    Transient(String),
+    /// The shard's state does not follow from the archive any more.
+    #[error("{0}")]
+    Broken(String),
+}
+
+impl Setback {
+    fn transient(error: impl ToString) -> Self {
+        Self::Transient(error.to_string())
+    }
+}
+
+/// What a leader knows about its shard's objects in a chain.
+#[derive(Clone)]
+enum End {
+    /// They are not listed yet.
+    Unknown,
+    /// There are none, so an image comes first.
+    Nothing,
+    /// They reach this entry.
+    At(EntryId),
+    /// They cannot be continued, for this reason.
+    Broken(String),
+}
+
+/// The bounds that the shards of a node share.
+pub(super) struct Turns {
+    segments: Semaphore,
+    image: Semaphore,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self { segments: Semaphore::new(SEGMENTS_AT_ONCE), image: Semaphore::new(1) }
+    }
+}
+
+/// Archives one shard into one chain, during one term.
+struct Archiver {
+    backups: Arc<Backups>,
+    shard: Arc<Shard>,
+    chain: ChainId,
+    term: u64,
+    end: Mutex<End>,
+    failing_since: Mutex<Option<Instant>>,
+}
+
+/// An archiver with its tasks, which end when it is dropped.
+struct Running {
+    archiver: Arc<Archiver>,
+    segments: Option<JoinHandle<()>>,
+    image: Option<JoinHandle<()>>,
+    /// When the last round of segments began. A new leader begins at once: its predecessor may be about to leave.
+    begun: Option<Instant>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.segments.iter().chain(&self.image).for_each(JoinHandle::abort);
+    }
+}
+
+/// Keeps the shards' whole logs until the archiver has started. To be called before any shard opens.
+pub fn hold_from_start(log: &SharedLog) {
+    log.hold_for_archive(Arc::new(|shard| (shard != METADATA_GROUP).then_some(LogIndex(0))));
+}
+
+/// Starts archiving.
+pub(super) fn start(backups: &Arc<Backups>) {
+    let weak = Arc::downgrade(backups);
+    backups.log.hold_for_archive(Arc::new(move |shard| {
+        let backups = weak.upgrade().filter(|backups| shard != METADATA_GROUP && backups.wants_log())?;
+        let archived = backups.record().and_then(|record| backups.archived(record.chain_id()?, shard));
+        Some(LogIndex(archived.map_or(0, |index| index.0 + 1)))
+    }));
+    tokio::spawn(archive_forever(Arc::clone(backups)));
+}
+
+async fn archive_forever(backups: Arc<Backups>) {
+    let mut running: BTreeMap<ShardId, Running> = BTreeMap::new();
+    while !backups.is_ending() {
+        let (replicas, recorded) = (backups.replicas(), backups.record().and_then(|record| record.chain_id()));
+        backups.note_held_bytes(replicas.iter().map(|shard| shard.group().unarchived_bytes()).sum());
+        running.retain(|_, running| Some(running.archiver.chain) == recorded && running.archiver.is_in_office());
+        if let Some(chain) = backups.chain().filter(|chain| Some(*chain) == recorded) {
+            for shard in replicas.into_iter().filter(|shard| shard.leads()) {
+                running.entry(shard.id()).or_insert_with(|| Running::new(&backups, shard, chain)).start_due_tasks();
+            }
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+impl Running {
+    fn new(backups: &Arc<Backups>, shard: Arc<Shard>, chain: ChainId) -> Self {
+        let (backups, term) = (Arc::clone(backups), shard.leadership().borrow().term);
+        let (end, failing_since) = (Mutex::new(End::Unknown), Mutex::default());
+        let archiver = Arc::new(Archiver { backups, shard, chain, term, end, failing_since });
+        Self { archiver, segments: None, image: None, begun: None }
+    }
+
+    fn start_due_tasks(&mut self) {
+        let is_free = |task: &Option<JoinHandle<()>>| task.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_free(&self.segments) && self.archiver.are_segments_due(self.begun) {
+            self.begun = Some(Instant::now());
+            let archiver = Arc::clone(&self.archiver);
+            self.segments = Some(tokio::spawn(async move { archiver.settle(archiver.advance().await).await }));
+        }
+        if is_free(&self.image) && self.archiver.is_image_due() {
+            let archiver = Arc::clone(&self.archiver);
+            self.image = Some(tokio::spawn(async move { archiver.settle(archiver.upload_image().await).await }));
+        }
+    }
+}
+
+impl Archiver {
+    fn end(&self) -> End {
+        self.end.lock().clone()
+    }
+
+    fn move_end(&self, entry: EntryId) {
+        let mut end = self.end.lock();
+        if !matches!(*end, End::Broken(_)) {
+            *end = End::At(entry);
+            self.backups.note_archived(self.chain, self.shard.id(), entry.index);
+        }
+    }
+
+    fn is_in_office(&self) -> bool {
+        self.shard.is_leader() && !self.shard.has_failed() && self.shard.leadership().borrow().term == self.term
+    }
+
+    /// Succeeds if no later leader exists yet.
+    async fn confirm_office(&self) -> Result<(), Setback> {
+        let leads = self.shard.read_barrier().await && self.is_in_office();
+        if leads { Ok(()) } else { Err(Setback::transient("this node may not lead the shard any more")) }
+    }
+
+    fn are_segments_due(&self, begun: Option<Instant>) -> bool {
+        let end = match self.end() {
+            End::Unknown | End::Broken(_) => return true,
+            End::Nothing => return false,
+            End::At(end) => end.index,
+        };
+        let (backups, next) = (&self.backups, LogIndex(end.0 + 1));
+        let is_late = |elapsed| elapsed >= backups.options.upload_interval;
+        let is_in_transit = |elapsed| elapsed >= TRANSIT_INTERVAL && self.is_in_transit();
+        check_continuity(backups, &self.shard, end).is_err()
+            || (self.shard.applied_index() >= next
+                && (begun.map(|begun| begun.elapsed()).is_none_or(|it| is_late(it) || is_in_transit(it))
+                    || self.failing_since.lock().is_some()
+                    || backups.is_urgent()
+                    || backups.log.view(self.shard.id()).bytes_from(next) >= SEGMENT_BYTES))
+    }
+
+    /// Whether a replica of the shard is moving, or the shard is being retired.
+    fn is_in_transit(&self) -> bool {
+        let (id, state) = (self.shard.id(), self.backups.node().and_then(|node| node.state()));
+        state.is_some_and(|state| state.moves.contains_key(&id) || state.sharding.going.contains(&id))
+    }
+
+    /// Draws the consequences of a step's outcome. After a failure it pauses, and so delays the next attempt.
+    async fn settle(&self, outcome: Result<(), Setback>) {
+        let shard = self.shard.id().0;
+        let reason = match outcome {
+            Ok(()) => return *self.failing_since.lock() = None,
+            Err(Setback::Broken(reason)) => reason,
+            Err(Setback::Transient(error)) => {
+                let since = *self.failing_since.lock().get_or_insert_with(|| {
+                    tracing::warn!(shard, %error, "cannot archive a shard; will retry");
+                    Instant::now()
+                });
+                if since.elapsed() < RETIRED_WAIT || !self.shard.holdings().is_retired() {
+                    return tokio::time::sleep(RETRY).await;
+                }
+                "it was retired before its log could be archived".to_owned()
+            }
+        };
+        *self.end.lock() = End::Broken(reason.clone());
+        if let Err(error) = self.backups.break_chain(self.chain, format!("shard {shard}: {reason}")).await {
+            tracing::warn!(shard, %error, "cannot record a gap in the backup; will retry");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+fn entry_id(id: LogId) -> EntryId {
+    EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: LogIndex(id.index) }
+}
+
+/// Shows the outcome of a call to the storage in the status.
+fn noted<T>(backups: &Backups, outcome: Result<T, ArchiveError>) -> Result<T, Setback> {
+    backups.note_storage(&outcome);
+    outcome.map_err(Setback::transient)
+}
+
+/// Fails if the entries after `end` that a replica has applied so far may not lead to its state.
+fn check_continuity(backups: &Backups, shard: &Shard, end: LogIndex) -> Result<(), Setback> {
+    if backups.log.policy() == FsyncPolicy::Memory {
+        return Err(Setback::Broken("the log is not written to disk (appendonly no)".to_owned()));
+    }
+    match shard.last_departure().filter(|departure| departure.index > end) {
+        Some(departure) => Err(Setback::Broken(departure.reason)),
+        None => Ok(()),
+    }
+}

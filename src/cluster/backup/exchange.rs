@@ -1,0 +1,189 @@
+//! The coordinator asks all nodes for their progress and problems, and sends the sum with its next question.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::progress::Progress;
+use super::state::Backups;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode};
+use crate::types::NodeId;
+
+/// The time between two rounds, and the same while a full backup runs or somebody waits for a mark.
+const ROUND: Duration = Duration::from_secs(1);
+const BUSY_ROUND: Duration = Duration::from_millis(100);
+/// A silent node delays a round by no more than this.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long uploads stay urgent after the last request.
+const URGENT: Duration = Duration::from_millis(400);
+
+/// What the coordinator tells all nodes.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(super) struct Overview {
+    progress: Progress,
+    is_urgent: bool,
+    pub(super) summary: Summary,
+}
+
+/// The sum of the nodes' reports.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(super) struct Summary {
+    /// What has been uploaded for the running full backup.
+    pub(super) image_bytes: u64,
+    /// The first node that cannot use the archive, and why.
+    pub(super) storage_problem: Option<String>,
+    /// Why the coordinator's last step has failed.
+    pub(super) job_problem: Option<String>,
+}
+
+/// What a node with a `backup-url` says about itself.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) struct Report {
+    pub(super) url: String,
+    pub(super) is_archive_missing: bool,
+    problem: Option<String>,
+    progress: Progress,
+    image_bytes: u64,
+}
+
+/// The reports of the nodes that have answered; `None` from one without a `backup-url`.
+pub(super) type Reports = BTreeMap<NodeId, Option<Report>>;
+
+/// What this node has heard.
+#[derive(Default)]
+pub(super) struct ExchangeState {
+    summary: Mutex<Summary>,
+    job_problem: Mutex<Option<String>>,
+    urgent_until: Mutex<Option<Instant>>,
+}
+
+impl ExchangeState {
+    pub(super) fn summary(&self) -> Summary {
+        self.summary.lock().clone()
+    }
+
+    /// Returns whether that is news.
+    pub(super) fn note_job_problem(&self, problem: Option<String>) -> bool {
+        let mut known = self.job_problem.lock();
+        std::mem::replace(&mut *known, problem) != *known
+    }
+
+    pub(super) fn is_urgent(&self) -> bool {
+        self.urgent_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns whether uploads were urgent already.
+    pub(super) fn hurry(&self) -> bool {
+        let now = Instant::now();
+        self.urgent_until.lock().replace(now + URGENT).is_some_and(|until| now < until)
+    }
+}
+
+impl Backups {
+    fn report(&self) -> Report {
+        let (job, uploaded) = (self.running_full(), *self.uploaded.lock());
+        Report {
+            url: self.options.url.clone(),
+            is_archive_missing: self.storage.is_missing(),
+            problem: self.storage_problem(),
+            progress: self.progress().clone(),
+            image_bytes: if uploaded.0 == job { uploaded.1 } else { 0 },
+        }
+    }
+
+    fn merge(&self, progress: &Progress) {
+        self.advance(progress.chain, |own, _| own.merge(progress));
+    }
+
+    /// The reports of all nodes that answer, this one included.
+    pub(super) async fn reports(&self, overview: Option<Overview>) -> Reports {
+        match self.node().and_then(|node| Some((node, node.state()?))) {
+            Some((node, state)) => gather(node, &state, overview).await,
+            None => Reports::from([(NodeId::STANDALONE, Some(self.report()))]),
+        }
+    }
+
+    async fn exchange_once(&self) {
+        let progress = self.progress().clone();
+        let overview = Overview { progress, is_urgent: self.is_urgent(), summary: self.exchange.summary() };
+        let reports = self.reports(Some(overview)).await;
+        reports.values().flatten().for_each(|report| self.merge(&report.progress));
+        let state = self.node().and_then(|node| node.state());
+        *self.exchange.summary.lock() = Summary {
+            image_bytes: reports.values().flatten().map(|report| report.image_bytes).sum(),
+            storage_problem: describe(&reports, state.as_deref()),
+            job_problem: self.exchange.job_problem.lock().clone(),
+        };
+    }
+}
+
+/// The first problem in the reports, and how many other nodes have one.
+pub(super) fn describe(reports: &Reports, state: Option<&ClusterState>) -> Option<String> {
+    let mut problems = reports.iter().filter_map(|(node, report)| match report {
+        Some(report) => Some((*node, report.problem.as_deref()?)),
+        None => Some((*node, "backup-url is not set; it must be the same on all nodes")),
+    });
+    let (node, problem) = problems.next()?;
+    let Some(state) = state else { return Some(problem.to_owned()) };
+    Some(match problems.count() {
+        0 => format!("node {}: {problem}", state.label(node)),
+        more => format!("node {} and {more} more: {problem}", state.label(node)),
+    })
+}
+
+/// Asks all nodes. The feature level of backups must be in force.
+pub(super) async fn gather(node: &ClusterNode, state: &ClusterState, overview: Option<Overview>) -> Reports {
+    let overview = &overview;
+    let ask = |other: NodeId| async move {
+        if other == node.number {
+            return Some((other, node.backups().map(|backups| backups.report())));
+        }
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, node.call(other, services::BACKUP_PROGRESS, overview)).await;
+        Some((other, answer.ok()?.ok()?))
+    };
+    let present = state.nodes.keys().copied().filter(|other| !node.is_down(*other));
+    join_all(present.map(ask)).await.into_iter().flatten().collect()
+}
+
+/// Answers the coordinator, also without a `backup-url`.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let answer = |node: Arc<ClusterNode>, _, overview: Option<Overview>| async move {
+        let Some(backups) = node.backups() else { return Ok::<_, Infallible>(None) };
+        if let Some(overview) = overview {
+            backups.merge(&overview.progress);
+            *backups.exchange.summary.lock() = overview.summary;
+            if overview.is_urgent {
+                backups.hurry();
+            }
+        }
+        Ok(Some(backups.report()))
+    };
+    node.bus.serve(services::BACKUP_PROGRESS, node.handler(answer));
+}
+
+/// Runs the rounds whenever this process is the coordinator, and wakes the other tasks when the record changes.
+pub(super) async fn exchange_forever(backups: Arc<Backups>) {
+    let (mut last_round, mut seen) = (Instant::now(), None);
+    while !backups.is_ending() {
+        backups.changed_within(BUSY_ROUND).await;
+        let record = backups.record();
+        let is_busy = backups.is_urgent() || record.as_ref().is_some_and(|record| record.running.is_some());
+        if record != seen {
+            seen = record;
+            backups.wake();
+        } else if !is_busy && last_round.elapsed() < ROUND.min(backups.options.upload_interval) {
+            continue;
+        }
+        if backups.is_coordinator() {
+            last_round = Instant::now();
+            backups.exchange_once().await;
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The coordinator's jobs: full backups, the ends of broken chains, and retention.
+//!
+//! A full backup waits for the leaders' images, takes a mark, waits until the segments reach that, and writes the manifest.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::error::BackupError;
+use super::progress::Point;
+use super::record::{FullDone, FullJob, Record};
+use super::state::Backups;
+use super::{marks, schedule, storage};
+use crate::backup::{Break, ChainId, Manifest, Mark};
+use crate::clock;
+use crate::level::Level;
+use crate::types::human;
+
+/// The time between two steps: while a full backup runs, and otherwise.
+const BUSY_STEP: Duration = Duration::from_millis(50);
+const IDLE_STEP: Duration = Duration::from_millis(500);
+/// A step that keeps failing for this long is reported.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Retention runs after each full backup, and at this interval.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
+const RETENTION_RETRY: Duration = Duration::from_secs(300);
+
+/// What a coordinator remembers between steps. Its successor does without.
+#[derive(Default)]
+struct Jobs {
+    /// The manifest of the running full backup, which waits for the segments.
+    manifest: Option<Manifest>,
+    /// The broken chain whose end has been written.
+    ended: Option<ChainId>,
+    /// The last full backup that retention has seen, and when it is due again.
+    retained: Option<(FullJob, Instant)>,
+    retaining: Option<JoinHandle<Result<(), BackupError>>>,
+}
+
+/// Runs the jobs whenever this process is the coordinator.
+pub(super) async fn run_forever(backups: Arc<Backups>) {
+    let (mut jobs, mut last_success) = (Jobs::default(), Instant::now());
+    while !backups.is_ending() {
+        let outcome = if backups.is_coordinator() { jobs.step(&backups).await } else { Ok(()) };
+        let problem = outcome.as_ref().err().filter(|_| last_success.elapsed() >= PATIENCE).map(ToString::to_string);
+        if backups.exchange.note_job_problem(problem.clone())
+            && let Some(problem) = problem
+        {
+            tracing::warn!("backups are held up: {problem}");
+        }
+        if outcome.is_err() {
+            tokio::time::sleep(IDLE_STEP).await;
+            continue;
+        }
+        last_success = Instant::now();
+        backups.changed_within(if backups.running_full().is_some() { BUSY_STEP } else { IDLE_STEP }).await;
+    }
+}
+
+impl Jobs {
+    async fn step(&mut self, backups: &Arc<Backups>) -> Result<(), BackupError> {
+        let Some(record) = backups.record().filter(|record| record.url == backups.options.url) else {
+            return storage::adopt_url(backups).await;
+        };
+        if !backups.may_write() {
+            return Ok(());
+        }
+        if let Some(gap) = record.gap.as_ref().filter(|gap| self.ended != Some(gap.chain)) {
+            backups.archive.put_break(gap.chain, &Break { time: gap.at, reason: gap.reason.clone() }).await?;
+            self.ended = Some(gap.chain);
+        }
+        if let Some(job) = record.running {
+            return self.advance(backups, job).await;
+        }
+        let options = &backups.options;
+        if record.chain.is_some() && !options.is_continuous {
+            // Continuous archiving was turned off at a restart.
+            backups.change(Record::end_idle_chain).await?;
+        } else if schedule::next_full(&record, options, Level::in_force()).is_some_and(|due| due <= clock::now()) {
+            let fresh = ChainId(clock::entropy());
+            backups.change(|record| record.begin(fresh, clock::now())).await?;
+            tracing::info!("a full backup has started");
+        }
+        self.retain(backups, &record).await;
+        Ok(())
+    }
+
+    async fn advance(&mut self, backups: &Arc<Backups>, job: FullJob) -> Result<(), BackupError> {
+        self.manifest.take_if(|manifest| manifest.started != job.started);
+        if self.manifest.is_none() {
+            self.manifest = prepare(backups, job).await?;
+        }
+        let Some(manifest) = &self.manifest else { return Ok(()) };
+        if !backups.progress().reaches(&Point::of(&manifest.mark)) {
+            backups.hurry();
+            return Ok(());
+        }
+        match backups.archive.put_manifest(job.chain, manifest).await {
+            Ok(()) => finish(backups, job, manifest).await,
+            Err(error) if error.is_damage() => backups.break_chain(job.chain, error.to_string()).await,
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Starts a run of retention if one is due. It has a task of its own, since it may have many objects to delete.
+    async fn retain(&mut self, backups: &Arc<Backups>, record: &Record) {
+        if let Some(task) = self.retaining.take_if(|task| task.is_finished())
+            && let Ok(Err(error)) = task.await
+        {
+            tracing::warn!("cannot delete expired backups: {error}");
+            self.retained = self.retained.map(|(job, _)| (job, Instant::now() + RETENTION_RETRY));
+        }
+        let Some((window, last)) = backups.options.retention.zip(record.last_full) else { return };
+        let is_due = self.retained.is_none_or(|(job, due)| job != last.job || Instant::now() >= due);
+        if !is_due || self.retaining.is_some() {
+            return;
+        }
+        self.retained = Some((last.job, Instant::now() + RETENTION_INTERVAL));
+        let backups = Arc::clone(backups);
+        self.retaining = Some(tokio::spawn(async move {
+            let current = backups.record().and_then(|record| record.chain_id());
+            let removed = backups.archive.retain(clock::now(), window, current).await?;
+            if removed.objects > 0 {
+                tracing::info!(fulls = removed.fulls, objects = removed.objects, "deleted expired backups");
+            }
+            Ok(())
+        }));
+    }
+}
+
+/// The manifest, once all shards have an image.
+async fn prepare(backups: &Arc<Backups>, job: FullJob) -> Result<Option<Manifest>, BackupError> {
+    if !backups.shard_ids().into_iter().all(|shard| backups.has_image(&job, shard)) {
+        return Ok(None);
+    }
+    if backups.record().is_some_and(|record| record.is_sealed) {
+        // The last coordinator may have failed between the manifest and the record.
+        let written = backups.archive.manifests(job.chain).await?;
+        if let Some(manifest) = written.iter().find(|manifest| manifest.started == job.started) {
+            return finish(backups, job, manifest).await.map(|()| None);
+        }
+    }
+    backups.change(|record| record.is_sealed |= record.running == Some(job)).await?;
+    // Read before the mark, so that none of them is later than it.
+    let done = backups.progress().images.clone();
+    let mark = take_mark(backups, None).await?;
+    let images: Option<Vec<_>> = mark.shards.keys().map(|shard| Some((*shard, *done.get(shard)?))).collect();
+    // A shard may have been added meanwhile.
+    Ok(images.map(|images| Manifest {
+        started: job.started,
+        bytes: images.iter().map(|(_, image)| image.bytes).sum(),
+        images: images.into_iter().map(|(shard, image)| (shard, image.index)).collect(),
+        mark,
+    }))
+}
+
+async fn finish(backups: &Backups, job: FullJob, manifest: &Manifest) -> Result<(), BackupError> {
+    let (finished, level) = (clock::now(), Level::in_force().0);
+    let done = FullDone { job, mark: manifest.mark.time, finished, bytes: manifest.bytes, level };
+    backups.change(|record| record.finish(done, backups.options.is_continuous)).await?;
+    tracing::info!(chain = %job.chain, size = human::bytes(done.bytes), "the full backup is complete");
+    Ok(())
+}
+
+/// Takes a mark and uploads it.
+pub(super) async fn take_mark(backups: &Arc<Backups>, name: Option<String>) -> Result<Mark, BackupError> {
+    marks::take(backups, name).await.map_err(|error| BackupError::Mark(error.to_string()))
+}

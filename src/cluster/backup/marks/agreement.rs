@@ -1,0 +1,105 @@
+//! When the leaders' answers prove an instant, and how long they may be held for it. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::backup::EntryId;
+use crate::types::ShardId;
+
+/// The range of the time after which a held leader resumes by itself.
+const LIMIT_MIN: Duration = Duration::from_millis(20);
+const LIMIT_MAX: Duration = Duration::from_millis(200);
+
+/// By shard, the last entry that its leader has given to its state machine.
+pub(super) type Positions = BTreeMap<ShardId, EntryId>;
+
+/// Why there is no mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::cluster::backup) enum Spoiled {
+    /// Nothing was held.
+    #[error("shard {} has no leader that answers", .0.0)]
+    NoLeader(ShardId),
+    /// Its leader was slow, or has changed.
+    #[error("shard {} did not stand still long enough", .0.0)]
+    Moved(ShardId),
+}
+
+/// The positions of all shards, if each was the same in two rounds of which the second began after the first had ended.
+/// Positions only grow, so all shards were there between the rounds.
+pub(super) fn agree(shards: &[ShardId], first: &Positions, second: &Positions) -> Result<Positions, Spoiled> {
+    let unmoved = |shard: &ShardId| match first.get(shard) {
+        Some(position) if second.get(shard) == Some(position) => Ok((*shard, *position)),
+        _ => Err(Spoiled::Moved(*shard)),
+    };
+    shards.iter().map(unmoved).collect()
+}
+
+/// Longer holds for slow nodes, and rarer ones in proportion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Backoff {
+    limit: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self { limit: LIMIT_MIN }
+    }
+}
+
+impl Backoff {
+    /// The longest that the next hold may last.
+    pub(super) fn limit(self) -> Duration {
+        self.limit
+    }
+
+    /// The time until the next periodic mark. A long hold that succeeds costs no more than it takes, so only failures delay it.
+    pub(super) fn interval(self, configured: Duration, has_failed: bool) -> Duration {
+        if has_failed { configured.mul_f64(self.limit.div_duration_f64(LIMIT_MIN * 2).max(1.0)) } else { configured }
+    }
+
+    pub(super) fn note_failure(&mut self) {
+        self.limit = (self.limit * 2).min(LIMIT_MAX);
+    }
+
+    /// The limit shrinks only where half of it is ample, so that a distant node does not spoil every second mark.
+    pub(super) fn note_success(&mut self, took: Duration) {
+        if took * 4 <= self.limit {
+            self.limit = (self.limit / 2).max(LIMIT_MIN);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::LogIndex;
+
+    #[test]
+    fn every_shard_must_answer_the_same_twice() {
+        let at = |all: &[(u32, u64, u64)]| -> Positions {
+            all.iter()
+                .map(|&(shard, term, index)| (ShardId(shard), EntryId { term, node: 1, index: LogIndex(index) }))
+                .collect()
+        };
+        let (shards, first) = ([ShardId(1), ShardId(2)], at(&[(1, 1, 5), (2, 3, 9), (7, 1, 1)]));
+        assert_eq!(agree(&shards, &first, &first), Ok(at(&[(1, 1, 5), (2, 3, 9)])));
+        for second in [at(&[(1, 1, 5), (2, 3, 10)]), at(&[(1, 1, 5), (2, 4, 9)]), at(&[(1, 1, 5)])] {
+            assert_eq!(agree(&shards, &first, &second), Err(Spoiled::Moved(ShardId(2))));
+            assert_eq!(agree(&shards, &second, &first), Err(Spoiled::Moved(ShardId(2))));
+        }
+    }
+
+    #[test]
+    fn failures_lengthen_holds_and_intervals_up_to_a_bound() {
+        let (mut backoff, second) = (Backoff::default(), Duration::from_secs(1));
+        let mut fail = || {
+            backoff.note_failure();
+            (backoff.limit().as_millis(), backoff.interval(second, true).as_secs())
+        };
+        assert_eq!([(); 5].map(|()| fail()), [(40, 1), (80, 2), (160, 4), (200, 5), (200, 5)]);
+        backoff.note_success(Duration::from_millis(60));
+        assert_eq!((backoff.limit(), backoff.interval(second, false)), (LIMIT_MAX, second));
+        (0..4).for_each(|_| backoff.note_success(Duration::from_millis(1)));
+        assert_eq!(backoff, Backoff::default());
+    }
+}

@@ -1,0 +1,141 @@
+//! Finds the position of every shard at one instant.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::agreement::{Backoff, Positions, Spoiled, agree};
+use crate::backup::EntryId;
+use crate::cluster::backup::state::Backups;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode};
+use crate::shard::Shard;
+use crate::types::{NodeId, ShardId};
+
+/// How long a round waits for answers while no shard is held for it.
+const ROUND_TIMEOUT: Duration = Duration::from_millis(250);
+/// After a hold, writes run for so many times its length, however many clients ask for marks.
+const RUN_PER_HOLD: u32 = 4;
+
+/// What the coordinator asks of a node. The answer has the positions of the shards that it leads.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+enum Request {
+    Look,
+    Hold { limit_ms: u32 },
+    Resume,
+}
+
+fn answer(own: NodeId, replicas: &[Arc<Shard>], request: Request) -> Positions {
+    let leaders = || replicas.iter().filter(|shard| shard.leads());
+    if let Request::Hold { limit_ms } = request {
+        leaders().for_each(|shard| shard.group().hold(Duration::from_millis(limit_ms.into())));
+    }
+    let position = |shard: &Arc<Shard>| {
+        let (term, index) = shard.group().leader_position()?;
+        Some((shard.id(), EntryId { term, node: own.0, index }))
+    };
+    let positions = leaders().filter_map(position).collect();
+    if let Request::Resume = request {
+        replicas.iter().for_each(|shard| shard.group().resume());
+    }
+    positions
+}
+
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let handler = node.handler(|node: Arc<ClusterNode>, _, request: Request| async move {
+        Ok::<_, Infallible>(answer(node.number, &node.shards.all(), request))
+    });
+    node.bus.serve(services::BACKUP_HOLD, handler);
+}
+
+/// The answers to one request.
+#[derive(Default)]
+struct Round {
+    positions: Positions,
+    leaders: BTreeMap<ShardId, NodeId>,
+}
+
+/// Asks nodes until every shard has an answer, so a node that leads nothing delays nothing.
+async fn ask(
+    backups: &Backups,
+    (shards, nodes): (&[ShardId], &BTreeSet<NodeId>),
+    request: Request,
+    timeout: Duration,
+) -> Round {
+    let Some(node) = backups.node() else {
+        return Round { positions: answer(NodeId::STANDALONE, &backups.replicas(), request), ..Round::default() };
+    };
+    let ask_one = |other: NodeId| async move {
+        if other == node.number {
+            return (other, answer(node.number, &node.shards.all(), request));
+        }
+        (other, node.call::<_, Positions>(other, services::BACKUP_HOLD, &request).await.unwrap_or_default())
+    };
+    let mut answers: FuturesUnordered<_> = nodes.iter().copied().map(ask_one).collect();
+    let (mut round, deadline) = (Round::default(), Instant::now() + timeout);
+    // Every node that was held must get its `Resume`.
+    let may_end_early = matches!(request, Request::Look);
+    while let Ok(Some((other, positions))) = timeout_at(deadline, answers.next()).await {
+        for (shard, position) in positions {
+            if round.positions.get(&shard).is_none_or(|known| known.term < position.term) {
+                round.positions.insert(shard, position);
+                round.leaders.insert(shard, other);
+            }
+        }
+        if may_end_early && shards.iter().all(|shard| round.positions.contains_key(shard)) {
+            break;
+        }
+    }
+    round
+}
+
+/// What one cut leaves for the next.
+#[derive(Default)]
+pub(super) struct Cutter {
+    pub(super) backoff: Backoff,
+    /// The answers of the last round.
+    seen: Positions,
+    next_hold: Option<Instant>,
+    /// How long the last hold took, as the coordinator saw it.
+    pub(super) pause: Duration,
+}
+
+impl Cutter {
+    /// The positions that all `shards` had at one instant during this call.
+    pub(super) async fn cut(&mut self, backups: &Backups, shards: &[ShardId]) -> Result<Positions, Spoiled> {
+        let present = |node: &Arc<ClusterNode>| {
+            let all = node.state().map(|state| state.nodes.keys().copied().collect::<Vec<_>>());
+            all.into_iter().flatten().filter(|other| *other == node.number || !node.is_down(*other)).collect()
+        };
+        let nodes: BTreeSet<NodeId> = backups.node().map(present).unwrap_or_default();
+        let look = ask(backups, (shards, &nodes), Request::Look, ROUND_TIMEOUT).await;
+        if let Some(shard) = shards.iter().find(|shard| !look.positions.contains_key(shard)) {
+            return Err(Spoiled::NoLeader(*shard));
+        }
+        // A single shard needs no second answer. Idle shards have given their first one in the last round.
+        let before = std::mem::replace(&mut self.seen, look.positions);
+        if let Ok(positions) = agree(shards, if shards.len() == 1 { &self.seen } else { &before }, &self.seen) {
+            return Ok(positions);
+        }
+        if let Some(next_hold) = self.next_hold.filter(|next| *next > Instant::now()) {
+            sleep_until(next_hold).await;
+        }
+        let (leaders, limit, began) = (look.leaders.into_values().collect(), self.backoff.limit(), Instant::now());
+        let first = ask(backups, (shards, &leaders), Request::Hold { limit_ms: limit.as_millis() as u32 }, limit).await;
+        self.seen = ask(backups, (shards, &leaders), Request::Resume, ROUND_TIMEOUT).await.positions;
+        let took = began.elapsed();
+        self.pause = took.min(limit);
+        self.next_hold = Some(Instant::now() + self.pause * RUN_PER_HOLD);
+        let agreed = agree(shards, &first.positions, &self.seen);
+        match agreed {
+            Ok(_) => self.backoff.note_success(took),
+            Err(_) => self.backoff.note_failure(),
+        }
+        agreed
+    }
+}

@@ -1,0 +1,103 @@
+//! Marks before FLUSHALL, FLUSHDB and SWAPDB.
+//!
+//! The client's node asks the coordinator for a mark, and holds the command back meanwhile. Only if the answer arrives in time does
+//! it ask for the label. So a labelled mark is complete before its flush begins, whatever is late.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::taking::{MarkError, insist};
+use crate::backup::Label;
+use crate::cluster::backup::state::Backups;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode};
+use crate::types::{NodeId, UnixMs};
+
+/// The longest that a flush waits for its mark.
+const FLUSH_WAIT: Duration = Duration::from_millis(200);
+
+#[derive(Encode, Decode)]
+enum Request {
+    Take,
+    Label { time: UnixMs, label: Label, primary: Option<NodeId> },
+}
+
+#[derive(Encode, Decode)]
+enum Answer {
+    Taken(UnixMs),
+    Failed(String),
+    /// There is nothing to do, or nothing more.
+    Done,
+}
+
+async fn answer(backups: Arc<Backups>, request: Request) -> Answer {
+    match request {
+        Request::Take => match insist(&backups, Instant::now() + FLUSH_WAIT).await {
+            Ok(mark) => {
+                let time = mark.time;
+                backups.marks.outbox.lock().offer(mark);
+                Answer::Taken(time)
+            }
+            Err(MarkError::Restoring) => Answer::Done,
+            Err(error) => Answer::Failed(error.to_string()),
+        },
+        Request::Label { time, label, primary } => {
+            backups.marks.outbox.lock().label(time, label, primary);
+            backups.marks.labelled.notify_one();
+            Answer::Done
+        }
+    }
+}
+
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let handler = node.handler(|node: Arc<ClusterNode>, _, request: Request| async move {
+        Ok::<_, Infallible>(match node.backups() {
+            Some(backups) => answer(backups, request).await,
+            None => Answer::Failed("the coordinator has no backup-url".to_owned()),
+        })
+    });
+    node.bus.serve(services::BACKUP_FLUSH, handler);
+}
+
+/// `None` stands for this process.
+async fn ask(backups: Arc<Backups>, coordinator: Option<NodeId>, request: Request) -> Answer {
+    let Some((node, other)) = backups.node().cloned().zip(coordinator) else { return answer(backups, request).await };
+    node.call(other, services::BACKUP_FLUSH, &request).await.unwrap_or_else(|error| Answer::Failed(error.to_string()))
+}
+
+impl Backups {
+    /// Whether a flush should wait for [`mark_before_flush`](Self::mark_before_flush).
+    pub fn marks_flushes(&self) -> bool {
+        self.options.is_continuous && self.chain().is_some()
+    }
+
+    /// Takes a mark that has every write acknowledged so far, and labels it. It gives up after a moment, and does not wait for the
+    /// storage. `is_cluster_client` says that the client may send the command to every primary.
+    pub async fn mark_before_flush(self: &Arc<Self>, command: &str, user: String, is_cluster_client: bool) {
+        let deadline = Instant::now() + FLUSH_WAIT;
+        let own = self.node().map(|node| node.number);
+        let leader = self.node().and_then(|node| node.metadata()?.group().leadership().borrow().leader);
+        let coordinator = leader.filter(|_| leader != own);
+        // A task of its own, so that a hold is never abandoned halfway.
+        let taking = tokio::spawn(ask(Arc::clone(self), coordinator, Request::Take));
+        let why = match timeout_at(deadline, taking).await {
+            Ok(Ok(Answer::Taken(time))) => {
+                let label = Label::BeforeFlush { command: command.to_owned(), user };
+                let request = Request::Label { time, label, primary: own.filter(|_| is_cluster_client) };
+                // Waiting keeps the labels of one client in order.
+                let labelling = tokio::spawn(ask(Arc::clone(self), coordinator, request));
+                match timeout_at(deadline, labelling).await {
+                    Ok(Ok(Answer::Failed(why))) => why,
+                    _ => return,
+                }
+            }
+            Ok(Ok(Answer::Done)) => return,
+            Ok(Ok(Answer::Failed(why))) => why,
+            Ok(Err(_)) | Err(_) => "timed out".to_owned(),
+        };
+        tracing::warn!(command, %why, "no backup mark before this flush; to undo it, restore to a time before now");
+    }
+}

@@ -1,0 +1,157 @@
+//! Takes marks on the coordinator, one at a time.
+
+use std::io;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::agreement::Spoiled;
+use super::cut::Cutter;
+use super::outbox::{Outbox, Taken};
+use super::upload::{Uploader, upload};
+use crate::backup::{ArchiveError, Label, Mark};
+use crate::clock;
+use crate::cluster::backup::state::Backups;
+use crate::types::UnixMs;
+
+/// The value in the metadata while a restore loads its keys.
+const RESTORE: &str = "cluster/restore";
+/// How long a named mark, or that of a full backup, is tried.
+const WANTED_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_millis(20);
+
+/// Encodes the [`Meta`](crate::backup::Meta) in force. It returns the same allocation until something changes.
+type Describe = Box<dyn Fn() -> io::Result<Arc<Vec<u8>>> + Send + Sync>;
+
+/// Why a mark was not taken, or not uploaded.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cluster::backup) enum MarkError {
+    /// See there.
+    #[error(transparent)]
+    Spoiled(#[from] Spoiled),
+    /// Another node is, or there is no chain to write to.
+    #[error("this node is not the coordinator, or the chain has ended")]
+    NotCoordinator,
+    /// A shard has come or gone.
+    #[error("the list of shards has changed")]
+    ShardsChanged,
+    /// The data is incomplete.
+    #[error("a restore is in progress")]
+    Restoring,
+    /// The server is starting or ending.
+    #[error("cannot read the users and settings: {0}")]
+    Meta(#[from] io::Error),
+    /// The storage has failed.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+}
+
+#[derive(Default)]
+struct Taker {
+    cutter: Cutter,
+    /// The last mark, and when its first round began.
+    last: Option<(Instant, Taken)>,
+}
+
+/// This process's part in marks.
+#[derive(Default)]
+pub(in crate::cluster::backup) struct Marks {
+    taker: tokio::sync::Mutex<Taker>,
+    describe: OnceLock<Describe>,
+    pause_us: AtomicU64,
+    pub(super) outbox: Mutex<Outbox>,
+    pub(super) labelled: Notify,
+    pub(super) uploader: tokio::sync::Mutex<Uploader>,
+}
+
+impl Backups {
+    /// Says where marks get the users, functions and settings from. There is no mark before that.
+    pub fn describe_with(&self, describe: Describe) {
+        self.marks.describe.get_or_init(|| describe);
+    }
+
+    /// How long the last hold that this process coordinated took. No shard paused for longer.
+    pub fn mark_pause_us(&self) -> u64 {
+        self.marks.pause_us.load(Relaxed)
+    }
+}
+
+fn check(backups: &Backups) -> Result<(), MarkError> {
+    let metadata = backups.metadata().filter(|_| backups.is_coordinator()).ok_or(MarkError::NotCoordinator)?;
+    metadata.get(RESTORE).map_or(Ok(()), |_| Err(MarkError::Restoring))
+}
+
+/// A mark of an instant after `asked`. Those who ask at the same time share one.
+pub(super) async fn attempt(backups: &Backups, asked: Instant) -> Result<Taken, MarkError> {
+    let mut taker = backups.marks.taker.lock().await;
+    if let Some((_, mark)) = taker.last.as_ref().filter(|(began, _)| *began > asked) {
+        return Ok(mark.clone());
+    }
+    // The time identifies a mark, so no two have the same.
+    let previous = taker.last.as_ref().map_or(UnixMs(0), |(_, mark)| mark.time);
+    if clock::now() <= previous {
+        sleep(Duration::from_millis(1)).await;
+    }
+    check(backups)?;
+    let (began, chain, ids) = (Instant::now(), backups.chain().ok_or(MarkError::NotCoordinator)?, backups.shard_ids());
+    let cut = taker.cutter.cut(backups, &ids).await;
+    backups.marks.pause_us.store(taker.cutter.pause.as_micros() as u64, Relaxed);
+    let (shards, time) = (cut?, clock::now().max(UnixMs(previous.0 + 1)));
+    // Under the lease of the metadata, the list is current.
+    check(backups)?;
+    if backups.shard_ids() != ids {
+        return Err(MarkError::ShardsChanged);
+    }
+    let describe = backups.marks.describe.get().ok_or_else(|| io::Error::other("the server is starting"))?;
+    let mark = Taken { chain, time, label: None, shards, meta: describe()? };
+    taker.last = Some((began, mark.clone()));
+    Ok(mark)
+}
+
+/// Tries until a deadline, unless the obstacle will last.
+pub(super) async fn insist(backups: &Backups, deadline: Instant) -> Result<Taken, MarkError> {
+    let asked = Instant::now();
+    loop {
+        match attempt(backups, asked).await {
+            Err(MarkError::Spoiled(_) | MarkError::ShardsChanged | MarkError::Meta(_))
+                if Instant::now() + RETRY < deadline =>
+            {
+                sleep(RETRY).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Takes a mark, and uploads it with its `meta` object.
+pub(in crate::cluster::backup) async fn take(backups: &Arc<Backups>, name: Option<String>) -> Result<Mark, MarkError> {
+    let taken = insist(backups, Instant::now() + WANTED_TIMEOUT).await?;
+    upload(backups, Some(Taken { label: name.map(Label::Named), ..taken })).await?.ok_or(MarkError::NotCoordinator)
+}
+
+/// Takes the periodic marks, whenever this process is the coordinator.
+pub(super) async fn take_forever(backups: Arc<Backups>) {
+    let mut has_failed = false;
+    while !backups.is_ending() {
+        let backoff = backups.marks.taker.lock().await.cutter.backoff;
+        sleep(backoff.interval(backups.options.mark_interval, has_failed)).await;
+        let result = attempt(&backups, Instant::now()).await;
+        has_failed = matches!(result, Err(MarkError::Spoiled(Spoiled::Moved(_))));
+        match result {
+            Ok(mark) => {
+                if backups.marks.outbox.lock().add_periodic(&mark) {
+                    // Nothing has changed, so the last mark in the archive is as good as one of now.
+                    let Taken { chain, time, shards, .. } = mark;
+                    backups.note_marks(chain, &[Mark { time, label: None, shards, meta: Default::default() }]);
+                }
+            }
+            Err(MarkError::NotCoordinator) => backups.marks.outbox.lock().forget_uploaded(),
+            Err(error) => tracing::debug!(%error, "skipped a periodic backup mark"),
+        }
+    }
+}

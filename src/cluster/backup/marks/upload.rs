@@ -1,0 +1,100 @@
+//! Writes marks to the archive, each after its `meta` object.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::outbox::Taken;
+use crate::backup::{ArchiveError, ChainId, Mark, MetaId};
+use crate::cluster::backup::state::Backups;
+
+/// Labelled marks that follow each other within this time share an object.
+const SPACING: Duration = Duration::from_millis(50);
+/// The pause after a failed upload of labelled marks.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The last `meta` object that this process has uploaded.
+#[derive(Default)]
+pub(super) struct Uploader(Option<Stored>);
+
+struct Stored {
+    /// The chain, and the term of the metadata. Another coordinator may have deleted the object.
+    place: (ChainId, u64),
+    content: Arc<Vec<u8>>,
+    id: MetaId,
+}
+
+impl Uploader {
+    async fn complete(&mut self, backups: &Backups, taken: &Taken) -> Result<Mark, ArchiveError> {
+        let place = (taken.chain, backups.metadata().map_or(0, |metadata| metadata.group().applied_term()));
+        let meta = match self.0.as_ref().filter(|stored| stored.place == place && stored.content == taken.meta) {
+            Some(stored) => stored.id,
+            None => {
+                let id = backups.archive.put_meta(taken.chain, taken.time, taken.meta.to_vec()).await?;
+                self.0.insert(Stored { place, content: Arc::clone(&taken.meta), id }).id
+            }
+        };
+        Ok(Mark { time: taken.time, label: taken.label.clone(), shards: taken.shards.clone(), meta })
+    }
+
+    async fn put(&mut self, backups: &Backups, chain: ChainId, batch: &[Taken]) -> Result<Vec<Mark>, ArchiveError> {
+        let mut marks = Vec::with_capacity(batch.len());
+        for taken in batch {
+            marks.push(self.complete(backups, taken).await?);
+        }
+        let reached = backups.progress().reached;
+        backups.archive.put_marks(chain, &marks, reached).await?;
+        Ok(marks)
+    }
+}
+
+/// Uploads the waiting marks together with `wanted`, and returns that one unless its chain has ended. After an error the waiting
+/// marks remain, and `wanted` is dropped.
+pub(super) async fn upload(backups: &Backups, wanted: Option<Taken>) -> Result<Option<Mark>, ArchiveError> {
+    let mut uploader = backups.marks.uploader.lock().await;
+    let Some(chain) = backups.chain() else { return Ok(None) };
+    let mut batch = backups.marks.outbox.lock().batch(chain);
+    let place = wanted.filter(|mark| mark.chain == chain).map(|mark| {
+        let place = batch.partition_point(|other| other.time <= mark.time);
+        batch.insert(place, mark);
+        place
+    });
+    if batch.is_empty() {
+        return Ok(None);
+    }
+    let result = uploader.put(backups, chain, &batch).await;
+    backups.note_storage(&result);
+    let mut marks = result?;
+    backups.marks.outbox.lock().note_uploaded(&batch);
+    backups.note_marks(chain, &marks);
+    Ok(place.map(|place| marks.swap_remove(place)))
+}
+
+/// Uploads at each interval, at once after a label, and a last time when the process ends.
+pub(super) async fn upload_forever(backups: Arc<Backups>) {
+    while !backups.is_ending() {
+        let ending = async {
+            while !backups.is_ending() {
+                backups.changed().await;
+            }
+        };
+        let woken = async {
+            tokio::select! {
+                () = backups.marks.labelled.notified() => {}
+                () = ending => {}
+            }
+        };
+        let _ = timeout(backups.options.upload_interval, woken).await;
+        let is_urgent = backups.marks.outbox.lock().has_labelled();
+        if is_urgent {
+            backups.hurry();
+        }
+        // The error is in the status.
+        if upload(&backups, None).await.is_err() && is_urgent {
+            sleep(RETRY).await;
+            backups.marks.labelled.notify_one();
+        }
+        sleep(SPACING).await;
+    }
+}

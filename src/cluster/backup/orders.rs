@@ -1,0 +1,148 @@
+//! An operator's requests. Any node takes them, and the coordinator carries them out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::error::BackupError;
+use super::record::Record;
+use super::state::Backups;
+use super::{jobs, storage};
+use crate::backup::ChainId;
+use crate::clock;
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec::{Decode, Encode};
+use crate::level::Level;
+use crate::types::UnixMs;
+
+/// How long a request waits for what follows a start: a coordinator, the claim of the archive, the first full backup.
+const READY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a mark may take to become restorable.
+const MARK_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(25);
+
+/// What an operator can ask for.
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum Order {
+    /// A full backup. The answer is its ID.
+    Full,
+    /// A mark with a name. The answer is its time.
+    Mark(String),
+}
+
+#[derive(Encode, Decode)]
+enum Request {
+    Order(Order),
+    /// Has this mark become restorable? Uploads are urgent until it has.
+    IsReached(ChainId, UnixMs),
+}
+
+#[derive(Encode, Decode)]
+enum Answer {
+    Done(UnixMs),
+    Pending(ChainId, UnixMs),
+    Refused(String),
+}
+
+impl Backups {
+    /// Carries out a request.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub async fn order(self: &Arc<Self>, order: Order) -> Result<UnixMs, BackupError> {
+        self.metadata().ok_or(BackupError::NoCluster)?;
+        if !Level::BACKUP.is_in_force() {
+            return Err(BackupError::LevelTooLow);
+        }
+        let (mut request, deadline) = (Request::Order(order), Instant::now() + MARK_TIMEOUT);
+        loop {
+            match self.ask_coordinator(request).await? {
+                Answer::Done(time) => return Ok(time),
+                Answer::Refused(why) => return Err(BackupError::NotReady(why)),
+                Answer::Pending(..) if Instant::now() >= deadline => return Err(BackupError::MarkNotReached),
+                Answer::Pending(chain, time) => request = Request::IsReached(chain, time),
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    async fn ask_coordinator(self: &Arc<Self>, request: Request) -> Result<Answer, BackupError> {
+        let Some(node) = self.node() else { return self.answer(request).await };
+        let leader = || node.metadata()?.group().leadership().borrow().leader;
+        wait_until(|| leader().is_some()).await;
+        match leader().ok_or(BackupError::NoCoordinator)? {
+            own if own == node.number => self.answer(request).await,
+            other => Ok(node.call(other, services::BACKUP_ORDER, &request).await?),
+        }
+    }
+
+    async fn answer(self: &Arc<Self>, request: Request) -> Result<Answer, BackupError> {
+        if !wait_until(|| self.is_coordinator()).await {
+            return Err(BackupError::NoCoordinator);
+        }
+        match request {
+            Request::Order(Order::Full) => self.request_full().await.map(Answer::Done),
+            Request::Order(Order::Mark(name)) => self.mark(name).await,
+            Request::IsReached(chain, time) => {
+                if self.record().and_then(|record| record.chain_id()) != Some(chain) {
+                    return Err(BackupError::Mark("the chain broke before the mark was archived".to_owned()));
+                }
+                self.hurry();
+                let is_reached = self.progress().reached >= Some(time);
+                Ok(if is_reached { Answer::Done(time) } else { Answer::Pending(chain, time) })
+            }
+        }
+    }
+
+    async fn request_full(&self) -> Result<UnixMs, BackupError> {
+        storage::forget_lost_archive(self).await?;
+        self.wait_for_archive().await?;
+        let id = self.change(|record| record.request(clock::now())).await?;
+        id.ok_or(BackupError::NoCoordinator)
+    }
+
+    async fn mark(self: &Arc<Self>, name: String) -> Result<Answer, BackupError> {
+        if !self.options.is_continuous {
+            return Err(BackupError::NotContinuous);
+        }
+        self.wait_for_archive().await?;
+        let based = || self.record().filter(|record| record.has_base()).as_deref().and_then(Record::chain_id);
+        wait_until(|| based().is_some()).await;
+        let chain = based().ok_or(BackupError::NoBase)?;
+        let mark = jobs::take_mark(self, Some(name)).await?;
+        Ok(Answer::Pending(chain, mark.time))
+    }
+
+    async fn wait_for_archive(&self) -> Result<(), BackupError> {
+        if wait_until(|| self.may_write()).await {
+            return Ok(());
+        }
+        let why = self.storage_problem().or(self.exchange.summary().storage_problem);
+        Err(BackupError::NotReady(why.unwrap_or_else(|| "the backup storage has not answered yet".to_owned())))
+    }
+}
+
+/// Whether the condition came true in time.
+async fn wait_until(condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    true
+}
+
+/// Takes the requests that other nodes pass on.
+pub(super) fn serve(node: &Arc<ClusterNode>) {
+    let answer = |node: Arc<ClusterNode>, _, request: Request| async move {
+        let answer = match node.backups() {
+            Some(backups) => backups.answer(request).await,
+            None => Err(BackupError::CoordinatorNotConfigured),
+        };
+        Ok(answer.unwrap_or_else(|error| Answer::Refused(error.to_string())))
+    };
+    node.bus.serve(services::BACKUP_ORDER, node.handler(answer));
+}

@@ -1,0 +1,165 @@
+//! What all nodes agree on about backups: the metadata value `backup/record`, and its transitions. Pure.
+
+use crate::backup::{ArchiveId, ChainId};
+use crate::codec::{Decode, Encode};
+use crate::types::UnixMs;
+
+/// The record's name in the metadata.
+pub(super) const NAME: &str = "backup/record";
+/// A chain that has lasted this long ends a series of breaks.
+const LASTING_MS: i64 = 3_600_000;
+
+/// The state of backups that survives restarts and changes of the coordinator.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Record {
+    /// The content of the archive's `id` object. It stays the same when the URL changes.
+    pub archive: ArchiveId,
+    /// The `backup-url` in use.
+    pub url: String,
+    /// When that URL came into use.
+    pub since: UnixMs,
+    /// The `id` object has been written.
+    pub is_claimed: bool,
+    /// The chain that is being written, and when it began.
+    pub chain: Option<(ChainId, UnixMs)>,
+    /// The last break, until a later chain has a full backup.
+    pub gap: Option<Gap>,
+    /// The newest restorable point of the chains that broke.
+    pub restorable_before_gap: Option<UnixMs>,
+    /// The number of chains in a row that broke soon after they began.
+    pub breaks: u32,
+    /// The ID of a full backup that an operator has requested and that has not started.
+    pub requested: Option<UnixMs>,
+    /// The full backup that is running.
+    pub running: Option<FullJob>,
+    /// The running backup may have its mark already, so it cannot serve a new request.
+    pub is_sealed: bool,
+    /// The last complete full backup.
+    pub last_full: Option<FullDone>,
+    /// The ID of the last full backup that failed, and why.
+    pub last_failure: Option<(UnixMs, String)>,
+}
+
+/// A running full backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct FullJob {
+    /// The chain to which it belongs.
+    pub chain: ChainId,
+    /// When it started. This is also its ID, and grows from one to the next.
+    pub started: UnixMs,
+}
+
+/// A full backup whose manifest is in the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct FullDone {
+    /// Its chain and ID.
+    pub job: FullJob,
+    /// The time of its mark.
+    pub mark: UnixMs,
+    /// When it finished.
+    pub finished: UnixMs,
+    /// The size of its images.
+    pub bytes: u64,
+    /// The feature level that was in force.
+    pub level: u8,
+}
+
+/// The break of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Gap {
+    /// The chain.
+    pub chain: ChainId,
+    /// When it was noticed.
+    pub at: UnixMs,
+    /// Its cause.
+    pub reason: String,
+}
+
+impl Record {
+    /// The record of an archive that has yet to be claimed.
+    pub(super) fn new(archive: ArchiveId, url: String, now: UnixMs) -> Self {
+        Self {
+            archive,
+            url,
+            since: now,
+            is_claimed: false,
+            chain: None,
+            gap: None,
+            restorable_before_gap: None,
+            breaks: 0,
+            requested: None,
+            running: None,
+            is_sealed: false,
+            last_full: None,
+            last_failure: None,
+        }
+    }
+
+    /// The chain that is being written.
+    pub fn chain_id(&self) -> Option<ChainId> {
+        self.chain.map(|(id, _)| id)
+    }
+
+    /// Whether the current chain has a full backup, without which none of its marks can be restored.
+    pub fn has_base(&self) -> bool {
+        self.last_full.is_some_and(|full| Some(full.job.chain) == self.chain_id())
+    }
+
+    /// Starts over with an archive that has none of the backups that this record knows.
+    pub(super) fn start_over(&mut self, url: String, now: UnixMs) {
+        let unfinished = self.requested.or(self.running.map(|job| job.started));
+        let last_failure = unfinished.map(|id| (id, "the archive was replaced".to_owned()));
+        *self = Self { last_failure, ..Self::new(self.archive, url, now.max(UnixMs(self.since.0 + 1))) };
+    }
+
+    /// Asks for a full backup that includes all writes up to now, and returns its ID.
+    pub(super) fn request(&mut self, now: UnixMs) -> UnixMs {
+        match self.running {
+            Some(job) if !self.is_sealed => job.started,
+            _ => *self.requested.insert(self.requested.unwrap_or(self.next_id(now))),
+        }
+    }
+
+    /// Starts a full backup unless one is running. Without a current chain, `fresh` becomes that.
+    pub(super) fn begin(&mut self, fresh: ChainId, now: UnixMs) {
+        if self.running.is_none() {
+            let started = self.requested.take().unwrap_or(self.next_id(now));
+            let (chain, _) = *self.chain.get_or_insert((fresh, now));
+            (self.running, self.is_sealed) = (Some(FullJob { chain, started }), false);
+        }
+    }
+
+    /// Ends the running backup, if it is this one. Without continuous archiving its chain ends too.
+    pub(super) fn finish(&mut self, done: FullDone, is_continuous: bool) {
+        if self.running == Some(done.job) {
+            (self.running, self.gap, self.last_full) = (None, None, Some(done));
+            if !is_continuous {
+                (self.chain, self.breaks) = (None, 0);
+            }
+        }
+    }
+
+    /// Ends the chain without a gap, unless a full backup needs it.
+    pub(super) fn end_idle_chain(&mut self) {
+        self.chain.take_if(|_| self.running.is_none());
+    }
+
+    /// Ends a chain, if it is the current one. A running backup fails with it.
+    pub(super) fn break_chain(&mut self, chain: ChainId, reason: &str, restorable: Option<UnixMs>, now: UnixMs) {
+        let Some((_, began)) = self.chain.take_if(|(id, _)| *id == chain) else { return };
+        let has_lasted = now.0 - began.0 >= LASTING_MS && self.last_full.is_some_and(|full| full.job.chain == chain);
+        self.breaks = if has_lasted { 1 } else { self.breaks.saturating_add(1) };
+        self.restorable_before_gap = self.restorable_before_gap.max(restorable);
+        self.gap = Some(Gap { chain, at: now, reason: reason.to_owned() });
+        if let Some(job) = self.running.take() {
+            self.last_failure = Some((job.started, reason.to_owned()));
+        }
+    }
+
+    /// An ID above all earlier ones, even if the clock has gone back.
+    fn next_id(&self, now: UnixMs) -> UnixMs {
+        let jobs = [self.running, self.last_full.map(|full| full.job)].into_iter().flatten();
+        let earlier = jobs.map(|job| job.started).chain(self.last_failure.as_ref().map(|(id, _)| *id));
+        earlier.map(|id| UnixMs(id.0 + 1)).fold(now, UnixMs::max)
+    }
+}

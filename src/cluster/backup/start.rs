@@ -1,0 +1,42 @@
+//! Starts the tasks and the bus services of backups.
+
+use std::sync::Arc;
+
+use super::options::Configured;
+use super::state::{Backups, Parts};
+use super::{archiver, exchange, jobs, marks, orders, storage};
+use crate::cluster::node::ClusterNode;
+
+impl Backups {
+    /// Starts backups on a server whose shards are loaded. It does not wait for the storage.
+    pub fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
+        let backups = Arc::new(Self::new(archive, options, parts));
+        tokio::spawn(storage::check_forever(Arc::clone(&backups)));
+        tokio::spawn(exchange::exchange_forever(Arc::clone(&backups)));
+        tokio::spawn(jobs::run_forever(Arc::clone(&backups)));
+        archiver::start(&backups);
+        marks::start(&backups);
+        backups
+    }
+
+    /// Attaches them to the server's node, at startup or at a conversion, before the node serves.
+    pub fn attach(self: &Arc<Self>, node: &Arc<ClusterNode>) {
+        node.backups.get_or_init(|| Arc::downgrade(self));
+        self.forget_standalone();
+    }
+}
+
+/// The services that a node has with or without a `backup-url`.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    exchange::serve(node);
+    orders::serve(node);
+    archiver::serve(node);
+    marks::serve(node);
+}
+
+impl ClusterNode {
+    /// This node's part in backups, if it has a `backup-url`.
+    pub fn backups(&self) -> Option<Arc<Backups>> {
+        self.backups.get()?.upgrade()
+    }
+}

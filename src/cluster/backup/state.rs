@@ -1,0 +1,351 @@
+//! What the backup tasks of one process share.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::archiver::Turns;
+use super::error::BackupError;
+use super::exchange::ExchangeState;
+use super::marks::Marks;
+use super::options::Options;
+use super::progress::{ImageDone, Pending, Point, Progress};
+use super::record::{self, FullJob, Record};
+use super::storage::StorageState;
+use crate::backup::{Archive, ChainId, Mark};
+use crate::clock;
+use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
+use crate::cluster::node::{ClusterNode, OptionalNode};
+use crate::level::Level;
+use crate::raft::SharedLog;
+use crate::settings::Settings;
+use crate::shard::Shard;
+use crate::stats::Counters;
+use crate::types::{LogIndex, ShardId, UnixMs};
+
+/// How long a change of the record is retried.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The parts of a server that backups use.
+pub struct Parts {
+    /// All settings.
+    pub settings: Arc<Settings>,
+    /// The counters of the process.
+    pub counters: Arc<Counters>,
+    /// The write-ahead log.
+    pub log: Arc<SharedLog>,
+    /// The node, if the server is one or becomes one.
+    pub cluster: OptionalNode,
+    /// The metadata and shards of a server that started as a standalone one.
+    pub standalone: Option<(Arc<Metadata>, Vec<Arc<Shard>>)>,
+}
+
+/// This process's part in backups.
+pub struct Backups {
+    /// Where they go.
+    pub archive: Arc<Archive>,
+    /// The `backup-*` settings.
+    pub options: Options,
+    /// All settings.
+    pub settings: Arc<Settings>,
+    /// The counters of the process.
+    pub counters: Arc<Counters>,
+    /// The write-ahead log.
+    pub log: Arc<SharedLog>,
+    cluster: OptionalNode,
+    /// Given up at a conversion, after which replicas may leave this node.
+    standalone: Mutex<Option<(Arc<Metadata>, Vec<Arc<Shard>>)>>,
+    /// The record, and the epoch at which it was read.
+    cached: Mutex<(u64, Option<Arc<Record>>)>,
+    progress: Mutex<(Progress, Pending)>,
+    changed: Notify,
+    is_ending: AtomicBool,
+    pub(super) started: UnixMs,
+    pub(super) storage: StorageState,
+    pub(super) exchange: ExchangeState,
+    pub(super) archiver: Turns,
+    pub(super) marks: Marks,
+    /// The full backup for which this node has uploaded image bytes, and how many.
+    pub(super) uploaded: Mutex<(Option<FullJob>, u64)>,
+    pub(super) held_bytes: AtomicU64,
+}
+
+/// The server.
+impl Backups {
+    pub(super) fn new(archive: Archive, options: Options, parts: Parts) -> Self {
+        let Parts { settings, counters, log, cluster, standalone } = parts;
+        Self {
+            archive: Arc::new(archive),
+            options,
+            settings,
+            counters,
+            log,
+            cluster,
+            standalone: Mutex::new(standalone),
+            cached: Mutex::default(),
+            progress: Mutex::default(),
+            changed: Notify::new(),
+            is_ending: AtomicBool::new(false),
+            started: clock::now(),
+            storage: StorageState::default(),
+            exchange: ExchangeState::default(),
+            archiver: Turns::default(),
+            marks: Marks::default(),
+            uploaded: Mutex::default(),
+            held_bytes: AtomicU64::new(0),
+        }
+    }
+
+    /// The node; `None` on a standalone server.
+    pub fn node(&self) -> Option<&Arc<ClusterNode>> {
+        self.cluster.as_ref()
+    }
+
+    /// The metadata; `None` on a node that is in no cluster yet.
+    pub fn metadata(&self) -> Option<Arc<Metadata>> {
+        match self.node() {
+            Some(node) => node.state().and(node.metadata().cloned()),
+            None => self.standalone.lock().as_ref().map(|(metadata, _)| Arc::clone(metadata)),
+        }
+    }
+
+    /// The replicas in this process.
+    pub fn replicas(&self) -> Vec<Arc<Shard>> {
+        match self.node() {
+            Some(node) => node.shards.all(),
+            None => self.standalone.lock().as_ref().map(|(_, shards)| shards.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// All shards of the server or cluster.
+    pub fn shard_ids(&self) -> Vec<ShardId> {
+        match self.node() {
+            Some(node) => node.state().map(|state| state.shards.keys().copied().collect()).unwrap_or_default(),
+            None => self.replicas().iter().map(|shard| shard.id()).collect(),
+        }
+    }
+
+    /// Whether this process takes marks and runs the jobs.
+    pub fn is_coordinator(&self) -> bool {
+        let leads = || self.metadata().is_some_and(|metadata| metadata.group().read_gate());
+        Level::BACKUP.is_in_force() && !self.is_ending() && (self.node().is_none() || leads())
+    }
+
+    /// Whether the process is shutting down.
+    pub fn is_ending(&self) -> bool {
+        self.is_ending.load(Relaxed) || self.node().is_some_and(|node| node.is_ending())
+    }
+
+    /// Tells the tasks that the process is shutting down.
+    pub fn end(&self) {
+        self.is_ending.store(true, Relaxed);
+        self.wake();
+    }
+
+    pub(super) fn forget_standalone(&self) {
+        *self.standalone.lock() = None;
+    }
+
+    /// Waits for the next change of the record or the progress. One that came before the call is missed, so use a timeout.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// [`changed`](Self::changed), for at most this long.
+    pub(super) async fn changed_within(&self, timeout: Duration) {
+        let _ = tokio::time::timeout(timeout, self.changed()).await;
+    }
+
+    pub(super) fn wake(&self) {
+        self.changed.notify_waiters();
+    }
+}
+
+/// The record.
+impl Backups {
+    /// The record as this node has it.
+    pub fn record(&self) -> Option<Arc<Record>> {
+        let metadata = self.metadata()?;
+        let (epoch, mut cached) = (metadata.epoch(), self.cached.lock());
+        if cached.0 != epoch {
+            // The coordinator reports a damaged record when it tries to change it.
+            *cached = (epoch, read(&metadata).ok().flatten().map(Arc::new));
+        }
+        cached.1.clone()
+    }
+
+    /// The record, if this node may write to the archive.
+    fn active(&self) -> Option<Arc<Record>> {
+        self.record().filter(|record| Level::BACKUP.is_in_force() && self.storage.is_verified(record))
+    }
+
+    /// The chain to write to now.
+    pub fn chain(&self) -> Option<ChainId> {
+        self.active()?.chain_id()
+    }
+
+    /// The full backup for which leaders are to write images.
+    pub fn running_full(&self) -> Option<FullJob> {
+        self.active()?.running
+    }
+
+    /// Whether replicas must keep the entries that are not archived. That includes times when the storage is unreachable.
+    pub fn wants_log(&self) -> bool {
+        let is_wanted = |record: Arc<Record>| record.chain.is_some();
+        self.metadata().is_none() || self.record().is_some_and(is_wanted)
+    }
+
+    /// Ends a chain, unless it has ended. The coordinator then begins a new one.
+    ///
+    /// # Errors
+    /// When the metadata cannot be changed. The caller must not archive past the break, and should retry.
+    pub async fn break_chain(&self, chain: ChainId, why: String) -> Result<(), BackupError> {
+        let current = self.record().filter(|record| record.chain_id() == Some(chain));
+        let restorable = current.as_ref().and_then(|record| self.restorable(record));
+        self.change(|record| record.break_chain(chain, &why, restorable, clock::now())).await?;
+        if current.is_some() {
+            tracing::error!(%chain, "the backup has a gap until the next full backup: {why}");
+        }
+        Ok(())
+    }
+
+    /// Changes the record, if there is one. `edit` may be called again on a record that has its change already.
+    pub(super) async fn change<T>(&self, edit: impl Fn(&mut Record) -> T) -> Result<Option<T>, BackupError> {
+        self.replace(|record| record.as_mut().map(&edit)).await
+    }
+
+    /// The same for a record that may not exist yet. Returns when this node has the change.
+    pub(super) async fn replace<T>(&self, edit: impl Fn(&mut Option<Record>) -> T) -> Result<T, BackupError> {
+        let metadata = self.metadata().ok_or(BackupError::NoCluster)?;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let retrying = async {
+            loop {
+                let epoch = metadata.epoch();
+                let before = read(&metadata)?;
+                let mut after = before.clone();
+                let result = edit(&mut after);
+                let Some(after) = after.filter(|after| Some(after) != before.as_ref()) else { return Ok(result) };
+                let changes = vec![(record::NAME.to_owned(), Some(crate::codec::encode(&after)?))];
+                let is_accepted = self.commit(&metadata, Transaction::new(Some(epoch), changes), deadline).await?;
+                let _ = metadata.watch().wait_for(|state| state.epoch > epoch).await.map(drop);
+                if is_accepted {
+                    self.wake();
+                    return Ok(result);
+                }
+            }
+        };
+        tokio::time::timeout_at(deadline, retrying).await.map_err(|_| BackupError::Timeout)?
+    }
+
+    async fn commit(&self, metadata: &Metadata, change: Transaction, deadline: Instant) -> Result<bool, BackupError> {
+        if let Some(node) = self.node() {
+            return Ok(node.commit(change, deadline).await?);
+        }
+        match metadata.transact(change).await {
+            Ok(()) => {}
+            Err(MetadataError::Conflict) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        }
+        // With `appendfsync everysec`, a power loss must not take back the archive's ID or a break.
+        let log = Arc::clone(&self.log);
+        let synced = tokio::task::spawn_blocking(move || log.sync().map_err(|error| error.to_string())).await;
+        synced.map_err(|error| error.to_string()).flatten().map_err(MetadataError::Raft)?;
+        Ok(true)
+    }
+}
+
+fn read(metadata: &Metadata) -> std::io::Result<Option<Record>> {
+    metadata.get(record::NAME).map(|value| crate::codec::decode(&value)).transpose()
+}
+
+/// The progress. Notes about another chain or full backup than the current one are ignored.
+impl Backups {
+    pub(super) fn progress(&self) -> MappedMutexGuard<'_, Progress> {
+        MutexGuard::map(self.progress_and_marks(), |(progress, _)| progress)
+    }
+
+    fn progress_and_marks(&self) -> MutexGuard<'_, (Progress, Pending)> {
+        let mut guard = self.progress.lock();
+        // Read under the lock, so that an older record never follows a newer one.
+        let (record, chain) = (self.record(), guard.0.chain);
+        guard.0.follow(record.as_deref());
+        if guard.0.chain != chain {
+            guard.1 = Pending::default();
+        }
+        guard
+    }
+
+    pub(super) fn advance(&self, chain: Option<ChainId>, note: impl FnOnce(&mut Progress, &mut Pending)) {
+        let mut guard = self.progress_and_marks();
+        let (progress, pending) = &mut *guard;
+        if progress.chain == chain {
+            note(progress, pending);
+            pending.settle(progress);
+        }
+    }
+
+    /// Notes that the archive can restore a shard up to an entry.
+    pub fn note_archived(&self, chain: ChainId, shard: ShardId, index: LogIndex) {
+        self.advance(Some(chain), |progress, _| progress.note_archived(shard, index));
+    }
+
+    /// The entry up to which any node has archived a shard; `None` until this node has heard of one.
+    pub fn archived(&self, chain: ChainId, shard: ShardId) -> Option<LogIndex> {
+        let progress = self.progress();
+        progress.archived.get(&shard).copied().filter(|_| progress.chain == Some(chain))
+    }
+
+    /// Whether any node has uploaded a shard's image for a full backup, or that backup has ended.
+    pub fn has_image(&self, job: &FullJob, shard: ShardId) -> bool {
+        let progress = self.progress();
+        progress.full != Some(job.started) || progress.images.contains_key(&shard)
+    }
+
+    /// Notes an image that is in the archive.
+    pub fn note_image(&self, job: &FullJob, shard: ShardId, image: ImageDone) {
+        self.advance(Some(job.chain), |progress, _| {
+            if progress.full == Some(job.started) {
+                progress.note_image(shard, image);
+            }
+        });
+    }
+
+    /// Adds to the bytes that this node has uploaded for the running full backup.
+    pub fn note_image_bytes(&self, bytes: u64) {
+        let (job, mut uploaded) = (self.running_full(), self.uploaded.lock());
+        *uploaded = (job, bytes + if uploaded.0 == job { uploaded.1 } else { 0 });
+    }
+
+    /// Notes marks that are in the archive with their `meta` objects, oldest first.
+    pub fn note_marks(&self, chain: ChainId, marks: &[Mark]) {
+        self.advance(Some(chain), |_, pending| marks.iter().for_each(|mark| pending.push(Point::of(mark))));
+    }
+
+    /// Notes how much log this node keeps only because it is not archived.
+    pub fn note_held_bytes(&self, bytes: u64) {
+        self.held_bytes.store(bytes, Relaxed);
+    }
+
+    /// Notes the outcome of an upload or a listing, for the status.
+    pub fn note_storage<T, E: Display>(&self, result: &Result<T, E>) {
+        self.storage.note(result.as_ref().err().map(ToString::to_string));
+    }
+
+    /// Whether somebody waits for the segments to reach a mark, so that they should be uploaded now.
+    pub fn is_urgent(&self) -> bool {
+        self.exchange.is_urgent()
+    }
+
+    /// Makes [`is_urgent`](Self::is_urgent) true on all nodes for a moment. For the coordinator.
+    pub fn hurry(&self) {
+        if !self.exchange.hurry() {
+            self.wake();
+        }
+    }
+}

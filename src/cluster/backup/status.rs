@@ -1,0 +1,224 @@
+//! The state of backups for operators: `BACKUP STATUS`, INFO, metrics, `kvorum cluster status` and the console.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde_json::{Value, json};
+
+use super::error::BackupError;
+use super::record::Record;
+use super::state::Backups;
+use super::{exchange, schedule};
+use crate::clock;
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
+use crate::level::Level;
+use crate::types::{UnixMs, human};
+
+/// The state of backups as one node knows it. Times are in ms since the Unix epoch, and 0 stands for none.
+#[derive(Clone, Debug, Default)]
+pub struct BackupStatus {
+    /// The node has a `backup-url`.
+    pub is_enabled: bool,
+    /// The time of the newest point that can be restored.
+    pub restorable_ms: i64,
+    /// When the last full backup finished.
+    pub last_full_finished_ms: i64,
+    /// The size of its images.
+    pub last_full_bytes: u64,
+    /// The ID of the running full backup.
+    pub running_id: i64,
+    /// Why some node cannot use the archive.
+    pub storage_error: Option<String>,
+    /// Why the last chain broke, until there is a new one.
+    pub gap: Option<String>,
+    /// The newest restorable point or the last full backup is much older than the settings intend.
+    pub is_stale: bool,
+    /// The log that this node keeps only because it is not archived.
+    pub held_log_bytes: u64,
+    /// Everything that needs attention, in words.
+    pub problems: Vec<String>,
+    mark_pause_us: u64,
+    url: String,
+    chain: String,
+    is_continuous: bool,
+    last_full_id: i64,
+    running_phase: &'static str,
+    running_shards_done: usize,
+    running_shards: usize,
+    running_bytes: u64,
+    last_failure: (i64, String),
+    next_full_ms: i64,
+}
+
+impl Backups {
+    /// The state now. It asks nobody.
+    pub fn status(&self) -> BackupStatus {
+        self.status_with(self.exchange.summary().storage_problem)
+    }
+
+    /// The time of the newest point that can be restored.
+    pub(super) fn restorable(&self, record: &Record) -> Option<UnixMs> {
+        let reached = self.progress().reached.filter(|_| record.has_base());
+        [record.last_full.map(|full| full.mark), reached, record.restorable_before_gap].into_iter().max().flatten()
+    }
+
+    fn status_with(&self, problem_elsewhere: Option<String>) -> BackupStatus {
+        let (now, summary) = (clock::now(), self.exchange.summary());
+        let mut status = BackupStatus {
+            is_enabled: true,
+            mark_pause_us: self.mark_pause_us(),
+            url: self.options.url.clone(),
+            is_continuous: self.options.is_continuous,
+            storage_error: problem_elsewhere.or_else(|| self.storage_problem()),
+            held_log_bytes: self.held_bytes.load(Relaxed),
+            ..BackupStatus::default()
+        };
+        let grace_ms = schedule::point_age_max_ms(&self.options);
+        // After a start it takes a round of uploads to learn the newest point.
+        let has_settled = now.0 - self.started.0 > grace_ms;
+        match self.record() {
+            Some(record) => {
+                self.fill(&mut status, &record, summary.image_bytes);
+                let is_point_old = record.last_full.is_some() && now.0 - status.restorable_ms > grace_ms;
+                let is_overdue = schedule::is_full_overdue(&record, &self.options, now);
+                status.is_stale = has_settled && (is_overdue || (self.options.is_continuous && is_point_old));
+            }
+            None => status.is_stale = has_settled && self.metadata().is_some(),
+        }
+        let is_held_back = self.metadata().is_some() && !Level::BACKUP.is_in_force();
+        let stale = || match (status.restorable_ms, status.last_full_finished_ms) {
+            (0, _) => "nothing can be restored yet".to_owned(),
+            (point, full) => format!(
+                "stale: the newest restorable point is {} old, and the last full backup {}",
+                age(point),
+                age(full)
+            ),
+        };
+        let problems = [
+            is_held_back.then(|| BackupError::LevelTooLow.to_string()),
+            status.storage_error.clone(),
+            summary.job_problem.filter(|_| status.storage_error.is_none()),
+            status.gap.as_ref().map(|reason| format!("gap until the next full backup: {reason}")),
+            status.is_stale.then(stale),
+        ];
+        status.problems = problems.into_iter().flatten().collect();
+        status
+    }
+
+    fn fill(&self, status: &mut BackupStatus, record: &Record, image_bytes: u64) {
+        status.chain = record.chain_id().map(|chain| chain.to_string()).unwrap_or_default();
+        status.restorable_ms = self.restorable(record).map_or(0, |time| time.0);
+        status.gap = record.gap.as_ref().map(|gap| gap.reason.clone());
+        status.last_failure = record.last_failure.clone().map(|(id, why)| (id.0, why)).unwrap_or_default();
+        if let Some(full) = record.last_full {
+            (status.last_full_id, status.last_full_finished_ms) = (full.job.started.0, full.finished.0);
+            status.last_full_bytes = full.bytes;
+        }
+        let Some(job) = record.running else {
+            status.next_full_ms =
+                schedule::next_full(record, &self.options, Level::in_force()).map_or(0, |at| at.max(clock::now()).0);
+            return;
+        };
+        let shards = self.shard_ids();
+        (status.running_id, status.running_bytes, status.running_shards) = (job.started.0, image_bytes, shards.len());
+        status.running_shards_done = shards.iter().filter(|shard| self.has_image(&job, **shard)).count();
+        status.running_phase = if record.is_sealed { "log" } else { "images" };
+    }
+}
+
+/// The state for `kvorum cluster status`, with fresh reports of all nodes; `None` if none has a `backup-url`.
+pub(in crate::cluster) async fn of_cluster(node: &ClusterNode, state: &ClusterState) -> Option<BackupStatus> {
+    if !Level::BACKUP.is_in_force() {
+        return node.backups().map(|backups| backups.status());
+    }
+    let reports = exchange::gather(node, state, None).await;
+    let storage_error = exchange::describe(&reports, Some(state));
+    match node.backups() {
+        Some(backups) => Some(backups.status_with(storage_error)),
+        None if reports.values().all(Option::is_none) => None,
+        None => {
+            let problems = storage_error.iter().cloned().collect();
+            Some(BackupStatus { storage_error, problems, ..BackupStatus::default() })
+        }
+    }
+}
+
+fn age(time_ms: i64) -> String {
+    human::duration((clock::now().0 - time_ms).max(0) as f64 / 1e3)
+}
+
+impl BackupStatus {
+    /// One word: `failing`, `off`, `starting` until the first full backup is complete, or `ok`.
+    pub fn state(&self) -> &'static str {
+        match self {
+            _ if !self.problems.is_empty() => "failing",
+            Self { is_enabled: false, .. } => "off",
+            Self { last_full_id: 0, .. } => "starting",
+            _ => "ok",
+        }
+    }
+
+    fn values(&self) -> [(&'static str, Value); 23] {
+        [
+            ("enabled", json!(self.is_enabled)),
+            ("state", json!(self.state())),
+            ("url", json!(self.url)),
+            ("chain", json!(self.chain)),
+            ("continuous", json!(self.is_continuous)),
+            ("restorable_ms", json!(self.restorable_ms)),
+            ("last_full_id", json!(self.last_full_id)),
+            ("last_full_finished_ms", json!(self.last_full_finished_ms)),
+            ("last_full_bytes", json!(self.last_full_bytes)),
+            ("running_id", json!(self.running_id)),
+            ("running_phase", json!(self.running_phase)),
+            ("running_shards_done", json!(self.running_shards_done)),
+            ("running_shards", json!(self.running_shards)),
+            ("running_bytes", json!(self.running_bytes)),
+            ("last_failed_id", json!(self.last_failure.0)),
+            ("last_failure", json!(self.last_failure.1)),
+            ("next_full_ms", json!(self.next_full_ms)),
+            ("storage_error", json!(self.storage_error.as_deref().unwrap_or(""))),
+            ("gap", json!(self.gap.is_some())),
+            ("gap_reason", json!(self.gap.as_deref().unwrap_or(""))),
+            ("stale", json!(self.is_stale)),
+            ("held_log_bytes", json!(self.held_log_bytes)),
+            ("mark_pause_us", json!(self.mark_pause_us)),
+        ]
+    }
+
+    /// Names and values, with 1 and 0 for yes and no.
+    pub fn fields(&self) -> Vec<(&'static str, String)> {
+        let text = |value| match value {
+            Value::String(text) => text,
+            Value::Bool(is) => u8::from(is).to_string(),
+            number => number.to_string(),
+        };
+        self.values().into_iter().map(|(name, value)| (name, text(value))).collect()
+    }
+
+    /// The same with the problems, for programs.
+    pub fn to_json(&self) -> Value {
+        self.values().into_iter().chain([("problems", json!(self.problems))]).collect()
+    }
+
+    /// The same for people: a summary, then the running backup and the problems.
+    pub fn lines(&self) -> Vec<String> {
+        let summary = match self.restorable_ms {
+            _ if !self.is_enabled => "not configured on this node".to_owned(),
+            0 => format!("{}; no full backup yet", self.url),
+            point => format!(
+                "{}; newest restorable point {} ago; last full backup {} ago ({})",
+                self.url,
+                age(point),
+                age(self.last_full_finished_ms),
+                human::bytes(self.last_full_bytes)
+            ),
+        };
+        let running = (self.running_id != 0).then(|| {
+            let (done, all, bytes) = (self.running_shards_done, self.running_shards, human::bytes(self.running_bytes));
+            format!("a full backup is running: images of {done} of {all} shards, {bytes} uploaded")
+        });
+        let details = running.into_iter().chain(self.problems.iter().cloned()).map(|line| format!("backup: {line}"));
+        std::iter::once(format!("backup {}: {summary}", self.state())).chain(details).collect()
+    }
+}

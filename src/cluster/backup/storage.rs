@@ -1,0 +1,176 @@
+//! The coordinator claims the archive, and every node keeps checking that it finds that archive at its `backup-url`.
+//!
+//! A missing `id` is never written again without an operator: the directory may be an empty mount point, or not shared.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::error::BackupError;
+use super::record::Record;
+use super::state::Backups;
+use crate::backup::ArchiveId;
+use crate::clock;
+use crate::types::UnixMs;
+
+/// The time between two checks is the upload interval, within these bounds. After a failure it is the lower one.
+const CHECK_MIN: Duration = Duration::from_secs(1);
+const CHECK_MAX: Duration = Duration::from_secs(60);
+/// A check that takes longer has failed, whatever retries are left.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(200);
+
+/// What the `id` object said when it was last read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Own,
+    Missing,
+    Foreign(ArchiveId),
+}
+
+/// What this node knows about the storage.
+#[derive(Default)]
+pub(super) struct StorageState {
+    /// With the `since` of the record for which it was read.
+    found: Mutex<Option<(UnixMs, Found)>>,
+    check_error: Mutex<Option<String>>,
+    /// The error of the last upload or listing, and when that was.
+    call_error: Mutex<Option<(String, Instant)>>,
+}
+
+impl StorageState {
+    fn found(&self, record: &Record) -> Option<Found> {
+        self.found.lock().filter(|(since, _)| *since == record.since).map(|(_, found)| found)
+    }
+
+    pub(super) fn is_verified(&self, record: &Record) -> bool {
+        record.is_claimed && self.found(record) == Some(Found::Own)
+    }
+
+    pub(super) fn is_missing(&self) -> bool {
+        matches!(*self.found.lock(), Some((_, Found::Missing)))
+    }
+
+    pub(super) fn note(&self, error: Option<String>) {
+        *self.call_error.lock() = error.map(|error| (error, Instant::now()));
+    }
+}
+
+impl Backups {
+    /// Whether this node has found the cluster's archive, and can reach it.
+    pub(super) fn may_write(&self) -> bool {
+        self.record().is_some_and(|record| self.storage.is_verified(&record))
+            && self.storage.check_error.lock().is_none()
+    }
+
+    /// Why this node cannot use the archive.
+    pub(super) fn storage_problem(&self) -> Option<String> {
+        let (record, url) = (self.record()?, &self.options.url);
+        if record.url != *url {
+            return Some(format!(
+                "backup-url is {url}, but {} is in use; it must be the same on all nodes",
+                record.url
+            ));
+        }
+        // Failed calls are retried, so an old error is that of work which another node has taken over.
+        let lasts = CHECK_MAX + 2 * self.options.upload_interval;
+        let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
+        let check_error = self.storage.check_error.lock().clone();
+        check_error.or_else(|| match self.storage.found(&record)? {
+            Found::Own => call_error.map(|(error, _)| error),
+            Found::Missing => Some(format!(
+                "the archive at {url} is missing; check that it is mounted and shared by all nodes, or start a new \
+                 one with 'kvorum backup now'"
+            )),
+            Found::Foreign(id) => Some(format!(
+                "{url} holds the archive {id} of another server or cluster; choose an empty directory or prefix"
+            )),
+        })
+    }
+}
+
+/// Checks the archive until the process ends.
+pub(super) async fn check_forever(backups: Arc<Backups>) {
+    let (mut due, mut checked, mut logged) = (Instant::now(), None, None);
+    while !backups.is_ending() {
+        let record = backups.record().filter(|record| record.url == backups.options.url);
+        let version = record.as_ref().map(|record| (record.since, record.is_claimed));
+        if let Some(record) = record.filter(|_| version != checked || Instant::now() >= due) {
+            let outcome = tokio::time::timeout(CHECK_TIMEOUT, check(&backups, &record)).await;
+            *backups.storage.check_error.lock() = match outcome {
+                Ok(result) => result.err().map(|error| error.to_string()),
+                Err(_) => Some(format!("{} does not answer", record.url)),
+            };
+            let pause = if backups.may_write() { backups.options.upload_interval } else { CHECK_MIN };
+            (due, checked) = (Instant::now() + pause.clamp(CHECK_MIN, CHECK_MAX), version);
+            backups.wake();
+        }
+        let problem = backups.storage_problem();
+        match &problem {
+            Some(problem) if logged.is_none() => tracing::warn!("cannot use the backup archive: {problem}"),
+            None if logged.is_some() => tracing::info!("the backup archive is usable again"),
+            _ => {}
+        }
+        logged = problem;
+        backups.changed_within(POLL).await;
+    }
+}
+
+async fn check(backups: &Backups, record: &Record) -> Result<(), BackupError> {
+    let id = match (record.is_claimed, backups.is_coordinator()) {
+        (true, _) => backups.archive.id().await?,
+        (false, true) => Some(backups.archive.claim(record.archive).await?),
+        (false, false) => return Ok(()),
+    };
+    let found = id.map_or(Found::Missing, |id| if id == record.archive { Found::Own } else { Found::Foreign(id) });
+    let was_verified = backups.storage.is_verified(record);
+    *backups.storage.found.lock() = Some((record.since, found));
+    if found == Found::Own && !record.is_claimed {
+        backups.change(|now| now.is_claimed |= now.since == record.since).await?;
+    }
+    if let Some(chain) = record.chain_id().filter(|_| was_verified && found != Found::Own) {
+        // Uploads since the last check may have gone into whatever is there now.
+        let why = "the archive disappeared while it was being written";
+        while backups.break_chain(chain, why.to_owned()).await.is_err() && !backups.is_ending() {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the coordinator's `backup-url` the one in use, unless a node that answers has another or none.
+pub(super) async fn adopt_url(backups: &Backups) -> Result<(), BackupError> {
+    let url = &backups.options.url;
+    let reports = backups.reports(None).await;
+    if let Some((other, _)) = reports.iter().find(|(_, report)| report.as_ref().is_none_or(|it| it.url != *url)) {
+        let label = backups.node().and_then(|node| node.state()).map(|state| state.label(*other)).unwrap_or_default();
+        return Err(BackupError::NotReady(format!("backups to {url} start when node {label} has the same backup-url")));
+    }
+    let (id, now) = (ArchiveId(clock::entropy()), clock::now());
+    let adopt = |record: &mut Option<Record>| match record {
+        Some(record) if record.url == *url => {}
+        Some(record) => record.start_over(url.clone(), now),
+        None => *record = Some(Record::new(id, url.clone(), now)),
+    };
+    backups.replace(adopt).await
+}
+
+/// Lets the coordinator claim the archive again if no node finds it.
+pub(super) async fn forget_lost_archive(backups: &Backups) -> Result<(), BackupError> {
+    let Some(lost) = backups.record().filter(|record| backups.storage.found(record) == Some(Found::Missing)) else {
+        return Ok(());
+    };
+    let reports = backups.reports(None).await;
+    if reports.values().flatten().all(|report| report.is_archive_missing) && backups.archive.id().await?.is_none() {
+        tracing::warn!("starting a new backup archive at {}", lost.url);
+        let start_over = |record: &mut Record| {
+            if record.since == lost.since {
+                record.start_over(lost.url.clone(), clock::now());
+            }
+        };
+        backups.change(start_over).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,62 @@
+//! The declaration of BACKUP.
+
+use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
+use crate::level::Level;
+
+const CHANGE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI);
+
+/// The commands of this family.
+pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
+    name: "BACKUP",
+    since: "0.1.0",
+    level: Level::BACKUP,
+    group: Group::Server,
+    arity: Arity::at_least(2),
+    summary: "Controls backups to the archive at backup-url.",
+    complexity: "O(1)",
+    subcommands: &[
+        Subcommand {
+            name: "HELP",
+            since: "0.1.0",
+            arity: Arity::exactly(2),
+            flags: Flags::LOADING.or(Flags::STALE),
+            summary: "Describes the subcommands.",
+            complexity: "O(1)",
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "MARK",
+            since: "0.1.0",
+            arity: Arity::exactly(3),
+            flags: CHANGE,
+            summary: "Names the current state, waits until it can be restored, and returns its time.",
+            complexity: "O(1)",
+            args: &[Arg::string("name")],
+            tips: &["nondeterministic_output"],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "NOW",
+            since: "0.1.0",
+            arity: Arity::exactly(2),
+            flags: CHANGE,
+            summary: "Starts a full backup in the background and returns its ID.",
+            complexity: "O(1)",
+            tips: &["nondeterministic_output"],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "STATUS",
+            since: "0.1.0",
+            arity: Arity::at_least(2),
+            flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
+            summary: "Returns the state of backups and the progress of a running one.",
+            complexity: "O(1)",
+            args: &[Arg::word("text", "TEXT").optional()],
+            tips: &["nondeterministic_output"],
+            ..Subcommand::BASE
+        },
+    ],
+    handler: Handler::Server(ServerCommand::Backup),
+    ..CommandSpec::BASE
+}];

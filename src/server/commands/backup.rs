@@ -1,0 +1,60 @@
+//! `BACKUP`: full backups on demand, named marks, and the status.
+
+use std::sync::Arc;
+
+use super::call::{Call, DONE, Executed, late_error};
+use crate::cluster::backup::{BackupError, Order};
+use crate::command::CommandError;
+use crate::resp::Reply;
+use crate::types::text::one_line;
+
+/// The longest name of a mark.
+const NAME_MAX_BYTES: usize = 128;
+const BAD_NAME: CommandError =
+    CommandError::Static("ERR a mark's name must be 1 to 128 bytes of UTF-8 text without control characters");
+
+/// `BACKUP NOW | MARK name | STATUS [TEXT] | HELP`
+pub(super) fn backup(call: &mut Call<'_>) -> Executed {
+    match (call.subcommand().as_str(), call.args.len()) {
+        ("HELP", 2) => call.help("BACKUP"),
+        ("NOW", 2) => order(call, Order::Full),
+        ("MARK", 3) => {
+            let is_name = |name: &&str| (1..=NAME_MAX_BYTES).contains(&name.len()) && !name.contains(char::is_control);
+            let name = str::from_utf8(call.args[2]).ok().filter(is_name).ok_or(BAD_NAME)?;
+            order(call, Order::Mark(name.to_owned()))
+        }
+        ("STATUS", 2) => {
+            let fields = call.server.backup_status().fields();
+            let mut reply = call.reply();
+            reply.map(fields.len());
+            for (name, value) in fields {
+                reply.bulk(name.as_bytes());
+                reply.bulk(value.as_bytes());
+            }
+            DONE
+        }
+        ("STATUS", 3) if call.is_word(2, "text") => {
+            let lines = call.server.backup_status().lines();
+            call.text(&lines.iter().map(|line| format!("{}\n", one_line(line))).collect::<String>())
+        }
+        _ => Err(call.wrong_subcommand()),
+    }
+}
+
+fn order(call: &mut Call<'_>, order: Order) -> Executed {
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let outcome = match server.backups.get() {
+            Some(backups) => backups.order(order).await,
+            None => Err(BackupError::NotConfigured),
+        };
+        match outcome {
+            Ok(time) => {
+                let mut out = Vec::new();
+                Reply::new(&mut out, protocol).integer(time.0);
+                out.into()
+            }
+            Err(error) => late_error(&server, protocol, &format!("ERR {}", one_line(error))),
+        }
+    })))
+}
