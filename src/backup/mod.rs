@@ -28,6 +28,8 @@ mod objects;
 mod retention;
 mod segments;
 mod store;
+#[cfg(test)]
+mod tests;
 mod time;
 mod verify;
 
