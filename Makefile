@@ -125,6 +125,10 @@ release-build: setup-build
 test-packages: setup build ## install the .deb, the tarball, the crate and the Git repository, and run a server from each
 	$(PYTEST) tests/system/test_packages.py $(ARGS)
 
+.PHONY: test-s3
+test-s3: setup build ## backups in a real S3 server, SeaweedFS; needs micromamba
+	$(PYTEST) -o "pythonpath=. ../scripts system" tests/s3 $(ARGS)
+
 .PHONY: test-kubernetes
 test-kubernetes: setup build ## the Helm chart against a real API server, and the Compose file; needs root and micromamba
 	$(PYTEST) tests/kubernetes $(ARGS)

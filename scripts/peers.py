@@ -79,17 +79,27 @@ def program(peer: str, name: str | None = None) -> Path:
     return prefix / "bin" / (name or server)
 
 
-def container_tool(name: str) -> Path:
-    """The path of helm, etcd, docker-compose or a Kubernetes server, for `make test-kubernetes`."""
-    prefix = cache_dir() / "peers" / "containers"
-    with alone("peer-containers"):
+def conda_tool(group: str, packages: tuple[str, ...], name: str) -> Path:
+    """The path of a program in a group of packages that only conda-forge has."""
+    prefix = cache_dir() / "peers" / group
+    with alone(f"peer-{group}"):
         if not (prefix / ".complete").exists():
             if not shutil.which("micromamba"):
-                raise Unavailable(f"put micromamba on the PATH, to install {', '.join(CONTAINER_TOOLS)}")
+                raise Unavailable(f"put micromamba on the PATH, to install {', '.join(packages)}")
             shutil.rmtree(prefix, ignore_errors=True)
-            output_of("micromamba", "create", "-y", "-p", prefix, "-c", "conda-forge", *CONTAINER_TOOLS)
+            output_of("micromamba", "create", "-y", "-p", prefix, "-c", "conda-forge", *packages)
             (prefix / ".complete").touch()
     return prefix / "bin" / name
+
+
+def container_tool(name: str) -> Path:
+    """The path of helm, etcd, docker-compose or a Kubernetes server, for `make test-kubernetes`."""
+    return conda_tool("containers", CONTAINER_TOOLS, name)
+
+
+def seaweedfs() -> Path:
+    """The path of SeaweedFS, the S3 server of `make test-s3`."""
+    return conda_tool("seaweedfs", ("seaweedfs=4",), "weed")
 
 
 @functools.cache
