@@ -78,3 +78,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.file }} certificate of {{ $labels.instance }} expires within two weeks."
+
+      - alert: KvorumBackupStorageFailing
+        expr: kvorum_backup_storage_failing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports that a node cannot use the backup archive. See BACKUP STATUS."
+
+      - alert: KvorumBackupGap
+        expr: kvorum_backup_gap == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The archived log has a gap. New writes cannot be restored until a full backup completes."
+
+      - alert: KvorumBackupStale
+        expr: kvorum_backup_stale == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that the newest backup is too old. See BACKUP STATUS."
+
+      - alert: KvorumBackupHoldsLog
+        expr: kvorum_backup_held_log_bytes > 1024 * 1024 * 1024
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps over 1 GiB of log that is not archived. Uploads are falling behind."
