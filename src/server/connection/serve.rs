@@ -8,7 +8,7 @@ use super::buffers::recycle;
 use super::clients::Client;
 use super::export::export;
 use super::read_ahead::{Arguments, ReadAhead};
-use super::session::{ReplyMode, Session};
+use super::session::{FlushMark, ReplyMode, Session};
 use super::socket::{End, Socket};
 use super::stream::Stream;
 use crate::clock;
@@ -142,7 +142,13 @@ impl Connection {
                 Step::Submit => self.finish_batches().await,
                 Step::Wait(pending) => self.finish_command(pending).await,
                 Step::Exec(transaction) => Box::pin(self.exec(*transaction)).await,
-                Step::Paused => self.wait_unpaused().await,
+                Step::Paused => match self.session.flush_mark {
+                    FlushMark::Wanted(spec) => {
+                        Box::pin(server.mark_before_flush(&mut self.session, spec)).await;
+                        Ok(())
+                    }
+                    FlushMark::None | FlushMark::Tried => self.wait_unpaused().await,
+                },
                 Step::Yield => {
                     let flushed = self.flush();
                     tokio::task::yield_now().await;
@@ -243,6 +249,9 @@ impl Connection {
                 let args: Arguments<'_> = aside.iter().map(Vec::as_slice).collect();
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 drop(args);
+                if let FlushMark::Tried = self.session.flush_mark {
+                    self.session.flush_mark = FlushMark::None;
+                }
                 self.session.client.blocked.store(matches!(outcome, Outcome::Paused), Ordering::Relaxed);
                 if let Some(step) = self.after(outcome, || aside) {
                     return step;

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use super::clients::Client;
 use super::redis_replica::Wishes;
 use crate::acl::{Channels, DEFAULT_USER, User};
+use crate::command::CommandSpec;
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
 use crate::pubsub::Tracker;
 use crate::resp::Protocol;
@@ -28,6 +29,17 @@ pub enum ReplyMode {
     Off,
     /// The next command's is not sent.
     SkipNext,
+}
+
+/// How far the backup mark before a flush is.
+#[derive(Clone, Copy)]
+pub enum FlushMark {
+    /// No request waits for one.
+    None,
+    /// The request that is set aside does, because of this command.
+    Wanted(&'static CommandSpec),
+    /// That request may go on now.
+    Tried,
 }
 
 /// The state of one connection that commands can change.
@@ -57,6 +69,8 @@ pub struct Session {
     pub is_subscribed: bool,
     /// The reply to EXEC is being made. No push may come between its elements.
     pub is_in_exec: bool,
+    /// The backup mark before a flush.
+    pub flush_mark: FlushMark,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Option<Arc<Tracker>>,
     /// `CLIENT CACHING` makes an exception of the next command.
@@ -88,6 +102,7 @@ impl Session {
             closing: false,
             is_subscribed: false,
             is_in_exec: false,
+            flush_mark: FlushMark::None,
             tracker: None,
             has_opted: false,
             transaction: None,

@@ -14,6 +14,7 @@ pub mod blocking;
 mod crossing;
 pub mod dispatcher;
 pub mod driven;
+mod flush_marks;
 pub mod gather;
 mod key_count;
 mod owner;

@@ -39,6 +39,12 @@ impl Dispatcher<'_> {
         if self.server.counters.budget.refuses(spec, request.session.db, args) {
             return self.reject_write(request, &CommandError::Static(OUT_OF_MEMORY));
         }
+        if writes
+            && spec.keys.is_empty()
+            && let Some(outcome) = self.await_flush_mark(request)
+        {
+            return outcome;
+        }
         if self.needs_scopes(spec) {
             return self.execute_in_scopes(request);
         }

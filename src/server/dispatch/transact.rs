@@ -228,6 +228,12 @@ impl Dispatcher<'_> {
         {
             return Outcome::FlushFirst;
         }
+        if plan.writes
+            && self.server.backups.get().is_some()
+            && let Some(outcome) = self.await_flush_mark(request)
+        {
+            return outcome;
+        }
         let started = clock::instant();
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();

@@ -1,0 +1,49 @@
+//! Holds FLUSHALL, FLUSHDB and SWAPDB back until the backup has a mark of the state before them.
+//!
+//! The request is set aside as in a pause of clients, and dispatched again after the mark. Scripts get no such mark: what they
+//! call is known only when all replicas execute them.
+
+use super::all_keys::is_indivisible;
+use super::dispatcher::{Dispatcher, Outcome};
+use super::request::Request;
+use crate::command::CommandSpec;
+use crate::server::Server;
+use crate::server::connection::session::{FlushMark, Session};
+
+/// The longest user name in a label.
+const USER_MAX_CHARS: usize = 128;
+
+impl Dispatcher<'_> {
+    /// Answers `None` if a command, or the EXEC of the open transaction, may go on.
+    #[cold]
+    pub(super) fn await_flush_mark(&self, request: &mut Request<'_>) -> Option<Outcome> {
+        let backups = self.server.backups.get()?;
+        // A cluster with several shards refuses SWAPDB.
+        let swaps = |spec| is_indivisible(spec) && (self.server.cluster.is_none() || self.router.len() == 1);
+        let discards = |spec: &&'static CommandSpec| spec.is_flush() || swaps(spec);
+        let spec = match &request.session.transaction {
+            Some(transaction) => transaction.commands.iter().map(|queued| queued.spec).find(discards)?,
+            None => Some(request.spec).filter(discards)?,
+        };
+        if matches!(request.session.flush_mark, FlushMark::Tried) || !backups.marks_flushes() {
+            return None;
+        }
+        // The mark must have the earlier commands of the pipeline.
+        if !request.batches.is_empty() {
+            return Some(Outcome::FlushFirst);
+        }
+        request.session.flush_mark = FlushMark::Wanted(spec);
+        Some(Outcome::Paused)
+    }
+}
+
+impl Server {
+    /// Takes the mark for which a session's next request waits.
+    pub(in crate::server) async fn mark_before_flush(&self, session: &mut Session, spec: &CommandSpec) {
+        session.flush_mark = FlushMark::Tried;
+        let user = String::from_utf8_lossy(session.user.name()).chars().take(USER_MAX_CHARS).collect();
+        if let Some(backups) = self.backups.get() {
+            backups.mark_before_flush(spec.name, user, self.redirects(session)).await;
+        }
+    }
+}
