@@ -244,6 +244,10 @@ bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes
 bench-integrity: setup build release-build ## what checksums and the scrub cost the B+ tree; writes benches/integrity/RESULTS.md
 	KVORUM_OLD_BIN=$(RELEASE_BIN) benches/integrity/run.py $(ARGS) | tee benches/integrity/RESULTS.md
 
+.PHONY: bench-backup
+bench-backup: setup build ## what backups cost in throughput, latency and memory; writes benches/backup/RESULTS.md
+	benches/backup/run.py $(ARGS) | tee benches/backup/RESULTS.md
+
 .PHONY: bench-step-down
 bench-step-down: setup-build build ## how soon a node that cannot serve stops leading; writes benches/step_down/RESULTS.md
 	benches/step_down/run.py $(ARGS) | tee benches/step_down/RESULTS.md
