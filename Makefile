@@ -133,6 +133,10 @@ test-s3: setup build ## backups in a real S3 server, SeaweedFS; needs micromamba
 test-kubernetes: setup build ## the Helm chart against a real API server, and the Compose file; needs root and micromamba
 	$(PYTEST) tests/kubernetes $(ARGS)
 
+.PHONY: test-console
+test-console: setup build ## the web console in headless Chromium; needs chromium and chromedriver
+	$(PYTEST) tests/system/test_console.py tests/system/test_console_browser.py $(ARGS)
+
 .PHONY: lint
 lint: setup ## rustfmt, clippy, documentation, ruff, mypy, shellcheck, dependencies
 	cargo fmt --check

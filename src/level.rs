@@ -35,6 +35,7 @@
 //! - Member ports in the metadata and the probes. Forwarded batches return their slow log entries. The service `FLUSH_MESSAGES`.
 //! - Transactions across shards: locks in the log and in snapshots, scripts that are undone, batches that are handed back, and the
 //!   service `TRANSACT`.
+//! - The coordinator answers a question for the load of all slots.
 //! - Idle raft groups quiesce, with the service `COALESCED_HEARTBEAT`.
 //! - Backups: the record `backup/record` in the metadata, the services `BACKUP_…`, and the command BACKUP.
 //!

@@ -289,8 +289,18 @@ pub const TLS_OUTPUT_MAX_BYTES: usize = 64 * 1024;
 pub const HTTP_CONNECTIONS_MAX: usize = 32;
 /// The time that such a connection has for its request and the answer.
 pub const HTTP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of the head of an HTTP request.
+/// Bytes of the head of an HTTP request, and of its body.
 pub const HTTP_REQUEST_MAX_BYTES: usize = 16 * 1024;
+/// The time between two points of the console's history.
+pub const CONSOLE_HISTORY_STEP: Duration = Duration::from_secs(10);
+/// Points of that history: an hour.
+pub const CONSOLE_HISTORY_POINTS: usize = 360;
+/// Entries of the slow log that the console shows.
+pub const CONSOLE_SLOW_COMMANDS_MAX: usize = 32;
+/// How long a login to the console lasts.
+pub const CONSOLE_LOGIN_MS: i64 = 12 * 60 * 60 * 1000;
+/// Slots in a cell of the console's load map. Nodes exchange such cells, so a change needs a feature level.
+pub const LOAD_MAP_CELL_SLOTS: usize = 32;
 /// Different error codes that are counted apart.
 pub const ERROR_CODES_MAX: usize = 128;
 /// Keys that HOTKEYS tracks for each metric.

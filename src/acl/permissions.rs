@@ -1,7 +1,7 @@
 //! All that a user may do, and the check of a request against it.
 
 use super::denial::{Denial, Reason};
-use super::needs::{Need, needs_of};
+use super::needs::{Need, Rights, needs_of};
 use super::rule::{AclError, Applied, Channels, SYNTAX, apply_all, join, words};
 use super::selector::Selector;
 use crate::command::categories::full_name;
@@ -89,6 +89,12 @@ impl Permissions {
             Some(missing) => needs[missing].denial(),
             None => Denial::new(Reason::Command, full_name(spec, subcommand).as_bytes()),
         })
+    }
+
+    /// Whether the patterns allow reading a key, or with `None` every key, in whichever database it is.
+    pub fn allows_reading(&self, key: Option<&[u8]>) -> bool {
+        let need = key.map_or(Need::AllKeys(Reason::Key, b"*"), |key| Need::Key(key, Rights::READ));
+        self.selectors.iter().any(|selector| selector.grants(Need::AllDatabases) && selector.grants(need))
     }
 
     /// Whether a client may stay subscribed to a channel or a pattern.

@@ -1,11 +1,13 @@
-//! `/metrics`, `/healthz` and `/readyz`. A connection carries one request, and has a bounded time for it.
+//! `/metrics`, `/healthz`, `/readyz` and further [`Pages`]. A connection carries one request, and has a bounded time for it.
 
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, Either};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE};
 use hyper::server::conn::http1;
@@ -32,6 +34,16 @@ pub trait Source: Send + Sync + 'static {
     fn why_not_ready(&self) -> Option<String>;
 }
 
+/// Further paths of the port. Their futures run on the port's thread, so they must not block it.
+pub trait Pages: Send + Sync + 'static {
+    /// Whether a request is for one of these paths.
+    fn serves(&self, request: &Request<Incoming>) -> bool;
+    /// Answers such a request.
+    fn answer(self: Arc<Self>, peer: IpAddr, request: Request<Incoming>) -> BoxFuture<'static, Response<String>>;
+    /// Background work, for as long as the port is open.
+    fn run(self: Arc<Self>) -> BoxFuture<'static, ()>;
+}
+
 /// The port. It is served until it is dropped.
 pub struct HttpPort {
     stop: Arc<Notify>,
@@ -43,12 +55,15 @@ impl HttpPort {
     ///
     /// # Errors
     /// When the operating system has no thread or no file descriptor left.
-    pub fn start(listener: TcpListener, source: Arc<dyn Source>) -> io::Result<Self> {
+    pub fn start(listener: TcpListener, source: Arc<dyn Source>, pages: Option<Arc<dyn Pages>>) -> io::Result<Self> {
         let listener = listener.into_std()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         {
             let _inside = runtime.enter();
-            runtime.spawn(accept_forever(TcpListener::from_std(listener)?, source));
+            if let Some(pages) = &pages {
+                runtime.spawn(Arc::clone(pages).run());
+            }
+            runtime.spawn(accept_forever(TcpListener::from_std(listener)?, source, pages));
         }
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
@@ -65,16 +80,20 @@ impl Drop for HttpPort {
     }
 }
 
-async fn accept_forever(listener: TcpListener, source: Arc<dyn Source>) {
+async fn accept_forever(listener: TcpListener, source: Arc<dyn Source>, pages: Option<Arc<dyn Pages>>) {
     let lobby = Lobby::new(HTTP_CONNECTIONS_MAX, HTTP_TIMEOUT);
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let (place, source) = (lobby.enter(peer.ip()), Arc::clone(&source));
+        let (place, source, pages) = (lobby.enter(peer.ip()), Arc::clone(&source), pages.clone());
         let service = service_fn(move |request: Request<Incoming>| {
-            std::future::ready(Ok::<_, Infallible>(answer(&*source, request.method(), request.uri().path())))
+            let response = match pages.clone().filter(|pages| pages.serves(&request)) {
+                Some(pages) => Either::Left(pages.answer(peer.ip(), request)),
+                None => Either::Right(std::future::ready(answer(&*source, request.method(), request.uri().path()))),
+            };
+            async { Ok::<_, Infallible>(response.await) }
         });
         let mut options = http1::Builder::new();
         options.keep_alive(false).half_close(true).max_buf_size(HTTP_REQUEST_MAX_BYTES);

@@ -28,6 +28,11 @@ fn ports(settings: &Settings) -> Vec<Setting> {
     has_plain.then_some(Setting::Port).into_iter().chain(has_tls.then_some(Setting::TlsPort)).collect()
 }
 
+/// Whether clients can connect by TCP without TLS.
+pub(super) fn has_plain_port(settings: &Settings) -> bool {
+    ports(settings).contains(&Setting::Port)
+}
+
 /// Refuses settings with which nobody could connect.
 pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
     if let Some(path) = unix_socket::path(settings) {

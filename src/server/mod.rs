@@ -12,6 +12,7 @@ mod client_kind;
 pub mod commands;
 pub mod configuration;
 pub mod connection;
+mod console;
 mod conversion;
 pub mod daemon;
 mod disk_space;

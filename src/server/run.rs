@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::banner::{BannerFacts, banner};
+use super::console::Console;
 use super::health::{Health, why_broken};
 use super::listeners::Listeners;
 use super::loading::Entrance;
@@ -267,7 +268,9 @@ fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Optio
     let listener = listen_on(&host, port, 511)
         .with_context(|| format!("cannot listen on {host} port {port} (settings http-bind and http-port)"))?;
     tracing::info!(%host, port, "serving metrics and health checks over HTTP");
-    Ok(Some(HttpPort::start(listener, Arc::clone(health) as _)?))
+    let console =
+        (settings.word(Setting::HttpConsole) != "no").then(|| Console::new(Arc::clone(health))).transpose()?;
+    Ok(Some(HttpPort::start(listener, Arc::clone(health) as _, console.map(|console| console as _))?))
 }
 
 async fn keep_house(server: Arc<Server>) {

@@ -431,10 +431,14 @@ with_ignored_settings! {
         CommandlogLargeReplyMaxLen: "commandlog-large-reply-max-len", COUNT, "128", CLUSTER_WIDE;
         /// Track execution time and network bytes per slot for CLUSTER SLOT-STATS.
         ClusterSlotStatsEnabled: "cluster-slot-stats-enabled", Kind::Bool, "no", CLUSTER_WIDE;
-        /// HTTP port for `/metrics`, `/healthz` and `/readyz`. It has no authentication and no TLS. 0 disables it.
+        /// HTTP port for `/metrics`, `/healthz`, `/readyz` and the web console. It has no TLS, and only the console
+        /// requires a login. 0 disables it.
         HttpPort: "http-port", Kind::Int { min: 0, max: 65535 }, "0", START;
         /// Address on which `http-port` listens.
         HttpBind: "http-bind", Kind::String, "127.0.0.1", START;
+        /// Serve the web console on `http-port`. `auto` serves other machines only if the server has a password and
+        /// accepts clients without TLS. `yes` is for a port behind a TLS proxy.
+        HttpConsole: "http-console", Kind::Enum(&["auto", "yes", "no"]), "auto", START;
         /// Minimum duration of the events that LATENCY records, in milliseconds. 0 disables the latency monitor.
         LatencyMonitorThreshold: "latency-monitor-threshold", COUNT, "0", CLUSTER_WIDE;
         /// Track latency per command.

@@ -12,9 +12,9 @@ use crate::clock;
 use crate::codec::{Decode, Encode};
 
 /// Most arguments of a command that an entry keeps (Redis's SLOWLOG_ENTRY_MAX_ARGC).
-const ENTRY_ARGS_MAX: usize = 32;
+pub const ENTRY_ARGS_MAX: usize = 32;
 /// Most bytes of an argument that an entry keeps (Redis's SLOWLOG_ENTRY_MAX_STRING).
-const ENTRY_ARG_BYTES_MAX: usize = 128;
+pub const ENTRY_ARG_BYTES_MAX: usize = 128;
 /// Most entries that go back to another node with one batch.
 const RELAYED_MAX: usize = 1024;
 

@@ -1,7 +1,7 @@
 //! Samples the commands of a node in a cluster: the work by slot, and the busiest keys. The balance is planned from them.
 //!
 //! A command that is not sampled costs a countdown in its own thread. Sampling gets rarer as a window fills, so its
-//! cost does not grow with the load. A standalone server never opens a window.
+//! cost does not grow with the load. A standalone server opens a window only while its console is watched.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

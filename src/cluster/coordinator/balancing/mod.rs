@@ -25,6 +25,7 @@ pub use crate::cluster::plan::evidence::BusyKey;
 use crate::cluster::plan::evidence::LoadReport;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::limits::LOAD_MAP_CELL_SLOTS;
 use crate::settings::{Setting, Settings};
 use crate::shard::Shard;
 use crate::stats::cpu::CpuTimes;
@@ -46,7 +47,11 @@ const SLOTS_PER_HOLD: usize = 256;
 #[derive(Clone, Copy, Encode, Decode)]
 enum Question {
     BusyKeys,
-    Balance { is_dry_run: bool },
+    Balance {
+        is_dry_run: bool,
+    },
+    /// Since level 5.
+    LoadMap,
 }
 
 #[derive(Encode, Decode)]
@@ -54,6 +59,7 @@ enum Answer {
     Keys(Vec<BusyKey>),
     Text(String),
     Refused(String),
+    LoadMap(Vec<f64>),
 }
 
 fn policy(settings: &Settings) -> Policy {
@@ -283,22 +289,34 @@ fn decided(state: &ClusterState, plan: &Plan) -> Result<ClusterState, BalanceErr
 }
 
 async fn answer(node: &ClusterNode, question: Question) -> Answer {
-    let Question::Balance { is_dry_run } = question else {
-        let keys = node.state().zip(node.coordinator.evidence.lock().as_ref()).map(|(state, evidence)| {
-            evidence.busy_keys(&state.view(), |slot| state.owners.of(slot), &policy(&node.factory.settings))
-        });
-        return Answer::Keys(keys.unwrap_or_default());
+    let answer = match question {
+        Question::BusyKeys => {
+            let keys = node.state().zip(node.coordinator.evidence.lock().as_ref()).map(|(state, evidence)| {
+                evidence.busy_keys(&state.view(), |slot| state.owners.of(slot), &policy(&node.factory.settings))
+            });
+            Ok(Answer::Keys(keys.unwrap_or_default()))
+        }
+        Question::Balance { is_dry_run } => {
+            balance(node, if is_dry_run { Urge::DryRun } else { Urge::Ordered }).await.map(Answer::Text)
+        }
+        Question::LoadMap => load_map(node).map(Answer::LoadMap),
     };
-    balance(node, if is_dry_run { Urge::DryRun } else { Urge::Ordered })
-        .await
-        .map_or_else(|why| Answer::Refused(why.to_string()), Answer::Text)
+    answer.unwrap_or_else(|why| Answer::Refused(why.to_string()))
+}
+
+fn load_map(node: &ClusterNode) -> Result<Vec<f64>, BalanceError> {
+    let evidence = node.coordinator.evidence.lock();
+    let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);
+    let cells = evidence.ok_or(BalanceError::LoadUnknown)?.balancer.loads().chunks(LOAD_MAP_CELL_SLOTS);
+    Ok(cells.map(|cell| cell.iter().map(|load| load.operations).sum()).collect())
 }
 
 impl ClusterNode {
     async fn ask_coordinator(&self, question: Question) -> Result<Answer, BalanceError> {
         let state = self.state().ok_or(BalanceError::NoCluster)?;
-        if state.level < Level::SLOTS {
-            return Err(BalanceError::NeedsLevel(Level::SLOTS));
+        let level = if matches!(question, Question::LoadMap) { Level::INTEGRITY } else { Level::SLOTS };
+        if state.level < level {
+            return Err(BalanceError::NeedsLevel(level));
         }
         if mode(self) == "off" {
             return Err(BalanceError::Off);
@@ -318,6 +336,19 @@ impl ClusterNode {
         match self.ask_coordinator(Question::BusyKeys).await? {
             Answer::Keys(keys) => Ok(keys),
             Answer::Text(why) | Answer::Refused(why) => Err(BalanceError::Refused(why)),
+            Answer::LoadMap(_) => Err(BalanceError::UnexpectedAnswer),
+        }
+    }
+
+    /// The cluster's commands a second, for each run of [`LOAD_MAP_CELL_SLOTS`] slots.
+    ///
+    /// # Errors
+    /// When no load is measured or the coordinator does not answer.
+    pub async fn load_map(&self) -> Result<Vec<f64>, BalanceError> {
+        match self.ask_coordinator(Question::LoadMap).await? {
+            Answer::LoadMap(cells) => Ok(cells),
+            Answer::Refused(why) => Err(BalanceError::Refused(why)),
+            Answer::Keys(_) | Answer::Text(_) => Err(BalanceError::UnexpectedAnswer),
         }
     }
 
@@ -329,7 +360,7 @@ impl ClusterNode {
         match self.ask_coordinator(Question::Balance { is_dry_run }).await? {
             Answer::Text(description) => Ok(description),
             Answer::Refused(why) => Err(BalanceError::Refused(why)),
-            Answer::Keys(_) => Err(BalanceError::UnexpectedAnswer),
+            Answer::Keys(_) | Answer::LoadMap(_) => Err(BalanceError::UnexpectedAnswer),
         }
     }
 }

@@ -1,0 +1,57 @@
+//! Runs the work of a panel on the workers, once at a time, and shares the result among all viewers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+/// How long a result is reused.
+const FRESH: Duration = Duration::from_secs(1);
+/// How long a request waits for a result.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long the work may wait for other nodes.
+const WORK_MAX: Duration = Duration::from_secs(4);
+
+/// The last result as JSON, with its time.
+type Last = Option<(Instant, Arc<str>)>;
+
+/// The result of one panel.
+pub(super) struct Cache {
+    workers: Handle,
+    last: Arc<Mutex<Last>>,
+}
+
+impl Cache {
+    pub(super) fn new(workers: Handle) -> Self {
+        Self { workers, last: Arc::default() }
+    }
+
+    /// A fresh result, or an object with an `error`.
+    pub(super) async fn get(&self, work: impl Future<Output = Value> + Send + 'static) -> Arc<str> {
+        let result = async {
+            let mut last = Arc::clone(&self.last).lock_owned().await;
+            if let Some((_, text)) = last.as_ref().filter(|(time, _)| time.elapsed() < FRESH) {
+                return Some(Arc::clone(text));
+            }
+            // The task keeps the lock, so requests that give up leave no further tasks behind.
+            let task = self.workers.spawn(async move {
+                let value =
+                    timeout(WORK_MAX, work).await.unwrap_or_else(|_| error("other nodes did not answer in time"));
+                Arc::clone(&last.insert((Instant::now(), value.to_string().into())).1)
+            });
+            task.await.ok()
+        };
+        let text = timeout(WAIT_MAX, result).await.ok().flatten();
+        text.unwrap_or_else(|| {
+            error("this node is too busy to answer; it may be running a long command").to_string().into()
+        })
+    }
+}
+
+/// A panel that has no content, and why.
+pub(super) fn error(why: impl ToString) -> Value {
+    json!({ "error": why.to_string() })
+}

@@ -1,0 +1,91 @@
+//! The web console under `/console/` on the HTTP port: a static page, and the JSON that it polls.
+//!
+//! | file | job |
+//! |---|---|
+//! | `routes` | paths, headers and the embedded `assets/` |
+//! | `access`, `login` | which peers are served; which user a request acts as |
+//! | `panels` | the state, as far as that user may see it |
+//! | `cache` | runs a panel's work on the workers, once for all viewers |
+//! | `status`, `load`, `history`, `slow_log` | the content of the panels |
+//!
+//! # Invariants
+//! - No request changes data, settings or users.
+//! - Every request is checked against the users in force. A panel needs the permission of the command with the same content.
+//! - The HTTP thread waits for no store and no other node, so the health checks stay responsive.
+//! - The page inserts the server's strings as text, never as markup.
+
+mod access;
+mod cache;
+mod history;
+mod load;
+mod login;
+mod panels;
+mod routes;
+mod slow_log;
+mod status;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::health::Health;
+use crate::limits::CONSOLE_HISTORY_STEP;
+use crate::metrics::Pages;
+
+/// The console of a process.
+pub(super) struct Console {
+    health: Arc<Health>,
+    tokens: login::Tokens,
+    history: Mutex<history::History>,
+    sampling: load::Sampling,
+    status: cache::Cache,
+    load: cache::Cache,
+    hot_keys: cache::Cache,
+    backup: cache::Cache,
+}
+
+impl Console {
+    /// Must be called on the workers' runtime.
+    pub(super) fn new(health: Arc<Health>) -> anyhow::Result<Arc<Self>> {
+        let cache = || cache::Cache::new(Handle::current());
+        Ok(Arc::new(Self {
+            health,
+            tokens: login::Tokens::new()?,
+            history: Mutex::default(),
+            sampling: load::Sampling::default(),
+            status: cache(),
+            load: cache(),
+            hot_keys: cache(),
+            backup: cache(),
+        }))
+    }
+}
+
+impl Pages for Console {
+    fn serves(&self, request: &Request<Incoming>) -> bool {
+        routes::serves(request)
+    }
+
+    fn answer(self: Arc<Self>, peer: IpAddr, request: Request<Incoming>) -> BoxFuture<'static, Response<String>> {
+        Box::pin(async move { routes::answer(&self, peer, request).await })
+    }
+
+    fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                let Some(server) = self.health.server.get() else {
+                    tokio::time::sleep(CONSOLE_HISTORY_STEP / 10).await;
+                    continue;
+                };
+                self.history.lock().record(history::Totals::of(server));
+                self.sampling.stop_if_unwatched(server);
+                tokio::time::sleep(CONSOLE_HISTORY_STEP).await;
+            }
+        })
+    }
+}

@@ -1,0 +1,82 @@
+//! The state that the page shows, as far as a user may see it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde_json::{Value, json};
+
+use super::cache::Cache;
+use super::slow_log::{self, printable};
+use super::{Console, status};
+use crate::acl::User;
+use crate::clock;
+use crate::command::find;
+use crate::server::Server;
+use crate::server::version::KVORUM_VERSION;
+use crate::types::Db;
+
+/// A JSON object. A panel that the user may not see is `{"denied": command}`.
+pub(super) async fn state(console: &Arc<Console>, server: &Arc<Server>, user: &User) -> String {
+    let is_cluster = server.cluster.is_some();
+    let handles = || (Arc::clone(console), Arc::clone(server));
+    let status = {
+        let server = Arc::clone(server);
+        let command = if is_cluster { "CLUSTER STATUS" } else { "INFO" };
+        shared(user, command, &console.status, async move { status::of(&server).await })
+    };
+    let load = {
+        let (own, server) = handles();
+        shared(user, "CLUSTER SLOT-STATS", &console.load, async move { own.sampling.map(&server).await })
+    };
+    let hot_keys = {
+        let (own, server) = handles();
+        shared(user, "KEYSPACE HOT", &console.hot_keys, async move { own.sampling.hot_keys(&server).await })
+    };
+    let backup = {
+        let server = Arc::clone(server);
+        shared(user, "BACKUP STATUS", &console.backup, async move { server.backup_status().to_json() })
+    };
+    let (status, load, hot_keys, backup) = tokio::join!(status, load, hot_keys, backup);
+    let node = denial(user, "INFO").unwrap_or_else(|| node(console, server));
+    let slow_log = denial(user, "SLOWLOG GET").unwrap_or_else(|| slow_log::of(server, user.permissions()));
+    let about = json!({
+        "user": printable(user.name()),
+        "cluster": is_cluster,
+        "version": KVORUM_VERSION,
+        "now_ms": clock::now().0,
+    });
+    format!(
+        r#"{{"about":{about},"status":{status},"load":{load},"hot_keys":{hot_keys},"backup":{backup},"node":{node},"slow_log":{slow_log}}}"#
+    )
+}
+
+/// A panel that is the same for all users who may see it.
+async fn shared(
+    user: &User,
+    command: &str,
+    cache: &Cache,
+    work: impl Future<Output = Value> + Send + 'static,
+) -> Arc<str> {
+    match denial(user, command) {
+        Some(denial) => denial.to_string().into(),
+        None => cache.get(work).await,
+    }
+}
+
+/// It is not added to ACL LOG, which polling would flood.
+fn denial(user: &User, command: &str) -> Option<Value> {
+    let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+    let is_allowed = find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(0), &args).is_ok());
+    (!is_allowed).then(|| json!({ "denied": command }))
+}
+
+fn node(console: &Console, server: &Server) -> Value {
+    json!({
+        "started_ms": server.started_ms,
+        "commands_per_second": server.stats.rates()[0],
+        "memory_bytes": server.used_memory.load(Relaxed),
+        "memory_max_bytes": server.limits.memory_max_bytes.load(Relaxed),
+        "tracks_latency": server.counters.tracks_latency(),
+        "history": console.history.lock().json(),
+    })
+}

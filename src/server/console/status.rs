@@ -1,0 +1,45 @@
+//! The verdict with nodes, shards and jobs: `CLUSTER STATUS JSON`, or the fields of it that a standalone server has.
+
+use serde_json::{Value, json};
+
+use super::cache::error;
+use crate::cluster::coordinator::status::status;
+use crate::server::Server;
+use crate::server::health::why_broken;
+
+pub(super) async fn of(server: &Server) -> Value {
+    match server.cluster.as_ref() {
+        Some(node) => serde_json::from_str(&status(node, true).await).unwrap_or_else(error),
+        None => standalone(server),
+    }
+}
+
+fn standalone(server: &Server) -> Value {
+    let router = server.router();
+    let shards = router.targets().iter().enumerate().filter_map(|(position, target)| {
+        let shard = target.local()?;
+        let keys: u64 = server.databases().map(|db| shard.replica_keys_about(db).0).sum();
+        Some(json!({ "shard": shard.id().0, "slots": router.extent(position).1, "keys": keys, "bytes": shard.bytes_about() }))
+    });
+    let problems = problems(server);
+    json!({ "healthy": problems.is_empty(), "problems": problems, "shards": Value::from_iter(shards) })
+}
+
+fn problems(server: &Server) -> Vec<String> {
+    let (counters, shards) = (&server.counters, server.replicas());
+    let is_disk_full = server.log.is_disk_full() || shards.iter().any(|shard| shard.is_full());
+    let conditions = [
+        (is_disk_full, "the disk is full and writes are refused; free some disk space"),
+        (
+            counters.budget.is_full(),
+            "the server is over maxmemory and refuses writes that need memory; delete keys or raise maxmemory",
+        ),
+        (
+            counters.budget.has_full_keyspace(),
+            "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit",
+        ),
+        (shards.iter().any(|shard| !shard.stats.snapshot_ok()), "the last snapshot failed; see the server log"),
+    ];
+    let named = conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned());
+    why_broken(server).into_iter().chain(named).chain(counters.scrub.problems()).collect()
+}
