@@ -39,6 +39,7 @@ fn main() -> ExitCode {
     };
     let done: anyhow::Result<_> = match &invocation {
         Invocation::Cluster(options) => options.execute().map(Some).map_err(Into::into),
+        Invocation::Backup(options) => options.execute().map(Some),
         Invocation::Import(options) => {
             let with_code = |(text, is_complete)| Some((text, if is_complete { EXIT_OK } else { EXIT_ERROR }));
             kvorum::cli::import(options).map(with_code).map_err(Into::into)

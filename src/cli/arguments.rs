@@ -8,10 +8,11 @@ use std::ffi::OsString;
 
 use clap::{Arg, ArgAction, Command};
 
+use super::backup::{backup_command, backup_options, restore_command, restore_options};
 use super::cluster_arguments::{cluster_command, cluster_options};
 use super::reference::{self, Reference};
 use super::transfer_arguments::{export_command, export_invocation, import_command, import_invocation};
-use crate::cli::{ClusterOptions, ExportOptions, ImportOptions};
+use crate::cli::{BackupOptions, ClusterOptions, ExportOptions, ImportOptions};
 use crate::server::banner::version;
 
 use crate::server::repair::{RepairOptions, repair_command};
@@ -25,6 +26,7 @@ Getting started:
   redis-cli set greeting hello           connect with any Redis client
   kvorum server --help                   list all settings
   kvorum cluster --help                  create and manage a cluster
+  kvorum backup --help                   back up, and restore to a point in time
   kvorum import dump.rdb                 load an RDB file from Redis
 
 Exit codes: 0 after a clean shutdown, 1 on an error, 2 on a usage error.";
@@ -64,6 +66,8 @@ pub enum Invocation {
     },
     /// `kvorum cluster`.
     Cluster(ClusterOptions),
+    /// `kvorum backup` and `kvorum restore`.
+    Backup(BackupOptions),
     /// `kvorum import`.
     Import(ImportOptions),
     /// `kvorum export`.
@@ -85,6 +89,8 @@ impl Invocation {
         let matches = command().try_get_matches_from(args)?;
         match matches.subcommand() {
             Some(("cluster", cluster)) => Ok(Self::Cluster(cluster_options(cluster))),
+            Some(("backup", backup)) => Ok(Self::Backup(backup_options(backup))),
+            Some(("restore", restore)) => Ok(Self::Backup(restore_options(restore))),
             Some(("import", import)) => Ok(import_invocation(import)),
             Some(("export", export)) => Ok(export_invocation(export)),
             Some(("repair", repair)) => Ok(Self::Repair(RepairOptions::from(repair))),
@@ -113,6 +119,8 @@ pub fn command() -> Command {
         .arg_required_else_help(true)
         .subcommand(server_command())
         .subcommand(cluster_command())
+        .subcommand(backup_command())
+        .subcommand(restore_command())
         .subcommand(import_command())
         .subcommand(export_command())
         .subcommand(repair_command())

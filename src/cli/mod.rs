@@ -1,8 +1,9 @@
-//! `kvorum cluster …`, `kvorum import` and `kvorum export`: what an operator does from a command line.
+//! `kvorum cluster …`, `backup …`, `restore`, `import` and `export`: what an operator does from a command line.
 //!
 //! The nodes do the work; this asks them, over the protocol that clients speak, and prints what they say.
 
 pub mod arguments;
+mod backup;
 mod cluster;
 mod cluster_arguments;
 mod connection;
@@ -16,6 +17,7 @@ pub mod secrets;
 pub mod terminal;
 mod transfer_arguments;
 
+pub use backup::BackupOptions;
 pub use cluster::ClusterOptions;
 pub use connection::{AdminError, Connection};
 pub use credentials::Credentials;
@@ -28,7 +30,8 @@ pub const EXIT_OK: u8 = 0;
 pub const EXIT_ERROR: u8 = 1;
 /// Exit code when the command line is wrong.
 pub const EXIT_USAGE: u8 = 2;
-/// Exit code of `kvorum cluster status` when the cluster is not healthy, and of `drain` when the node has to stay up.
+/// Exit code of `kvorum cluster status` when the cluster is not healthy, of `drain` when the node has to stay up, and of
+/// `kvorum backup status` when backups do not work.
 pub const EXIT_UNHEALTHY: u8 = 3;
 
 /// A node, and how to be let in.

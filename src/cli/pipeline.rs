@@ -11,6 +11,10 @@ use crate::resp::client::{ReplyLimits, Value, push_request};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Longest string that makes sense as a reply.
 const STRING_MAX_BYTES: u64 = 8 << 30;
+/// How often a request is repeated that the server could not take for the moment.
+pub(super) const ATTEMPTS_MAX: usize = 150;
+/// How long it is waited between.
+pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// A connection to a node.
 pub(super) struct Pipeline {
@@ -89,6 +93,26 @@ impl Pipeline {
             Value::Error(message) => Err(self.refused(message)),
             reply => Ok(reply),
         }
+    }
+
+    /// The same, but repeats a request that was not executed. An idempotent one is also repeated after an unknown outcome.
+    pub(super) fn insist(&mut self, args: &[&[u8]], is_idempotent: bool) -> Result<Value, AdminError> {
+        let passes = |message: &str| match message.split(' ').next() {
+            Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING") => true,
+            _ => is_idempotent && message.starts_with("ERR outcome unknown"),
+        };
+        for _ in 1..ATTEMPTS_MAX {
+            match self.call(args) {
+                Err(AdminError::Refused { message, .. }) if passes(&message) => std::thread::sleep(ATTEMPT_PAUSE),
+                done => return done,
+            }
+        }
+        self.call(args)
+    }
+
+    /// Changes a setting.
+    pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), AdminError> {
+        self.insist(&[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()], true).map(drop)
     }
 
     /// The next reply.

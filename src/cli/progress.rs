@@ -1,13 +1,19 @@
 //! A bar that shows on a terminal how far something has come.
 
+use std::fmt::Display;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::clock;
 use crate::types::human::{bytes, duration};
+use crate::types::text::one_line;
 
 /// How often it is drawn.
 const REDRAW: Duration = Duration::from_millis(200);
+/// How often a status is printed where there is no terminal.
+const RELOG: Duration = Duration::from_secs(10);
 /// Cells of the bar.
 const CELLS: u64 = 24;
 
@@ -53,6 +59,36 @@ impl Progress {
     /// Takes the bar away.
     pub(super) fn end(&mut self) {
         if self.drawn.take().is_some() {
+            let _ = write!(std::io::stderr(), "\r\x1b[K");
+        }
+    }
+}
+
+/// Shows what a long step is doing: on a terminal in one line that is redrawn, and elsewhere in a line now and then.
+pub(super) struct StatusLine {
+    is_terminal: bool,
+    /// When it was last drawn or begun.
+    drawn: Mutex<Instant>,
+}
+
+impl StatusLine {
+    pub(super) fn begin() -> Self {
+        Self { is_terminal: std::io::stderr().is_terminal(), drawn: Mutex::new(clock::instant()) }
+    }
+
+    pub(super) fn show(&self, status: impl Display) {
+        let (mut drawn, now) = (self.drawn.lock(), clock::instant());
+        let (pause, before, after) = if self.is_terminal { (REDRAW, "\r\x1b[K", "") } else { (RELOG, "", "\n") };
+        if now - *drawn >= pause {
+            *drawn = now;
+            let _ = write!(std::io::stderr(), "{before}{}{after}", one_line(status));
+        }
+    }
+}
+
+impl Drop for StatusLine {
+    fn drop(&mut self) {
+        if self.is_terminal {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
     }

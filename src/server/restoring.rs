@@ -43,7 +43,8 @@ pub(super) enum RestoringError {
     NoCluster,
     #[error("this connection is not restoring a backup, or another one has taken over")]
     NotOwner,
-    #[error("cannot count the keys: {0}")]
+    /// A shard's error reply.
+    #[error("{0}")]
     Count(String),
     #[error("cannot restore the users: {0}")]
     Users(String),

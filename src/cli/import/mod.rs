@@ -1,14 +1,17 @@
 //! `kvorum import`: the keys of Redis's files, sent to a server or a cluster.
 
 mod input;
+mod large;
 mod sender;
 mod tally;
+mod whole;
 
 use std::path::PathBuf;
 
 use self::input::{Input, Reader};
 use self::sender::Sender;
 use self::tally::Tally;
+pub(super) use self::whole::{Loaded, load};
 use super::pipeline::Pipeline;
 use super::{AdminError, Node};
 use crate::server::dispatch;

@@ -4,9 +4,8 @@
 //! or names the node that does. Two batches are in flight to each node, so that neither side waits for the other.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
-use super::super::pipeline::Pipeline;
+use super::super::pipeline::{ATTEMPT_PAUSE, ATTEMPTS_MAX, Pipeline};
 use super::super::{AdminError, Node};
 use super::STOPPED;
 use super::tally::Tally;
@@ -22,10 +21,6 @@ use crate::types::{Db, SLOT_COUNT, human};
 const BATCH_BYTES: usize = 1 << 20;
 /// Keys that are sent together.
 const BATCH_KEYS: usize = 512;
-/// How often a request is repeated that the server could not take for the moment.
-const ATTEMPTS_MAX: usize = 150;
-/// How long it is waited between.
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// A RESTORE.
 struct Request {
@@ -46,8 +41,11 @@ struct Link {
 
 impl Link {
     fn open(address: &str, target: &Node) -> Result<Self, AdminError> {
-        let node = Pipeline::open(address, &target.credentials)?;
-        Ok(Self { address: address.to_owned(), node, selected: Db(0), sent: VecDeque::new(), batch: Vec::new() })
+        Ok(Self::over(Pipeline::open(address, &target.credentials)?, address))
+    }
+
+    fn over(node: Pipeline, address: &str) -> Self {
+        Self { address: address.to_owned(), node, selected: Db(0), sent: VecDeque::new(), batch: Vec::new() }
     }
 }
 
@@ -72,7 +70,7 @@ fn verdict(message: &str, replace: bool) -> Verdict {
         "BUSYKEY" => Verdict::Busy,
         "MOVED" => Verdict::Moved,
         "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" => Verdict::Again,
-        "OOM" | "MISCONF" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "READONLY" => Verdict::Stop,
+        "OOM" | "MISCONF" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "READONLY" | "ABORTED" => Verdict::Stop,
         // It may have been executed; to do it twice does no harm if it replaces.
         _ if message.starts_with("ERR outcome unknown") && replace => Verdict::Again,
         _ => Verdict::Failed,
@@ -92,12 +90,22 @@ pub(super) struct Sender<'i> {
     databases: BTreeMap<u16, Option<String>>,
     /// The requests to repeat, and whether to wait before.
     again: (Vec<Request>, bool),
-    value_bytes_max: usize,
+    pub(super) value_bytes_max: usize,
 }
 
 impl<'i> Sender<'i> {
     pub(super) fn open(target: &'i Node, replace: bool, tally: &'i mut Tally) -> Result<Self, AdminError> {
-        let mut link = Link::open(&target.address, target)?;
+        Self::over(Pipeline::open(&target.address, &target.credentials)?, target, replace, tally)
+    }
+
+    /// Uses an open connection, which has database 0 selected.
+    pub(super) fn over(
+        node: Pipeline,
+        target: &'i Node,
+        replace: bool,
+        tally: &'i mut Tally,
+    ) -> Result<Self, AdminError> {
+        let mut link = Link::over(node, &target.address);
         // A user who may not read settings may have the right to store keys.
         let limit = link.node.setting("proto-max-bulk-len")?.and_then(|text| text.parse().ok());
         let value_bytes_max = limit.unwrap_or(usize::try_from(BULK_MAX_BYTES_DEFAULT).unwrap_or(usize::MAX));
@@ -112,6 +120,19 @@ impl<'i> Sender<'i> {
             again: Default::default(),
             value_bytes_max,
         })
+    }
+
+    pub(super) fn into_connection(mut self) -> Pipeline {
+        self.links.swap_remove(0).node
+    }
+
+    /// The first connection, with nothing in flight and this database selected.
+    pub(super) fn select(&mut self, db: Db) -> Result<&mut Pipeline, AdminError> {
+        self.finish()?;
+        let link = &mut self.links[0];
+        link.node.call(&[b"SELECT", db.0.to_string().as_bytes()])?;
+        link.selected = db;
+        Ok(&mut link.node)
     }
 
     pub(super) fn library(&mut self, text: &[u8]) -> Result<(), AdminError> {

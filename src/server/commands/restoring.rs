@@ -33,7 +33,10 @@ where
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let work = work(Arc::clone(&server), Arc::clone(&call.session.client));
     Ok(Some(Box::pin(async move {
-        work.await.unwrap_or_else(|error| late_error(&server, protocol, &format!("ERR {}", text::one_line(error))))
+        work.await.unwrap_or_else(|error| {
+            let code = if matches!(error, RestoringError::Count(_)) { "" } else { "ERR " };
+            late_error(&server, protocol, &format!("{code}{}", text::one_line(error)))
+        })
     })))
 }
 

@@ -109,6 +109,11 @@ pub fn exceeds_valkey(payload: &[u8]) -> bool {
     matches!(payload, [kinds::STREAM_4 | kinds::STREAM_5, ..])
 }
 
+/// Whether a value of kvorum, with or without a footer, is a hash with fields that expire.
+pub fn has_field_expiries(value: &[u8]) -> bool {
+    matches!(value, [kinds::HASH_METADATA | kinds::HASH_LISTPACK_EX | kinds::VALKEY_HASH, ..])
+}
+
 /// The value that RESTORE is given.
 ///
 /// # Errors

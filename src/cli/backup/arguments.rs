@@ -1,0 +1,166 @@
+//! The command lines of `kvorum backup` and `kvorum restore`.
+
+use std::path::PathBuf;
+
+use clap::builder::ValueParser;
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command};
+
+use super::restore::{Destination, Restore};
+use super::storage::Storage;
+use super::{BackupCommand, BackupOptions, time};
+use crate::backup::Target;
+use crate::cli::{Credentials, Node};
+use crate::clock;
+use crate::types::UnixMs;
+
+const BACKUP_AFTER: &str = "\
+Examples:
+  kvorum backup now --node 10.0.0.1:6379
+  kvorum backup mark before-migration --node 10.0.0.1:6379
+  kvorum backup list s3://bucket/kvorum
+  kvorum backup verify file:///mnt/backup --replay
+
+Start every node with the same --backup-url. Backups then run by themselves.
+Exit codes: 0 on success, 1 on an error or a damaged archive, 2 on a usage error, 3 if status is not ok.";
+
+const RESTORE_AFTER: &str = "\
+Examples:
+  kvorum restore file:///mnt/backup --before-flush --node 10.0.0.1:6379
+  kvorum restore s3://bucket/kvorum --at '2026-03-14 09:26 UTC' --node 10.0.1.1:6379
+  kvorum restore s3://bucket/kvorum --at '15 minutes ago' --rdb earlier.rdb
+
+Without --at, --mark or --before-flush, the newest restorable point is restored.
+The target is a server or a cluster of any shape. It answers LOADING to other clients until the restore is complete.
+If the restore is interrupted, repeat it, or give up with --abort.
+Exit codes: 0 if everything was restored, 1 if not, 2 on a usage error.";
+
+const URL: &str = "The archive: file:///DIRECTORY or s3://BUCKET/PREFIX";
+
+fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+fn work_dir() -> Arg {
+    Arg::new("work-dir")
+        .long("work-dir")
+        .value_name("DIR")
+        .value_parser(ValueParser::path_buf())
+        .help("Where the replay keeps its files [default: TMPDIR]")
+}
+
+/// A subcommand that is sent to one node.
+fn asking(name: &'static str, about: &'static str) -> Command {
+    let node = Arg::new("node").long("node").value_name("HOST:PORT").env("KVORUM_NODE").default_value("127.0.0.1:6379");
+    Command::new(name).about(about).arg(node.help("The server, or any node of the cluster"))
+}
+
+/// A subcommand that reads the archive.
+fn reading(name: &'static str, about: &'static str) -> Command {
+    let url = Arg::new("url").value_name("URL").help(format!("{URL} [default: the backup-url of --node]"));
+    asking(name, about).arg(url).args(Storage::arguments())
+}
+
+/// `kvorum backup`
+pub(in crate::cli) fn backup_command() -> Command {
+    let name = Arg::new("name").value_name("NAME").required(true).help("The name, for 'kvorum restore --mark'");
+    Command::new("backup")
+        .about("Takes, lists and verifies backups of a server or a cluster")
+        .after_help(BACKUP_AFTER)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .args(Credentials::arguments())
+        .subcommands([
+            asking("now", "Takes a full backup").arg(flag("no-wait", "Return without waiting for it to finish")),
+            asking("mark", "Names the present instant, and waits until it is restorable").arg(name),
+            asking("status", "Shows whether backups work, and the age of the newest restorable point"),
+            reading("list", "Lists the restorable times, full backups and marks").arg(flag("json", "Print JSON")),
+            reading("verify", "Checks that no object of the archive is damaged or missing")
+                .args([flag("replay", "Also replay the logs, and compare the results with later images"), work_dir()]),
+        ])
+}
+
+/// `kvorum restore`. Its target is never a default, and never comes from the environment.
+pub(in crate::cli) fn restore_command() -> Command {
+    let option = |name: &'static str, value: &'static str, help: &'static str| {
+        Arg::new(name).long(name).value_name(value).help(help)
+    };
+    let of_node = |name, help| flag(name, help).conflicts_with("rdb");
+    let at = option("at", "TIME", "The last point at or before a time: '2026-03-14 10:26:53 +01:00', '15 minutes ago'");
+    let abort = flag("abort", "Delete what an interrupted restore has loaded, and open the target");
+    Command::new("restore")
+        .about("Restores a backup into a server, a cluster or an RDB file")
+        .after_help(RESTORE_AFTER)
+        .args([
+            Arg::new("url").value_name("URL").required_unless_present("abort").help(URL),
+            at.value_parser(|text: &str| time::parse(text, clock::now())),
+            option("mark", "NAME", "The newest mark of this name"),
+            flag("before-flush", "The instant before the last FLUSHALL, FLUSHDB or SWAPDB"),
+            option("node", "HOST:PORT", "Restore into this server, or into the cluster of this node"),
+            option("rdb", "FILE", "Write an RDB file").value_parser(ValueParser::path_buf()),
+            of_node("replace", "Delete the target's keys if it is not empty"),
+            of_node("keep-users", "Leave the target's users as they are"),
+            of_node("keep-settings", "Leave the target's settings as they are"),
+            flag("shift-expiry", "Give keys and hash fields the time to live that they had at the restored instant"),
+            flag("dry-run", "Show which instant would be restored, and change nothing"),
+            abort.conflicts_with_all(["rdb", "dry-run"]),
+            work_dir(),
+        ])
+        .group(ArgGroup::new("point").args(["at", "mark", "before-flush"]))
+        .group(ArgGroup::new("destination").args(["node", "rdb"]).required(true))
+        .args(Credentials::arguments())
+        .args(Storage::arguments())
+}
+
+fn node_of(matches: &ArgMatches) -> Node {
+    let address = matches.get_one::<String>("node").cloned().expect("it is required or has a default");
+    Node { address, credentials: Credentials::of(matches) }
+}
+
+fn work_dir_of(matches: &ArgMatches) -> PathBuf {
+    matches.get_one::<PathBuf>("work-dir").cloned().unwrap_or_else(std::env::temp_dir)
+}
+
+/// What a `backup` asks for.
+pub(in crate::cli) fn backup_options(matches: &ArgMatches) -> BackupOptions {
+    let (name, matches) = matches.subcommand().expect("clap insists on a subcommand");
+    let node = node_of(matches);
+    BackupOptions(match name {
+        "now" => BackupCommand::Now { node, waits: !matches.get_flag("no-wait") },
+        "mark" => {
+            BackupCommand::Mark { node, name: matches.get_one::<String>("name").cloned().expect("it is required") }
+        }
+        "status" => BackupCommand::Status { node },
+        "list" => BackupCommand::List { storage: Storage::of(matches, Some(node)), json: matches.get_flag("json") },
+        "verify" => BackupCommand::Verify {
+            storage: Storage::of(matches, Some(node)),
+            replays: matches.get_flag("replay"),
+            work_dir: work_dir_of(matches),
+        },
+        _ => unreachable!("clap knows no other subcommand"),
+    })
+}
+
+/// What a `restore` asks for.
+pub(in crate::cli) fn restore_options(matches: &ArgMatches) -> BackupOptions {
+    if matches.get_flag("abort") {
+        return BackupOptions(BackupCommand::Abort { node: node_of(matches) });
+    }
+    let point = match (matches.get_one::<UnixMs>("at"), matches.get_one::<String>("mark")) {
+        (Some(time), _) => Target::At(*time),
+        (_, Some(name)) => Target::Named(name.clone()),
+        _ if matches.get_flag("before-flush") => Target::BeforeFlush,
+        _ => Target::Latest,
+    };
+    let file = matches.get_one::<PathBuf>("rdb").cloned();
+    BackupOptions(BackupCommand::Restore(Box::new(Restore {
+        storage: Storage::of(matches, None),
+        point,
+        destination: file.map_or_else(|| Destination::Node(node_of(matches)), Destination::File),
+        work_dir: work_dir_of(matches),
+        replaces: matches.get_flag("replace"),
+        keeps_users: matches.get_flag("keep-users"),
+        keeps_settings: matches.get_flag("keep-settings"),
+        shifts_expiry: matches.get_flag("shift-expiry"),
+        is_dry_run: matches.get_flag("dry-run"),
+    })))
+}

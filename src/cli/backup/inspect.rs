@@ -1,0 +1,105 @@
+//! `kvorum backup list` and `verify`.
+
+use std::path::PathBuf;
+
+use anyhow::bail;
+use serde_json::{Value, json};
+
+use super::storage::{Storage, work_directory};
+use crate::backup::{Catalog, Chain, Label, Manifest, Mark, utc};
+use crate::cli::progress::StatusLine;
+use crate::server::restore::verify_replay;
+use crate::types::{UnixMs, human, text};
+
+/// What a label says, for people.
+pub(super) fn describe(label: &Label) -> String {
+    let described = match label {
+        Label::Named(name) => format!("mark '{name}'"),
+        Label::BeforeFlush { command, user } => format!("before {command} by user '{user}'"),
+    };
+    text::one_line(described).to_string()
+}
+
+/// Lists what can be restored.
+pub(super) fn list(storage: &Storage, json: bool) -> anyhow::Result<String> {
+    let (runtime, archive) = storage.open()?;
+    let catalog = runtime.block_on(archive.catalog())?;
+    Ok(if json { format!("{}\n", as_json(archive.url(), &catalog)) } else { as_text(archive.url(), &catalog) })
+}
+
+fn as_text(url: &str, catalog: &Catalog) -> String {
+    let mut lines = vec![format!("archive {url}")];
+    let ranges: Vec<_> = catalog.chains.iter().filter_map(|chain| chain.restorable).collect();
+    lines.extend(ranges.iter().map(|&(first, last)| format!("restorable from {} to {}", utc(first), utc(last))));
+    lines.extend(ranges.is_empty().then(|| "nothing is restorable yet: no full backup is complete".to_owned()));
+    lines.extend(catalog.gaps().into_iter().map(|(first, last)| format!("gap from {} to {}", utc(first), utc(last))));
+    let mut events = Vec::new();
+    for chain in &catalog.chains {
+        let full = |it: &Manifest| format!("full backup: {} shards, {}", it.images.len(), human::bytes(it.bytes));
+        events.extend(chain.fulls.iter().map(|it| (it.mark.time, full(it))));
+        events.extend(chain.labelled.iter().filter_map(|mark| Some((mark.time, describe(mark.label.as_ref()?)))));
+        events.extend(chain.broken.iter().map(|it| (it.time, format!("archiving was interrupted: {}", it.reason))));
+    }
+    events.sort();
+    if !events.is_empty() {
+        lines.push(String::new());
+        let rows = events.into_iter().map(|(time, event)| [utc(time), event]);
+        lines.push(human::table(["TIME", "EVENT"], rows).trim_end().to_owned());
+    }
+    lines.join("\n") + "\n"
+}
+
+fn as_json(url: &str, catalog: &Catalog) -> Value {
+    let range = |(first, last): (UnixMs, UnixMs)| json!({ "from_ms": first.0, "to_ms": last.0 });
+    let full = |it: &Manifest| json!({ "started_ms": it.started.0, "time_ms": it.mark.time.0, "shards": it.images.len(), "bytes": it.bytes });
+    let chain = |chain: &Chain| {
+        let mark = |mark: &Mark| {
+            let (name, command, user) = match &mark.label {
+                Some(Label::Named(name)) => (Some(name), None, None),
+                Some(Label::BeforeFlush { command, user }) => (None, Some(command), Some(user)),
+                None => (None, None, None),
+            };
+            json!({ "time_ms": mark.time.0, "name": name, "before": command, "user": user })
+        };
+        json!({
+            "id": chain.id.to_string(),
+            "restorable": chain.restorable.map(range),
+            "full_backups": chain.fulls.iter().map(full).collect::<Value>(),
+            "marks": chain.labelled.iter().map(mark).collect::<Value>(),
+            "break": chain.broken.as_ref().map(|it| json!({ "time_ms": it.time.0, "reason": it.reason })),
+        })
+    };
+    json!({
+        "url": url,
+        "id": catalog.id.to_string(),
+        "chains": catalog.chains.iter().map(chain).collect::<Value>(),
+        "gaps": catalog.gaps().into_iter().map(range).collect::<Value>(),
+    })
+}
+
+/// Checks every object, and with a work directory also that the logs lead from each image to the next.
+pub(super) fn verify(storage: &Storage, work_dir: Option<&PathBuf>) -> anyhow::Result<String> {
+    let (runtime, archive) = storage.open()?;
+    let work = work_dir.map(|parent| work_directory(parent)).transpose()?;
+    let line = StatusLine::begin();
+    let progress = |done, total| line.show(format_args!("read {} of {}", human::bytes(done), human::bytes(total)));
+    let verified = runtime.block_on(archive.verify(progress))?;
+    if !verified.problems.is_empty() {
+        let mut problems: Vec<_> = verified.problems.iter().map(|it| text::one_line(it).to_string()).collect();
+        problems.extend((verified.more_problems > 0).then(|| format!("and {} more", verified.more_problems)));
+        bail!("the archive is damaged:\n  {}", problems.join("\n  "));
+    }
+    if runtime.block_on(archive.catalog())?.chains.iter().all(|chain| chain.restorable.is_none()) {
+        bail!("nothing is restorable: no full backup is complete");
+    }
+    let mut lines = vec![format!("verified {} objects, {}", verified.objects, human::bytes(verified.bytes))];
+    if let Some(work) = work {
+        let replayed = runtime.block_on(verify_replay(&archive, work.path(), &|progress| line.show(progress)))?;
+        lines.push(format!(
+            "replayed {} log entries; {} images match their replay",
+            replayed.entries, replayed.compared
+        ));
+        lines.extend(replayed.warnings.iter().map(|warning| format!("warning: {warning}")));
+    }
+    Ok(lines.join("\n") + "\n")
+}

@@ -1,0 +1,54 @@
+//! `kvorum backup …` and `kvorum restore`.
+//!
+//! `now`, `mark` and `status` ask a node. The others read the archive themselves, so they work when the cluster is gone.
+
+mod arguments;
+mod inspect;
+mod orders;
+mod restore;
+mod storage;
+mod target;
+mod time;
+
+use std::path::PathBuf;
+
+pub(super) use self::arguments::{backup_command, backup_options, restore_command, restore_options};
+use self::restore::Restore;
+use self::storage::Storage;
+use super::{EXIT_OK, Node};
+
+/// A command line of `kvorum backup` or `kvorum restore`.
+#[derive(Debug)]
+pub struct BackupOptions(BackupCommand);
+
+#[derive(Debug)]
+enum BackupCommand {
+    Now { node: Node, waits: bool },
+    Mark { node: Node, name: String },
+    Status { node: Node },
+    List { storage: Storage, json: bool },
+    Verify { storage: Storage, replays: bool, work_dir: PathBuf },
+    Restore(Box<Restore>),
+    Abort { node: Node },
+}
+
+impl BackupOptions {
+    /// Does what is asked for; answers what to print, and the exit code.
+    ///
+    /// # Errors
+    /// When a node or the storage fails or refuses, or the archive is damaged.
+    pub fn execute(&self) -> anyhow::Result<(String, u8)> {
+        let done = match &self.0 {
+            BackupCommand::Now { node, waits } => orders::now(node, *waits),
+            BackupCommand::Mark { node, name } => orders::mark(node, name),
+            BackupCommand::Status { node } => return orders::status(node),
+            BackupCommand::List { storage, json } => inspect::list(storage, *json),
+            BackupCommand::Verify { storage, replays, work_dir } => {
+                inspect::verify(storage, replays.then_some(work_dir))
+            }
+            BackupCommand::Restore(restore) => restore.execute(),
+            BackupCommand::Abort { node } => target::abort(node),
+        };
+        Ok((done?, EXIT_OK))
+    }
+}

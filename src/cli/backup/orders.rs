@@ -1,0 +1,116 @@
+//! `kvorum backup now`, `mark` and `status`: the subcommands of BACKUP, sent to any node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail, ensure};
+
+use crate::backup::utc;
+use crate::cli::progress::StatusLine;
+use crate::cli::{AdminError, Connection, EXIT_OK, EXIT_UNHEALTHY, Node};
+use crate::clock;
+use crate::resp::client::Value;
+use crate::types::{UnixMs, human};
+
+/// How long a node may take to answer. It answers `BACKUP MARK` only when the mark is restorable.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
+/// How often a running backup is looked at.
+const LOOK: Duration = Duration::from_millis(100);
+/// How long a backup is waited for while its storage fails.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(120);
+
+const GOES_ON: &str = "the backup goes on without this program; see 'kvorum backup status'";
+
+/// The reply to `BACKUP STATUS`.
+struct Status(BTreeMap<String, String>);
+
+impl Status {
+    fn of(connection: &mut Connection) -> Result<Self, AdminError> {
+        match connection.call(&["BACKUP", "STATUS"])? {
+            Value::Array(flat) => Ok(Self(flat.chunks_exact(2).map(|pair| (pair[0].text(), pair[1].text())).collect())),
+            _ => Err(connection.strange("the reply to BACKUP STATUS is not an array")),
+        }
+    }
+
+    fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        self.text(name).parse().unwrap_or(0)
+    }
+
+    fn progress(&self) -> String {
+        let (done, all) = (self.number("running_shards_done"), self.number("running_shards"));
+        match self.text("storage_error") {
+            "" if self.number("running_id") == 0 => "waiting for the backup to start".to_owned(),
+            "" if self.text("running_phase") == "log" => "archiving the log behind the images".to_owned(),
+            "" => format!("images of {done} of {all} shards, {}", human::bytes(self.number("running_bytes"))),
+            error => format!("retrying: {error}"),
+        }
+    }
+}
+
+fn open(node: &Node) -> Result<Connection, AdminError> {
+    Connection::open(&node.address, &node.credentials, ANSWER_TIMEOUT)
+}
+
+/// Sends a subcommand that answers a time.
+fn order(connection: &mut Connection, args: &[&str]) -> Result<u64, AdminError> {
+    let reply = connection.call(&[&["BACKUP"], args].concat())?;
+    reply.text().parse().map_err(|_| connection.strange("the reply to BACKUP is not a time"))
+}
+
+fn shown(time_ms: u64) -> String {
+    utc(UnixMs(i64::try_from(time_ms).unwrap_or(i64::MAX)))
+}
+
+/// The URL that a node archives to.
+pub(super) fn url(node: &Node) -> anyhow::Result<String> {
+    let status = Status::of(&mut open(node)?)?;
+    ensure!(!status.text("url").is_empty(), "{} has no backup-url", node.address);
+    Ok(status.text("url").to_owned())
+}
+
+/// Takes a full backup.
+pub(super) fn now(node: &Node, waits: bool) -> anyhow::Result<String> {
+    let mut connection = open(node)?;
+    let id = order(&mut connection, &["NOW"])?;
+    if !waits {
+        return Ok(format!("requested the full backup of {}\n", shown(id)));
+    }
+    let (line, begun) = (StatusLine::begin(), clock::instant());
+    let mut worked = begun;
+    loop {
+        let status = Status::of(&mut connection).map_err(|error| anyhow!("{error}; {GOES_ON}"))?;
+        if status.number("last_full_id") >= id {
+            let (bytes, url) = (human::bytes(status.number("last_full_bytes")), status.text("url"));
+            let (started, elapsed) = (shown(status.number("last_full_id")), begun.elapsed().as_secs_f64());
+            return Ok(format!(
+                "full backup of {started} is complete: {bytes} in {url}, {}\n",
+                human::duration(elapsed)
+            ));
+        }
+        ensure!(status.number("last_failed_id") < id, "the backup failed: {}", status.text("last_failure"));
+        match status.text("storage_error") {
+            "" => worked = clock::instant(),
+            error if worked.elapsed() > STORAGE_TIMEOUT => bail!("the storage keeps failing: {error}; {GOES_ON}"),
+            _ => {}
+        }
+        line.show(status.progress());
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// Names the present instant.
+pub(super) fn mark(node: &Node, name: &str) -> anyhow::Result<String> {
+    let time = order(&mut open(node)?, &["MARK", name])?;
+    Ok(format!("mark '{name}' is restorable: {}\n", shown(time)))
+}
+
+/// The state of backups for people. The exit code says whether they work.
+pub(super) fn status(node: &Node) -> anyhow::Result<(String, u8)> {
+    let mut connection = open(node)?;
+    let code = if Status::of(&mut connection)?.text("state") == "ok" { EXIT_OK } else { EXIT_UNHEALTHY };
+    Ok((format!("{}\n", connection.call(&["BACKUP", "STATUS", "TEXT"])?.text().trim_end()), code))
+}

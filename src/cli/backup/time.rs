@@ -1,0 +1,142 @@
+//! Instants as people write them. A time without a zone is refused: a guess could be hours off.
+
+use x509_cert::der::DateTime;
+
+use crate::types::UnixMs;
+
+const FORMS: &str = "expected a time such as '2026-03-14 09:26:53 UTC', '2026-03-14T10:26:53.5+01:00', '15 minutes ago' \
+                     or '@1773480413'";
+const NO_ZONE: &str = "the time has no zone; add UTC, or an offset such as +01:00";
+const UNITS: [(&[&str], i64); 4] = [
+    (&["s", "sec", "secs", "second", "seconds"], 1000),
+    (&["m", "min", "mins", "minute", "minutes"], 60_000),
+    (&["h", "hour", "hours"], 3_600_000),
+    (&["d", "day", "days"], 86_400_000),
+];
+
+/// Reads a date and time with a zone, a time before `now`, or Unix seconds after an `@`.
+pub(super) fn parse(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
+    let text = text.trim().to_ascii_lowercase();
+    if let Some(seconds) = text.strip_prefix('@') {
+        return milliseconds(seconds).map(UnixMs).ok_or(FORMS);
+    }
+    if let Some(span) = text.strip_suffix("ago") {
+        return span_ms(span).and_then(|ms| now.0.checked_sub(ms)).map(UnixMs).ok_or(FORMS);
+    }
+    let (date, rest) = text.split_once(['t', ' ']).ok_or(FORMS)?;
+    let (clock, zone) = split_number(rest.trim_start(), ":.");
+    let local_ms = local_ms(date, clock).ok_or(FORMS)?;
+    match zone.trim() {
+        "" => Err(NO_ZONE),
+        zone => offset_ms(zone)
+            .map(|offset| UnixMs(local_ms - offset))
+            .ok_or("the zone must be UTC, Z, or an offset such as +01:00"),
+    }
+}
+
+/// Splits behind the leading digits and separators.
+fn split_number<'t>(text: &'t str, separators: &str) -> (&'t str, &'t str) {
+    text.split_at(text.find(|it: char| !it.is_ascii_digit() && !separators.contains(it)).unwrap_or(text.len()))
+}
+
+fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
+    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
+}
+
+/// Seconds with an optional fraction, rounded down.
+fn milliseconds(seconds: &str) -> Option<i64> {
+    let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
+    number::<u128>(fraction)?;
+    number::<i64>(whole)?.checked_mul(1000)?.checked_add(number(&format!("{fraction:0<3.3}"))?)
+}
+
+/// A length of time such as `1h 30m`.
+fn span_ms(text: &str) -> Option<i64> {
+    let (mut rest, mut sum) = (text.trim(), None);
+    while !rest.is_empty() {
+        let (count, tail) = split_number(rest, "");
+        let tail = tail.trim_start();
+        let (unit, tail) = tail.split_at(tail.find(|it: char| !it.is_ascii_alphabetic()).unwrap_or(tail.len()));
+        let (_, unit_ms) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
+        sum = Some(number::<i64>(count)?.checked_mul(*unit_ms)?.checked_add(sum.unwrap_or(0))?);
+        rest = tail.trim_start();
+    }
+    sum
+}
+
+fn local_ms(date: &str, clock: &str) -> Option<i64> {
+    let [year, month, day] = date.split('-').collect::<Vec<_>>()[..] else { return None };
+    let (hour, minute, ms) = match clock.split(':').collect::<Vec<_>>()[..] {
+        [hour, minute] => (hour, minute, 0),
+        [hour, minute, seconds] => (hour, minute, milliseconds(seconds).filter(|&ms| ms < 60_000)?),
+        _ => return None,
+    };
+    let date = DateTime::new(number(year)?, number(month)?, number(day)?, number(hour)?, number(minute)?, 0).ok()?;
+    Some(i64::try_from(date.unix_duration().as_millis()).ok()? + ms)
+}
+
+fn offset_ms(zone: &str) -> Option<i64> {
+    if ["z", "utc", "gmt"].contains(&zone) {
+        return Some(0);
+    }
+    let (sign, digits) = zone.strip_prefix('+').map(|it| (1, it)).or(zone.strip_prefix('-').map(|it| (-1, it)))?;
+    let (hours, minutes) = match digits.split_once(':') {
+        Some(parts) => parts,
+        None if digits.len() == 4 => digits.split_at_checked(2)?,
+        None => (digits, "0"),
+    };
+    let (hours, minutes): (i64, i64) = (number(hours)?, number(minutes)?);
+    (hours < 24 && minutes < 60).then(|| sign * (hours * 60 + minutes) * 60_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIME: UnixMs = UnixMs(1_773_480_413_000);
+
+    #[test]
+    fn all_forms_name_the_same_instant() {
+        for text in [
+            "2026-03-14T09:26:53Z",
+            " 2026-03-14 09:26:53 utc ",
+            "2026-03-14t10:26:53.0009+01:00",
+            "2026-03-14 14:56:53 +0530",
+            "2026-03-13 23:26:53 -10",
+            "@1773480413",
+            "90 minutes ago",
+            "1h30m ago",
+        ] {
+            assert_eq!(parse(text, UnixMs(TIME.0 + 5_400_000)), Ok(TIME), "{text}");
+        }
+        assert_eq!(parse("2026-03-14 09:26 UTC", TIME), Ok(UnixMs(TIME.0 - 53_000)));
+        assert_eq!(parse("@1773480413.5", TIME), Ok(UnixMs(TIME.0 + 500)));
+    }
+
+    #[test]
+    fn what_is_printed_is_read_back() {
+        let time = UnixMs(TIME.0 + 7);
+        assert_eq!(parse(&crate::backup::utc(time), TIME), Ok(time));
+    }
+
+    #[test]
+    fn doubtful_times_are_refused() {
+        assert_eq!(parse("2026-03-14 09:26:53", TIME), Err(NO_ZONE));
+        for text in [
+            "",
+            "ago",
+            "5 ago",
+            "1773480413",
+            "2026-03-14",
+            "2026-02-30 09:26 UTC",
+            "2026-03-14 24:00 UTC",
+            "2026-03-14 09:26:61 UTC",
+            "2026-03-14 09:26 CET",
+            "2026-03-14 09:26 +25:00",
+            "2026-03-14 09:26 +1é0",
+            "9999999999999999 days ago",
+        ] {
+            assert!(parse(text, TIME).is_err(), "{text}");
+        }
+    }
+}
