@@ -292,6 +292,11 @@ differential-cluster: setup build ## the same on three nodes with four shards an
 faults-transactions: setup build ## transactions across shards under faults (TRANSACTION_ROUNDS=300), and planted defects
 	KVORUM_ROUNDS=$(TRANSACTION_ROUNDS) $(PYTEST) tests/system/test_atomicity.py -s $(ARGS)
 
+.PHONY: faults-backup
+BACKUP_MARKS ?= 100
+faults-backup: setup build ## restore random marks of fault rounds into other shapes (BACKUP_MARKS=100)
+	KVORUM_MARKS=$(BACKUP_MARKS) $(PYTEST) tests/system/test_backup_faults.py -s --timeout 1800 $(ARGS)
+
 .PHONY: random
 random: setup build ## every command with random arguments, on three engines side by side (RANDOM_SECONDS=1800)
 	tests/robustness/random_commands --seconds $(RANDOM_SECONDS) $(ARGS)
