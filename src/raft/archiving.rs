@@ -1,11 +1,41 @@
-//! A group's part in backups: it purges no entry that the archive lacks, and names the entry at which its state is frozen.
+//! A group's part in backups: it pauses for marks, purges no entry that the archive lacks, and names the entry at which its state is frozen.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::time::Duration;
 
 use super::blocking::blocking;
 use super::group::{Group, SnapshotError};
+use super::lease::Gate;
 use super::types::LogId;
 use crate::types::LogIndex;
+
+impl Gate {
+    fn leader_position(&self) -> Option<(u64, LogIndex)> {
+        let term = self.leader_term.load(Acquire);
+        // An open gate has applied an entry of its term, and terms do not come back. So the entry in between is of that term.
+        let index = self.is_open().then(|| self.last_given())??;
+        (self.is_open() && self.leader_term.load(Acquire) == term).then_some((term, index))
+    }
+}
+
+impl Group {
+    /// Gives the state machine no further entry until [`resume`](Self::resume), but at most for `limit`. An entry that is
+    /// being handed over just now may still pass.
+    pub fn hold(&self, limit: Duration) {
+        self.gate().hold.begin(limit);
+    }
+
+    /// Ends a hold.
+    pub fn resume(&self) {
+        self.gate().hold.end();
+    }
+
+    /// The term and index of the newest entry whose effects any client may have seen; `None` unless this node leads with a lease.
+    /// No follower is ahead of it (`notices::told_commit`).
+    pub fn leader_position(&self) -> Option<(u64, LogIndex)> {
+        self.gate().leader_position()
+    }
+}
 
 impl Group {
     /// Lowers the first entry that a purge would keep to the first that the archive lacks. Without room on the disk it does not:

@@ -676,16 +676,6 @@ impl Group {
         member.copies.first_needed(level, last, matched)
     }
 
-    /// Whether a replica is sent a copy or catches up after one, so that the log is to be trimmed again soon.
-    pub fn sends_copies(&self) -> bool {
-        self.member().is_some_and(|member| member.copies.any())
-    }
-
-    /// Whether the log is held for such a replica.
-    pub fn holds_log(&self) -> bool {
-        self.member().is_some_and(|member| member.copies.are_held())
-    }
-
     /// Drops the log up to an entry that a snapshot of this node contains: who lacks any of it needs the snapshot. Backups
     /// hold nothing against it; see [`Group::release`].
     ///

@@ -3,15 +3,12 @@
 //! Reads, proposals and replication go on. A hold ends by itself, and wakes nothing in an idle group.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::Group;
 use super::clock::boottime_ns;
-use super::lease::Gate;
-use crate::types::LogIndex;
 
 /// The hold of one group.
 #[derive(Default)]
@@ -27,11 +24,11 @@ impl Hold {
         self.until_ns.load(Relaxed) != 0
     }
 
-    fn begin(&self, limit: Duration) {
+    pub(super) fn begin(&self, limit: Duration) {
         self.until_ns.store(boottime_ns() + limit.as_nanos() as u64, SeqCst);
     }
 
-    fn end(&self) {
+    pub(super) fn end(&self) {
         self.until_ns.store(0, SeqCst);
         self.ended.notify_waiters();
     }
@@ -44,34 +41,6 @@ impl Hold {
         if left_ns == 0 || tokio::time::timeout(Duration::from_nanos(left_ns), ended).await.is_err() {
             let _ = self.until_ns.compare_exchange(until_ns, 0, SeqCst, SeqCst);
         }
-    }
-}
-
-impl Gate {
-    fn leader_position(&self) -> Option<(u64, LogIndex)> {
-        let term = self.leader_term.load(Acquire);
-        // An open gate has applied an entry of its term, and terms do not come back. So the entry in between is of that term.
-        let index = self.is_open().then(|| self.last_given())??;
-        (self.is_open() && self.leader_term.load(Acquire) == term).then_some((term, index))
-    }
-}
-
-impl Group {
-    /// Gives the state machine no further entry until [`resume`](Self::resume), but at most for `limit`. An entry that is
-    /// being handed over just now may still pass.
-    pub fn hold(&self, limit: Duration) {
-        self.gate().hold.begin(limit);
-    }
-
-    /// Ends a hold.
-    pub fn resume(&self) {
-        self.gate().hold.end();
-    }
-
-    /// The term and index of the newest entry whose effects any client may have seen; `None` unless this node leads with a lease.
-    /// No follower is ahead of it (`notices::told_commit`).
-    pub fn leader_position(&self) -> Option<(u64, LogIndex)> {
-        self.gate().leader_position()
     }
 }
 

@@ -149,6 +149,16 @@ impl Group {
         self.member().map(|member| member.copies.under_way()).unwrap_or_default()
     }
 
+    /// Whether a replica is sent a copy or catches up after one, so that the log is to be trimmed again soon.
+    pub fn sends_copies(&self) -> bool {
+        self.member().is_some_and(|member| member.copies.any())
+    }
+
+    /// Whether the log is held for such a replica.
+    pub fn holds_log(&self) -> bool {
+        self.member().is_some_and(|member| member.copies.are_held())
+    }
+
     /// Makes the first members of a new group: voters, with the addresses of their buses. To be called on one
     /// of them, or on several with the same members. When it returns, they are on disk.
     ///

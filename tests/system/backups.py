@@ -49,7 +49,7 @@ class Archive:
 
 
 def fields(flat):
-    return {name.decode(): it.decode() if isinstance(it, bytes) else it for name, it in zip(flat[::2], flat[1::2])}
+    return {name.decode(): it.decode() if isinstance(it, bytes) else it for name, it in zip(flat[::2], flat[1::2], strict=True)}
 
 
 def backup_status(node):
@@ -65,7 +65,7 @@ READS = {
     "list": lambda client, key: client.call("LRANGE", key, 0, -1),
     "set": lambda client, key: set(client.call("SMEMBERS", key)),
     "zset": lambda client, key: client.call("ZRANGE", key, 0, -1, "WITHSCORES"),
-    "hash": lambda client, key: dict(zip((flat := client.call("HGETALL", key))[::2], flat[1::2])),
+    "hash": lambda client, key: dict(zip((flat := client.call("HGETALL", key))[::2], flat[1::2], strict=True)),
     "stream": lambda client, key: (client.call("XRANGE", key, "-", "+"), client.call("XINFO", "GROUPS", key)),
 }
 

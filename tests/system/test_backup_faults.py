@@ -75,7 +75,7 @@ def check_state(target, workloads, between):
     (earliest, latest), banks = between, 0
     with target.client() as client:
         ledgers = [(ledger, ledger.present(client)) for _, ledger in workloads]
-        for (bank, _), (_, present) in zip(workloads, ledgers):
+        for (bank, _), (_, present) in zip(workloads, ledgers, strict=True):
             balances = [int(it) for key in bank.accounts if (it := client.call("GET", key)) is not None]
             is_opening = not present and set(balances) <= {OPENING_BALANCE}
             if not is_opening and (len(balances), sum(balances)) != (ACCOUNTS, ACCOUNTS * OPENING_BALANCE):

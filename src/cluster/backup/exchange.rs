@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::knowledge::Summary;
 use super::progress::Progress;
 use super::state::Backups;
 use crate::cluster::metadata::state::ClusterState;
@@ -21,8 +21,6 @@ const ROUND: Duration = Duration::from_secs(1);
 const BUSY_ROUND: Duration = Duration::from_millis(100);
 /// A silent node delays a round by no more than this.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long uploads stay urgent after the last request.
-const URGENT: Duration = Duration::from_millis(400);
 
 /// What the coordinator tells all nodes.
 #[derive(Clone, Debug, Default, Encode, Decode)]
@@ -30,17 +28,6 @@ pub(super) struct Overview {
     progress: Progress,
     is_urgent: bool,
     pub(super) summary: Summary,
-}
-
-/// The sum of the nodes' reports.
-#[derive(Clone, Debug, Default, Encode, Decode)]
-pub(super) struct Summary {
-    /// What has been uploaded for the running full backup.
-    pub(super) image_bytes: u64,
-    /// The first node that cannot use the archive, and why.
-    pub(super) storage_problem: Option<String>,
-    /// Why the coordinator's last step has failed.
-    pub(super) job_problem: Option<String>,
 }
 
 /// What a node with a `backup-url` says about itself.
@@ -55,36 +42,6 @@ pub(super) struct Report {
 
 /// The reports of the nodes that have answered; `None` from one without a `backup-url`.
 pub(super) type Reports = BTreeMap<NodeId, Option<Report>>;
-
-/// What this node has heard.
-#[derive(Default)]
-pub(super) struct ExchangeState {
-    summary: Mutex<Summary>,
-    job_problem: Mutex<Option<String>>,
-    urgent_until: Mutex<Option<Instant>>,
-}
-
-impl ExchangeState {
-    pub(super) fn summary(&self) -> Summary {
-        self.summary.lock().clone()
-    }
-
-    /// Returns whether that is news.
-    pub(super) fn note_job_problem(&self, problem: Option<String>) -> bool {
-        let mut known = self.job_problem.lock();
-        std::mem::replace(&mut *known, problem) != *known
-    }
-
-    pub(super) fn is_urgent(&self) -> bool {
-        self.urgent_until.lock().is_some_and(|until| Instant::now() < until)
-    }
-
-    /// Returns whether uploads were urgent already.
-    pub(super) fn hurry(&self) -> bool {
-        let now = Instant::now();
-        self.urgent_until.lock().replace(now + URGENT).is_some_and(|until| now < until)
-    }
-}
 
 impl Backups {
     fn report(&self) -> Report {

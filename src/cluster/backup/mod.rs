@@ -8,6 +8,7 @@
 //! | `options` | the `backup-*` settings |
 //! | `record`, `schedule` | what the metadata holds, and when a full backup is due |
 //! | `progress`, `exchange` | how far the archive has got, and how all nodes learn that |
+//! | `knowledge` | what this node has learned from the storage and the coordinator |
 //! | `state` | what the tasks of one process share |
 //! | `storage` | claims the archive, and checks on each node that it is the right one |
 //! | `archiver` | holds the logs, and uploads segments and images |
@@ -25,6 +26,7 @@ mod archiver;
 mod error;
 mod exchange;
 mod jobs;
+mod knowledge;
 mod marks;
 mod options;
 mod orders;

@@ -7,17 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-use super::archiver::Turns;
 use super::error::BackupError;
-use super::exchange::ExchangeState;
+use super::knowledge::{ExchangeState, StorageState};
 use super::marks::Marks;
 use super::options::Options;
 use super::progress::{ImageDone, Pending, Point, Progress};
 use super::record::{self, FullJob, Record};
-use super::storage::StorageState;
 use crate::backup::{Archive, ChainId, Mark};
 use crate::clock;
 use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
@@ -43,8 +41,26 @@ pub struct Parts {
     /// The node, if the server is one or becomes one.
     pub cluster: OptionalNode,
     /// The metadata and shards of a server that started as a standalone one.
-    pub standalone: Option<(Arc<Metadata>, Vec<Arc<Shard>>)>,
+    pub standalone: Option<Standalone>,
 }
+
+/// Segments that a node has in memory at a time.
+const SEGMENTS_AT_ONCE: usize = 2;
+
+/// The bounds that the shards of a node share.
+pub(super) struct Turns {
+    pub(super) segments: Semaphore,
+    pub(super) image: Semaphore,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self { segments: Semaphore::new(SEGMENTS_AT_ONCE), image: Semaphore::new(1) }
+    }
+}
+
+/// The metadata and shards of a standalone server.
+type Standalone = (Arc<Metadata>, Vec<Arc<Shard>>);
 
 /// This process's part in backups.
 pub struct Backups {
@@ -60,7 +76,7 @@ pub struct Backups {
     pub log: Arc<SharedLog>,
     cluster: OptionalNode,
     /// Given up at a conversion, after which replicas may leave this node.
-    standalone: Mutex<Option<(Arc<Metadata>, Vec<Arc<Shard>>)>>,
+    standalone: Mutex<Option<Standalone>>,
     /// The record, and the epoch at which it was read.
     cached: Mutex<(u64, Option<Arc<Record>>)>,
     progress: Mutex<(Progress, Pending)>,

@@ -5,15 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::error::BackupError;
+use super::knowledge::Found;
 use super::record::Record;
 use super::state::Backups;
 use crate::backup::ArchiveId;
 use crate::clock;
-use crate::types::UnixMs;
 
 /// The time between two checks is the upload interval, within these bounds. After a failure it is the lower one.
 const CHECK_MIN: Duration = Duration::from_secs(1);
@@ -21,42 +20,6 @@ const CHECK_MAX: Duration = Duration::from_secs(60);
 /// A check that takes longer has failed, whatever retries are left.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(200);
-
-/// What the `id` object said when it was last read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Found {
-    Own,
-    Missing,
-    Foreign(ArchiveId),
-}
-
-/// What this node knows about the storage.
-#[derive(Default)]
-pub(super) struct StorageState {
-    /// With the `since` of the record for which it was read.
-    found: Mutex<Option<(UnixMs, Found)>>,
-    check_error: Mutex<Option<String>>,
-    /// The error of the last upload or listing, and when that was.
-    call_error: Mutex<Option<(String, Instant)>>,
-}
-
-impl StorageState {
-    fn found(&self, record: &Record) -> Option<Found> {
-        self.found.lock().filter(|(since, _)| *since == record.since).map(|(_, found)| found)
-    }
-
-    pub(super) fn is_verified(&self, record: &Record) -> bool {
-        record.is_claimed && self.found(record) == Some(Found::Own)
-    }
-
-    pub(super) fn is_missing(&self) -> bool {
-        matches!(*self.found.lock(), Some((_, Found::Missing)))
-    }
-
-    pub(super) fn note(&self, error: Option<String>) {
-        *self.call_error.lock() = error.map(|error| (error, Instant::now()));
-    }
-}
 
 impl Backups {
     /// Whether this node has found the cluster's archive, and can reach it.

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -36,8 +35,6 @@ pub(super) use peers::serve;
 
 /// A segment is uploaded before its interval has passed when it has so many bytes. Only a single entry makes it larger.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// Segments that a node has in memory at a time.
-const SEGMENTS_AT_ONCE: usize = 2;
 /// The pause between two looks at the shards, which wake none of them.
 const TICK: Duration = Duration::from_millis(50);
 /// The pause after a failure.
@@ -75,18 +72,6 @@ enum End {
     At(EntryId),
     /// They cannot be continued, for this reason.
     Broken(String),
-}
-
-/// The bounds that the shards of a node share.
-pub(super) struct Turns {
-    segments: Semaphore,
-    image: Semaphore,
-}
-
-impl Default for Turns {
-    fn default() -> Self {
-        Self { segments: Semaphore::new(SEGMENTS_AT_ONCE), image: Semaphore::new(1) }
-    }
 }
 
 /// Archives one shard into one chain, during one term.

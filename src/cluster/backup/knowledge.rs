@@ -1,0 +1,91 @@
+//! What a node has learned from the storage (`storage`) and from the coordinator (`exchange`).
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::record::Record;
+use crate::backup::ArchiveId;
+use crate::codec::{Decode, Encode};
+use crate::types::UnixMs;
+
+/// How long uploads stay urgent after the last request.
+const URGENT: Duration = Duration::from_millis(400);
+
+/// What the `id` object said when it was last read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    Own,
+    Missing,
+    Foreign(ArchiveId),
+}
+
+/// What this node knows about the storage.
+#[derive(Default)]
+pub(super) struct StorageState {
+    /// With the `since` of the record for which it was read.
+    pub(super) found: Mutex<Option<(UnixMs, Found)>>,
+    pub(super) check_error: Mutex<Option<String>>,
+    /// The error of the last upload or listing, and when that was.
+    pub(super) call_error: Mutex<Option<(String, Instant)>>,
+}
+
+impl StorageState {
+    pub(super) fn found(&self, record: &Record) -> Option<Found> {
+        self.found.lock().filter(|(since, _)| *since == record.since).map(|(_, found)| found)
+    }
+
+    pub(super) fn is_verified(&self, record: &Record) -> bool {
+        record.is_claimed && self.found(record) == Some(Found::Own)
+    }
+
+    pub(super) fn is_missing(&self) -> bool {
+        matches!(*self.found.lock(), Some((_, Found::Missing)))
+    }
+
+    pub(super) fn note(&self, error: Option<String>) {
+        *self.call_error.lock() = error.map(|error| (error, Instant::now()));
+    }
+}
+
+/// The sum of the nodes' reports.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(super) struct Summary {
+    /// What has been uploaded for the running full backup.
+    pub(super) image_bytes: u64,
+    /// The first node that cannot use the archive, and why.
+    pub(super) storage_problem: Option<String>,
+    /// Why the coordinator's last step has failed.
+    pub(super) job_problem: Option<String>,
+}
+
+/// What this node has heard.
+#[derive(Default)]
+pub(super) struct ExchangeState {
+    pub(super) summary: Mutex<Summary>,
+    pub(super) job_problem: Mutex<Option<String>>,
+    urgent_until: Mutex<Option<Instant>>,
+}
+
+impl ExchangeState {
+    pub(super) fn summary(&self) -> Summary {
+        self.summary.lock().clone()
+    }
+
+    /// Returns whether that is news.
+    pub(super) fn note_job_problem(&self, problem: Option<String>) -> bool {
+        let mut known = self.job_problem.lock();
+        std::mem::replace(&mut *known, problem) != *known
+    }
+
+    pub(super) fn is_urgent(&self) -> bool {
+        self.urgent_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns whether uploads were urgent already.
+    pub(super) fn hurry(&self) -> bool {
+        let now = Instant::now();
+        self.urgent_until.lock().replace(now + URGENT).is_some_and(|until| now < until)
+    }
+}
