@@ -119,7 +119,8 @@ fn every_setting_round_trips_another_value() {
         };
         let settings = Settings::with(&[(spec.name, &other)]).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(settings.get(spec.setting), other, "{}", spec.name);
-        let shown = if spec.name == "users" { "(redacted)" } else { &other };
+        let is_secret = ["users", "backup-s3-access-key-id", "backup-s3-secret-access-key"].contains(&spec.name);
+        let shown = if is_secret { "(redacted)" } else { &other };
         assert_eq!(value(&settings, spec.name), shown, "{}", spec.name);
     }
 }
