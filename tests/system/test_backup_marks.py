@@ -13,71 +13,48 @@ RARE = {"backup-mark-interval-ms": 60000}
 
 def start(request, shape, settings):
     if shape == "cluster":
-        nodes = request.getfixturevalue("cluster")(
-            nodes=3, shards=3, settings=settings
-        ).nodes
+        nodes = request.getfixturevalue("cluster")(nodes=3, shards=3, settings=settings).nodes
         wait_healthy(nodes[0])
     else:
         nodes = [request.getfixturevalue("server")({**settings, "shards": shape})]
     wait_for_full_backup(nodes[0])
     for node in nodes:
-        wait_until(
-            "the node writes to the chain",
-            lambda node=node: backup_status(node)["state"] == "ok",
-        )
+        wait_until("the node writes to the chain", lambda node=node: backup_status(node)["state"] == "ok")
     return nodes
 
 
 def values(node):
-    return {
-        (db, key.decode()): value.decode()
-        for (db, key), (value, _) in contents(node).items()
-    }
+    return {(db, key.decode()): value.decode() for (db, key), (value, _) in contents(node).items()}
 
 
 def flush_labels(archive):
-    return [
-        mark
-        for chain in archive.list()["chains"]
-        for mark in chain["marks"]
-        if mark["before"]
-    ]
+    return [mark for chain in archive.list()["chains"] for mark in chain["marks"] if mark["before"]]
 
 
-def flush_in_pipeline(archive, node, flush, value):
-    """Returns the data before the flush. It tries again if the flush got no mark in time, as on an overloaded machine."""
-    labels = len(flush_labels(archive))
-    for _ in range(3):
-        expected = values(node) | {(0, f"key{key}"): str(value) for key in range(20)}
-        with node.client() as client:
-            writes = [("SET", f"key{key}", value) for key in range(20)]
-            replies = client.pipeline([*writes, *flush, ("SET", "later", value)])
-        assert not any(isinstance(reply, ReplyError) for reply in replies), replies
-        assert node.call("GET", "key0") is None
-        # This mark returns when all before it can be restored.
-        archive.mark(node, "after")
-        if len(flush_labels(archive)) > labels:
-            return expected
-    pytest.fail(f"no mark before {flush}")
+def before_flush(archive, source, target):
+    # This mark returns when all before it can be restored.
+    archive.mark(source, "after")
+    archive.restore(target, "--before-flush", "--replace")
+    return values(target)
 
 
 @pytest.mark.parametrize("shape", [1, 4, "cluster"])
-def test_mark_has_the_pipeline_before_a_flush_and_nothing_after(
-    request, server, tmp_path, shape
-):
+@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
+def test_mark_has_the_pipeline_before_a_flush_and_nothing_after(request, server, tmp_path, shape):
     archive, target = Archive(tmp_path), server()
     nodes = start(request, shape, {**archive.settings, **RARE})
-    flushes = [
-        [("FLUSHALL",)],
-        [("MULTI",), ("SET", "queued", "x"), ("FLUSHDB",), ("EXEC",)],
-        [("FLUSHDB", "ASYNC")],
-    ]
+    flushes = [[("FLUSHALL",)], [("MULTI",), ("SET", "queued", "x"), ("FLUSHDB",), ("EXEC",)], [("FLUSHDB", "ASYNC")]]
     if shape == 1:
         flushes.append([("SWAPDB", 0, 1)])
     for number, flush in enumerate(flushes):
-        expected = flush_in_pipeline(archive, nodes[number % len(nodes)], flush, number)
-        archive.restore(target, "--before-flush", "--replace")
-        assert values(target) == expected, flush
+        node = nodes[number % len(nodes)]
+        expected = values(node) | {(0, f"key{key}"): str(number) for key in range(20)}
+        with node.client() as client:
+            writes = [("SET", f"key{key}", number) for key in range(20)]
+            replies = client.pipeline([*writes, *flush, ("SET", "later", number)])
+        assert not any(isinstance(reply, ReplyError) for reply in replies), replies
+        assert node.call("GET", "key0") is None
+        assert before_flush(archive, node, target) == expected, flush
 
 
 def test_only_flushes_that_may_run_are_labelled(request, tmp_path):
@@ -86,17 +63,7 @@ def test_only_flushes_that_may_run_are_labelled(request, tmp_path):
     node.call("ACL", "SETUSER", "reader", "on", ">secret", "+get", "~*")
     node.call("ACL", "SETUSER", "cleaner", "on", ">secret", "+@all", "~*")
     with node.client() as client:
-        client.pipeline(
-            [
-                ("MULTI",),
-                ("FLUSHALL",),
-                ("DISCARD",),
-                ("MULTI",),
-                ("FLUSHALL",),
-                ("NOSUCH",),
-                ("EXEC",),
-            ]
-        )
+        client.pipeline([("MULTI",), ("FLUSHALL",), ("DISCARD",), ("MULTI",), ("FLUSHALL",), ("NOSUCH",), ("EXEC",)])
         client.call("EVAL", "return redis.call('FLUSHALL')", 0)
         client.call("AUTH", "reader", "secret")
         with pytest.raises(ReplyError, match="NOPERM"):
@@ -114,10 +81,7 @@ def test_idle_server_uploads_nothing_and_stays_current(request, tmp_path):
     node.call("SET", "key", "value")
 
     def wait_for_point(time):
-        wait_until(
-            "the restorable point advances",
-            lambda: int(backup_status(node)["restorable_ms"]) > time,
-        )
+        wait_until("the restorable point advances", lambda: int(backup_status(node)["restorable_ms"]) > time)
 
     time = archive.mark(node, "last")
     # A periodic mark may have been taken during the upload of the named one.
@@ -141,18 +105,11 @@ def test_mark_is_one_instant_of_all_shards(request, server, tmp_path):
     writer.start()
     try:
         wait_until("a round is written", lambda: rounds)
-        acknowledged = [
-            (len(rounds), archive.mark(nodes[number], f"m{number}"))
-            for number in range(3)
-        ]
+        acknowledged = [(len(rounds), archive.mark(nodes[number], f"m{number}")) for number in range(3)]
     finally:
         done.set()
         writer.join()
     for number, (least, _) in enumerate(acknowledged):
         archive.restore(target, "--mark", f"m{number}", "--replace")
         counts = [int(target.call("GET", key)) for key in keys]
-        assert (
-            counts == sorted(counts, reverse=True)
-            and counts[0] - counts[-1] <= 1
-            and counts[-1] >= least
-        )
+        assert counts == sorted(counts, reverse=True) and counts[0] - counts[-1] <= 1 and counts[-1] >= least
