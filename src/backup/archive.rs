@@ -71,7 +71,7 @@ impl Archive {
         self.store.chains().await
     }
 
-    /// Stores users, functions and settings. A coordinator does so anew in each term, because retention deletes older copies.
+    /// Stores users, functions and settings. A coordinator repeats this in each term, because retention deletes older copies.
     pub async fn put_meta(&self, chain: ChainId, now: UnixMs, content: Vec<u8>) -> Result<MetaId> {
         let id = MetaId { time: now, digest: short_digest(&content) };
         self.store.put_bytes(Name::Meta(chain, id), content).await.map(|()| id)

@@ -14,7 +14,7 @@ const CACHE_PERCENTS: [(Setting, u64); 2] = [(Setting::LsmBlockCacheBytes, 10), 
 const CACHE_MIN_BYTES: u64 = 1 << 20;
 
 impl Loader {
-    /// Obeys `container-memory-percent`. Settings that were written keep their values.
+    /// Applies `container-memory-percent`. Settings that were written keep their values.
     pub(super) fn fit_memory(&mut self, limit_bytes: Option<u64>) {
         let percent = self.settings.unsigned(Setting::ContainerMemoryPercent);
         let Some(limit_bytes) = limit_bytes.filter(|_| percent > 0) else { return };
@@ -29,7 +29,7 @@ impl Loader {
         }
     }
 
-    /// Obeys `requirepass-file`. The password becomes a default, so that CONFIG REWRITE does not copy it.
+    /// Applies `requirepass-file`. The password becomes a default, so that CONFIG REWRITE does not copy it.
     pub(super) fn read_password_file(&mut self) -> Result<(), LoadError> {
         let name = self.settings.string(Setting::RequirepassFile);
         // An empty `requirepass` must not open a server whose operator has named a password file.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::backup::{Access, Archive, ArchiveError, Credentials};
 use crate::settings::{Setting, Settings, minute_of_day};
 
-/// The settings that the tasks obey.
+/// The settings that the tasks use.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The archive's URL.

@@ -87,7 +87,7 @@ impl ClusterNode {
         committed.map_err(SharedError::from).and(self.obey_settings(server))
     }
 
-    /// Makes this node obey what the cluster's settings have become since it last looked, and a restore that closes it.
+    /// Applies changes of the cluster-wide settings to this node, and closes it during a restore.
     pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         server.obey_restore();
         let mut obeyed = self.shared.applied.lock();
