@@ -106,6 +106,7 @@ fn every_setting_can_be_written_back() {
 
 #[test]
 fn every_setting_round_trips_another_value() {
+    let password = ConfigFile::new("secret\n");
     for spec in SETTINGS {
         let other = match spec.kind {
             Kind::Bool => if spec.default == "yes" { "no" } else { "yes" }.to_owned(),
@@ -114,6 +115,8 @@ fn every_setting_round_trips_another_value() {
             Kind::Bytes { min, .. } => (min + 4096).to_string(),
             Kind::BytesOrPercent => "50%".to_owned(),
             Kind::Enum(words) => words.iter().find(|word| **word != spec.default).unwrap_or(&words[0]).to_string(),
+            // The file is read when the settings are loaded.
+            Kind::String if spec.setting == Setting::RequirepassFile => password.path.display().to_string(),
             Kind::String => "some text".to_owned(),
             Kind::Special { .. } => continue,
         };
