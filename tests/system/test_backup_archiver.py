@@ -1,7 +1,11 @@
 """The log reaches the archive through failovers, outages and resharding, or the chain breaks and says why."""
 
 import contextlib
+import os
 import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
 
 import pytest
 from backups import QUICK, Archive, backup_status, contents, kvorum
@@ -17,22 +21,21 @@ class Stage(Archive):
     def __init__(self, tmp_path, server):
         super().__init__(tmp_path)
         self.server, self.marks = server, 0
+        self.real = self.path.rename(self.path.with_name("real"))
+        self.point_to(self.real)
         self.settings |= {"backup-upload-interval-ms": 600_000, "log-segment-bytes": "64kb", "snapshot-log-bytes": "1mb"}
 
     @contextlib.contextmanager
     def unreachable(self):
-        aside = self.path.rename(self.path.with_name("aside"))
-        while self.path.is_dir() or not self.path.exists():
-            # An upload that is under way makes its directories again.
-            shutil.rmtree(self.path, ignore_errors=True)
-            with contextlib.suppress(IsADirectoryError):
-                self.path.write_text("no directory")
+        self.point_to(os.devnull)
         yield
-        self.path.unlink()
-        while aside.exists():
-            shutil.rmtree(self.path, ignore_errors=True)
-            with contextlib.suppress(OSError):
-                aside.rename(self.path)
+        self.point_to(self.real)
+
+    def point_to(self, target):
+        """Atomic, since an upload would create a missing directory, and a check would take the archive for lost."""
+        link = self.path.with_name("link")
+        link.symlink_to(target)
+        link.replace(self.path)
 
     def upload(self, node):
         """Has everything so far archived, and returns the name of its mark."""
@@ -185,6 +188,78 @@ def test_shards_come_and_go_within_one_chain(cluster, archive):
         wait_healthy(node)
         write(node)
         archive.check_restore(node)
+    assert backup_status(node)["chain"] == chain
+
+
+def test_a_named_mark_waits_for_the_first_image_of_a_new_shard(cluster, archive):
+    made = cluster(nodes=1, shards=1, replicas=1, settings=archive.settings)
+    [node] = made.nodes
+    obstacle = archive.path / wait_for_chain(node) / "image" / "2"
+    obstacle.touch()
+    made.cli("shards", 2, "--node", node.address)
+    write(node)
+    with ThreadPoolExecutor() as pool:
+        marking = pool.submit(archive.mark, node, "early")
+        assert not wait([marking], timeout=0.3).done
+        write(node)
+        obstacle.unlink()
+        marking.result()
+    archive.restore(target := archive.server(), "--mark", "early")
+    assert contents(target, databases=1) == contents(node, databases=1)
+
+
+def test_a_failing_image_is_reported_while_other_uploads_succeed(server, archive):
+    node = server(archive.settings)
+    images = archive.path / wait_for_chain(node) / "image" / "1"
+    aside = images.rename(archive.work_dir / "images")
+    images.touch()
+    number = node.call("BACKUP", "NOW")
+    wait_until("the status shows it", lambda: backup_status(node)["storage_error"])
+    for _ in range(3):
+        write(node)
+        archive.upload(node)
+        assert "/image/1/" in backup_status(node)["storage_error"]
+    (link := archive.work_dir / "link").symlink_to(aside)
+    link.replace(images)
+    wait_until("the backup is complete", lambda: int(backup_status(node)["last_full_id"]) == number)
+    wait_until("the error is gone", lambda: backup_status(node)["state"] == "ok")
+
+
+def test_a_flush_is_marked_after_a_start_without_the_storage(server, archive):
+    node = server(archive.settings)
+    wait_for_chain(node)
+    node.stop()
+    with archive.unreachable():
+        node.start()
+        node.call("SET", "key", "value")
+        node.call("FLUSHALL")
+    archive.upload(node)
+    archive.restore(node, "--before-flush")
+    assert node.call("GET", "key") == b"value"
+
+
+@pytest.mark.slow
+def test_a_hung_mount_does_not_use_up_threads(server, archive):
+    node = server(archive.settings | QUICK)
+    chain = wait_for_chain(node)
+    # Opening a pipe without a writer blocks, as any call does on a hung NFS mount.
+    identifier, pipe = archive.path / "id", archive.work_dir / "pipe"
+    saved = Path(shutil.copy(identifier, archive.work_dir))
+    os.mkfifo(pipe)
+    (link := archive.work_dir / "link").symlink_to(pipe)
+    link.replace(identifier)
+    wait_until("the status shows it", lambda: "does not answer" in backup_status(node)["storage_error"])
+    # Another check would be due after a second.
+    time.sleep(3)
+    write(node)
+    threads = Path(f"/proc/{node.process.pid}/task")
+    waits = wait_until("no thread ends meanwhile", lambda: [it.read_text() for it in threads.glob("*/wchan")])
+    if not (blocked := waits.count("wait_for_partner")):
+        pytest.skip("the kernel does not show what threads wait for")
+    assert blocked == 1
+    saved.replace(identifier)
+    os.close(os.open(pipe, os.O_WRONLY))
+    archive.check_restore(node)
     assert backup_status(node)["chain"] == chain
 
 

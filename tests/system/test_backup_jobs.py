@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from backups import backup_status
 from clusters import identity, status
 from harness import HOST, ReplyError, free_port, info, wait_until
 
@@ -26,8 +27,8 @@ def archive(tmp_path):
 
 
 def state(node):
-    flat = [item.decode() for item in node.call("BACKUP", "STATUS")]
-    return {name: int(value) if value.isdigit() else value for name, value in zip(flat[::2], flat[1::2], strict=True)}
+    # The ID of a chain is hexadecimal, and may have only digits.
+    return {name: int(it) if it.isdigit() and name != "chain" else it for name, it in backup_status(node).items()}
 
 
 def wait_for(node, what, condition):
@@ -51,7 +52,8 @@ def metric(node, name):
 
 
 def manifests(archive):
-    return sorted(archive.glob("*/full/*"))
+    """Without the temporary files of unfinished uploads."""
+    return sorted(path for path in archive.glob("*/full/*") if "#" not in path.name)
 
 
 def test_without_a_url_backups_are_off(server):
@@ -168,7 +170,7 @@ def test_a_foreign_or_emptied_archive_is_not_written(server, archive):
     chain = wait_ok(owner)["chain"]
     other = server(settings(archive))
     wait_for(other, "the archive is refused", lambda now: "another" in now["storage_error"])
-    assert {path.name for path in archive.iterdir()} == {"id", str(chain)}
+    assert {path.name for path in archive.iterdir()} == {"id", chain}
     other.kill()
 
     owner.stop()
@@ -227,3 +229,19 @@ def test_a_cluster_finishes_a_backup_after_losing_its_coordinator(cluster, archi
     del coordinator.settings["backup-url"]
     coordinator.start()
     wait_until("the missing URL is reported", lambda: "not set" in json.dumps(status(survivor)["backup"]["problems"]))
+
+
+@pytest.mark.slow
+def test_backups_begin_when_the_last_node_is_upgraded(cluster, archive):
+    made = cluster(settings=settings(archive), start=False)
+    for node in made.nodes:
+        node.prefix = ["env", "KVORUM_NEWEST_LEVEL=4"]
+    made.start()
+    for node in made.nodes:
+        made.wait_healthy()
+        assert "feature level 5" in status(made.nodes[0])["backup"]["problems"][0]
+        assert not list(archive.iterdir())
+        node.stop()
+        node.prefix = []
+        node.start()
+    wait_ok(made.nodes[0])

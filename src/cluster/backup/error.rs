@@ -37,6 +37,9 @@ pub enum BackupError {
     /// The shards could not be stopped at one instant, or the upload has failed.
     #[error("cannot take a mark: {0}")]
     Mark(String),
+    /// A shard's history in the archive has not begun, or the storage is slow.
+    #[error("timed out waiting for the archive; see BACKUP STATUS")]
+    ArchiveBehind,
     /// The mark exists, but the segments do not reach it.
     #[error("the mark was taken, but the log before it is not archived yet; see BACKUP STATUS")]
     MarkNotReached,

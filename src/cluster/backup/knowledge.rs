@@ -27,7 +27,9 @@ pub(super) struct StorageState {
     /// With the `since` of the record for which it was read.
     pub(super) found: Mutex<Option<(UnixMs, Found)>>,
     pub(super) check_error: Mutex<Option<String>>,
-    /// The error of the last upload or listing, and when that was.
+    /// Why the segments or the image of some shard that this node leads cannot be uploaded.
+    pub(super) shard_error: Mutex<Option<String>>,
+    /// The error of the last upload of marks, and when that was.
     pub(super) call_error: Mutex<Option<(String, Instant)>>,
 }
 

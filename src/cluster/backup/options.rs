@@ -86,8 +86,7 @@ impl Configured {
         if full_at_ms.is_some() && full_interval_ms.is_none() {
             return Err(OptionsError::NoSchedule);
         }
-        let is_s3 = url.get(..3).is_some_and(|scheme| scheme.eq_ignore_ascii_case("s3:"));
-        let access = if is_s3 { access(settings)? } else { Access::default() };
+        let access = if is_s3(&url) { access(settings)? } else { Access::default() };
         let archive = Archive::open(&url, &access).map_err(OptionsError::Archive)?;
         let options = Options {
             url: archive.url().trim_end_matches('/').to_owned(),
@@ -100,6 +99,10 @@ impl Configured {
         };
         Ok(Some(Self { archive, options }))
     }
+}
+
+pub(super) fn is_s3(url: &str) -> bool {
+    url.get(..3).is_some_and(|scheme| scheme.eq_ignore_ascii_case("s3:"))
 }
 
 fn access(settings: &Settings) -> Result<Access, OptionsError> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::error::BackupError;
 use super::record::Record;
@@ -31,7 +31,7 @@ pub enum Order {
     Mark(String),
 }
 
-#[derive(Encode, Decode)]
+#[derive(Clone, Encode, Decode)]
 enum Request {
     Order(Order),
     /// Has this mark become restorable? Uploads are urgent until it has.
@@ -43,6 +43,8 @@ enum Answer {
     Done(UnixMs),
     Pending(ChainId, UnixMs),
     Refused(String),
+    /// The request is to be repeated.
+    NotYet,
 }
 
 impl Backups {
@@ -57,11 +59,14 @@ impl Backups {
         }
         let (mut request, deadline) = (Request::Order(order), Instant::now() + MARK_TIMEOUT);
         loop {
-            match self.ask_coordinator(request).await? {
+            let answer = timeout_at(deadline + READY_TIMEOUT, self.ask_coordinator(request.clone())).await;
+            match answer.map_err(|_| BackupError::ArchiveBehind)?? {
                 Answer::Done(time) => return Ok(time),
                 Answer::Refused(why) => return Err(BackupError::NotReady(why)),
                 Answer::Pending(..) if Instant::now() >= deadline => return Err(BackupError::MarkNotReached),
                 Answer::Pending(chain, time) => request = Request::IsReached(chain, time),
+                Answer::NotYet if Instant::now() >= deadline => return Err(BackupError::ArchiveBehind),
+                Answer::NotYet => {}
             }
             tokio::time::sleep(POLL).await;
         }
@@ -110,8 +115,15 @@ impl Backups {
         let based = || self.record().filter(|record| record.has_base()).as_deref().and_then(Record::chain_id);
         wait_until(|| based().is_some()).await;
         let chain = based().ok_or(BackupError::NoBase)?;
+        // A shard that a resharding has added cannot be restored to a mark before its first image.
+        let shards = self.shard_ids();
+        if shards.iter().any(|shard| self.archived(chain, *shard).is_none()) {
+            self.hurry();
+            return Ok(Answer::NotYet);
+        }
         let mark = jobs::take_mark(self, Some(name)).await?;
-        Ok(Answer::Pending(chain, mark.time))
+        let has_new_shard = mark.shards.keys().any(|shard| !shards.contains(shard));
+        Ok(if has_new_shard { Answer::NotYet } else { Answer::Pending(chain, mark.time) })
     }
 
     async fn wait_for_archive(&self) -> Result<(), BackupError> {

@@ -1,6 +1,5 @@
 //! What the backup tasks of one process share.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -206,6 +205,11 @@ impl Backups {
         self.active()?.chain_id()
     }
 
+    /// The current chain, even if this node cannot reach the storage.
+    pub(super) fn recorded_chain(&self) -> Option<ChainId> {
+        self.record().filter(|_| Level::BACKUP.is_in_force())?.chain_id()
+    }
+
     /// The full backup for which leaders are to write images.
     pub fn running_full(&self) -> Option<FullJob> {
         self.active()?.running
@@ -346,11 +350,6 @@ impl Backups {
     /// Notes how much log this node keeps only because it is not archived.
     pub fn note_held_bytes(&self, bytes: u64) {
         self.held_bytes.store(bytes, Relaxed);
-    }
-
-    /// Notes the outcome of an upload or a listing, for the status.
-    pub fn note_storage<T, E: Display>(&self, result: &Result<T, E>) {
-        self.storage.note(result.as_ref().err().map(ToString::to_string));
     }
 
     /// Whether somebody waits for the segments to reach a mark, so that they should be uploaded now.

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::error::BackupError;
 use super::knowledge::Found;
+use super::options::is_s3;
 use super::record::Record;
 use super::state::Backups;
 use crate::backup::ArchiveId;
@@ -42,7 +43,7 @@ impl Backups {
         let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
         let check_error = self.storage.check_error.lock().clone();
         check_error.or_else(|| match self.storage.found(&record)? {
-            Found::Own => call_error.map(|(error, _)| error),
+            Found::Own => self.storage.shard_error.lock().clone().or(call_error.map(|(error, _)| error)),
             Found::Missing => Some(format!(
                 "the archive at {url} is missing; check that it is mounted and shared by all nodes, or start a new \
                  one with 'kvorum backup now'"
@@ -61,11 +62,8 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
         let record = backups.record().filter(|record| record.url == backups.options.url);
         let version = record.as_ref().map(|record| (record.since, record.is_claimed));
         if let Some(record) = record.filter(|_| version != checked || Instant::now() >= due) {
-            let outcome = tokio::time::timeout(CHECK_TIMEOUT, check(&backups, &record)).await;
-            *backups.storage.check_error.lock() = match outcome {
-                Ok(result) => result.err().map(|error| error.to_string()),
-                Err(_) => Some(format!("{} does not answer", record.url)),
-            };
+            let error = check_in_time(&backups, &record).await;
+            *backups.storage.check_error.lock() = error;
             let pause = if backups.may_write() { backups.options.upload_interval } else { CHECK_MIN };
             (due, checked) = (Instant::now() + pause.clamp(CHECK_MIN, CHECK_MAX), version);
             backups.wake();
@@ -79,6 +77,22 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
         logged = problem;
         backups.changed_within(POLL).await;
     }
+}
+
+/// Returns why the check has failed.
+async fn check_in_time(backups: &Backups, record: &Record) -> Option<String> {
+    let mut checking = std::pin::pin!(check(backups, record));
+    if let Ok(result) = tokio::time::timeout(CHECK_TIMEOUT, &mut checking).await {
+        return result.err().map(|error| error.to_string());
+    }
+    let problem = format!("{} does not answer", record.url);
+    if is_s3(&record.url) {
+        return Some(problem);
+    }
+    // A call to a hung mount cannot be cancelled. Each further one would take a thread of the pool that the log and snapshots need.
+    tracing::warn!("cannot use the backup archive: {problem}");
+    *backups.storage.check_error.lock() = Some(problem);
+    checking.await.err().map(|error| error.to_string())
 }
 
 async fn check(backups: &Backups, record: &Record) -> Result<(), BackupError> {

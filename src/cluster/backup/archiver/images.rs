@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::{Archiver, Backups, End, Setback, entry_id, noted};
+use super::{Archiver, Backups, End, Setback, entry_id};
 use crate::backup::ImageHeader;
 use crate::cluster::backup::ImageDone;
 use crate::settings::Setting;
@@ -67,14 +67,12 @@ impl Archiver {
         let body = move |out: &mut dyn Write| write(&backups, &shard, frozen, upload, out);
         let (backups, reported) = (Arc::clone(&self.backups), AtomicU64::new(0));
         let progress = move |bytes: u64| backups.note_image_bytes(bytes.saturating_sub(reported.swap(bytes, Relaxed)));
-        noted(&self.backups, self.backups.archive.put_image(self.chain, header, body, progress).await)
+        Ok(self.backups.archive.put_image(self.chain, header, body, progress).await?)
     }
 
     /// Shows a local failure in the status.
     fn failed(&self, error: &io::Error) -> Setback {
-        let problem = format!("cannot take an image of shard {}: {error}", self.shard.id().0);
-        self.backups.note_storage(&Err::<(), _>(&problem));
-        Setback::Transient(problem)
+        Setback::Storage(format!("cannot take an image of shard {}: {error}", self.shard.id().0))
     }
 }
 

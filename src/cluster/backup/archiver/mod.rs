@@ -39,6 +39,8 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const TICK: Duration = Duration::from_millis(50);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(1);
+/// An attempt at an image may read the whole shard, so the pause grows up to this.
+const IMAGE_RETRY_MAX: Duration = Duration::from_secs(60);
 /// The longest upload interval of a shard that is about to lose a replica with its log.
 const TRANSIT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a retired shard waits for the storage before the chain breaks, so that the resharding can end.
@@ -50,6 +52,9 @@ enum Setback {
     /// It may succeed later.
     #[error("{0}")]
     Transient(String),
+    /// The same, and the status shows it.
+    #[error("{0}")]
+    Storage(String),
     /// The shard's state does not follow from the archive any more.
     #[error("{0}")]
     Broken(String),
@@ -59,6 +64,18 @@ impl Setback {
     fn transient(error: impl ToString) -> Self {
         Self::Transient(error.to_string())
     }
+}
+
+impl From<ArchiveError> for Setback {
+    fn from(error: ArchiveError) -> Self {
+        Self::Storage(error.to_string())
+    }
+}
+
+/// The failures of one task since its last success.
+struct Failure {
+    since: Instant,
+    storage_error: Option<String>,
 }
 
 /// What a leader knows about its shard's objects in a chain.
@@ -81,7 +98,8 @@ struct Archiver {
     chain: ChainId,
     term: u64,
     end: Mutex<End>,
-    failing_since: Mutex<Option<Instant>>,
+    segments_failure: Mutex<Option<Failure>>,
+    image_failure: Mutex<Option<Failure>>,
 }
 
 /// An archiver with its tasks, which end when it is dropped.
@@ -117,10 +135,13 @@ pub(super) fn start(backups: &Arc<Backups>) {
 
 async fn archive_forever(backups: Arc<Backups>) {
     let mut running: BTreeMap<ShardId, Running> = BTreeMap::new();
+    let mut retired = BTreeMap::new();
     while !backups.is_ending() {
-        let (replicas, recorded) = (backups.replicas(), backups.record().and_then(|record| record.chain_id()));
+        let (replicas, recorded) = (backups.replicas(), backups.recorded_chain());
         backups.note_held_bytes(replicas.iter().map(|shard| shard.group().unarchived_bytes()).sum());
         running.retain(|_, running| Some(running.archiver.chain) == recorded && running.archiver.is_in_office());
+        *backups.storage.shard_error.lock() = running.values().find_map(|running| running.archiver.storage_error());
+        give_up_on_retired(&backups, &replicas, &mut retired).await;
         if let Some(chain) = backups.chain().filter(|chain| Some(*chain) == recorded) {
             for shard in replicas.into_iter().filter(|shard| shard.leads()) {
                 running.entry(shard.id()).or_insert_with(|| Running::new(&backups, shard, chain)).start_due_tasks();
@@ -130,11 +151,32 @@ async fn archive_forever(backups: Arc<Backups>) {
     }
 }
 
+/// Breaks the chain for a retired shard that has waited too long. Its archiver may hang in the storage, or may not have started.
+async fn give_up_on_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &mut BTreeMap<ShardId, Instant>) {
+    let Some((chain, state)) = backups.recorded_chain().zip(backups.node().and_then(|node| node.state())) else {
+        return since.clear();
+    };
+    let going = replicas.iter().filter(|shard| state.sharding.going.contains(&shard.id()) && shard.is_leader());
+    let waiting = going.filter(|it| it.holdings().is_retired() && it.group().archive_lacks(it.applied_index()));
+    *since = waiting.map(|shard| (shard.id(), since.get(&shard.id()).copied().unwrap_or_else(Instant::now))).collect();
+    if let Some((shard, _)) = since.iter().find(|(_, since)| since.elapsed() >= RETIRED_WAIT) {
+        record_gap(backups, chain, *shard, "it was retired before its log could be archived").await;
+    }
+}
+
+/// Pauses after a failure, and so delays the next attempt.
+async fn record_gap(backups: &Backups, chain: ChainId, ShardId(shard): ShardId, reason: &str) {
+    if let Err(error) = backups.break_chain(chain, format!("shard {shard}: {reason}")).await {
+        tracing::warn!(shard, %error, "cannot record a gap in the backup; will retry");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
 impl Running {
     fn new(backups: &Arc<Backups>, shard: Arc<Shard>, chain: ChainId) -> Self {
         let (backups, term) = (Arc::clone(backups), shard.leadership().borrow().term);
-        let (end, failing_since) = (Mutex::new(End::Unknown), Mutex::default());
-        let archiver = Arc::new(Archiver { backups, shard, chain, term, end, failing_since });
+        let (end, segments_failure, image_failure) = (Mutex::new(End::Unknown), Mutex::default(), Mutex::default());
+        let archiver = Arc::new(Archiver { backups, shard, chain, term, end, segments_failure, image_failure });
         Self { archiver, segments: None, image: None, begun: None }
     }
 
@@ -143,11 +185,17 @@ impl Running {
         if is_free(&self.segments) && self.archiver.are_segments_due(self.begun) {
             self.begun = Some(Instant::now());
             let archiver = Arc::clone(&self.archiver);
-            self.segments = Some(tokio::spawn(async move { archiver.settle(archiver.advance().await).await }));
+            self.segments = Some(tokio::spawn(async move {
+                archiver.settle(archiver.advance().await, &archiver.segments_failure, RETRY).await;
+            }));
         }
-        if is_free(&self.image) && self.archiver.is_image_due() {
+        if !self.archiver.is_image_due() {
+            *self.archiver.image_failure.lock() = None;
+        } else if is_free(&self.image) {
             let archiver = Arc::clone(&self.archiver);
-            self.image = Some(tokio::spawn(async move { archiver.settle(archiver.upload_image().await).await }));
+            self.image = Some(tokio::spawn(async move {
+                archiver.settle(archiver.upload_image().await, &archiver.image_failure, IMAGE_RETRY_MAX).await;
+            }));
         }
     }
 }
@@ -163,6 +211,10 @@ impl Archiver {
             *end = End::At(entry);
             self.backups.note_archived(self.chain, self.shard.id(), entry.index);
         }
+    }
+
+    fn storage_error(&self) -> Option<String> {
+        [&self.segments_failure, &self.image_failure].iter().find_map(|it| it.lock().as_ref()?.storage_error.clone())
     }
 
     fn is_in_office(&self) -> bool {
@@ -187,7 +239,7 @@ impl Archiver {
         check_continuity(backups, &self.shard, end).is_err()
             || (self.shard.applied_index() >= next
                 && (begun.map(|begun| begun.elapsed()).is_none_or(|it| is_late(it) || is_in_transit(it))
-                    || self.failing_since.lock().is_some()
+                    || self.segments_failure.lock().is_some()
                     || backups.is_urgent()
                     || backups.log.view(self.shard.id()).bytes_from(next) >= SEGMENT_BYTES))
     }
@@ -199,38 +251,32 @@ impl Archiver {
     }
 
     /// Draws the consequences of a step's outcome. After a failure it pauses, and so delays the next attempt.
-    async fn settle(&self, outcome: Result<(), Setback>) {
-        let shard = self.shard.id().0;
-        let reason = match outcome {
-            Ok(()) => return *self.failing_since.lock() = None,
-            Err(Setback::Broken(reason)) => reason,
-            Err(Setback::Transient(error)) => {
-                let since = *self.failing_since.lock().get_or_insert_with(|| {
-                    tracing::warn!(shard, %error, "cannot archive a shard; will retry");
-                    Instant::now()
-                });
-                if since.elapsed() < RETIRED_WAIT || !self.shard.holdings().is_retired() {
-                    return tokio::time::sleep(RETRY).await;
-                }
-                "it was retired before its log could be archived".to_owned()
+    async fn settle(&self, outcome: Result<(), Setback>, failure: &Mutex<Option<Failure>>, pause_max: Duration) {
+        let error = match outcome {
+            Ok(()) => return *failure.lock() = None,
+            Err(Setback::Broken(reason)) => {
+                *self.end.lock() = End::Broken(reason.clone());
+                return record_gap(&self.backups, self.chain, self.shard.id(), &reason).await;
             }
+            Err(error) => error,
         };
-        *self.end.lock() = End::Broken(reason.clone());
-        if let Err(error) = self.backups.break_chain(self.chain, format!("shard {shard}: {reason}")).await {
-            tracing::warn!(shard, %error, "cannot record a gap in the backup; will retry");
-            tokio::time::sleep(RETRY).await;
-        }
+        let since = {
+            let mut failure = failure.lock();
+            let failure = failure.get_or_insert_with(|| {
+                tracing::warn!(shard = self.shard.id().0, %error, "cannot archive a shard; will retry");
+                Failure { since: Instant::now(), storage_error: None }
+            });
+            if let Setback::Storage(error) = error {
+                failure.storage_error = Some(error);
+            }
+            failure.since
+        };
+        tokio::time::sleep((since.elapsed() / 4).clamp(RETRY, pause_max)).await;
     }
 }
 
 fn entry_id(id: LogId) -> EntryId {
     EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: LogIndex(id.index) }
-}
-
-/// Shows the outcome of a call to the storage in the status.
-fn noted<T>(backups: &Backups, outcome: Result<T, ArchiveError>) -> Result<T, Setback> {
-    backups.note_storage(&outcome);
-    outcome.map_err(Setback::transient)
 }
 
 /// Fails if the entries after `end` that a replica has applied so far may not lead to its state.

@@ -40,6 +40,7 @@ impl Archiver {
     /// Has another replica upload a segment, and answers the new end.
     pub(super) async fn ask_peers(&self, end: EntryId, last: LogIndex) -> Result<EntryId, Setback> {
         let request = Request { chain: self.chain, shard: self.shard.id(), end, last };
+        let is_patient = self.segments_failure.lock().as_ref().is_none_or(|it| it.since.elapsed() < SILENCE_MAX);
         let mut hope = None;
         if let Some((node, state)) = self.backups.node().and_then(|node| Some((node, node.state()?))) {
             for peer in state.holders(request.shard).into_iter().filter(|peer| *peer != node.number) {
@@ -47,7 +48,7 @@ impl Archiver {
                     Ok(Answer::Uploaded(end)) => return Ok(end),
                     Ok(Answer::Broken(reason)) => return Err(Setback::Broken(reason)),
                     Ok(Answer::Failed(error)) => hope = Some(error),
-                    Err(error) if self.failing_since.lock().is_none_or(|since| since.elapsed() < SILENCE_MAX) => {
+                    Err(error) if is_patient => {
                         hope = Some(format!("the replica that may have the entries does not answer: {error}"));
                     }
                     Ok(Answer::Lacks) | Err(_) => {}
@@ -55,7 +56,7 @@ impl Archiver {
             }
         }
         if let Some(error) = hope {
-            return Err(Setback::Transient(error));
+            return Err(Setback::Storage(error));
         }
         // A successor may have archived them.
         self.confirm_office().await?;
@@ -84,7 +85,7 @@ async fn answer(node: &ClusterNode, Request { chain, shard, end, last }: Request
     }
     match upload(&backups, &shard, chain, end, last).await {
         Ok(uploaded) => uploaded.map_or(Answer::Lacks, Answer::Uploaded),
-        Err(Setback::Transient(error)) => Answer::Failed(error),
+        Err(Setback::Transient(error) | Setback::Storage(error)) => Answer::Failed(error),
         Err(Setback::Broken(reason)) => Answer::Broken(reason),
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{Archiver, Backups, End, SEGMENT_BYTES, Setback, check_continuity, entry_id, noted};
+use super::{Archiver, Backups, End, SEGMENT_BYTES, Setback, check_continuity, entry_id};
 use crate::backup::{ArchiveError, ChainId, Entry, EntryId, Segment};
 use crate::cluster::migration::sync_majority;
 use crate::raft::types::EntryPayload;
@@ -36,6 +36,8 @@ impl Archiver {
                 None => self.ask_peers(end, last).await?,
             };
             self.move_end(end);
+            // Catching up after an outage may take long.
+            *self.segments_failure.lock() = None;
         }
         Ok(())
     }
@@ -44,7 +46,7 @@ impl Archiver {
     async fn find_end(&self) -> Result<Option<EntryId>, Setback> {
         let found = match self.list().await {
             Err(error) if error.is_damage() => return Err(Setback::Broken(error.to_string())),
-            listed => noted(&self.backups, listed)?,
+            listed => listed?,
         };
         // What a successor has uploaded would look like another history.
         self.confirm_office().await?;
@@ -118,7 +120,7 @@ pub(super) async fn upload(
     });
     let entries: Vec<Entry> = entries.collect();
     let Some(new_end) = entries.last().map(|entry| entry.id) else { return Ok(None) };
-    noted(backups, backups.archive.put_segment(chain, shard.id(), Segment { previous: end, entries }).await)?;
+    backups.archive.put_segment(chain, shard.id(), Segment { previous: end, entries }).await?;
     Ok(Some(new_end))
 }
 

@@ -94,20 +94,34 @@ async fn ask(
     round
 }
 
+/// Why a mark is taken. Each kind paces its own holds, so that a slow periodic mark does not cost a flush its mark.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Periodic,
+    Requested,
+}
+
 /// What one cut leaves for the next.
 #[derive(Default)]
 pub(super) struct Cutter {
     pub(super) backoff: Backoff,
     /// The answers of the last round.
     seen: Positions,
-    next_hold: Option<Instant>,
+    next_requested_hold: Option<Instant>,
+    /// The caller waits for this one, so that the cutter is free meanwhile.
+    pub(super) next_periodic_hold: Option<Instant>,
     /// How long the last hold took, as the coordinator saw it.
     pub(super) pause: Duration,
 }
 
 impl Cutter {
     /// The positions that all `shards` had at one instant during this call.
-    pub(super) async fn cut(&mut self, backups: &Backups, shards: &[ShardId]) -> Result<Positions, Spoiled> {
+    pub(super) async fn cut(
+        &mut self,
+        backups: &Backups,
+        shards: &[ShardId],
+        cause: Cause,
+    ) -> Result<Positions, Spoiled> {
         let present = |node: &Arc<ClusterNode>| {
             let all = node.state().map(|state| state.nodes.keys().copied().collect::<Vec<_>>());
             all.into_iter().flatten().filter(|other| *other == node.number || !node.is_down(*other)).collect()
@@ -122,7 +136,9 @@ impl Cutter {
         if let Ok(positions) = agree(shards, if shards.len() == 1 { &self.seen } else { &before }, &self.seen) {
             return Ok(positions);
         }
-        if let Some(next_hold) = self.next_hold.filter(|next| *next > Instant::now()) {
+        if let Some(next_hold) =
+            self.next_requested_hold.filter(|next| cause == Cause::Requested && *next > Instant::now())
+        {
             sleep_until(next_hold).await;
         }
         let (leaders, limit, began) = (look.leaders.into_values().collect(), self.backoff.limit(), Instant::now());
@@ -130,7 +146,10 @@ impl Cutter {
         self.seen = ask(backups, (shards, &leaders), Request::Resume, ROUND_TIMEOUT).await.positions;
         let took = began.elapsed();
         self.pause = took.min(limit);
-        self.next_hold = Some(Instant::now() + self.pause * RUN_PER_HOLD);
+        self.next_periodic_hold = Some(Instant::now() + self.pause * RUN_PER_HOLD);
+        if cause == Cause::Requested {
+            self.next_requested_hold = self.next_periodic_hold;
+        }
         let agreed = agree(shards, &first.positions, &self.seen);
         match agreed {
             Ok(_) => self.backoff.note_success(took),

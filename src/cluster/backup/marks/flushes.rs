@@ -71,7 +71,7 @@ async fn ask(backups: Arc<Backups>, coordinator: Option<NodeId>, request: Reques
 impl Backups {
     /// Whether a flush should wait for [`mark_before_flush`](Self::mark_before_flush).
     pub fn marks_flushes(&self) -> bool {
-        self.options.is_continuous && self.chain().is_some()
+        self.options.is_continuous && self.recorded_chain().is_some()
     }
 
     /// Takes a mark that has every write acknowledged so far, and labels it. It gives up after a moment, and does not wait for the

@@ -10,6 +10,8 @@ use crate::types::{NodeId, UnixMs};
 /// The most positions of shards in waiting marks, and the fewest marks that may wait regardless.
 const WAITING_POSITIONS_MAX: usize = 32 * 1024;
 const WAITING_MIN: usize = 16;
+/// The most bytes of users, programs and settings in waiting marks.
+const WAITING_META_MAX_BYTES: usize = 32 << 20;
 /// The most marks that wait for a label.
 const OFFERS_MAX: usize = 64;
 /// How long a cluster client may take to send its flush to every primary.
@@ -59,7 +61,9 @@ impl Outbox {
     /// While the storage is down, marks become sparser. Labelled ones go last.
     fn add(&mut self, mark: Taken) {
         let most = (WAITING_POSITIONS_MAX / mark.shards.len().max(1)).max(WAITING_MIN);
-        if self.waiting.len() >= most {
+        let has_new_meta = self.waiting.last().is_some_and(|last| !Arc::ptr_eq(&last.meta, &mark.meta));
+        let is_heavy = has_new_meta && self.waiting.len() >= WAITING_MIN && self.meta_bytes() > WAITING_META_MAX_BYTES;
+        if self.waiting.len() >= most || is_heavy {
             let (mut is_odd, has_plain) = (false, self.waiting.iter().filter(|it| it.label.is_none()).count() > 1);
             self.waiting.retain(|it| {
                 let may_go = it.label.is_none() || !has_plain;
@@ -69,6 +73,11 @@ impl Outbox {
         }
         let place = self.waiting.partition_point(|other| other.time <= mark.time);
         self.waiting.insert(place, mark);
+    }
+
+    /// Successive marks share their `meta` until it changes.
+    fn meta_bytes(&self) -> usize {
+        self.waiting.chunk_by(|one, next| Arc::ptr_eq(&one.meta, &next.meta)).map(|run| run[0].meta.len()).sum()
     }
 
     /// Keeps a mark for a node that is about to flush.

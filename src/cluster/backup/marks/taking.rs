@@ -8,19 +8,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::agreement::Spoiled;
-use super::cut::Cutter;
+use super::cut::{Cause, Cutter};
 use super::outbox::{Outbox, Taken};
 use super::upload::{Uploader, upload};
 use crate::backup::{ArchiveError, Label, Mark};
 use crate::clock;
 use crate::cluster::backup::state::Backups;
+use crate::cluster::metadata::state::RESTORE;
 use crate::types::UnixMs;
 
-/// The value in the metadata while a restore loads its keys.
-const RESTORE: &str = "cluster/restore";
 /// How long a named mark, or that of a full backup, is tried.
 const WANTED_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(20);
@@ -87,7 +86,7 @@ fn check(backups: &Backups) -> Result<(), MarkError> {
 }
 
 /// A mark of an instant after `asked`. Those who ask at the same time share one.
-pub(super) async fn attempt(backups: &Backups, asked: Instant) -> Result<Taken, MarkError> {
+async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Taken, MarkError> {
     let mut taker = backups.marks.taker.lock().await;
     if let Some((_, mark)) = taker.last.as_ref().filter(|(began, _)| *began > asked) {
         return Ok(mark.clone());
@@ -98,8 +97,9 @@ pub(super) async fn attempt(backups: &Backups, asked: Instant) -> Result<Taken, 
         sleep(Duration::from_millis(1)).await;
     }
     check(backups)?;
-    let (began, chain, ids) = (Instant::now(), backups.chain().ok_or(MarkError::NotCoordinator)?, backups.shard_ids());
-    let cut = taker.cutter.cut(backups, &ids).await;
+    let chain = backups.recorded_chain().ok_or(MarkError::NotCoordinator)?;
+    let (began, ids) = (Instant::now(), backups.shard_ids());
+    let cut = taker.cutter.cut(backups, &ids, cause).await;
     backups.marks.pause_us.store(taker.cutter.pause.as_micros() as u64, Relaxed);
     let (shards, time) = (cut?, clock::now().max(UnixMs(previous.0 + 1)));
     // Under the lease of the metadata, the list is current.
@@ -117,9 +117,10 @@ pub(super) async fn attempt(backups: &Backups, asked: Instant) -> Result<Taken, 
 pub(super) async fn insist(backups: &Backups, deadline: Instant) -> Result<Taken, MarkError> {
     let asked = Instant::now();
     loop {
-        match attempt(backups, asked).await {
-            Err(MarkError::Spoiled(_) | MarkError::ShardsChanged | MarkError::Meta(_))
-                if Instant::now() + RETRY < deadline =>
+        match attempt(backups, asked, Cause::Requested).await {
+            // The lease of a busy coordinator may lapse for a moment.
+            Err(MarkError::NotCoordinator | MarkError::Spoiled(_) | MarkError::ShardsChanged | MarkError::Meta(_))
+                if Instant::now() + RETRY < deadline && backups.recorded_chain().is_some() =>
             {
                 sleep(RETRY).await;
             }
@@ -140,7 +141,9 @@ pub(super) async fn take_forever(backups: Arc<Backups>) {
     while !backups.is_ending() {
         let backoff = backups.marks.taker.lock().await.cutter.backoff;
         sleep(backoff.interval(backups.options.mark_interval, has_failed)).await;
-        let result = attempt(&backups, Instant::now()).await;
+        let next_hold = backups.marks.taker.lock().await.cutter.next_periodic_hold;
+        sleep_until(next_hold.unwrap_or_else(Instant::now)).await;
+        let result = attempt(&backups, Instant::now(), Cause::Periodic).await;
         has_failed = matches!(result, Err(MarkError::Spoiled(Spoiled::Moved(_))));
         match result {
             Ok(mark) => {

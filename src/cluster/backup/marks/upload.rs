@@ -61,10 +61,11 @@ pub(super) async fn upload(backups: &Backups, wanted: Option<Taken>) -> Result<O
         place
     });
     if batch.is_empty() {
+        backups.storage.note(None);
         return Ok(None);
     }
     let result = uploader.put(backups, chain, &batch).await;
-    backups.note_storage(&result);
+    backups.storage.note(result.as_ref().err().map(ToString::to_string));
     let mut marks = result?;
     backups.marks.outbox.lock().note_uploaded(&batch);
     backups.note_marks(chain, &marks);
@@ -87,11 +88,12 @@ pub(super) async fn upload_forever(backups: Arc<Backups>) {
         };
         let _ = timeout(backups.options.upload_interval, woken).await;
         let is_urgent = backups.marks.outbox.lock().has_labelled();
-        if is_urgent {
+        if is_urgent && backups.chain().is_some() {
             backups.hurry();
         }
         // The error is in the status.
-        if upload(&backups, None).await.is_err() && is_urgent {
+        let is_unverified = backups.chain() != backups.recorded_chain();
+        if (upload(&backups, None).await.is_err() || is_unverified) && is_urgent {
             sleep(RETRY).await;
             backups.marks.labelled.notify_one();
         }
