@@ -42,7 +42,7 @@ ARGS ?=
 RELEASE := 12815b5
 RELEASE_BIN := $(CACHE)/releases/$(RELEASE)/kvorum
 PYTEST := $(CACHE)/python-tools/bin/pytest
-LANE := $(PYTEST) tests/test_drivers.py tests/system --exitfirst --verbose -o console_output_style=times
+LANE := $(PYTEST) tests --exitfirst --verbose -o console_output_style=times
 
 step = @scripts/step
 # Names the steps of one `make test`.
