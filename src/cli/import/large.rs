@@ -6,6 +6,7 @@ use super::sender::Sender;
 use crate::resp::client::Value;
 use crate::storage::rdb::file::Entry;
 use crate::storage::{ExpiringField, Object, rdb};
+use crate::types::text;
 
 /// Collections above this size go in pieces.
 const WHOLE_MAX_BYTES: usize = 8 << 20;
@@ -14,12 +15,17 @@ const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
 /// More than a request needs besides its key and value.
 const OVERHEAD_BYTES: usize = 1024;
+/// No compressed string grows by more than this factor.
+const EXPANSION_MAX: usize = 100;
 /// The settings that limit the size of a request.
 const LIMITS: [&str; 2] = ["proto-max-bulk-len", "client-query-buffer-limit"];
 
 /// Whether a key needs [`store`] on a server with this limit for an argument.
 pub(super) fn is_large(entry: &Entry<'_>, argument_max_bytes: usize) -> bool {
+    // RESTORE applies the limit to the decompressed strings too.
+    let has_long_string = || rdb::decode(entry.value).is_ok_and(|it| it.longest_string_bytes() > argument_max_bytes);
     entry.key.len() + entry.value.len() + OVERHEAD_BYTES > WHOLE_MAX_BYTES.min(argument_max_bytes)
+        || (entry.value.len() * EXPANSION_MAX > argument_max_bytes && has_long_string())
 }
 
 /// Stores a key that does not exist.
@@ -30,24 +36,28 @@ pub(super) fn store(sender: &mut Sender<'_>, entry: Entry<'_>) -> Result<(), Adm
     let (key, expiry) = (entry.key.clone(), entry.expires_at);
     let mut pieces = Pieces { node, key: &key, argument_max_bytes };
     match object {
-        Object::List(elements) => pieces.add("RPUSH", elements.into_iter().map(|it| [it]))?,
-        Object::Set(members) => pieces.add("SADD", members.into_iter().map(|it| [it]))?,
-        Object::Hash(fields) => pieces.add("HSET", fields.into_iter().map(Into::into))?,
+        Object::List(elements) => pieces.add(["RPUSH", "LLEN"], elements.into_iter().map(|it| [it]))?,
+        Object::Set(members) => pieces.add(["SADD", "SCARD"], members.into_iter().map(|it| [it]))?,
+        Object::Hash(fields) => pieces.add(["HSET", "HLEN"], fields.into_iter().map(Into::into))?,
         Object::Zset(members) => {
-            pieces.add("ZADD", members.into_iter().map(|(member, score)| [format!("{score:e}").into(), member]))?;
+            pieces.add(
+                ["ZADD", "ZCARD"],
+                members.into_iter().map(|(member, score)| [format!("{score:e}").into(), member]),
+            )?;
         }
         Object::ExpiringHash(fields) => {
-            pieces.add("HSET", fields.iter().map(|it| [it.field.clone(), it.value.clone()]))?;
+            pieces.add(["HSET", "HLEN"], fields.iter().map(|it| [it.field.clone(), it.value.clone()]))?;
             pieces.expire_fields(&fields)?;
         }
         // No commands rebuild a stream exactly, and a string is one argument anyway.
         whole @ (Object::String(_) | Object::Stream(_)) => {
+            let decompressed_bytes = whole.longest_string_bytes();
             drop(whole);
-            pieces.call(&entry.into_restore(true))?;
+            pieces.call(&entry.into_restore(true), decompressed_bytes)?;
         }
     }
     if let Some(at) = expiry {
-        pieces.call(&["PEXPIREAT".into(), key.clone(), at.0.to_string().into()])?;
+        pieces.call(&["PEXPIREAT".into(), key.clone(), at.0.to_string().into()], 0)?;
     }
     sender.tally.stored += 1;
     Ok(())
@@ -63,10 +73,10 @@ struct Pieces<'p> {
 impl Pieces<'_> {
     fn add<const N: usize>(
         &mut self,
-        command: &str,
-        elements: impl Iterator<Item = [Vec<u8>; N]>,
+        [command, length]: [&str; 2],
+        elements: impl ExactSizeIterator<Item = [Vec<u8>; N]>,
     ) -> Result<(), AdminError> {
-        let mut elements = elements.peekable();
+        let (count, mut elements) = (elements.len(), elements.peekable());
         while elements.peek().is_some() {
             let (mut args, mut bytes) = (vec![command.into(), self.key.to_vec()], 0);
             for element in elements.by_ref().take(PIECE_ELEMENTS) {
@@ -76,7 +86,15 @@ impl Pieces<'_> {
                     break;
                 }
             }
-            self.call(&args)?;
+            self.call(&args, 0)?;
+        }
+        // After an eviction the next piece creates the key again, so the number of keys does not show the loss.
+        let stored = self.node.insist(&[length.as_bytes(), self.key], true)?.text();
+        if stored != count.to_string() {
+            return Err(self.node.refused(format!(
+                "key {} has only {stored} of its {count} elements; if the target evicts keys, raise 'maxmemory'",
+                text::key(self.key)
+            )));
         }
         Ok(())
     }
@@ -103,11 +121,12 @@ impl Pieces<'_> {
     }
 
     /// Sends a command. The server's limits are raised for it if necessary: the source could store the value.
-    fn call(&mut self, args: &[Vec<u8>]) -> Result<(), AdminError> {
+    fn call(&mut self, args: &[Vec<u8>], decompressed_bytes: usize) -> Result<(), AdminError> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let mut raised = Vec::new();
-        if args.iter().any(|arg| arg.len() + OVERHEAD_BYTES > self.argument_max_bytes) {
-            let needed: usize = args.iter().map(|arg| arg.len() + 16).sum::<usize>() + PIECE_BYTES;
+        let longest_bytes = args.iter().map(|arg| arg.len()).fold(decompressed_bytes, usize::max);
+        if longest_bytes + OVERHEAD_BYTES > self.argument_max_bytes {
+            let needed = args.iter().map(|arg| arg.len() + 16).sum::<usize>().max(longest_bytes) + PIECE_BYTES;
             for name in LIMITS {
                 if let Some(before) =
                     self.node.setting(name)?.filter(|it| it.parse().is_ok_and(|it: usize| it < needed))

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, IsTerminal};
 use std::path::Path;
 
 use super::super::pipeline::Pipeline;
+use super::super::progress::StatusLine;
 use super::super::{AdminError, Node};
 use super::large;
 use super::sender::Sender;
@@ -56,6 +57,8 @@ pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Re
     tally.begin(file.metadata().ok().map(|found| found.len()));
     let mut reader = FileReader::new(BufReader::new(file)).map_err(|error| in_file(error.to_string()))?;
     let mut sender = Sender::over(connection, node, true, &mut tally)?;
+    // The bar is drawn only on a terminal.
+    let line = (!std::io::stderr().is_terminal()).then(StatusLine::begin);
     let mut send_all = || {
         while let Some(record) = reader.next_record().map_err(|error| in_file(error.to_string()))? {
             match record {
@@ -79,6 +82,9 @@ pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Re
                 break;
             }
             sender.tally.progress.update(reader.offset(), sender.tally.stored);
+            if let Some(line) = &line {
+                line.show(format_args!("loaded {} keys", sender.tally.stored));
+            }
         }
         sender.finish()
     };
