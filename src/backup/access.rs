@@ -16,9 +16,31 @@ use crate::certificates::{Authorities, Source};
 
 /// How long a request may make no progress. The client counts the upload of a request's body as no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Retries bridge a throttled or dropped request. An outage is reported, and the caller tries again later.
-const RETRIES_MAX: usize = 5;
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// How long a failing request is retried.
+#[derive(Clone, Copy)]
+pub(super) enum Retries {
+    /// Enough for a throttled or dropped request. An outage is reported, and the caller tries again later.
+    Few,
+    /// For at least a minute.
+    Many,
+}
+
+impl Retries {
+    fn config(self) -> RetryConfig {
+        let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
+        match self {
+            Self::Few => RetryConfig { backoff, max_retries: 5, ..RetryConfig::default() },
+            Self::Many => RetryConfig {
+                backoff: BackoffConfig { init_backoff: Duration::from_secs(1), ..backoff },
+                max_retries: 60,
+                // It counts from the start of a download, and the default would keep one from being resumed after 3 minutes.
+                retry_timeout: Duration::from_secs(24 * 3600),
+            },
+        }
+    }
+}
 
 /// The variables with which ECS and EKS point a container to its role.
 const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
@@ -112,7 +134,7 @@ fn parse(text: &str, what: &str, forms: &str) -> Result<Url> {
 }
 
 /// Sends no request and touches no directory.
-pub(super) fn locate(text: &str, access: &Access) -> Result<Location> {
+pub(super) fn locate(text: &str, access: &Access, retries: Retries) -> Result<Location> {
     const FORMS: &str = "file:///ABSOLUTE/PATH or s3://BUCKET/PREFIX";
     let url = parse(text, "the backup URL", FORMS)?;
     let root = Path::from_url_path(url.path())
@@ -124,28 +146,23 @@ pub(super) fn locate(text: &str, access: &Access) -> Result<Location> {
             Ok(Location { client: Arc::new(client), root, directory: url.to_file_path().ok() })
         }
         ("s3", Some(bucket)) if url.port().is_none() => {
-            Ok(Location { client: s3(bucket, access)?, root, directory: None })
+            Ok(Location { client: s3(bucket, access, retries)?, root, directory: None })
         }
         _ => Err(invalid(format!("the backup URL must be {FORMS}"))),
     }
 }
 
-fn s3(bucket: &str, access: &Access) -> Result<Arc<dyn ObjectStore>> {
+fn s3(bucket: &str, access: &Access, retries: Retries) -> Result<Arc<dyn ObjectStore>> {
     let is_name =
         |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
     let region = access.region.as_deref().unwrap_or("us-east-1");
     if !is_name(bucket) || !is_name(region) {
         return Err(invalid("the names of the S3 bucket and region may have only letters, digits, '-', '.' and '_'"));
     }
-    let retry = RetryConfig {
-        backoff: BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() },
-        max_retries: RETRIES_MAX,
-        ..RetryConfig::default()
-    };
     let mut builder = with_credentials(AmazonS3Builder::new(), &access.credentials)?
         .with_bucket_name(bucket)
         .with_region(region)
-        .with_retry(retry);
+        .with_retry(retries.config());
     // The default limit on a whole request would end the download of a large image.
     let mut options = ClientOptions::new().with_timeout_disabled().with_read_timeout(STALL_TIMEOUT);
     if let Some(endpoint) = &access.endpoint {

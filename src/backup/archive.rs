@@ -6,7 +6,7 @@ use std::sync::Arc;
 use object_store::PutMode;
 use parking_lot::Mutex;
 
-use super::access::Access;
+use super::access::{Access, Retries};
 use super::envelope::short_digest;
 use super::error::{ArchiveError, Result};
 use super::names::{BatchRef, LabelRef, Name};
@@ -38,7 +38,16 @@ impl fmt::Debug for Archive {
 impl Archive {
     /// Checks a `file://` or `s3://` URL and the credentials' form, without any request to the storage.
     pub fn open(url: &str, access: &Access) -> Result<Self> {
-        Ok(Self { store: Arc::new(Store::open(url, access)?), trail: Arc::default() })
+        Ok(Self { store: Arc::new(Store::open(url, access, Retries::Few)?), trail: Arc::default() })
+    }
+
+    /// Opens an archive for a reader that would have to start over after an error. A wrong address or key fails at once, and
+    /// later requests outlast a short outage.
+    pub async fn connect(url: &str, access: &Access) -> Result<Self> {
+        if let Err(error @ ArchiveError::Storage { .. }) = Self::open(url, access)?.id().await {
+            return Err(error);
+        }
+        Ok(Self { store: Arc::new(Store::open(url, access, Retries::Many)?), trail: Arc::default() })
     }
 
     /// The URL, which contains no credentials.

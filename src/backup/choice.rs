@@ -8,7 +8,7 @@ use super::names::{FLUSH_KEY, ImageRef, Name};
 use super::objects::{ChainId, Manifest, Mark};
 use super::segments::ShardPlan;
 use super::time::utc;
-use crate::types::UnixMs;
+use crate::types::{ShardId, UnixMs};
 
 /// Which state to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct Plan {
 }
 
 impl Archive {
-    /// Finds the mark, and checks that all objects exist that it needs. It never falls back to an older mark.
+    /// Finds the mark, and checks that all objects exist that it needs. An older mark than the one asked for comes with a warning.
     pub async fn choose(&self, target: &Target) -> Result<Plan> {
         let (chains, mut warnings) = (self.outline().await?.chains, Vec::new());
         let Some(newest) = chains.iter().rfind(|chain| !chain.fulls.is_empty()) else {
@@ -47,11 +47,11 @@ impl Archive {
         };
         let found = match target {
             Target::Latest => self.newest_mark(newest).await?.map(|mark| (newest, mark)),
-            Target::At(time) => self.mark_at(&chains, newest, *time, &mut warnings).await?,
+            Target::At(time) => self.mark_at(&chains, newest, *time, None, &mut warnings).await?,
             Target::Named(name) => self.labelled(&chains, name_key(name)).await?,
             Target::BeforeFlush => self.labelled(&chains, FLUSH_KEY).await?,
         };
-        let Some((chain, mark)) = found else { return Err(self.no_mark(target).await?) };
+        let Some((chain, mut mark)) = found else { return Err(self.no_mark(target).await?) };
         let Some(manifest) = chain.fulls.iter().rfind(|full| full.mark.time <= mark.time).cloned() else {
             return Err(ArchiveError::not_restorable(mark.time, "its chain has no full backup before it"));
         };
@@ -63,6 +63,7 @@ impl Archive {
         }
         if *target == Target::Latest {
             warnings.extend(chain.broken.iter().map(|end| format!("the newest chain has ended: {}", end.reason)));
+            warnings.extend(self.unreached(chain, &mark).await?);
             for other in chains.iter().filter(|chain| chain.fulls.is_empty()) {
                 if let Some(batch) = self.batches(other.id, mark.time).await?.last() {
                     warnings.push(format!(
@@ -73,8 +74,51 @@ impl Archive {
                 }
             }
         }
-        let shards = self.plan_shards(chain.id, &manifest, &mark).await?;
-        Ok(Plan { chain: chain.id, mark, manifest, shards, warnings })
+        while let Some(shard) = self.shard_without_image(chain.id, &manifest, &mark).await? {
+            let why = format!("shard {} was new and had no image yet", shard.0);
+            let earlier = self.mark_at(&chains, newest, mark.time, Some(shard), &mut Vec::new()).await?;
+            let is_by_time = matches!(target, Target::Latest | Target::At(_));
+            let Some((_, earlier)) = earlier.filter(|(of, _)| is_by_time && of.id == chain.id) else {
+                let why = format!("{why}; pass that time to --at for the last point before it");
+                return Err(ArchiveError::not_restorable(mark.time, why));
+            };
+            warnings.push(ArchiveError::not_restorable(mark.time, why).to_string());
+            mark = earlier;
+        }
+        let planned = self.plan_shards(chain.id, &manifest, &mark).await;
+        if let Err(missing @ ArchiveError::Missing(_)) = &planned
+            && let Some(last) = self.newest_mark(chain).await?.filter(|last| last.time < mark.time)
+        {
+            let why = format!("{missing}, or is not uploaded yet; the newest restorable point is {}", utc(last.time));
+            return Err(ArchiveError::not_restorable(mark.time, why));
+        }
+        Ok(Plan { chain: chain.id, mark, manifest, shards: planned?, warnings })
+    }
+
+    /// A warning if the chain has marks after its newest restorable one. Nothing records that the very last objects were uploaded.
+    async fn unreached(&self, chain: &Chain, newest: &Mark) -> Result<Option<String>> {
+        let (batch, label) = (self.batches(chain.id, newest.time).await?.pop(), self.labels(chain.id).await?.pop());
+        let last = batch.map(|it| it.last).max(label.map(|it| it.time));
+        Ok(last.filter(|last| *last > newest.time && chain.broken.is_none()).map(|last| {
+            format!(
+                "the marks after {}, up to {}, cannot be restored: an object that they need is lost or not uploaded yet",
+                utc(newest.time),
+                utc(last)
+            )
+        }))
+    }
+
+    /// A shard that a resharding had added at the mark, and whose history in the archive begins later.
+    async fn shard_without_image(&self, chain: ChainId, full: &Manifest, mark: &Mark) -> Result<Option<ShardId>> {
+        for (&shard, id) in mark.shards.iter().filter(|(shard, _)| !full.images.contains_key(shard)) {
+            // Segments begin at the first image, so an earlier one shows that an image is lost.
+            if let Some(image) = self.images(chain, shard).await?.first().filter(|image| image.index > id.index)
+                && self.segments(chain, shard, id.index).await?.iter().all(|segment| segment.first > image.index)
+            {
+                return Ok(Some(shard));
+            }
+        }
+        Ok(None)
     }
 
     async fn no_mark(&self, target: &Target) -> Result<ArchiveError> {
@@ -106,11 +150,13 @@ impl Archive {
         Ok(Some((chain, self.store.value(Name::Label(chain.id, label)).await?)))
     }
 
+    /// The last mark at or before a time. Marks that have the shard `without` do not count.
     async fn mark_at<'a>(
         &self,
         chains: &'a [Chain],
         newest: &Chain,
         time: UnixMs,
+        without: Option<ShardId>,
         warnings: &mut Vec<String>,
     ) -> Result<Option<(&'a Chain, Mark)>> {
         let fulls = chains.iter().flat_map(|chain| chain.fulls.iter().map(move |full| (chain, full)));
@@ -133,8 +179,9 @@ impl Archive {
             {
                 return Err(self.store.missing(Name::Batch(chain.id, before)));
             }
+            let counts = |mark: &Mark| mark.time <= time && without.is_none_or(|it| !mark.shards.contains_key(&it));
+            let marks = batch.marks.into_iter().filter(counts);
             // Of two marks in one millisecond, only the labelled one is certain to precede its flush.
-            let marks = batch.marks.into_iter().filter(|mark| mark.time <= time);
             let rank = |mark: &Mark| (mark.time, mark.label.is_some());
             best = marks.fold(best, |best, mark| if rank(&mark) > rank(&best) { mark } else { best });
         }

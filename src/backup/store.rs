@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
-use super::access::{Access, Location, causes, locate};
+use super::access::{Access, Location, Retries, causes, locate};
 use super::envelope::{Decoder, Encoder, Fault};
 use super::error::{ArchiveError, Result};
 use super::names::{Name, parse_chain};
@@ -65,8 +65,8 @@ pub(super) fn without_secrets(text: &str, secrets: &[String]) -> String {
 }
 
 impl Store {
-    pub(super) fn open(url: &str, access: &Access) -> Result<Self> {
-        let location = locate(url, access)?;
+    pub(super) fn open(url: &str, access: &Access, retries: Retries) -> Result<Self> {
+        let location = locate(url, access, retries)?;
         let secrets = if location.directory.is_some() { Vec::new() } else { access.credentials.secrets() };
         Ok(Self { location, url: one_line(url.trim_end_matches('/')).to_string(), secrets })
     }

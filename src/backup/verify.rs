@@ -161,7 +161,6 @@ impl Archive {
                 }
             }
         }
-        let Some(base) = links.fulls.first().cloned() else { return Ok(()) };
         let (fulls, broken) = (links.fulls.clone(), self.store.optional(Name::Break(chain)).await.unwrap_or(None));
         let outline = super::catalog::Chain { id: chain, fulls, broken, restorable: None, labelled: Vec::new() };
         match self.newest_mark(&outline).await {
@@ -173,16 +172,24 @@ impl Archive {
             Err(error) => return Err(error),
         }
         for (shard, end) in links.reached {
+            let segments = self.segments(chain, shard, LogIndex(0)).await?;
+            // Retention deletes a manifest before its log, so one that exists after the listing needs all of its log in it.
+            let Some(base) = self.oldest_existing(chain, &links.fulls).await? else { break };
             // A shard that the oldest full backup lacks is restored from its own images, if at all.
             let image = match base.images.get(&shard) {
                 Some(&index) => Some(ImageRef { chain, shard, index }),
                 None => self.images(chain, shard).await?.first().copied(),
             };
             let Some(image) = image else { continue };
-            if let Err(hole) = cover(&self.segments(chain, shard, image.index).await?, image.index, end) {
+            if let Err(hole) = cover(&segments, image.index, end) {
                 verified.note(self.hole(image, hole));
             }
         }
         Ok(())
+    }
+
+    async fn oldest_existing<'a>(&self, chain: ChainId, fulls: &'a [Manifest]) -> Result<Option<&'a Manifest>> {
+        let listed = self.store.list(format!("{chain}/full"), 0).await?;
+        Ok(fulls.iter().find(|full| listed.iter().any(|it| it.name == Name::Manifest(chain, full.started))))
     }
 }

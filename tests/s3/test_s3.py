@@ -1,11 +1,14 @@
 """Backups in a real S3 server. Run with `make test-s3`."""
 
 import random
+import re
+import time
 
 import peers
 import pytest
 from backups import QUICK, backup_status, contents, kvorum, wait_for_full_backup
 from harness import Server, wait_until
+from relay import relay
 from seaweed import BUCKET, KEY_ID, SECRET, Seaweed
 
 
@@ -41,9 +44,9 @@ class Place:
         place = {"backup-url": self.url, "backup-s3-endpoint": self.s3.endpoint}
         return self.server({**place, **keys, **QUICK, **(settings or {})})
 
-    def cli(self, *args, code=0, secret=SECRET):
+    def cli(self, *args, code=0, secret=SECRET, endpoint=None):
         keys = {"AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": secret}
-        return kvorum(*args, self.url, "--s3-endpoint", self.s3.endpoint, code=code, environment=keys)
+        return kvorum(*args, self.url, "--s3-endpoint", endpoint or self.s3.endpoint, code=code, environment=keys)
 
     def restore(self, *options, code=0):
         target = self.server()
@@ -104,6 +107,52 @@ def test_a_log_of_more_than_one_page_of_objects(place):
     assert names[1020] in output and "missing" in output and target.call("DBSIZE") == 0
     place.s3.put(f"{folder}/{names[1020]}", b"not a segment")
     assert f"{names[1020]} is damaged" in place.cli("backup", "verify", code=1)
+
+
+def test_a_restore_outlasts_a_short_outage(place):
+    source, target, outage = place.source(), place.server(), {}
+    wait_for_full_backup(source)
+    source.call("SET", "key", "value")
+    source.call("BACKUP", "MARK", "end", timeout_s=120)
+
+    def admits(request):
+        now = time.monotonic()
+        return not re.match(rb"GET \S+/image/", request) or now > outage.setdefault("end", now + 8)
+
+    with relay(place.s3.ports["s3.port"], admits) as endpoint:
+        place.cli("restore", "--node", target.address, "--work-dir", place.tmp_path, endpoint=endpoint)
+    assert outage and contents(target) == contents(source)
+
+
+@pytest.mark.parametrize("images_read", [pytest.param(1, id="checksums"), pytest.param(3, id="replay")])
+def test_retention_during_a_verification_is_no_damage(place, images_read):
+    source, reads = place.source({"backup-retention": 1}), []
+    wait_for_full_backup(source)
+
+    def take_full_backup():
+        for _ in range(2):
+            source.call("INCR", "counter")
+            source.call("BACKUP", "MARK", "end", timeout_s=120)
+        kvorum("backup", "now", "--node", source.address)
+
+    take_full_backup()
+    time.sleep(1)  # The retention window passes.
+    folder = place.folder(source, "log")
+    oldest = min(place.s3.sizes(folder))
+
+    def admits(request):
+        if re.match(rb"GET \S+/image/", request):
+            reads.append(request)
+            if len(reads) == images_read:
+                take_full_backup()
+                wait_until("the oldest segment is deleted", lambda: oldest not in place.s3.sizes(folder))
+        return True
+
+    with relay(place.s3.ports["s3.port"], admits) as endpoint:
+        assert "1 images match" in place.cli(
+            "backup", "verify", "--replay", "--work-dir", place.tmp_path, endpoint=endpoint
+        )
+    assert oldest not in place.s3.sizes(folder)
 
 
 def test_wrong_keys_are_reported_and_never_shown(place):

@@ -3,6 +3,7 @@
 import itertools
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -127,3 +128,26 @@ def test_marks_amid_transfers_and_migrations_keep_the_sum(archive, restored, clu
         assert (copy.call("DBSIZE"), total(copy)) == (len(ACCOUNTS), 100 * len(ACCOUNTS)), name
         balances.add(tuple(copy.call("MGET", *ACCOUNTS)))
     assert len(balances) > 1
+
+
+def test_a_time_before_the_first_image_of_a_new_shard_gets_an_earlier_mark(archive, cluster, server):
+    made = cluster(nodes=1, shards=1, replicas=1, settings=archive.settings)
+    node, target = made.nodes[0], server()
+    node.call("MSET", *itertools.chain(*((account, 1) for account in ACCOUNTS)))
+    archive.mark(node, "before")
+    (images,) = archive.path.glob("*/image/*")
+    obstacle = images.with_name(str(int(images.name) + 1))
+    obstacle.touch()
+    made.cli("shards", 2, "--node", node.address)
+    at_ms = int(time.time() * 1000)
+
+    def has_later_mark():
+        node.call("MSET", *itertools.chain(*((account, 2) for account in ACCOUNTS)))
+        return [later for path in archive.path.glob("*/marks/*") if (later := int(path.name.split("-")[0])) > at_ms]
+
+    at = f"@{wait_until('a mark has the new shard', has_later_mark)[0] / 1000:.3f}"
+    node.call("MSET", *itertools.chain(*((account, 3) for account in ACCOUNTS)))
+    obstacle.unlink()
+    archive.mark(node, "after")
+    assert "had no image yet" in archive.restore(target, "--at", at)
+    assert total(target) == len(ACCOUNTS)

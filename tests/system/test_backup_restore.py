@@ -10,7 +10,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from backups import Archive, contents, fields, kvorum, wait_for_full_backup
+from backups import Archive, backup_status, contents, fields, kvorum, wait_for_full_backup
 from clusters import problems
 from harness import HOST, ROOT, Disconnected, ReplyError, Server, info, wait_until
 
@@ -89,7 +89,7 @@ def interrupt(backup, node, after_bytes=1_200_000):
     def serve():
         with suppress(OSError):
             while True:
-                near, far = listener.accept()[0], socket.create_connection((HOST, node.port))
+                near, far = (listener.accept()[0], socket.create_connection((HOST, node.port)))
                 for args in ((near, far, after_bytes), (far, near, 1 << 40)):
                     threading.Thread(target=copy, args=args, daemon=True).start()
 
@@ -100,11 +100,12 @@ def interrupt(backup, node, after_bytes=1_200_000):
         listener.shutdown(socket.SHUT_RDWR)
 
 
+@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
 def test_example_of_the_manual(server, tmp_path):
     page = (ROOT / "docs/backup.md").read_text()
     example = re.search(r"^## Example.*?^```console\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[1]
     example = example.replace("/var/backups/kvorum", str(tmp_path / "archive"))
-    node, steps = None, [step.partition("\n") for step in re.split(r"^\$ ", example, flags=re.MULTILINE)[1:]]
+    node, steps = (None, [step.partition("\n") for step in re.split(r"^\$ ", example, flags=re.MULTILINE)[1:]])
 
     def general(text):
         return re.sub(r"\d{4}-\S+Z|[\d.]+ (?:Ki)?B|\d+:\d\d\b", "…", text.replace(node.address, f"{HOST}:6379")).strip()
@@ -218,6 +219,21 @@ def test_eviction_fails_the_restore(backup, server):
     assert_closed(node)
 
 
+def test_eviction_between_the_pieces_of_a_value_fails_the_restore(server, tmp_path):
+    archive, chance = Archive(tmp_path), Random(3)
+    source, target = (
+        server(archive.settings),
+        server({"maxmemory-policy": "allkeys-random", "proto-max-bulk-len": "1mb"}),
+    )
+    # Compressible, so that the size of the backup does not show that it cannot fit.
+    source.call("RPUSH", "list", *(chance.randbytes(300) + bytes(3700) for _ in range(4500)))
+    archive.mark(source, "large")
+    with target.client() as client:
+        client.call("CONFIG", "SET", "maxmemory", int(info(client, "memory")["used_memory"]) + 14_000_000)
+    assert "INCOMPLETE" in archive.restore(target, "--mark", "large", code=1)
+    assert_closed(target)
+
+
 def test_the_password_of_the_target_stays(backup, server):
     node = server()
     node.call("CONFIG", "SET", "requirepass", "word")
@@ -243,6 +259,7 @@ def test_times_and_files(backup, server, tmp_path):
     at, file = f"{local}.{mark['time_ms'] % 1000:03}", tmp_path / "backup.rdb"
     arguments = ["restore", backup.url, "--rdb", file, "--work-dir", tmp_path]
     assert "has no zone" in kvorum(*arguments, "--at", at, code=2)
+    assert "in the future" in kvorum(*arguments, "--at", f"@{mark['time_ms']}", code=2)
     kvorum(*arguments, "--at", "400 days ago", code=1)
     assert "unknown" in kvorum(*arguments, "--mark", "unknown", code=1)
     kvorum(*arguments, "--before-flush", code=1)
@@ -253,7 +270,9 @@ def test_times_and_files(backup, server, tmp_path):
     node = server()
     kvorum("import", file, "--port", node.port)
     assert_restored(backup, node)
-    assert "S3 needs credentials" in kvorum("backup", "list", "s3://bucket", "--s3-endpoint", f"http://{node.address}", code=1)
+    assert "S3 needs credentials" in kvorum(
+        "backup", "list", "s3://bucket", "--s3-endpoint", f"http://{node.address}", code=1
+    )
 
 
 @pytest.mark.parametrize("harm", ["flipped byte", "missing"])
@@ -267,7 +286,9 @@ def test_damage_is_an_error_and_leaves_the_target_alone(backup, server, harm):
         try:
             for path, data in files.items():
                 at = len(data) // 2
-                path.unlink() if harm == "missing" else path.write_bytes(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
+                path.unlink() if harm == "missing" else path.write_bytes(
+                    data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
+                )
             assert kind in kvorum("backup", "verify", backup.url, code=1)
             backup.restore(node, "--mark", "filled", "--replace", code=1)
         finally:
@@ -276,14 +297,36 @@ def test_damage_is_an_error_and_leaves_the_target_alone(backup, server, harm):
         assert contents(node) == {(0, b"mine"): (b"1", -1)}
 
 
+@pytest.mark.parametrize("kind", ["log", "marks"])
+def test_the_loss_of_the_very_last_object_is_reported(server, tmp_path, kind):
+    archive = Archive(tmp_path)
+    source, target = (server(archive.settings | {"shards": 1, "backup-mark-interval-ms": 60000}), server())
+    wait_for_full_backup(source)
+    for name in ("first", "last"):
+        source.call("SET", "key", name)
+        archive.mark(source, name)
+    source.kill()
+    assert "warning" not in kvorum("backup", "verify", archive.url) + archive.restore(target, "--dry-run")
+    [path for path in archive.objects() if kind in path.relative_to(archive.path).parts][-1].unlink()
+    assert "is lost" in kvorum("backup", "verify", archive.url)
+    assert "is lost" in archive.restore(target)
+    assert target.call("GET", "key") == b"first"
+    if kind == "log":
+        assert "the newest restorable point is" in archive.restore(target, "--mark", "last", "--replace", code=1)
+
+
 def test_large_values_and_expiries(server, tmp_path):
     archive, chance = Archive(tmp_path), Random(2)
-    source, target = server(archive.settings), server({"proto-max-bulk-len": "1mb", "client-query-buffer-limit": "2mb"})
+    source, target = (
+        server(archive.settings),
+        server({"proto-max-bulk-len": "1mb", "client-query-buffer-limit": "2mb"}),
+    )
     pieces = [chance.randbytes(5000) for _ in range(250)]
     commands = [["SET", "string", chance.randbytes(2_500_000)], ["RPUSH", "list", *pieces], ["SADD", "set", *pieces]]
     for number, piece in enumerate(pieces):
         commands += [["HSET", "hash", number, piece], ["HSET", "fields", number, piece]]
         commands += [["ZADD", "zset", number / 7 or "inf", piece], ["XADD", "stream", "*", "field", piece]]
+    commands += [["SETBIT", "compressible", 24_000_000, 1], ["HSET", "compressible field", "a", bytes(1_500_000)]]
     commands += [["PEXPIREAT", "list", FAR_MS], ["HPEXPIREAT", "fields", FAR_MS, "FIELDS", 1, 7]]
     with source.client() as client:
         assert not [reply for reply in client.pipeline(commands) if isinstance(reply, ReplyError)]
@@ -300,10 +343,12 @@ def test_large_values_and_expiries(server, tmp_path):
     assert 0 < target.call("PEXPIRETIME", "session") - source.call("PEXPIRETIME", "session") < 600_000
 
 
+@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
 def test_flushed_cluster_gets_its_data_back(cluster, tmp_path):
     archive = Archive(tmp_path)
     nodes = cluster(3, 4, 3, archive.settings).nodes
-    wait_for_full_backup(nodes[0])
+    wait_for_full_backup(nodes[1])
+    wait_until("the node writes to the chain", lambda: backup_status(nodes[1])["state"] == "ok")
     fill(nodes[0])
     script, expected = nodes[0].call("SCRIPT", "LOAD", "return 7"), contents(nodes[0])
     nodes[1].call("FLUSHALL")

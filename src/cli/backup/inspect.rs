@@ -6,7 +6,7 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 use super::storage::{Storage, work_directory};
-use crate::backup::{Catalog, Chain, Label, Manifest, Mark, utc};
+use crate::backup::{Catalog, Chain, Label, Manifest, Mark, Target, utc};
 use crate::cli::progress::StatusLine;
 use crate::server::restore::verify_replay;
 use crate::types::{UnixMs, human, text};
@@ -89,10 +89,10 @@ pub(super) fn verify(storage: &Storage, work_dir: Option<&PathBuf>) -> anyhow::R
         problems.extend((verified.more_problems > 0).then(|| format!("and {} more", verified.more_problems)));
         bail!("the archive is damaged:\n  {}", problems.join("\n  "));
     }
-    if runtime.block_on(archive.catalog())?.chains.iter().all(|chain| chain.restorable.is_none()) {
-        bail!("nothing is restorable: no full backup is complete");
-    }
+    let newest = runtime.block_on(archive.choose(&Target::Latest))?;
     let mut lines = vec![format!("verified {} objects, {}", verified.objects, human::bytes(verified.bytes))];
+    lines.push(format!("the newest restorable point is {}", utc(newest.mark.time)));
+    lines.extend(newest.warnings.iter().map(|warning| format!("warning: {warning}")));
     if let Some(work) = work {
         let replayed = runtime.block_on(verify_replay(&archive, work.path(), &|progress| line.show(progress)))?;
         lines.push(format!(

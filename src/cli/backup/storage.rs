@@ -11,6 +11,7 @@ use tokio::runtime::Runtime;
 use super::orders;
 use crate::backup::{Access, Archive, Credentials};
 use crate::cli::Node;
+use crate::cli::pipeline::Pipeline;
 use crate::runtime::start_threads;
 
 const THREADS: usize = 2;
@@ -78,7 +79,7 @@ impl Storage {
         let is_s3 = url.get(..3).is_some_and(|scheme| scheme.eq_ignore_ascii_case("s3:"));
         let access = if is_s3 { self.access()? } else { Access::default() };
         let runtime = start_threads("kvorum-backup", THREADS)?;
-        let archive = runtime.block_on(async { Archive::open(&url, &access) })?;
+        let archive = runtime.block_on(Archive::connect(&url, &access))?;
         Ok((runtime, archive))
     }
 
@@ -98,8 +99,16 @@ impl Storage {
                  --s3-secret-access-key-file, or --s3-instance-credentials"
             ),
         };
-        let (endpoint, region, ca_file) = (self.endpoint.clone(), self.region.clone(), self.ca_file.clone());
-        Ok(Access { endpoint, region, ca_file, credentials })
+        let (mut endpoint, mut region) = (self.endpoint.clone(), self.region.clone());
+        // A node's URL names a bucket of the node's service, which need not be Amazon's.
+        if let (None, None, Some(node)) = (&self.url, &endpoint, &self.node) {
+            let mut connection = Pipeline::open(&node.address, &node.credentials)?;
+            let configured = connection.setting("backup-s3-endpoint")?;
+            let configured = configured.context("cannot read the node's backup-s3-endpoint; pass the archive's URL")?;
+            endpoint = Some(configured).filter(|it| !it.is_empty());
+            region = region.or(connection.setting("backup-s3-region")?.filter(|it| !it.is_empty()));
+        }
+        Ok(Access { endpoint, region, ca_file: self.ca_file.clone(), credentials })
     }
 }
 

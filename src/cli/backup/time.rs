@@ -7,6 +7,9 @@ use crate::types::UnixMs;
 const FORMS: &str = "expected a time such as '2026-03-14 09:26:53 UTC', '2026-03-14T10:26:53.5+01:00', '15 minutes ago' \
                      or '@1773480413'";
 const NO_ZONE: &str = "the time has no zone; add UTC, or an offset such as +01:00";
+const FUTURE: &str = "the time is in the future; check its zone, and that a number after '@' is in seconds";
+/// By how much the clock of the backup's source may be ahead.
+const CLOCK_MARGIN_MS: i64 = 300_000;
 const UNITS: [(&[&str], i64); 4] = [
     (&["s", "sec", "secs", "second", "seconds"], 1000),
     (&["m", "min", "mins", "minute", "minutes"], 60_000),
@@ -15,7 +18,13 @@ const UNITS: [(&[&str], i64); 4] = [
 ];
 
 /// Reads a date and time with a zone, a time before `now`, or Unix seconds after an `@`.
+///
+/// A future time is refused: it would select the newest state, which has the mistake that is to be undone.
 pub(super) fn parse(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
+    Some(instant(text, now)?).filter(|time| time.0 <= now.0 + CLOCK_MARGIN_MS).ok_or(FUTURE)
+}
+
+fn instant(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
     let text = text.trim().to_ascii_lowercase();
     if let Some(seconds) = text.strip_prefix('@') {
         return milliseconds(seconds).map(UnixMs).ok_or(FORMS);

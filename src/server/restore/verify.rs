@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::replay::{Opened, Replayer, on_large_stack};
 use super::{Progress, RestoreError};
-use crate::backup::{Archive, ChainId};
+use crate::backup::{Archive, ArchiveError, ChainId};
 use crate::shard::resolution::Standing;
 use crate::storage::digest::Digest;
 use crate::types::ShardId;
@@ -39,7 +39,15 @@ pub async fn verify_replay(
     }
     let (mut replayer, mut compared) = (Replayer::new(archive, work_dir, shards.len(), progress)?, 0);
     for (chain, shard) in shards {
-        compared += verify_shard(archive, &mut replayer, chain, shard).await?;
+        compared += loop {
+            let oldest = archive.images(chain, shard).await?.into_iter().next();
+            let outcome = verify_shard(archive, &mut replayer, chain, shard).await;
+            // Retention may have deleted the oldest image and its log meanwhile.
+            let is_missing = matches!(outcome, Err(RestoreError::Archive(ArchiveError::Missing(_))));
+            if !is_missing || archive.images(chain, shard).await?.first() == oldest.as_ref() {
+                break outcome?;
+            }
+        };
         replayer.shards_done += 1;
     }
     Ok(Replayed { compared, entries: replayer.entries, warnings: replayer.warnings.into_iter().collect() })
