@@ -163,6 +163,18 @@ def test_a_standalone_server_shows_its_load_and_its_problems(node):
     assert "maxmemory" in problems[0]
 
 
+def test_an_interrupted_restore_is_not_healthy(node):
+    node.call("RESTORING", "BEGIN", "a backup")
+    status = state(node)[1]["status"]
+    assert not status["healthy"] and "kvorum restore" in status["problems"][0]
+
+
+def test_a_node_outside_a_cluster_shows_what_it_waits_for(server):
+    silent = f"{HOST}:{free_port()}"
+    node = server({"http-port": free_port(), "cluster-enabled": "yes", "cluster-port": free_port(), "cluster-peers": silent})
+    wait_until("the peer is named", lambda: silent in str(state(node)[1]["status"].get("problems")))
+
+
 def test_every_node_shows_the_cluster_and_waits_for_none(cluster):
     made = cluster(shards=2, settings={"cluster-balance-half-life": 3000}, start=False)
     for node in made.nodes:

@@ -124,3 +124,11 @@ def test_a_login_and_names_that_look_like_markup(server, browser, tmp_path):
         client.call("CONFIG", "SET", "requirepass", "changed")
         browser.wait_for("#login-error", "no longer valid")
         assert MARKUP not in browser.evaluate("document.body.textContent")
+
+
+def test_the_verdict_mentions_failing_backups(server, browser, tmp_path):
+    (tmp_path / "file").touch()
+    visit(browser, server({"http-port": free_port(), "backup-url": f"file://{tmp_path}/file/archive"}))
+    browser.wait_for("#backup", "failing")
+    assert "Backups: " in browser.text("#verdict")
+    keep(browser, "backups-failing")

@@ -8,10 +8,13 @@ use crate::server::Server;
 use crate::server::health::why_broken;
 
 pub(super) async fn of(server: &Server) -> Value {
-    match server.cluster.as_ref() {
-        Some(node) => serde_json::from_str(&status(node, true).await).unwrap_or_else(error),
-        None => standalone(server),
+    let Some(node) = server.cluster.as_ref() else { return standalone(server) };
+    let mut status: Value = serde_json::from_str(&status(node, true).await).unwrap_or_else(error);
+    // A node outside a cluster has no verdict, but may know what it waits for.
+    if status["cluster"].is_null() {
+        status["problems"] = Value::from_iter(node.why_not_caught_up());
     }
+    status
 }
 
 fn standalone(server: &Server) -> Value {
@@ -39,6 +42,10 @@ fn problems(server: &Server) -> Vec<String> {
             "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit",
         ),
         (shards.iter().any(|shard| !shard.stats.snapshot_ok()), "the last snapshot failed; see the server log"),
+        (
+            server.restore_record().is_some(),
+            "clients get LOADING while a backup is restored; if that was interrupted, repeat 'kvorum restore' or add --abort",
+        ),
     ];
     let named = conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned());
     why_broken(server).into_iter().chain(named).chain(counters.scrub.problems()).collect()

@@ -62,7 +62,8 @@ function verdict(state) {
   });
   const head = element("div", "", element("h2", `dot ${color}`, word), muted(absence(status) ?? rebootAdvice(status)));
   const paused = status.paused ? ["paused: nothing moves or is repaired until you run 'kvorum cluster resume'"] : [];
-  return [element("div", "summary", head, summary), reasons(status.problems ?? [], [...paused, ...(status.notes ?? [])])];
+  const problems = [...(status.problems ?? []), ...((status.backup ?? state.backup).problems ?? []).map((it) => `backups: ${it}`)];
+  return [element("div", "summary", head, summary), reasons(problems, [...paused, ...(status.notes ?? [])])];
 }
 
 const chart = (name, options) => panel(name, "node", (node, state, width) => [
@@ -86,12 +87,13 @@ function nodes(status) {
   return [title("Nodes", "whole cluster"), table(["Address", "State", "Zone", "Metadata", "Leads#", "Replicas#", "Data#"], rows)];
 }
 
-function follower(replica, address) {
+function follower(replica, address, leader) {
   const [color, text] = [
     [replica.closed, "bad", "closed"],
     [replica.lag === null, "bad", "down"],
     [replica.untrusted, "warn", "may lack entries"],
     [!replica.voter, "warn", "non-voter"],
+    [!leader, "muted", "up"],
     [true, "good", count(replica.lag ?? 0)],
   ].find(([holds]) => holds).slice(1);
   return Object.assign(span(`dot ${color}`, text), { title: address.get(replica.node) });
@@ -103,7 +105,7 @@ function shards(status, state) {
     const followers = address && shard.replicas.filter((replica) => replica.node !== shard.leader);
     const replication = address ? [
       address.get(shard.leader) ?? span(shard.state === "new" ? "muted" : "bad", "none"),
-      span("replicas", followers.map((replica) => follower(replica, address))),
+      span("replicas", followers.map((replica) => follower(replica, address, shard.leader))),
     ] : [];
     const remark = shard.moving ? "moving" : shard.state !== "active" && shard.state;
     const keys = address && !shard.leader ? "–" : count(shard.keys);
