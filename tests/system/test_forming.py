@@ -112,6 +112,20 @@ def test_an_unauthenticated_bus_is_no_way_around_a_password(peers):
     wait_for(node, "needs cluster-secret or tls-cluster")
 
 
+@pytest.mark.root
+def test_a_node_that_restarts_on_a_full_disk_says_so(peers, small_disk):
+    disk = small_disk(32)
+    (node,) = peers(1, 1, dir=disk / "data")
+    wait_ready([node.start()])
+    node.kill()
+    with pytest.raises(OSError, match="No space"):
+        (disk / "ballast").write_bytes(bytes(32 << 20))
+    node.start()
+    wait_for(node, "disk is full")
+    (disk / "ballast").unlink()
+    wait_ready([node])
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", range(3))
 @pytest.mark.parametrize("loses_disk", [False, True])

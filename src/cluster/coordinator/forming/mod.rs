@@ -64,6 +64,8 @@ enum Waiting {
     Replacing,
     #[error("shard {0} has no leader, or this node's replica has not caught up")]
     Behind(u32),
+    #[error("this node's disk is full, or it has reached btree-map-bytes, so its replicas cannot catch up")]
+    DiskFull,
     #[error("cannot create the cluster: {0}")]
     Creation(#[from] JoinError),
     #[error(transparent)]
@@ -223,6 +225,9 @@ async fn create(node: &ClusterNode, list: &PeerList, peers: Vec<Standing>) -> Re
 
 /// Succeeds if the leader of each group with a replica here counts that replica as healthy.
 async fn check_caught_up(node: &ClusterNode) -> Result<(), Waiting> {
+    if node.log.is_disk_full() || node.shards.all().iter().any(|shard| shard.is_full()) {
+        return Err(Waiting::DiskFull);
+    }
     node.state().ok_or(Waiting::Metadata)?;
     let state = node.current_state().await?;
     if state.running_jobs().any(|(_, job)| job.kind == JobKind::Replace(node.number)) {
