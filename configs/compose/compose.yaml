@@ -6,6 +6,7 @@ x-node: &node
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s
+  # Each node has a volume at /tmp, for `kvorum restore`, `import` and `export`.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -39,17 +40,17 @@ services:
     build: ../..
     command: [--cluster-announce-ip, node-1]
     ports: ["127.0.0.1:7001:6379"]
-    volumes: ["node-1:/data"]
+    volumes: ["node-1:/data", /tmp]
   node-2:
     <<: *node
     command: [--cluster-announce-ip, node-2]
     ports: ["127.0.0.1:7002:6379"]
-    volumes: ["node-2:/data"]
+    volumes: ["node-2:/data", /tmp]
   node-3:
     <<: *node
     command: [--cluster-announce-ip, node-3]
     ports: ["127.0.0.1:7003:6379"]
-    volumes: ["node-3:/data"]
+    volumes: ["node-3:/data", /tmp]
 
 volumes:
   node-1:

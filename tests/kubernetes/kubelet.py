@@ -135,6 +135,8 @@ class Kubelet:
             claim = self.api.call("GET", f"persistentvolumeclaims/{volume['persistentVolumeClaim']['claimName']}")
             return self.host.volume(claim["metadata"]["uid"])
         path = self.host.volume(f"{pod['metadata']['uid']}-{volume['name']}")
+        if "emptyDir" in volume:
+            return path
         source = ("secrets", volume["secret"]["secretName"]) if "secret" in volume else ("configmaps", volume["configMap"]["name"])
         for key, value in self.data(*source).items():
             (path / key).write_text(value)

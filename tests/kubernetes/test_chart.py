@@ -12,14 +12,23 @@ from kubelet import Kubelet
 pytestmark = pytest.mark.slow
 
 CHART = ROOT / "configs/helm/kvorum"
-IMAGE = ["--set=image.repository=kvorum", "--set=image.tag=test"]
+# Helm takes this tag for a number.
+IMAGE = ["--set=image.repository=kvorum", "--set=image.tag=20260101"]
+ARCHIVE = "file:///archive"
+BACKUPS = [
+    f"--set=backup.url={ARCHIVE}",
+    "--set=extraVolumes[0].name=archive,extraVolumes[0].persistentVolumeClaim.claimName=archive",
+    "--set=extraVolumeMounts[0].name=archive,extraVolumeMounts[0].mountPath=/archive",
+]
 PATIENCE_S = 240
 
 
 class Release:
     def __init__(self, api, kubelet):
         self.api, self.kubelet = api, kubelet
-        api.helm("install", "kvorum", CHART, *IMAGE, "--set=shards=3")
+        shared = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+        api.call("POST", "persistentvolumeclaims", {"metadata": {"name": "archive"}, "spec": shared})
+        api.helm("install", "kvorum", CHART, *IMAGE, *BACKUPS, "--set=shards=3")
         self.secrets = kubelet.data("secrets", "kvorum")
         self.acknowledged = []
 
@@ -76,6 +85,9 @@ class Release:
         finally:
             is_done.set()
             thread.join()
+        self.check_writes()
+
+    def check_writes(self):
         assert self.call("MGET", *self.acknowledged) == [key.encode() for key in self.acknowledged]
 
 
@@ -89,7 +101,7 @@ def test_the_life_of_a_release(api, host, summary):
         assert {node["zone"] for node in created["nodes"]} == {"machine-0", "zone-1", "zone-2"}
         assert int(release.call("CONFIG", "GET", "maxmemory")[1]) == (2 << 30) // 100 * 70
         assert kubelet.probe(pods[0]["spec"]["containers"][0], "livenessProbe", kubelet.ready["kvorum-0"])
-        assert kubelet.ready["kvorum-1"].execute("kvorum", "cluster", "status").returncode == 0
+        assert kubelet.ready["kvorum-1"].execute("kvorum", "cluster", "status", "--node", "127.0.0.1:6379").returncode == 0
 
         # A rolling update takes one pod at a time, and keeps the secrets.
         before, kubelet.fewest_ready = release.addresses(), 3
@@ -98,6 +110,7 @@ def test_the_life_of_a_release(api, host, summary):
             release.wait(3, replaced=before)
         assert kubelet.fewest_ready == 2
         assert release.call("CONFIG", "GET", "maxclients")[1] == b"500"
+        assert api.call("GET", "pods/kvorum-0")["spec"]["containers"][0]["image"] == "kvorum:20260101"
         assert kubelet.data("secrets", "kvorum") == release.secrets
 
         # All pods crash, and come back at new addresses.
@@ -148,6 +161,16 @@ def test_the_life_of_a_release(api, host, summary):
             release.upgrade("--set=nodes=4")
             assert release.wait(4)["cluster"] == created["cluster"]
 
+        # A flush is undone from inside a pod.
+        def run(*args):
+            done = kubelet.ready["kvorum-0"].execute("kvorum", *args, "--node", "127.0.0.1:6379")
+            assert done.returncode == 0, done.stdout + done.stderr
+
+        run("backup", "mark", "whole")
+        release.call("FLUSHALL")
+        run("restore", ARCHIVE, "--mark", "whole")
+        release.check_writes()
+
         api.helm("uninstall", "kvorum")
         assert kubelet.data("secrets", "kvorum") == release.secrets
         summary.append(f"the chart kept all {len(release.acknowledged)} acknowledged writes")
@@ -178,15 +201,18 @@ def test_options_and_bad_values(api, host):
         "nodes": 1,
     }
     (host.directory / "values.json").write_text(json.dumps(values))
-    own = {"password": "sesame", "cluster-secret": "0123456789abcdef"}
+    own = {"password": "sesame\n", "cluster-secret": "0123456789abcdef"}
     for name, data in {"own": own, "s3": {"access-key-id": "id", "secret-access-key": "key"}}.items():
         api.call("POST", "secrets", {"metadata": {"name": name}, "stringData": data})
     with closing(Kubelet(api, host)) as kubelet:
-        api.helm("install", "a-release-with-the-longest-name-that-helm-will-accept", CHART, *IMAGE, f"--values={host.directory}/values.json")
+        release = "a-release-with-the-longest-name-that-helm-will-accept"
+        api.helm("install", release, CHART, *IMAGE, f"--values={host.directory}/values.json")
         (pod,) = wait_until("the pod is ready", lambda: kubelet.ready, PATIENCE_S).values()
         with Client(6379, host=pod.ip) as client:
             client.call("AUTH", "sesame")
             assert client.call("CONFIG", "GET", "backup-url")[1] == b"s3://bucket/prefix"
+        api.helm("upgrade", release, CHART, "--reuse-values")
+        assert "no member has to leave" in "".join(log.read_text() for log in host.directory.glob("*-scale*.log"))
     (rules,) = api.call("GET", "prometheusrules", api=f"/apis/{group}/v1")["items"]
     assert rules["metadata"]["namespace"] == NAMESPACE
     alerts = [rule for it in rules["spec"]["groups"] for rule in it["rules"]]

@@ -26,7 +26,7 @@ def unescaped(words):
 def up(host, services):
     containers = {}
     for name, service in services.items():
-        mounts = {volume["target"]: host.volume(volume["source"]) for volume in service["volumes"]}
+        mounts = {volume["target"]: host.volume(volume.get("source", f"{name}-anonymous")) for volume in service["volumes"]}
         command = unescaped(service["entrypoint"] + service["command"])
         containers[name] = host.start(name, command, service["environment"], mounts, int(service["mem_limit"]))
     check = unescaped(services["node-1"]["healthcheck"]["test"][1:])
@@ -56,6 +56,7 @@ def test_three_services_form_a_cluster(host):
     assert services["node-1"]["build"]["context"] == str(ROOT)
     nodes = up(host, services)
     assert call(nodes["node-1"], "SET", "key", "value") == "OK"
-    wait_until("it is healthy", lambda: nodes["node-2"].execute("kvorum", "cluster", "status").returncode == 0)
+    wait_until("it is healthy", lambda: nodes["node-2"].execute("kvorum", "cluster", "status", "--node", "127.0.0.1:6379").returncode == 0)
+    assert nodes["node-2"].execute("mktemp").returncode == 0, "a restore needs temporary files"
     host.close()
     assert call(up(host, services)["node-3"], "GET", "key") == b"value"

@@ -2,6 +2,8 @@
 # Removes the members whose pods an upgrade is about to delete, and returns when their data has moved to the others.
 # The pods are $STATEFUL_SET-N.$DOMAIN, and those with N below $NODES stay.
 set -euo pipefail
+# A Secret made from a file may end in a newline, which the server ignores too.
+KVORUM_PASSWORD=${KVORUM_PASSWORD%%[$'\r\n']*}
 
 for ((ordinal = 0; ordinal < NODES; ordinal++)); do
     export KVORUM_NODE="$STATEFUL_SET-$ordinal.$DOMAIN:6379"

@@ -54,7 +54,9 @@ tolerations: {{ toJson . }}
 
 {{- define "kvorum.container" -}}
 {{- $missing := "set image.repository and image.tag to an image built from kvorum's Dockerfile" -}}
-image: "{{ required $missing .Values.image.repository }}:{{ required $missing .Values.image.tag }}"
+{{- /* Helm takes a tag of digits for a number, and without toJson would print a long one with an exponent. */ -}}
+{{- $tag := required $missing .Values.image.tag | toJson | trimAll "\"" -}}
+image: "{{ required $missing .Values.image.repository }}:{{ $tag }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false

@@ -117,12 +117,16 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /run/kvorum/config, readOnly: true}
             - {name: auth, mountPath: /run/kvorum/auth, readOnly: true}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
       volumes:
+        # For `kvorum restore`, `import` and `export` in the pod, whose root is read-only.
+        - name: tmp
+          emptyDir: {}
         - name: config
           configMap: {name: {{ $name }}}
         - name: auth
