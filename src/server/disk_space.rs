@@ -85,7 +85,9 @@ fn outdated_bytes(server: &Server) -> Option<u64> {
     let excess_bytes = held_bytes.checked_sub(OUTDATED_MIN_BYTES)?;
     let data_bytes = block_in_place(|| server.sum(Shard::data_bytes));
     let fits = 2 * data_bytes <= server.log.reserve().free_bytes() && !server.log.is_disk_full();
-    (fits && excess_bytes >= OUTDATED_FACTOR * data_bytes).then_some(held_bytes)
+    // A memtable keeps deleted and overwritten values, so its size says little about the data.
+    let unwritten_bytes = block_in_place(|| server.sum(|shard| shard.replica().unwritten_bytes()));
+    (fits && excess_bytes >= OUTDATED_FACTOR * data_bytes.saturating_sub(unwritten_bytes)).then_some(held_bytes)
 }
 
 async fn release_outdated(server: Arc<Server>, alone: Option<Arc<Metadata>>) {

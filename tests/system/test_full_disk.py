@@ -214,3 +214,24 @@ def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
         node.start()
         assert_holds(node, values)
         assert node.call("DBSIZE") == len(values)
+
+
+@pytest.mark.slow
+def test_idle_servers_give_back_the_space_of_small_shards_and_overwritten_values(server):
+    cases = [*itertools.product(["lsm", "btree"], [(8, None), (1, b"x")], [True]), ("lsm", (8, b"x"), False)]
+    nodes = []
+    for engine, (shards, value), is_in_files in cases:
+        node = server({"shards": shards, "enable-debug-command": "yes"}, engine)
+        values = write(node, range(500))
+        if is_in_files:
+            node.call("DEBUG", "LOADAOF")
+        assert stored_bytes(node) > 20 << 20
+        changes = dict.fromkeys(list(values)[10:], value)
+        with node.client() as client:
+            client.pipeline([("SET", key, value) if value else ("DEL", key) for key in changes])
+        nodes.append((node, values | changes))
+    for case, (node, values) in zip(cases, nodes, strict=True):
+        wait_until(f"the space is back in {case}", lambda node=node: stored_bytes(node) < 8 << 20, 60)
+        node.kill()
+        node.start()
+        assert node.call("MGET", *values) == list(values.values())

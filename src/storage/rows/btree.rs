@@ -206,8 +206,8 @@ impl OrderedStore for BTreeStore {
         self.peak_row_bytes.load(Relaxed)
     }
 
-    fn begin_mirror(&self, path: &Path, options: &RowOptions) -> StorageResult<()> {
-        self.open_mirror(path, options)
+    fn begin_mirror(&self, path: &Path, options: &RowOptions, is_cancelled: &dyn Fn() -> bool) -> StorageResult<()> {
+        self.open_mirror(path, options, is_cancelled)
     }
 
     fn extend_mirror(&self) -> StorageResult<bool> {

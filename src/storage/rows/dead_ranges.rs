@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rocksdb::{DB, Range};
 
 use super::format::RowRange;
+use super::idle::IDLE_MIN_BYTES;
 use crate::storage::SyncJob;
 
 /// Smaller ranges are left to ordinary compactions.
@@ -34,12 +35,20 @@ impl DeadRanges {
     }
 
     /// `pending` are ranges that are about to be removed. `row_bytes` are dead too, and go when the memtable is written out.
-    pub(super) fn is_worth_compacting(&self, db: &DB, pending: &[RowRange], row_bytes: u64, file_bytes: u64) -> bool {
+    pub(super) fn is_worth_compacting(
+        &self,
+        db: &DB,
+        pending: &[RowRange],
+        row_bytes: u64,
+        file_bytes: u64,
+        is_idle: bool,
+    ) -> bool {
         let ranges = self.0.lock();
         let pending = sizes(db, pending).into_iter().filter(|bytes| *bytes >= RANGE_MIN_BYTES);
         let dead_bytes: u64 =
             ranges.iter().map(|(_, bytes)| *bytes).chain(pending).fold(row_bytes, u64::saturating_add);
-        ranges.len() == RANGES_MAX || dead_bytes >= DEAD_MIN_BYTES.max(file_bytes / DEAD_MIN_FRACTION)
+        let min_bytes = if is_idle { IDLE_MIN_BYTES } else { DEAD_MIN_BYTES };
+        ranges.len() == RANGES_MAX || dead_bytes >= min_bytes.max(file_bytes / DEAD_MIN_FRACTION)
     }
 
     /// A job that compacts the ranges after `sync`.

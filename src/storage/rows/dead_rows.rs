@@ -2,6 +2,8 @@
 //!
 //! A tombstone frees nothing until its memtable is written out, which on an idle server is never. Counting tombstones would not
 //! do, since rows differ too much in size. So a sample of the removed rows is looked up in the files.
+//!
+//! Overwrites are sampled from the memtable of an idle engine instead, so that writes do not pay for it.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +15,8 @@ use super::store::Rows;
 
 /// Most rows in the sample.
 const SAMPLE_MAX: usize = 128;
+/// A memtable is scanned again when it has grown by this fraction, not for each write of a slow client.
+const RESCAN_FRACTION: u64 = 64;
 
 #[derive(Default)]
 struct State {
@@ -22,6 +26,9 @@ struct State {
     sample: BTreeMap<Vec<u8>, Option<u64>>,
     zero_bits: u32,
     range_bytes: u64,
+    /// The memtable's entries at its last scan, and by how much its values were shorter than those in the files.
+    scanned_entries: u64,
+    overwritten_bytes: u64,
 }
 
 #[derive(Default)]
@@ -32,7 +39,6 @@ impl DeadRows {
     pub(super) fn note(&self, rows: &Rows, range_bytes: u64) {
         let state = &mut *self.0.lock();
         state.range_bytes += range_bytes;
-        let is_chosen = |row: &[u8], zero_bits| XxHash3_64::oneshot(row).trailing_zeros() >= zero_bits;
         for (row, _) in rows.iter().filter(|(_, value)| value.is_none()) {
             if is_chosen(row, state.zero_bits) && !state.sample.contains_key(row) {
                 state.sample.insert(row.clone(), None);
@@ -66,10 +72,7 @@ impl DeadRows {
         let state = self.0.lock();
         let (memtable, sample) = (state.memtable, state.sample.clone());
         drop(state);
-        let mut options = ReadOptions::default();
-        // Without RocksDB's own log, this skips the memtables.
-        options.set_read_tier(ReadTier::Persisted);
-        options.fill_cache(false);
+        let options = files_only();
         for (row, _) in sample.into_iter().filter(|(_, bytes)| bytes.is_none()) {
             let bytes = db.get_pinned_opt(&row, &options)?.map_or(0, |value| row.len() + value.len());
             let mut state = self.0.lock();
@@ -80,4 +83,66 @@ impl DeadRows {
         }
         Ok(())
     }
+
+    /// The bytes that [`scan`](Self::scan) has found, before compression.
+    pub(super) fn overwritten_bytes(&self) -> u64 {
+        self.0.lock().overwritten_bytes
+    }
+
+    pub(super) fn is_due_for_scan(&self, entries: u64) -> bool {
+        let scanned = self.0.lock().scanned_entries;
+        entries > scanned + scanned / RESCAN_FRACTION
+    }
+
+    /// Compares the values in a memtable of so many entries with those that they replace. Slow; writes go on meanwhile.
+    pub(super) fn scan(&self, db: &DB, entries: u64) -> Result<(), rocksdb::Error> {
+        let mut state = self.0.lock();
+        state.scanned_entries = entries;
+        let memtable = state.memtable;
+        drop(state);
+        let bytes = measure_overwrites(db)?;
+        let mut state = self.0.lock();
+        if state.memtable == memtable {
+            state.overwritten_bytes = bytes;
+        }
+        Ok(())
+    }
+}
+
+fn is_chosen(row: &[u8], zero_bits: u32) -> bool {
+    XxHash3_64::oneshot(row).trailing_zeros() >= zero_bits
+}
+
+fn files_only() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    // Without RocksDB's own log, this skips the memtables.
+    options.set_read_tier(ReadTier::Persisted);
+    options.fill_cache(false);
+    options
+}
+
+fn measure_overwrites(db: &DB) -> Result<u64, rocksdb::Error> {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(ReadTier::Memtable);
+    let (mut rows, mut sample, mut zero_bits) = (db.raw_iterator_opt(options), Vec::new(), 0);
+    rows.seek_to_first();
+    while let Some((row, value)) = rows.item() {
+        if is_chosen(row, zero_bits) {
+            sample.push((row.to_vec(), value.len()));
+        }
+        if sample.len() > SAMPLE_MAX {
+            zero_bits += 1;
+            sample.retain(|(row, _)| is_chosen(row, zero_bits));
+        }
+        rows.next();
+    }
+    rows.status()?;
+    let (options, mut old_bytes, mut new_bytes) = (files_only(), 0, 0);
+    for (row, bytes) in sample {
+        if let Some(old) = db.get_pinned_opt(&row, &options)? {
+            old_bytes += old.len() as u64;
+            new_bytes += bytes as u64;
+        }
+    }
+    Ok(u64::saturating_sub(old_bytes, new_bytes).saturating_mul(2_u64.saturating_pow(zero_bits)))
 }

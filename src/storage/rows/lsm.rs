@@ -44,6 +44,7 @@ use super::dead_ranges::DeadRanges;
 use super::dead_rows::DeadRows;
 use super::format::RowRange;
 use super::frozen::PinnedRows;
+use super::idle::IDLE_MIN_BYTES;
 use super::options::{LogSync, RowOptions};
 use super::pinned;
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView};
@@ -62,6 +63,10 @@ const MEMTABLE_RANGES_MAX: u64 = 1024;
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
 /// Most flushes and compactions at a time, in the whole process.
 const BACKGROUND_JOBS_MAX: usize = 16;
+/// Files in level 0 at which it is compacted: RocksDB's default.
+const LEVEL_0_TRIGGER: &str = "4";
+/// How long a lower trigger stays at most. A compaction that has begun goes on afterwards.
+const LOW_TRIGGER_MAX: Duration = Duration::from_secs(5);
 /// Files in level 0 at which writes wait for a compaction.
 const LEVEL_0_FILES_MAX: i32 = 36;
 /// Backlog of compactions at which writes wait.
@@ -263,6 +268,18 @@ fn wait_until_written_out(
     }
 }
 
+/// Merges level 0 into the next by lowering its trigger. A manual compaction could flush new rows before the log is synced.
+fn compact_level_0(db: &DB) -> StorageResult<()> {
+    let set_trigger = |files: &str| db.set_options(&[("level0_file_num_compaction_trigger", files)]);
+    let (lowered, mut waited) = (set_trigger("1"), Duration::ZERO);
+    while lowered.is_ok() && waited < LOW_TRIGGER_MAX && property(db, &properties::num_files_at_level(0)) > 0 {
+        std::thread::sleep(WRITTEN_OUT_LOOK);
+        waited += WRITTEN_OUT_LOOK;
+    }
+    // An option takes effect even if RocksDB then fails to write its options file.
+    Ok(set_trigger(LEVEL_0_TRIGGER).and(lowered)?)
+}
+
 fn not_written_out() -> StorageError {
     io::Error::other("RocksDB could not flush a memtable").into()
 }
@@ -318,19 +335,32 @@ impl OrderedStore for LsmStore {
         })
     }
 
-    fn is_worth_compacting(&self, pending: &[RowRange]) -> bool {
+    fn is_worth_compacting(&self, pending: &[RowRange], is_idle: bool) -> bool {
         let file_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
-        self.dead.is_worth_compacting(&self.db, pending, self.dead_rows.bytes(), file_bytes)
+        let overwritten_bytes = if is_idle { self.dead_rows.overwritten_bytes() } else { 0 };
+        let row_bytes = self.dead_rows.bytes().saturating_add(overwritten_bytes);
+        self.dead.is_worth_compacting(&self.db, pending, row_bytes, file_bytes, is_idle)
     }
 
-    fn estimation_job(&self) -> Option<SyncJob> {
+    fn estimation_job(&self, is_idle: bool) -> Option<SyncJob> {
         let (db, dead_rows) = (Arc::downgrade(&self.db), Arc::clone(&self.dead_rows));
-        let job: SyncJob = Box::new(move || db.upgrade().map_or(Ok(()), |db| Ok(dead_rows.estimate(&db)?)));
-        self.dead_rows.has_changed().then_some(job)
+        let entries = self.property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
+        let scans = is_idle
+            && dead_rows.is_due_for_scan(entries)
+            && self.property(properties::TOTAL_SST_FILES_SIZE) >= IDLE_MIN_BYTES;
+        let job: SyncJob = Box::new(move || {
+            let Some(db) = db.upgrade() else { return Ok(()) };
+            if scans {
+                dead_rows.scan(&db, entries)?;
+            }
+            Ok(dead_rows.estimate(&db)?)
+        });
+        (scans || self.dead_rows.has_changed()).then_some(job)
     }
 
-    fn compaction_job(&self) -> SyncJob {
-        self.dead.job(Arc::clone(&self.db), self.sync_job())
+    fn compaction_job(&self, is_idle: bool) -> SyncJob {
+        let (db, job) = (Arc::clone(&self.db), self.dead.job(Arc::clone(&self.db), self.sync_job()));
+        if is_idle { Box::new(move || job().and_then(|()| compact_level_0(&db))) } else { job }
     }
 
     fn prefetch(&self, rows: &mut dyn Iterator<Item = Vec<u8>>) {

@@ -56,6 +56,7 @@ mod format;
 mod front;
 mod frozen;
 mod hash_view;
+mod idle;
 mod image;
 mod keys;
 mod known;
@@ -186,6 +187,7 @@ pub struct RowEngine {
     committed: u64,
     /// The committed index that the files have.
     flushed: u64,
+    activity: idle::Activity,
     /// Whether something was written since the last commit.
     entry_open: bool,
     /// Whether a snapshot is being loaded, so that the files need not be at the end of an entry.
@@ -277,6 +279,7 @@ impl RowEngine {
             term: state.term,
             committed: state.applied,
             flushed: state.applied,
+            activity: idle::Activity::default(),
             entry_open: false,
             loading: false,
             garbage: Front::default(),

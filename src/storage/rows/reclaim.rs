@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use super::format::{KeyOrder, RowRange};
+use super::idle::IDLE_MIN_BYTES;
 use super::store::{FrozenRows, Rows, VisitRow};
 use super::{RowEngine, RowOptions};
 use crate::disk;
@@ -85,22 +86,23 @@ impl RowEngine {
 
     /// Whether [`advance_batches`](Self::advance_batches) has work to do.
     pub(in crate::storage) fn has_waiting_batch(&self) -> bool {
-        self.has_ended_batch() || self.has_waiting_removals()
+        self.has_ended_batch() || self.has_waiting_rows()
     }
 
-    /// A few removals in the overlay may stand for most of a file, and every walk steps over them.
-    fn has_waiting_removals(&self) -> bool {
+    /// A few removals or overwrites in the overlay may stand for most of a file, and every walk steps over the removals.
+    fn has_waiting_rows(&self) -> bool {
         let may_write = || !self.entry_open && !self.loading && self.backlog.is_none();
-        self.overlay.has_removals()
-            && (self.overlay.len() >= WAITING_ROWS_MIN || self.files.stored_bytes() >= HOLLOW_MIN_BYTES)
-            && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
+        let has_removals = self.overlay.has_removals()
+            && (self.overlay.len() >= WAITING_ROWS_MIN || self.files.stored_bytes() >= HOLLOW_MIN_BYTES);
+        let has_idle_rows = self.is_idle() && self.overlay.len() > 0 && self.files.stored_bytes() >= IDLE_MIN_BYTES;
+        (has_removals || has_idle_rows) && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
     }
 
-    /// Does for an idle engine what further entries would: ends a batch, and writes the removals that wait.
+    /// Does for an idle engine what further entries would: ends a batch, and writes the rows that wait.
     pub(in crate::storage) fn advance_batches(&mut self) -> StorageResult<()> {
         self.retry()?;
         match self.writer {
-            _ if !self.has_waiting_removals() => Ok(()),
+            _ if !self.has_waiting_rows() => Ok(()),
             Some(_) => self.start_batch(),
             None => self.write_out(),
         }
@@ -117,17 +119,17 @@ impl RowEngine {
     }
 
     pub(in crate::storage) fn has_dead_ranges(&self) -> bool {
-        self.files.is_worth_compacting(self.overlay.removed())
+        self.files.is_worth_compacting(self.overlay.removed(), self.is_idle())
     }
 
     pub(in crate::storage) fn estimation_job(&self) -> Option<SyncJob> {
-        self.files.estimation_job().map(|job| self.users.during(job))
+        self.files.estimation_job(self.is_idle()).map(|job| self.users.during(job))
     }
 
     /// A job that makes the removal of ranges durable, and then drops their rows from the files.
     pub(in crate::storage) fn prepare_compaction(&mut self) -> StorageResult<SyncJob> {
         self.write_out()?;
-        Ok(self.users.during(self.files.compaction_job()))
+        Ok(self.users.during(self.files.compaction_job(self.is_idle())))
     }
 
     /// Writes a copy of the live rows beside the engine's directory, if that is worthwhile and fits. Answers whether it did.

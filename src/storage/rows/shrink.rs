@@ -6,10 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use super::idle::IDLE_MIN_BYTES;
 use super::reclaim::{HOLLOW_MIN_BYTES, remove};
 use super::store::OrderedStore;
 use super::{RowEngine, RowOptions};
@@ -63,7 +64,11 @@ impl Shrinker {
 
 fn copy(files: &dyn OrderedStore, path: &Path, options: &RowOptions, stop: &Receiver<()>) -> StorageResult<()> {
     remove(path)?;
-    files.begin_mirror(path, options)?;
+    let is_cancelled = || stop.try_recv() == Err(TryRecvError::Disconnected);
+    match files.begin_mirror(path, options, &is_cancelled) {
+        Err(_) if is_cancelled() => return Ok(()),
+        result => result?,
+    }
     path.ancestors().take(2).try_for_each(disk::sync_dir)?;
     while !files.extend_mirror()? && stop.recv_timeout(STEP_PAUSE) == Err(RecvTimeoutError::Timeout) {}
     Ok(())
@@ -96,8 +101,9 @@ impl RowEngine {
             None => {
                 let file_bytes = self.files.stored_bytes();
                 let row_bytes = self.row_bytes();
-                let has_halved = self.files.peak_row_bytes() >= HOLLOW_MIN_BYTES.max(2 * row_bytes);
-                let is_sparse = file_bytes >= HOLLOW_MIN_BYTES.max(SPARSE_FACTOR * row_bytes);
+                let min_bytes = if self.is_idle() { IDLE_MIN_BYTES } else { HOLLOW_MIN_BYTES };
+                let has_halved = self.files.peak_row_bytes() >= min_bytes.max(2 * row_bytes);
+                let is_sparse = file_bytes >= min_bytes.max(SPARSE_FACTOR * row_bytes);
                 let fits = row_bytes + PLANNED_BYTES.load(Relaxed) <= room_bytes;
                 (has_halved || is_sparse) && fits && !self.has_garbage()
             }
@@ -163,7 +169,9 @@ mod tests {
                 store.write(&(0..count).map(change).collect(), &[]).unwrap();
             };
             write(3000);
-            store.begin_mirror(&path, &unsynced()).unwrap();
+            assert!(store.begin_mirror(&path, &unsynced(), &|| true).is_err());
+            assert!(store.damage().is_none() && !path.exists(), "a cancelled audit leaves nothing behind");
+            store.begin_mirror(&path, &unsynced(), &|| false).unwrap();
             let mut steps = 1;
             while !store.extend_mirror().unwrap() {
                 write(200);
@@ -175,7 +183,7 @@ mod tests {
             assert!(all_rows(&copy) == all_rows(&store));
             assert_eq!(copy.lacks_checksums(), !has_checksums);
 
-            store.begin_mirror(&dir.path().join("c"), &unsynced()).unwrap();
+            store.begin_mirror(&dir.path().join("c"), &unsynced(), &|| false).unwrap();
             assert!(!store.extend_mirror().unwrap());
             store.add_checksums(100).unwrap();
             assert_eq!(store.extend_mirror().is_ok(), has_checksums, "a mirror cannot follow a conversion");

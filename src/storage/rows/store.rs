@@ -53,8 +53,8 @@ pub(super) trait OrderedStore: Send + Sync {
     fn peak_row_bytes(&self) -> u64 {
         0
     }
-    /// Begins a compact copy in a new directory, which follows all writes. Slow.
-    fn begin_mirror(&self, _path: &Path, _options: &RowOptions) -> StorageResult<()> {
+    /// Begins a compact copy in a new directory, which follows all writes. Slow, but fails soon after it is cancelled.
+    fn begin_mirror(&self, _path: &Path, _options: &RowOptions, _is_cancelled: &dyn Fn() -> bool) -> StorageResult<()> {
         Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
     }
     /// Copies a few more rows to the mirror, and returns whether it has all. Runs beside reads and writes.
@@ -66,15 +66,16 @@ pub(super) trait OrderedStore: Send + Sync {
         Ok(false)
     }
     /// A job that measures the latest removals for `is_worth_compacting`, if there are any. It runs beside reads and writes.
-    fn estimation_job(&self) -> Option<SyncJob> {
+    /// In an idle store it measures overwrites too.
+    fn estimation_job(&self, _is_idle: bool) -> Option<SyncJob> {
         None
     }
     /// Whether removed rows and ranges, with these that are about to be, take enough space for a `compaction_job`.
-    fn is_worth_compacting(&self, _pending: &[RowRange]) -> bool {
+    fn is_worth_compacting(&self, _pending: &[RowRange], _is_idle: bool) -> bool {
         false
     }
-    /// A sync job that also drops the rows of removed ranges from the files.
-    fn compaction_job(&self) -> SyncJob {
+    /// A sync job that also drops the rows of removed ranges from the files and, in an idle store, overwritten values.
+    fn compaction_job(&self, _is_idle: bool) -> SyncJob {
         self.sync_job()
     }
     /// The first damage that any read has found.

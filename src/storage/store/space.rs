@@ -27,7 +27,7 @@ impl Store {
         let rows = || self.lsm.iter().chain(&self.btree);
         Footprint {
             snapshot_bytes: in_memory.bytes,
-            unwritten_bytes: rows().map(RowEngine::unwritten_bytes).sum(),
+            unwritten_bytes: self.unwritten_bytes(),
             reusable_bytes: rows().map(RowEngine::reusable_bytes).sum(),
             is_empty: in_memory.keys == 0 && rows().all(RowEngine::has_no_keys),
         }
@@ -46,6 +46,11 @@ impl Store {
     /// The bytes of all data, in memory or in files, about. Unlike [`Self::footprint`] it does not look at each slot.
     pub fn data_bytes(&self) -> u64 {
         self.hash.usage().memory_bytes + self.lsm.iter().chain(&self.btree).map(RowEngine::row_bytes).sum::<u64>()
+    }
+
+    /// The part of [`Self::data_bytes`] that row engines have only in memory.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.lsm.iter().chain(&self.btree).map(RowEngine::unwritten_bytes).sum()
     }
 
     /// Whether [`Self::advance_shrinking`] has work to do.
@@ -67,7 +72,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
-    /// Ends the B+ tree's last batch, and writes the removals that wait. To be called between entries.
+    /// Ends the B+ tree's last batch, and writes the rows that wait. To be called between entries.
     ///
     /// # Errors
     /// As for [`Self::commit`].
@@ -75,8 +80,10 @@ impl Store {
         self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
     }
 
-    /// A job that measures the LSM engine's latest removals for [`Self::has_dead_ranges`].
+    /// A job that measures the LSM engine's latest removals for [`Self::has_dead_ranges`]. To be called periodically: an engine
+    /// that commits nothing between two calls counts as idle.
     pub fn estimation_job(&self) -> Option<SyncJob> {
+        self.lsm.iter().chain(&self.btree).for_each(RowEngine::start_period);
         self.lsm.as_ref()?.estimation_job()
     }
 

@@ -11,22 +11,26 @@ const WORD_BYTES: usize = size_of::<u64>();
 struct Audit<'p> {
     pages: &'p Pages,
     header: &'p Header,
+    is_cancelled: &'p dyn Fn() -> bool,
     /// One bit for each page.
     claimed: Vec<u64>,
     /// The key of the last record of the free list.
     last_transaction: u64,
 }
 
-/// Checks the allocation of all pages.
-pub(super) fn audit(pages: &Pages, header: &Header) -> Result<(), Fault> {
+/// Checks the allocation of all pages. Skips the rest once `is_cancelled` holds, which must then stay true.
+pub(super) fn audit(pages: &Pages, header: &Header, is_cancelled: &dyn Fn() -> bool) -> Result<(), Fault> {
     let truncated = |page| Fault { page, what: "is missing: the file is truncated" };
     // LMDB does not write pages at the end that are already free, but the free list in the file has to name them.
     if header.last_page + 1 - pages.count > pages.count * (pages.page_bytes / WORD_BYTES) as u64 {
         return Err(truncated(pages.count));
     }
     let claimed = vec![0; header.last_page as usize / 64 + 1];
-    let mut audit = Audit { pages, header, claimed, last_transaction: 0 };
+    let mut audit = Audit { pages, header, is_cancelled, claimed, last_transaction: 0 };
     audit.tree(header.free_list, true)?;
+    if is_cancelled() {
+        return Ok(());
+    }
     if let Some(page) = (pages.count..=header.last_page).find(|&page| !audit.is_claimed(page)) {
         return Err(truncated(page));
     }
@@ -54,7 +58,7 @@ impl Audit<'_> {
             return Ok(());
         }
         self.claim(page)?;
-        if depth == 1 && !is_free_list {
+        if (depth == 1 && !is_free_list) || (self.is_cancelled)() {
             return Ok(());
         }
         let page = self.pages.page(page, depth == 1)?;

@@ -59,9 +59,14 @@ fn ended() -> std::io::Error {
 }
 
 impl BTreeStore {
-    pub(super) fn open_mirror(&self, path: &Path, options: &RowOptions) -> StorageResult<()> {
+    pub(super) fn open_mirror(
+        &self,
+        path: &Path,
+        options: &RowOptions,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> StorageResult<()> {
         // A damaged pointer may lead to outdated rows with valid checksums. In a copy, nothing would reveal them.
-        self.last().tree.audit()?;
+        self.last().tree.audit_until(is_cancelled)?;
         // The copy gets only rows for which the log was synced.
         let copy = Box::new(Self::open(path, &RowOptions { log: LogSync::default(), ..options.clone() })?);
         if !self.lacks_checksums() {

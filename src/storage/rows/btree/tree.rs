@@ -118,7 +118,13 @@ impl Tree {
 
     /// See [`audit`].
     pub(super) fn audit(&self) -> StorageResult<()> {
-        self.checked(audit(&self.pages, &self.header))
+        self.audit_until(&|| false)
+    }
+
+    /// An audit that fails, without reporting damage, once it is cancelled.
+    pub(super) fn audit_until(&self, is_cancelled: &dyn Fn() -> bool) -> StorageResult<()> {
+        self.checked(audit(&self.pages, &self.header, is_cancelled))?;
+        if is_cancelled() { Err(std::io::Error::from(std::io::ErrorKind::Interrupted).into()) } else { Ok(()) }
     }
 
     /// Checks that the file still has this commit as its last, and all of its pages.

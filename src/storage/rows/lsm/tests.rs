@@ -213,15 +213,15 @@ fn removals_are_worth_a_flush_by_the_bytes_that_they_free() {
     store.sync_job()().unwrap();
     let remove = |numbers: std::ops::Range<u64>| {
         store.write(&numbers.map(|number| (numbered(number), None)).collect(), &[]).unwrap();
-        store.estimation_job().unwrap()().unwrap();
-        assert!(store.estimation_job().is_none());
-        store.is_worth_compacting(&[])
+        store.estimation_job(false).unwrap()().unwrap();
+        assert!(store.estimation_job(false).is_none());
+        store.is_worth_compacting(&[], false)
     };
     assert!(!remove(400..5000), "many small rows");
     store.sync_job()().unwrap();
     assert!(remove(0..350), "a few large ones");
-    store.compaction_job()().unwrap();
-    assert!(!store.is_worth_compacting(&[]));
+    store.compaction_job(false)().unwrap();
+    assert!(!store.is_worth_compacting(&[], false));
 }
 
 #[test]
