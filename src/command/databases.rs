@@ -143,15 +143,26 @@ fn flush_whole(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
     Ok(())
 }
 
-/// `SWAPDB index1 index2`
-fn swapdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+/// Whether a request is a FLUSHALL, FLUSHDB or SWAPDB whose arguments let it change a database.
+pub fn replaces_a_database(spec: &CommandSpec, args: &[&[u8]], databases: u16) -> bool {
+    match spec.name {
+        "SWAPDB" => parse_pair(args, databases).is_ok_and(|(a, b)| a != b),
+        _ => spec.is_flush() && check_mode(args).is_ok(),
+    }
+}
+
+fn parse_pair(args: &[&[u8]], databases: u16) -> Result<(Db, Db), CommandError> {
     const FIRST: CommandError = CommandError::Static("ERR invalid first DB index");
     const SECOND: CommandError = CommandError::Static("ERR invalid second DB index");
     let number = |arg: &[u8]| parse_i64(arg).filter(|&number| i32::try_from(number).is_ok());
     let first = number(args[1]).ok_or(FIRST)?;
     let second = number(args[2]).ok_or(SECOND)?;
-    let a = database(first, ctx.shared.databases)?;
-    let b = database(second, ctx.shared.databases)?;
+    Ok((database(first, databases)?, database(second, databases)?))
+}
+
+/// `SWAPDB index1 index2`
+fn swapdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    let (a, b) = parse_pair(args, ctx.shared.databases)?;
     if ctx.store.placement().lists().any(|rules| placement(rules, a) != placement(rules, b)) {
         return Err(CommandError::Text(format!(
             "ERR databases {} and {} cannot be swapped: their keyspaces keep keys in different engines",

@@ -52,6 +52,7 @@ mod zsets;
 pub use blocking::Waiting;
 pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
+pub use databases::replaces_a_database;
 pub use error::{CommandError, CommandOutcome};
 pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
 pub use key_positions::{keys_of, slot_of_only_key};

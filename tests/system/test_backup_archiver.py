@@ -225,6 +225,7 @@ def test_a_failing_image_is_reported_while_other_uploads_succeed(server, archive
     wait_until("the error is gone", lambda: backup_status(node)["state"] == "ok")
 
 
+@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
 def test_a_flush_is_marked_after_a_start_without_the_storage(server, archive):
     node = server(archive.settings)
     wait_for_chain(node)

@@ -57,6 +57,7 @@ def test_mark_has_the_pipeline_before_a_flush_and_nothing_after(request, server,
         assert before_flush(archive, node, target) == expected, flush
 
 
+@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
 def test_only_flushes_that_may_run_are_labelled(request, tmp_path):
     archive = Archive(tmp_path)
     [node] = start(request, 1, archive.settings)
@@ -70,6 +71,8 @@ def test_only_flushes_that_may_run_are_labelled(request, tmp_path):
             client.call("FLUSHALL")
         client.call("AUTH", "cleaner", "secret")
         assert client.pipeline([("FLUSHDB",), ("FLUSHALL",)]) == ["OK", "OK"]
+        harmless = [("FLUSHDB", 3), ("FLUSHALL", "NOW"), ("SWAPDB", 0, 99), ("SWAPDB", "x", 1), ("SWAPDB", 1, 1)]
+        client.pipeline([*harmless, ("MULTI",), *harmless, ("EXEC",)])
     archive.mark(node, "after")
     labels = [(mark["before"], mark["user"]) for mark in flush_labels(archive)]
     assert labels == [("FLUSHDB", "cleaner"), ("FLUSHALL", "cleaner")]

@@ -6,7 +6,7 @@
 use super::all_keys::is_indivisible;
 use super::dispatcher::{Dispatcher, Outcome};
 use super::request::Request;
-use crate::command::CommandSpec;
+use crate::command::{CommandSpec, replaces_a_database};
 use crate::server::Server;
 use crate::server::connection::session::{FlushMark, Session};
 
@@ -20,10 +20,12 @@ impl Dispatcher<'_> {
         let backups = self.server.backups.get()?;
         // A cluster with several shards refuses SWAPDB.
         let swaps = |spec| is_indivisible(spec) && (self.server.cluster.is_none() || self.router.len() == 1);
-        let discards = |spec: &&'static CommandSpec| spec.is_flush() || swaps(spec);
+        let may_run = |spec: &'static CommandSpec| spec.is_flush() || swaps(spec);
+        // A label for a mistyped command would hide the last real flush from `restore --before-flush`.
+        let is_valid = |spec, args: &[&[u8]]| replaces_a_database(spec, args, self.server.shared().databases);
         let spec = match &request.session.transaction {
-            Some(transaction) => transaction.commands.iter().map(|queued| queued.spec).find(discards)?,
-            None => Some(request.spec).filter(discards)?,
+            Some(open) => open.commands.iter().find(|it| may_run(it.spec) && is_valid(it.spec, &it.borrowed()))?.spec,
+            None => Some(request.spec).filter(|&spec| may_run(spec) && is_valid(spec, request.args))?,
         };
         if matches!(request.session.flush_mark, FlushMark::Tried) || !backups.marks_flushes() {
             return None;
