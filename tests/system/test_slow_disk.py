@@ -101,6 +101,22 @@ def test_other_clients_are_served_during_a_read_from_the_disk(server, engine):
         assert slow.read() == b"new"
 
 
+def test_a_pipeline_of_prefetched_reads_is_answered_in_parts(server):
+    node, large = server(SETTINGS, "lsm"), NOISE * 100
+    fill(node)
+    node.call("SET", "large", large)
+    restart([node])
+    with node.client(timeout_s=20) as client:
+        read_from_disk(node, client)
+        # Small replies let the connection's batches grow.
+        client.pipeline([("EXISTS", LAST_KEYS[0])] * 2000)
+        send_and_hold(node, client, "key:0040", *[("GET", "large")] * 100, ("GET", "key:0040"))
+        assert client.read() == large
+        assert node.call("DEBUG", "HOLD-READ", "STATUS") == 1
+        node.call("DEBUG", "HOLD-READ", "OFF")
+        assert [client.read() for _ in range(100)] == [large] * 99 + [NOISE]
+
+
 def test_a_pause_waits_for_a_write_whose_rows_are_being_read(server):
     node = server(SETTINGS, "lsm")
     fill(node)

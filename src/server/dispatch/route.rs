@@ -20,6 +20,10 @@ use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, serves_keys};
 use crate::storage::store::Store;
 use crate::types::{Db, ReadPolicy};
 
+/// Most reads in one batch while its shard prefetches. All their replies are built before any is sent, and without the prefetch
+/// each would have waited for room in the connection's output.
+const PREFETCHED_READS_MAX: usize = 32;
+
 impl Dispatcher<'_> {
     /// Executes a request, or adds it to a batch. The steps that GET and SET take are always inlined.
     pub(super) fn route(&mut self, request: &mut Request<'_>) -> Outcome {
@@ -149,7 +153,9 @@ impl Dispatcher<'_> {
         let Request { spec, args, .. } = *request;
         let position = routed.position;
         if request.batches.concern(position) {
-            if request.batches.heavy() >= request.session.batch_heavy_max {
+            let heavy = request.batches.heavy();
+            if heavy >= request.session.batch_heavy_max || (heavy >= PREFETCHED_READS_MAX && self.prefetches(position))
+            {
                 return Outcome::FlushFirst;
             }
             self.begin(request);
@@ -219,12 +225,16 @@ impl Dispatcher<'_> {
         keys.iter().map(|&(index, _)| of_key(index)).reduce(ReadPolicy::stricter).unwrap_or(default)
     }
 
+    #[inline]
+    fn prefetches(&self, position: usize) -> bool {
+        self.router.target(position).local().is_some_and(|shard| shard.prefetches_rows())
+    }
+
     /// Whether a read may be executed on this node's replica now, without waiting for anybody. The lock is kept for it.
     #[inline]
     fn may_read(&mut self, request: &Request<'_>, Routed { position, slot }: Routed, policy: ReadPolicy) -> bool {
         // A batch can wait for the disk without a thread or a lock.
-        let prefetches = self.router.target(position).local().is_some_and(|shard| shard.prefetches_rows());
-        if policy != ReadPolicy::Lease || (prefetches && !request.spec.keys.is_empty()) {
+        if policy != ReadPolicy::Lease || (self.prefetches(position) && !request.spec.keys.is_empty()) {
             return false;
         }
         self.lock(position);
