@@ -368,6 +368,10 @@ impl PendingBatches {
                     return;
                 }
             }
+            if how.cluster.is_some() && part.reads_here(how) {
+                // Another part may have woken a bus connection, which the runtime then runs next, and only on this thread.
+                tokio::task::yield_now().await;
+            }
             part.finish(how, &mailbox).await;
         });
         futures_util::future::join_all(finishing).await;

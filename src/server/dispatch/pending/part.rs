@@ -70,6 +70,12 @@ impl ShardBatch {
         self.ends.len() < self.batch.len() && is_whole(&self.replies, &self.ends)
     }
 
+    /// Whether [`finish`](Self::finish) will execute reads on this thread, which may take long.
+    pub(super) fn reads_here(&self, how: &How<'_>) -> bool {
+        let replica = if self.policy == ReadPolicy::Lease { Target::serving } else { Target::local };
+        self.batch.is_read_only() && how.router.targets().get(self.position).and_then(replica).is_some()
+    }
+
     /// Brings about the replies to commands that the replica here did not take. The driver's part gets none here: it is
     /// treated like a batch that was handed back whole.
     pub(super) async fn finish(&mut self, how: &How<'_>, mailbox: &Arc<Mailbox>) {
