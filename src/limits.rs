@@ -239,7 +239,7 @@ pub const LOADING_REQUEST_MAX_BYTES: usize = 64 * 1024;
 /// Files that one LSM engine keeps open, at most.
 pub const LSM_FILES_MAX: u64 = 1024;
 
-/// Connections that other nodes may have open to this one: three from each of a thousand.
+/// Connections that other nodes may have open to this one: four from each of a thousand.
 pub const BUS_CONNECTIONS_MAX: usize = 4096;
 /// How long nothing may come over a connection that another node has dialled until that node counts as gone.
 pub const BUS_INBOUND_SILENCE_MAX: Duration = Duration::from_secs(5);

@@ -144,9 +144,8 @@ def summary_parts(results: Results) -> list[str]:
 
     text = (
         f'Medians over the commands of {WORKLOAD}. Above 1, kvorum is faster; "Valkey or Redis" is the faster of the two. '
-        f"A standalone kvorum has its log on. Build {distinct(each.build for each in origins)} against "
-        f"{distinct(peer for each in origins for peer in each.peers)}; {distinct(each.rounds for each in origins)} paired "
-        f"rounds on {distinct(each.machine for each in origins)}."
+        f"A standalone kvorum has its log on. Peers: {distinct(peer for each in origins for peer in each.peers)}. "
+        f"At least {min(each.rounds for each in origins)} paired rounds on {distinct(each.machine for each in origins)}."
     )
     heads = ["requests per second", "no pipeline", "pipeline of 16", "slower in", "lowest"]
     return [table(heads, lines), paragraph(text)]
