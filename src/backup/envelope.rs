@@ -14,6 +14,7 @@
 //! to its place. **A later version must keep the header's frame and its first two fields**: they tell it from a damaged object.
 
 use std::io::{self, Read, Write};
+use std::time::Duration;
 
 use ring::digest::{Context, SHA256};
 
@@ -24,6 +25,10 @@ use crate::level::Level;
 const MAGIC: &[u8; 8] = b"kvorumBK";
 const VERSION: u32 = 1;
 const BLOCK_BYTES: usize = 1 << 20;
+/// The encoder writes short blocks and sleeps between them. Otherwise a thread that serves clients on the same core waits for
+/// the encoder's whole time slice.
+const WRITTEN_BLOCK_BYTES: usize = 128 << 10;
+const BLOCK_PAUSE: Duration = Duration::from_micros(100);
 /// The attributes of an image are mostly a set of slots.
 pub(super) const HEADER_MAX_BYTES: usize = 256 << 10;
 
@@ -117,10 +122,11 @@ impl<W: Write> Encoder<W> {
 
 impl<W: Write> Write for Encoder<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.block.len() == BLOCK_BYTES {
+        if self.block.len() == WRITTEN_BLOCK_BYTES {
             self.emit_block()?;
+            std::thread::sleep(BLOCK_PAUSE);
         }
-        let taken = bytes.len().min(BLOCK_BYTES - self.block.len());
+        let taken = bytes.len().min(WRITTEN_BLOCK_BYTES - self.block.len());
         self.block.extend_from_slice(&bytes[..taken]);
         Ok(taken)
     }
