@@ -41,6 +41,7 @@ pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
     line("node", facts.node_id);
     if let Some(node) = facts.cluster {
         let member = match node.bus.cluster() {
+            0 if !settings.string(Setting::ClusterPeers).is_empty() => "none yet; looking for cluster-peers".to_owned(),
             0 => "none yet; run `kvorum cluster create`".to_owned(),
             id => format!("{id:032x}"),
         };

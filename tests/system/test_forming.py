@@ -53,6 +53,13 @@ def peers(server):
     return make
 
 
+def test_client_ports_in_the_list_are_named_as_the_cause(peers):
+    [node] = peers(1, 1)
+    node.settings["cluster-peers"] = node.address
+    node.start()
+    wait_for(node, f"it takes cluster bus ports, and this node's is {node.settings['cluster-port']}")
+
+
 def test_nodes_form_one_cluster_and_a_wiped_first_node_rejoins_it(peers):
     first, second, third, late = nodes = peers(4, 3)
     third.start()

@@ -48,6 +48,8 @@ enum Waiting {
     NotListed(String),
     #[error("no peer has admitted this node, and a new cluster needs an answer from all of cluster-peers; {0}: {1}")]
     Silent(String, NodeError),
+    #[error("cluster-peers lists this node's client port; it takes cluster bus ports, and this node's is {0}")]
+    ClientPort(u16),
     #[error("no peer has admitted this node, and a new cluster is created by {0} once all of cluster-peers answer")]
     Creator(String),
     #[error("{0} and {1} belong to different clusters")]
@@ -192,6 +194,7 @@ async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
             let asked = node.call(Target::Address(member.clone()), services::ADMIT, &newcomer).await;
             asked.map_err(|why| Waiting::NotAdmitted(member, why))
         }
+        Decision::AwaitAnswers(_) if list.mistakes_port_of(&own.node) => Err(Waiting::ClientPort(own.node.bus_port)),
         Decision::AwaitAnswers(silent) => {
             let failed = silent.into_iter().find_map(|at| Some((list.address(at), answers[at].take()?.err()?)));
             Err(failed.map_or_else(|| Waiting::Creator(list.address(0)), |(peer, why)| Waiting::Silent(peer, why)))

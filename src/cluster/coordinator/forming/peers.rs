@@ -41,6 +41,12 @@ impl PeerList {
         (0..self.len()).any(|at| self.address(at) == wanted)
     }
 
+    /// Whether it has a node's client port instead of its bus port.
+    pub(super) fn mistakes_port_of(&self, node: &Introduction) -> bool {
+        let has = |wanted| self.0.iter().any(|(_, port)| *port == wanted);
+        has(node.port) && !has(node.bus_port)
+    }
+
     /// Equal for equal lists. A guest's frame is too small for the list itself.
     pub(super) fn digest(&self) -> [u8; 32] {
         let addresses: Vec<String> = (0..self.len()).map(|at| self.address(at)).collect();
