@@ -250,7 +250,7 @@ bench-integrity: setup build release-build ## what checksums and the scrub cost 
 
 .PHONY: bench-backup
 bench-backup: setup build ## what backups cost in throughput, latency and memory; writes benches/backup/RESULTS.md
-	benches/backup/run.py $(ARGS) | tee benches/backup/RESULTS.md
+	{ benches/backup/run.py $(ARGS); echo; benches/backup/run.py $(ARGS) --nodes 1 --only cost; } | tee benches/backup/RESULTS.md
 
 .PHONY: bench-step-down
 bench-step-down: setup-build build ## how soon a node that cannot serve stops leading; writes benches/step_down/RESULTS.md
