@@ -303,6 +303,7 @@ fn random_histories_match_the_model() {
 const CRASH_DIRECTORY: &str = "KVORUM_TEST_CRASH_DIRECTORY";
 const CRASH_ENGINE: &str = "KVORUM_TEST_CRASH_ENGINE";
 const CRASH_SEED: &str = "KVORUM_TEST_CRASH_SEED";
+const CRASH_SEEDS: [u64; 2] = [11, 12];
 
 /// Entries of the history that a crashing process writes: the same operations for a seed on each run.
 fn entry_of(generator: &mut Generator) -> Vec<model::Op> {
@@ -331,10 +332,28 @@ fn crashing_child() {
     std::process::abort();
 }
 
+/// The entry at which a killed process stops depends on timing, so the model must be right at all of them.
+#[test]
+fn the_histories_of_killed_processes_match_the_model_at_every_entry() {
+    for seed in CRASH_SEEDS {
+        on_each(|fixture, engine| {
+            let (mut generator, mut model) = (Generator::new(seed), Model::default());
+            for index in 1..=400 {
+                for op in entry_of(&mut generator) {
+                    assert_eq!(apply(engine, &op, generator.now), model.apply(&op, generator.now), "entry {index}");
+                }
+                engine.commit(index).unwrap();
+                assert_eq!(engine.next_expiry(), model.next_expiry(), "{}, entry {index}", fixture.name);
+                (0..DATABASES).map(Db).for_each(|db| assert_eq!(engine.len(db), model.len(db), "entry {index}"));
+            }
+        });
+    }
+}
+
 #[test]
 fn a_killed_process_leaves_the_state_of_an_entry() {
     for fixture in fixtures().into_iter().filter(|fixture| fixture.has_files) {
-        for seed in [11, 12] {
+        for seed in CRASH_SEEDS {
             let dir = tempfile::tempdir().unwrap();
             let output = Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", "crashing_child", "--nocapture"])

@@ -63,8 +63,12 @@ pub(crate) fn apply(engine: &mut dyn Engine, op: &Op, now: UnixMs) -> Reply {
             engine.put_object(Address::new(*db, key), object.clone(), *at).map(|()| Reply::Done)
         }
         Op::Transfer((from_db, from), (to_db, to), take) => {
-            let to = Address::new(*to_db, to);
-            engine.transfer(Address::new(*from_db, from), to, *take, now).and_then(|found| {
+            let (from, to) = (Address::new(*from_db, from), Address::new(*to_db, to));
+            // Only the hash engine removes an expired source here. The others leave it to the sweep.
+            if *take && engine.meta(from, now).unwrap().is_none() {
+                return Reply::Bool(false);
+            }
+            engine.transfer(from, to, *take, now).and_then(|found| {
                 if found && !take {
                     engine.set_expiry(to, None, now)?;
                 }
@@ -201,7 +205,7 @@ impl Model {
                 Reply::Done
             }
             Op::Transfer((from_db, from), (to_db, to), take) => {
-                let Some(mut entry) = self.find(*from_db, from, now).cloned() else { return Reply::Bool(false) };
+                let Some(mut entry) = self.live(*from_db, from, now).cloned() else { return Reply::Bool(false) };
                 if *take {
                     self.keys(*from_db).remove(from);
                 } else {
