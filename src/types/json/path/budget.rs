@@ -1,0 +1,82 @@
+//! The work and memory that the paths of one command may use.
+//!
+//! Charges depend only on the path and the document, so every replica refuses the same commands. For the same reason,
+//! changing a charge changes the meaning of existing log entries.
+
+use super::pattern::Patterns;
+use super::{MEMORY_MAX_BYTES, PathError, STEPS_MAX};
+
+/// Bytes that one step compares, hashes or copies.
+const BYTES_PER_STEP: usize = 16;
+
+/// What is left of a command's limits. All paths and keys of a command share one budget.
+#[derive(Debug)]
+pub struct Budget {
+    steps: usize,
+    memory_bytes: usize,
+    pub(super) patterns: Patterns,
+}
+
+/// A limit that evaluation ran into. Unlike [`PathError`], it is returned in a register.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Exceeded {
+    Steps,
+    Memory,
+    Depth,
+    Pattern,
+}
+
+pub(super) type Limited<T> = Result<T, Exceeded>;
+
+impl From<Exceeded> for PathError {
+    fn from(limit: Exceeded) -> Self {
+        match limit {
+            Exceeded::Steps => Self::TooManySteps,
+            Exceeded::Memory => Self::TooManyMatches,
+            Exceeded::Depth => Self::TooDeep,
+            Exceeded::Pattern => Self::PatternTooLarge,
+        }
+    }
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Budget {
+    /// The budget of one command. Allocates nothing.
+    pub fn new() -> Self {
+        Self::with_steps(STEPS_MAX)
+    }
+
+    /// A budget with another step limit, for tests and fuzzing.
+    pub fn with_steps(steps: usize) -> Self {
+        Self { steps, memory_bytes: MEMORY_MAX_BYTES, patterns: Patterns::default() }
+    }
+
+    pub(super) fn charge(&mut self, steps: usize) -> Limited<()> {
+        self.steps = self.steps.checked_sub(steps).ok_or(Exceeded::Steps)?;
+        Ok(())
+    }
+
+    /// Charges for one pass over `text`.
+    pub(super) fn charge_text(&mut self, text: &[u8]) -> Limited<()> {
+        self.charge(1 + text.len() / BYTES_PER_STEP)
+    }
+
+    /// Charges for allocating and filling memory. Sizes are constants, because `size_of` varies between platforms.
+    pub(super) fn allocate(&mut self, bytes: usize) -> Limited<()> {
+        self.memory_bytes = self.memory_bytes.checked_sub(bytes).ok_or(Exceeded::Memory)?;
+        self.charge(bytes / BYTES_PER_STEP)
+    }
+
+    /// Runs a test that keeps nothing that it allocates, and refunds its memory.
+    pub(super) fn with_temporary_memory(&mut self, test: impl FnOnce(&mut Self) -> Limited<bool>) -> Limited<bool> {
+        let memory_bytes = self.memory_bytes;
+        let result = test(self);
+        self.memory_bytes = memory_bytes;
+        result
+    }
+}

@@ -1,0 +1,217 @@
+//! Regular expressions, compiled once per command and charged for before they run.
+//!
+//! The `regex` crate cannot be interrupted, and its size limit does not cover the expansion of character classes. The
+//! worst case of both compiling and matching is therefore estimated from the syntax tree of the pattern.
+//!
+//! The compiled size and the Unicode tables are those of the crate. An upgrade that changes them can change a result,
+//! which matters while replicas run different versions.
+
+use std::collections::BTreeMap;
+
+use regex::{Regex, RegexBuilder};
+use regex_syntax::ast::{self, Ast, ClassSet, ClassSetItem, Flag, GroupKind, RepetitionKind, RepetitionRange};
+
+use super::PATTERN_MAX_BYTES;
+use super::budget::{Budget, Exceeded, Limited};
+
+/// The compiler recurses over groups and repetitions.
+const PATTERN_NESTING_MAX: u32 = 32;
+/// Limits on the compiled size, tried in turn so that a small pattern is charged little. A byte costs one step, which
+/// also bounds the memory of a command's patterns.
+const SIZE_LIMITS_BYTES: [usize; 5] = [4 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20];
+const STEPS_PER_SOURCE_BYTE: usize = 100;
+/// Steps for building a class such as `\w` or `\p{Greek}` from the Unicode tables.
+const UNICODE_CLASS_STEPS: usize = 50_000;
+/// Steps for finding a compiled pattern and starting a search.
+const SEARCH_STEPS: usize = 10;
+const CODE_POINTS: usize = char::MAX as usize + 1;
+
+#[derive(Clone, Copy)]
+pub(super) enum Anchoring {
+    Anywhere,
+    Whole,
+}
+
+/// The patterns of a command, by anchoring and source. `None` is an invalid pattern.
+#[derive(Debug, Default)]
+pub(super) struct Patterns([BTreeMap<Box<str>, Option<Pattern>>; 2]);
+
+#[derive(Debug)]
+struct Pattern {
+    regex: Regex,
+    steps_per_byte: usize,
+}
+
+/// Whether `text` matches. An invalid pattern matches nothing.
+pub(super) fn is_match(source: &str, anchoring: Anchoring, text: &str, budget: &mut Budget) -> Limited<bool> {
+    if source.len() > PATTERN_MAX_BYTES {
+        return Err(Exceeded::Pattern);
+    }
+    budget.charge(SEARCH_STEPS + source.len() / 4)?;
+    let table = anchoring as usize;
+    let steps_per_byte = |pattern: &Option<Pattern>| pattern.as_ref().map_or(0, |pattern| pattern.steps_per_byte);
+    if !budget.patterns.0[table].contains_key(source) {
+        let pattern = compile(source, anchoring, budget)?;
+        budget.patterns.0[table].insert(source.into(), pattern);
+    }
+    budget.charge(budget.patterns.0[table].get(source).map_or(0, steps_per_byte).saturating_mul(text.len() + 1))?;
+    Ok(matches!(budget.patterns.0[table].get(source), Some(Some(pattern)) if pattern.regex.is_match(text)))
+}
+
+fn compile(source: &str, anchoring: Anchoring, budget: &mut Budget) -> Limited<Option<Pattern>> {
+    let source_steps = (source.len() + 1) * STEPS_PER_SOURCE_BYTE;
+    budget.charge(source_steps)?;
+    let mut tree = match ast::parse::ParserBuilder::new().nest_limit(PATTERN_NESTING_MAX).build().parse(source) {
+        Ok(tree) => tree,
+        Err(error) if matches!(error.kind(), ast::ErrorKind::NestLimitExceeded(_)) => return Err(Exceeded::Pattern),
+        Err(_) => return Ok(None),
+    };
+    remove_captures(&mut tree);
+    let mut cost = Cost { compile_steps: source_steps, ignores_case: false };
+    let steps_per_byte = cost.states(&tree).saturating_add(2);
+    let source = match anchoring {
+        Anchoring::Anywhere => tree.to_string(),
+        Anchoring::Whole => format!(r"\A(?:{tree})\z"),
+    };
+    for limit_bytes in SIZE_LIMITS_BYTES {
+        budget.charge(cost.compile_steps.saturating_add(limit_bytes))?;
+        match RegexBuilder::new(&source).size_limit(limit_bytes).dfa_size_limit(limit_bytes).build() {
+            Ok(regex) => return Ok(Some(Pattern { regex, steps_per_byte })),
+            Err(regex::Error::CompiledTooBig(_)) => {}
+            Err(_) => return Ok(None),
+        }
+    }
+    Err(Exceeded::Pattern)
+}
+
+/// A search allocates a slot for every capture in every state, outside the size limit. Nothing here reads captures.
+fn remove_captures(tree: &mut Ast) {
+    match tree {
+        Ast::Group(group) => {
+            if group.is_capturing() {
+                group.kind = GroupKind::NonCapturing(ast::Flags { span: group.span, items: Vec::new() });
+            }
+            remove_captures(&mut group.ast);
+        }
+        Ast::Repetition(repetition) => remove_captures(&mut repetition.ast),
+        Ast::Alternation(alternation) => alternation.asts.iter_mut().for_each(remove_captures),
+        Ast::Concat(concat) => concat.asts.iter_mut().for_each(remove_captures),
+        _ => {}
+    }
+}
+
+/// The character in lower case, if the tree is one ASCII character.
+fn ascii_literal(tree: &Ast) -> Option<char> {
+    match tree {
+        Ast::Literal(literal) if literal.c.is_ascii() => Some(literal.c.to_ascii_lowercase()),
+        _ => None,
+    }
+}
+
+struct Cost {
+    compile_steps: usize,
+    /// Stays set after its group ends, which can only overestimate.
+    ignores_case: bool,
+}
+
+impl Cost {
+    /// The states that can be active at once, weighted by their cost. Adds the classes to `compile_steps`.
+    fn states(&mut self, tree: &Ast) -> usize {
+        match tree {
+            Ast::Empty(_) | Ast::Literal(_) | Ast::Dot(_) => 1,
+            Ast::Assertion(_) => 3,
+            Ast::Flags(set) => {
+                self.note_flags(Some(&set.flags));
+                1
+            }
+            Ast::ClassPerl(_) => {
+                self.unicode_class();
+                2
+            }
+            Ast::ClassUnicode(_) => {
+                self.unicode_class();
+                self.fold_case(CODE_POINTS);
+                2
+            }
+            Ast::ClassBracketed(class) => {
+                self.class(&class.kind);
+                2
+            }
+            Ast::Group(group) => {
+                self.note_flags(group.flags());
+                self.states(&group.ast)
+            }
+            Ast::Repetition(repetition) => {
+                let copies = match repetition.op.kind {
+                    RepetitionKind::Range(
+                        RepetitionRange::Exactly(count)
+                        | RepetitionRange::AtLeast(count)
+                        | RepetitionRange::Bounded(_, count),
+                    ) => count.max(1),
+                    _ => 1,
+                };
+                self.states(&repetition.ast).saturating_add(1).saturating_mul(copies as usize)
+            }
+            Ast::Alternation(alternation) => {
+                alternation.asts.iter().map(|tree| self.states(tree)).fold(1, usize::saturating_add)
+            }
+            Ast::Concat(concat) => concat
+                .asts
+                .chunk_by(|left, right| ascii_literal(left).and(ascii_literal(right)).is_some())
+                .map(|run| match run {
+                    [tree] => self.states(tree),
+                    // Partial matches of a word overlap only where its first character recurs.
+                    word => {
+                        1 + word
+                            .iter()
+                            .filter(|tree| ascii_literal(tree) == word.first().and_then(ascii_literal))
+                            .count()
+                    }
+                })
+                .fold(0, usize::saturating_add),
+        }
+    }
+
+    fn note_flags(&mut self, flags: Option<&ast::Flags>) {
+        self.ignores_case |= flags.and_then(|flags| flags.flag_state(Flag::CaseInsensitive)) == Some(true);
+    }
+
+    /// Returns an upper bound on the code points in the class, as does [`Self::class_item`].
+    fn class(&mut self, set: &ClassSet) -> usize {
+        let code_points = match set {
+            ClassSet::Item(item) => self.class_item(item),
+            ClassSet::BinaryOp(operation) => self.class(&operation.lhs) + self.class(&operation.rhs),
+        };
+        self.fold_case(code_points.min(CODE_POINTS))
+    }
+
+    fn class_item(&mut self, item: &ClassSetItem) -> usize {
+        match item {
+            ClassSetItem::Empty(_) | ClassSetItem::Literal(_) => 1,
+            ClassSetItem::Range(range) => (range.end.c as usize).abs_diff(range.start.c as usize) + 1,
+            ClassSetItem::Ascii(class) if !class.negated => 128,
+            ClassSetItem::Ascii(_) | ClassSetItem::Perl(_) => self.unicode_class(),
+            ClassSetItem::Unicode(_) => {
+                self.unicode_class();
+                self.fold_case(CODE_POINTS)
+            }
+            ClassSetItem::Bracketed(class) => self.class(&class.kind).max(if class.negated { CODE_POINTS } else { 0 }),
+            ClassSetItem::Union(union) => {
+                union.items.iter().map(|item| self.class_item(item)).fold(0, usize::saturating_add)
+            }
+        }
+    }
+
+    fn unicode_class(&mut self) -> usize {
+        self.compile_steps = self.compile_steps.saturating_add(UNICODE_CLASS_STEPS);
+        CODE_POINTS
+    }
+
+    /// Case folding visits every code point of a class.
+    fn fold_case(&mut self, code_points: usize) -> usize {
+        if self.ignores_case {
+            self.compile_steps = self.compile_steps.saturating_add(code_points + code_points.min(4096) * 10);
+        }
+        code_points
+    }
+}
