@@ -1,9 +1,12 @@
 //! The ACL categories. They follow from a command's flags and family, so a new command needs no entry here.
 
+use std::sync::LazyLock;
+
 use super::spec::{CommandSpec, Flags, Group, Subcommand};
+use crate::types::EXTENSIONS;
 
 /// A set of commands that an ACL rule can name, such as `@read`.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Category {
     /// Its name, with the `@`.
     pub name: &'static str,
@@ -16,7 +19,12 @@ const fn category(name: &'static str, test: fn(&CommandSpec, Flags) -> bool) -> 
 }
 
 /// All categories, in Redis's order.
-pub static CATEGORIES: &[Category] = &[
+pub static CATEGORIES: LazyLock<Vec<Category>> = LazyLock::new(|| {
+    let extensions = EXTENSIONS.iter().map(|entry| category(entry.identity.category, |_, _| false));
+    BUILT_IN.iter().copied().chain(extensions).collect()
+});
+
+static BUILT_IN: &[Category] = &[
     category("@keyspace", |_, flags| flags.has(Flags::KEYSPACE)),
     category("@read", |spec, flags| flags.has(Flags::READONLY) && !runs_script(spec)),
     category("@write", |spec, flags| flags.has(Flags::WRITE) && !runs_script(spec)),
@@ -63,6 +71,7 @@ impl Category {
     /// Whether a command, or this subcommand of it, is in the category.
     pub fn contains(&self, spec: &CommandSpec, subcommand: Option<&Subcommand>) -> bool {
         match subcommand {
+            _ if matches!(spec.group, Group::Extension(id) if id.identity().category == self.name) => true,
             Some(subcommand) => (self.test)(spec, subcommand.flags),
             // A container that does nothing by itself.
             None if !spec.subcommands.is_empty() && !spec.arity.accepts(1) => self.name == "@slow",

@@ -87,7 +87,7 @@ impl<'a> ReadContext<'a> {
         counter.set(counter.get() + 1);
     }
 
-    fn count<T>(&self, found: Option<T>) -> Option<T> {
+    pub(super) fn count<T>(&self, found: Option<T>) -> Option<T> {
         self.count_only(found.is_some());
         found
     }

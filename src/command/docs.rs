@@ -126,15 +126,14 @@ fn getkeys(renames: &Renames, request: &[&[u8]], with_flags: bool, reply: &mut R
 fn list(renames: &Renames, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     enum Filter {
         All,
-        None,
+        Module(Vec<u8>),
         Category(String),
         Pattern(glob::Pattern),
     }
     let filter = match args {
         [] => Filter::All,
         [word, kind, value] if word.eq_ignore_ascii_case(b"filterby") => match kind.to_ascii_lowercase().as_slice() {
-            // There are no modules, so nothing comes from one.
-            b"module" => Filter::None,
+            b"module" => Filter::Module(value.to_vec()),
             b"aclcat" => Filter::Category(String::from_utf8_lossy(value).to_lowercase()),
             b"pattern" => Filter::Pattern(glob::Pattern::new(value, true)),
             _ => return Err(SYNTAX),
@@ -143,7 +142,7 @@ fn list(renames: &Renames, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResu
     };
     let passes = |entry: &Entry| match &filter {
         Filter::All => true,
-        Filter::None => false,
+        Filter::Module(name) => entry.group.module().is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(name)),
         Filter::Category(category) => entry.categories().iter().any(|name| &name[1..] == category),
         Filter::Pattern(pattern) => pattern.matches(entry.name.as_bytes()),
     };

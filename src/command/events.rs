@@ -17,6 +17,7 @@ pub enum EventClass {
     Hash = b'h',
     SortedSet = b'z',
     Stream = b't',
+    Module = b'd',
     Expired = b'x',
     Evicted = b'e',
     KeyMiss = b'm',
@@ -33,12 +34,12 @@ impl EventFilter {
 
     #[inline]
     fn bit(letter: u8) -> u16 {
-        b"KEg$lshztxemn".iter().position(|&known| known == letter).map_or(0, |position| 1 << position)
+        b"KEg$lshztxemnd".iter().position(|&known| known == letter).map_or(0, |position| 1 << position)
     }
 
     /// Reads the setting. Without a class or without a kind of channel, the filter is [off](Self::OFF).
     pub fn parse(letters: &str) -> Self {
-        let bits = letters.replace('A', "g$lshztxe").bytes().fold(0, |bits, letter| bits | Self::bit(letter));
+        let bits = letters.replace('A', "g$lshztxed").bytes().fold(0, |bits, letter| bits | Self::bit(letter));
         let channels = Self::bit(b'K') | Self::bit(b'E');
         if bits & channels == 0 || bits & !channels == 0 { Self::OFF } else { Self(bits) }
     }
@@ -92,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_filter_needs_a_class_and_a_kind_of_channel() {
-        for letters in ["", "KE", "Amn", "Kd"] {
+        for letters in ["", "KE", "Amn"] {
             assert_eq!(EventFilter::parse(letters), EventFilter::OFF, "{letters}");
         }
         let all = EventFilter::parse("AK");

@@ -10,6 +10,7 @@ pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: im
     let members = named_members(spec, args);
     let (is_ranked, reads_ends) = match spec.group {
         Group::Hash | Group::Set => (false, reads_more && members.is_empty()),
+        Group::Extension(_) => (false, members.is_empty()),
         Group::List => (false, reads_more),
         Group::SortedSet | Group::Geo => (reads_more, reads_more),
         _ => (false, false),
@@ -24,12 +25,12 @@ pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: im
     }
 }
 
-/// The arguments that are declared as `field` or `member`. Some options may be taken for such too.
+/// The arguments that are declared as `field`, `member` or `item`. Some options may be taken for such too.
 fn named_members<'a>(spec: &CommandSpec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let mut rest = args.get(1..).unwrap_or_default();
     for arg in spec.args {
         let parts = if let ArgKind::Block(parts) = arg.kind { parts } else { std::slice::from_ref(arg) };
-        let Some(offset) = parts.iter().position(|part: &Arg| matches!(part.name, "field" | "member")) else {
+        let Some(offset) = parts.iter().position(|part: &Arg| matches!(part.name, "field" | "member" | "item")) else {
             rest = rest.get(usize::from(!arg.optional)..).unwrap_or_default();
             continue;
         };

@@ -18,6 +18,7 @@ pub mod docs;
 pub mod effects;
 pub mod error;
 pub mod events;
+pub mod extension;
 pub mod key_positions;
 pub mod renames;
 pub mod spec;

@@ -147,6 +147,7 @@ fn reply_value(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, reply: &mut Reply<
             }
             _ => reply.null(),
         },
+        Kind::Extension(_) => reply.null(),
         Kind::Stream => match engine.stream(at, ctx.now)? {
             Some(stream) => super::streams::reply_whole(&*stream, reply)?,
             None => reply.null(),

@@ -8,6 +8,7 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::Kind;
 use crate::types::Db;
+use crate::types::extension::ExtensionId;
 use crate::types::number::parse_i64;
 
 /// One command, declared once.
@@ -438,6 +439,7 @@ pub enum Group {
     Bitmap,
     Cluster,
     Connection,
+    Extension(ExtensionId),
     Generic,
     Geo,
     Hash,
@@ -454,12 +456,18 @@ pub enum Group {
 }
 
 impl Group {
+    /// The name of the Redis module that has these commands.
+    pub fn module(self) -> Option<&'static str> {
+        if let Self::Extension(id) = self { Some(id.identity().module.0) } else { None }
+    }
+
     /// The name that `COMMAND DOCS` gives.
     pub fn name(self) -> &'static str {
         match self {
             Self::Bitmap => "bitmap",
             Self::Cluster => "cluster",
             Self::Connection => "connection",
+            Self::Extension(_) => "module",
             Self::Generic => "generic",
             Self::Geo => "geo",
             Self::Hash => "hash",

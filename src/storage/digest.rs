@@ -17,6 +17,7 @@
 
 use twox_hash::XxHash3_64;
 
+use super::extension::push_head;
 use super::store::Store;
 use super::{Address, Engine, Object, StorageError, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
@@ -84,7 +85,7 @@ impl Unordered {
 
 /// The digest of a value with its expiry, without its key (`DEBUG DIGEST-VALUE`).
 pub fn digest_value(object: &Object, expires_at: Option<UnixMs>) -> Digest {
-    let mut bytes = vec![object.kind() as u8, u8::from(expires_at.is_some())];
+    let mut bytes = vec![object.kind().tag(), u8::from(expires_at.is_some())];
     bytes.extend_from_slice(&expires_at.unwrap_or_default().0.to_le_bytes());
     match object {
         Object::String(string) => bytes.extend_from_slice(string),
@@ -112,6 +113,12 @@ pub fn digest_value(object: &Object, expires_at: Option<UnixMs>) -> Digest {
             let mut all = Unordered::default();
             // Adding zero makes the two zeros, which are equal scores, one.
             members.iter().for_each(|(member, score)| all.add(member, &(score + 0.0).to_le_bytes()));
+            all.finish(&mut bytes);
+        }
+        Object::Extension(object) => {
+            push_head(&mut bytes, &*object.head);
+            let mut all = Unordered::default();
+            object.pages.iter().for_each(|(number, page)| all.add(&number.to_le_bytes(), page));
             all.finish(&mut bytes);
         }
         Object::Stream(stream) => {

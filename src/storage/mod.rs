@@ -22,6 +22,7 @@ pub mod digest;
 #[cfg(test)]
 mod engines;
 pub mod error;
+pub mod extension;
 pub mod field_expiry;
 pub mod hash;
 mod hidden;
@@ -66,7 +67,14 @@ pub type VisitKey<'v> = dyn FnMut(&[u8], Kind) -> bool + 'v;
 /// `now` is the time that decides whether a key has expired. Reads take `&self` and may run
 /// concurrently with each other, never with a write.
 pub trait Engine:
-    field_expiry::FieldExpiryEngine + ListEngine + SetEngine + ZsetEngine + streams::StreamEngine + Send + Sync
+    field_expiry::FieldExpiryEngine
+    + ListEngine
+    + SetEngine
+    + ZsetEngine
+    + streams::StreamEngine
+    + extension::ExtensionEngine
+    + Send
+    + Sync
 {
     // ---- keys: reading ----
 

@@ -2,6 +2,7 @@
 
 use std::ops::{Bound, Range};
 
+use super::extension::{EditExtension, ExtensionEngine, ExtensionObject, ExtensionView};
 use super::field_expiry::{ExpiringField, FieldExpiryEngine, FieldRemoved};
 use super::hash::MemoryStream;
 use super::streams::{EditStream, StreamObject, StreamView};
@@ -11,6 +12,7 @@ use super::{
     Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Object, ScanCursor, StorageResult, StringValue,
     SyncJob, VisitKey, ZsetRead,
 };
+use crate::types::extension::ExtensionId;
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
@@ -270,6 +272,31 @@ impl super::ZsetEngine for NullEngine {
     }
 
     fn put_zset(&mut self, _: Address<'_>, _: Vec<(Vec<u8>, f64)>, _: Option<UnixMs>) -> StorageResult<()> {
+        Ok(())
+    }
+}
+
+impl ExtensionEngine for NullEngine {
+    fn extension(
+        &self,
+        _: Address<'_>,
+        _: ExtensionId,
+        _: UnixMs,
+    ) -> StorageResult<Option<Box<dyn ExtensionView + '_>>> {
+        Ok(None)
+    }
+
+    fn edit_extension(
+        &mut self,
+        _: Address<'_>,
+        _: ExtensionId,
+        _: UnixMs,
+        _: &mut EditExtension<'_>,
+    ) -> StorageResult<()> {
+        Ok(())
+    }
+
+    fn put_extension(&mut self, _: Address<'_>, _: ExtensionObject, _: Expiry, _: UnixMs) -> StorageResult<()> {
         Ok(())
     }
 }

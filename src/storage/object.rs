@@ -1,5 +1,6 @@
 //! Whole values, independent of any engine.
 
+use super::extension::ExtensionObject;
 use super::field_expiry::ExpiringField;
 use super::streams::StreamObject;
 use super::value::Kind;
@@ -22,6 +23,8 @@ pub enum Object {
     Zset(Vec<(Vec<u8>, f64)>),
     /// Entries, groups and counters.
     Stream(Box<StreamObject>),
+    /// A value of an extension type.
+    Extension(Box<ExtensionObject>),
 }
 
 impl Object {
@@ -34,6 +37,7 @@ impl Object {
             Self::Set(_) => Kind::Set,
             Self::Zset(_) => Kind::Zset,
             Self::Stream(_) => Kind::Stream,
+            Self::Extension(object) => Kind::Extension(object.head.identity().id),
         }
     }
 
@@ -64,6 +68,10 @@ impl Object {
             Self::ExpiringHash(fields) => fields.iter().flat_map(|field| [&field.field, &field.value]).for_each(visit),
             Self::List(strings) | Self::Set(strings) => strings.iter().for_each(visit),
             Self::Zset(members) => members.iter().map(|(member, _score)| member).for_each(visit),
+            Self::Extension(object) => {
+                visit(&object.head.encoded());
+                object.pages.iter().map(|(_, page)| page).for_each(visit);
+            }
             Self::Stream(stream) => {
                 let entries = stream.nodes.iter().flat_map(|node| &node.entries);
                 let texts = entries.flat_map(|entry| &entry.fields).flat_map(|(field, value)| [field, value]);

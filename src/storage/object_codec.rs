@@ -10,11 +10,14 @@
 //!                           count: varint | count * (field: run | value: run | expires: u8 | [expires at: i64])
 //!           kind 4, zset:   count: varint | count * (member: run | score: f64, little-endian)
 //!           kind 5, stream: see [`super::streams::object`]
+//!           kind 6, extension type:
+//!                           type: u8 | head: run | count: varint | count * (number: varint | page: run)
 //! ```
 //! Runs and varints are those of [`crate::codec`].
 //!
 //! The version is for readers of later programs: bytes with an unknown one are refused.
 
+use super::extension::ExtensionObject;
 use super::streams::StreamObject;
 use super::{ExpiringField, Object, StorageError, StorageResult};
 use crate::codec::{Reader, push_sized, push_varint};
@@ -28,6 +31,7 @@ const KIND_LIST: u8 = 2;
 const KIND_SET: u8 = 3;
 const KIND_ZSET: u8 = 4;
 const KIND_STREAM: u8 = 5;
+const KIND_EXTENSION: u8 = 6;
 const KIND_EXPIRING_HASH: u8 = 9;
 
 /// Fields up to which duplicates are looked for pair by pair.
@@ -92,6 +96,10 @@ impl Object {
                 out.push(KIND_STREAM);
                 stream.encode(out);
             }
+            Self::Extension(object) => {
+                out.push(KIND_EXTENSION);
+                object.encode(out);
+            }
         }
     }
 
@@ -117,6 +125,7 @@ impl Object {
             }
             KIND_ZSET => decode_zset(&mut reader)?,
             KIND_STREAM => Self::Stream(Box::new(StreamObject::decode(&mut reader)?)),
+            KIND_EXTENSION => Self::Extension(Box::new(ExtensionObject::decode(&mut reader)?)),
             kind => return Err(corrupt(&reader, format_args!("kind {kind}"))),
         };
         reader.end()?;

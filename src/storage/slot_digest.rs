@@ -96,9 +96,10 @@ fn add_key(digest: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixM
         Kind::Set => engine.members(at, now)?.map(|set| set.len()),
         Kind::Zset => engine.zset(at, now)?.map(|zset| zset.len()),
         Kind::Stream => engine.stream(at, now)?.map(|stream| stream.head().len),
+        Kind::Extension(id) => engine.extension(at, id, now)?.map(|value| value.page_count()),
     };
     if let Some(elements) = elements.filter(|&elements| elements > ELEMENTS_MAX) {
-        let summary = [&[kind as u8][..], &elements.to_le_bytes()].concat();
+        let summary = [&[kind.tag()][..], &elements.to_le_bytes()].concat();
         fold_object(digest, at, &Object::String(summary), expires_at);
         return Ok(bytes + elements as usize * ELEMENT_COST_BYTES);
     }

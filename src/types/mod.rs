@@ -6,6 +6,7 @@ pub mod bits;
 mod damage;
 pub mod decimal;
 pub mod eviction;
+pub mod extension;
 pub mod geo;
 pub mod glob;
 pub mod hll;
@@ -27,3 +28,18 @@ pub use ids::{Db, LogIndex, NodeId, SLOT_COUNT, ShardId, Slot, UnixMs};
 pub use read_policy::ReadPolicy;
 pub use slot_set::SlotSet;
 pub use stream_id::StreamId;
+
+use extension::{ExtensionId, ExtensionType, Identity};
+
+/// The registry of extension types.
+pub static EXTENSIONS: &[ExtensionType] = &[];
+
+impl ExtensionId {
+    /// The names of the type.
+    ///
+    /// # Panics
+    /// When it is not registered. Decoders refuse such an id.
+    pub fn identity(self) -> &'static Identity {
+        EXTENSIONS.iter().map(|entry| &entry.identity).find(|identity| identity.id == self).expect("it is registered")
+    }
+}

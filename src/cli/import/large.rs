@@ -49,8 +49,8 @@ pub(super) fn store(sender: &mut Sender<'_>, entry: Entry<'_>) -> Result<(), Adm
             pieces.add(["HSET", "HLEN"], fields.iter().map(|it| [it.field.clone(), it.value.clone()]))?;
             pieces.expire_fields(&fields)?;
         }
-        // No commands rebuild a stream exactly, and a string is one argument anyway.
-        whole @ (Object::String(_) | Object::Stream(_)) => {
+        // No commands rebuild a stream exactly, and a string or a document is one argument anyway.
+        whole @ (Object::String(_) | Object::Stream(_) | Object::Extension(_)) => {
             let decompressed_bytes = whole.longest_string_bytes();
             drop(whole);
             pieces.call(&entry.into_restore(true), decompressed_bytes)?;

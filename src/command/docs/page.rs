@@ -94,6 +94,7 @@ fn heading(group: Group) -> &'static str {
         Group::Bitmap => "Bitmaps",
         Group::Cluster => "Cluster",
         Group::Connection => "Connection",
+        Group::Extension(id) => id.identity().title,
         Group::Generic => "Keys",
         Group::Geo => "Geospatial indexes",
         Group::Hash => "Hashes",

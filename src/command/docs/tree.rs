@@ -13,6 +13,7 @@ pub(super) fn docs(entry: &Entry, reply: &mut Reply<'_>) {
         ("group", entry.group.name()),
         ("complexity", entry.complexity),
     ];
+    texts.extend(entry.group.module().map(|name| ("module", name)));
     if let Some(deprecated) = entry.deprecated {
         texts.extend([("deprecated_since", deprecated.since), ("replaced_by", deprecated.replaced_by)]);
     }

@@ -88,7 +88,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "4.0.0",
         group: Group::Server,
         arity: Arity::at_least(2),
-        summary: "Manages modules, which kvorum does not support.",
+        summary: "Lists the built-in modules. Others cannot be loaded.",
         complexity: "O(1)",
         subcommands: &[
             Subcommand {
@@ -105,7 +105,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "4.0.0",
                 arity: Arity::exactly(2),
                 flags: Flags::ADMIN.or(Flags::NOSCRIPT),
-                summary: "Returns an empty list.",
+                summary: "Lists the Redis modules whose data types are built in.",
                 complexity: "O(1)",
                 tips: &["nondeterministic_output_order"],
                 ..Subcommand::BASE
@@ -115,7 +115,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "4.0.0",
                 arity: Arity::at_least(3),
                 flags: ADMINISTRATIVE,
-                summary: "Not supported: kvorum has no modules.",
+                summary: "Not supported: modules are built in.",
                 complexity: "O(1)",
                 args: &[Arg::string("path")],
                 ..Subcommand::BASE
@@ -125,7 +125,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "7.0.0",
                 arity: Arity::at_least(3),
                 flags: ADMINISTRATIVE,
-                summary: "Not supported: kvorum has no modules.",
+                summary: "Not supported: modules are built in.",
                 complexity: "O(1)",
                 args: &[Arg::string("path")],
                 ..Subcommand::BASE
@@ -135,7 +135,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 since: "4.0.0",
                 arity: Arity::exactly(3),
                 flags: ADMINISTRATIVE,
-                summary: "Not supported: kvorum has no modules.",
+                summary: "Not supported: modules are built in.",
                 complexity: "O(1)",
                 args: &[Arg::string("name")],
                 ..Subcommand::BASE

@@ -111,7 +111,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    super::misc::list_modules(&mut reply);
     DONE
 }
 

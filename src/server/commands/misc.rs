@@ -4,8 +4,11 @@ use super::call::{Call, DONE, Executed};
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::renames::Renames;
+use crate::command::{Group, table};
+use crate::resp::Reply;
 use crate::server::dispatch::renames;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
+use crate::types::EXTENSIONS;
 
 /// `TIME`
 pub(super) fn time(call: &mut Call<'_>) -> Executed {
@@ -32,10 +35,29 @@ pub(super) fn module(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "HELP" => call.help("MODULE"),
         "LIST" => {
-            call.reply().array(0);
+            list_modules(&mut call.reply());
             DONE
         }
         _ => Err(CommandError::Static("ERR kvorum does not support modules")),
+    }
+}
+
+/// The names and versions of the Redis modules whose commands can be used now.
+pub(super) fn modules() -> Vec<(&'static str, i64)> {
+    let is_usable = |id| table::all().any(|spec| spec.group == Group::Extension(id) && spec.level.is_in_force());
+    EXTENSIONS.iter().filter(|entry| is_usable(entry.identity.id)).map(|entry| entry.identity.module).collect()
+}
+
+/// The reply of MODULE LIST, which is also a part of HELLO's.
+pub(super) fn list_modules(reply: &mut Reply<'_>) {
+    let modules = modules();
+    reply.array(modules.len());
+    for (name, version) in modules {
+        reply.map(4);
+        ["name", name, "ver"].iter().for_each(|text| reply.bulk(text.as_bytes()));
+        reply.integer(version);
+        ["path", "", "args"].iter().for_each(|text| reply.bulk(text.as_bytes()));
+        reply.array(0);
     }
 }
 

@@ -6,15 +6,16 @@
 //! A script may add as many bytes as it has steps. Before level 5 every stored copy counts in full, and the interpreter charges
 //! a price from the arguments. From level 5 on only growth counts, and the measured work has a bound of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{Access, CommandOutcome, CommandSpec, Growth, keys_of};
+use crate::command::{Access, CommandOutcome, CommandSpec, Flags, Group, Growth, keys_of};
 use crate::level::Level;
 use crate::script::{Abort, Environment, Invocation};
 use crate::shard::events::key_events::{ChangedKeys, changed_keys};
 use crate::storage::store::Store;
 use crate::storage::{Address, Kind, Object, StorageError, StorageResult};
 use crate::types::Db;
+use crate::types::extension::ExtensionId;
 
 /// The price of a command covers so many bytes.
 const FREE_BYTES: u64 = 256;
@@ -26,6 +27,8 @@ const STEPS_PER_READ_ELEMENT: u64 = 4;
 const STEPS_PER_STORED_ELEMENT: u64 = 16;
 /// A merge visits all registers, however short the value is.
 const STEPS_PER_HYPERLOGLOG: u64 = 2048;
+/// What a page of an extension type counts as.
+const PAGE_BYTES: u64 = 512;
 
 type Command<'c> = (&'c CommandSpec, Db, &'c [&'c [u8]]);
 
@@ -80,7 +83,9 @@ impl<'s> ScriptGrowth<'s> {
 
     fn measure_before(&mut self, store: &Store, command @ (spec, db, args): Command<'_>) -> StorageResult<()> {
         self.before = None;
-        if matches!(spec.growth, Growth::Offset(_)) && spec.growth.bytes(args) > FREE_BYTES {
+        // One JSON value can go to many places, and one item of a filter can create a page.
+        let extends = matches!(spec.group, Group::Extension(_)) && spec.flags.has(Flags::DENYOOM);
+        if extends || matches!(spec.growth, Growth::Offset(_)) && spec.growth.bytes(args) > FREE_BYTES {
             self.before = Some(self.written_size(store, command)?);
         } else if copies(spec) && self.measures_work() {
             let before = self.written_size(store, command)?;
@@ -125,6 +130,11 @@ impl<'s> ScriptGrowth<'s> {
     }
 
     fn written_size(&self, store: &Store, command @ (spec, db, args): Command<'_>) -> StorageResult<Size> {
+        if let Group::Extension(id) = spec.group {
+            let keys: BTreeSet<_> = written_keys(command, self.environment.shared.databases).collect();
+            let each = keys.into_iter().map(|(db, key)| self.extension_bytes(store, Address::new(db, key), id));
+            return Ok(Size { bytes: each.sum::<StorageResult<u64>>()?, elements: 0 });
+        }
         if !copies(spec) {
             return Ok(Size { bytes: self.string_length(store, db, args[1])?, elements: 0 });
         }
@@ -132,6 +142,13 @@ impl<'s> ScriptGrowth<'s> {
             let size = self.size(store, db, key)?;
             Ok(Size { bytes: sum.bytes + size.bytes, elements: sum.elements + size.elements })
         })
+    }
+
+    fn extension_bytes(&self, store: &Store, at: Address<'_>, id: ExtensionId) -> StorageResult<u64> {
+        match store.engine(at.db, at.key).extension(at, id, self.environment.now) {
+            Err(StorageError::WrongType) => Ok(0),
+            found => Ok(found?.map_or(0, |value| value.head().bytes() as u64 + value.page_count() * PAGE_BYTES)),
+        }
     }
 
     fn string_length(&self, store: &Store, db: Db, key: &[u8]) -> StorageResult<u64> {
@@ -151,6 +168,7 @@ impl<'s> ScriptGrowth<'s> {
             Object::ExpiringHash(fields) => fields.len(),
             Object::List(strings) | Object::Set(strings) => strings.len(),
             Object::Zset(members) => members.len(),
+            Object::Extension(object) => object.pages.len(),
             Object::Stream(stream) => {
                 stream.len() as usize + stream.groups.iter().map(|it| it.pending.len()).sum::<usize>()
             }
@@ -181,7 +199,7 @@ impl<'s> ScriptGrowth<'s> {
             Some(Kind::Set) => engine.members(at, now)?.map(|set| set.len()),
             Some(Kind::Zset) => engine.zset(at, now)?.map(|zset| zset.len()),
             Some(Kind::List) => engine.list(at, now)?.map(|list| list.len()),
-            Some(Kind::Hash | Kind::Stream) | None => None,
+            Some(Kind::Hash | Kind::Stream | Kind::Extension(_)) | None => None,
         };
         Ok(elements.unwrap_or(0) * STEPS_PER_READ_ELEMENT)
     }

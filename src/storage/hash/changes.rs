@@ -3,6 +3,7 @@
 //! Changes are undone in the opposite order, and each element returns to its position. So a change names a position instead of a
 //! field or a member, and a scan that is under way misses nothing.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::blob::Blob;
@@ -11,11 +12,13 @@ use super::fields::{FieldExpiry, LargeHash};
 use super::quicklist::{Chunk, ChunkLimits, Quicklist};
 use super::record::Record;
 use super::set_members::LargeSet;
+use super::sharing::Live;
 use super::slot_table::Large;
 use super::sorted::LargeZset;
 use super::stream::StreamJournal;
 use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::types::UnixMs;
+use crate::types::extension::Head;
 
 /// Entries that a journal keeps room for between two savepoints.
 pub(super) const KEPT_ENTRIES_MAX: usize = 64;
@@ -41,6 +44,8 @@ enum Change {
     /// The elements of a list in a range stand in the place of those in the chunks.
     Spliced(Range<u64>, Vec<Chunk>, ChunkLimits),
     Stream(StreamJournal),
+    /// A value of an extension type had this head. Its pages change as the fields of a hash do.
+    Head(Live<Head>),
 }
 
 /// The changes inside the large values of a database since the savepoint began. Without one nothing is noted.
@@ -48,6 +53,8 @@ pub(super) struct Changes {
     /// There is a savepoint.
     pub(super) is_open: bool,
     list: Vec<Change>,
+    /// Addresses of heads that were allocated since the savepoint began. An earlier change or entry undoes their edits.
+    new_heads: BTreeSet<usize>,
 }
 
 fn find(table: &DenseTable, name: &[u8]) -> Option<usize> {
@@ -58,9 +65,14 @@ fn last_name(table: &DenseTable) -> Vec<u8> {
     table.record(table.len() - 1).key().to_vec()
 }
 
+fn remove_last_field(hash: &mut LargeHash) {
+    let field = last_name(hash.table());
+    hash.remove(&field, UnixMs(0));
+}
+
 impl Changes {
     pub(super) fn new(is_open: bool) -> Self {
-        Self { is_open, list: Vec::new() }
+        Self { is_open, list: Vec::new(), new_heads: BTreeSet::new() }
     }
 
     /// Number of changes.
@@ -71,6 +83,7 @@ impl Changes {
     /// Forgets all changes.
     pub(super) fn clear(&mut self) {
         self.list.clear();
+        self.new_heads.clear();
         self.list.shrink_to(KEPT_ENTRIES_MAX);
     }
 
@@ -198,6 +211,16 @@ impl Changes {
         }
     }
 
+    /// The head of an extension type's value, to change it. A savepoint keeps it before its first edit only.
+    pub(super) fn edit_head<'h>(&mut self, head: &'h mut Live<Head>) -> &'h mut Head {
+        let address = |head: &Head| std::ptr::from_ref(head).addr();
+        if self.is_open && !self.new_heads.contains(&address(head)) {
+            self.list.push(Change::Head(head.clone()));
+            self.new_heads.insert(address(head.make_mut()));
+        }
+        head.make_mut()
+    }
+
     /// The journal for one edit of a stream, if there is a savepoint.
     pub(super) fn of_stream(&mut self) -> Option<&mut StreamJournal> {
         self.note(|| Some(Change::Stream(StreamJournal::default())));
@@ -230,10 +253,7 @@ impl Change {
                 string.edit_string(|bytes| bytes[at..at + old.len()].copy_from_slice(&old))
             }
             (Self::Small, Large::Hash(hash)) => hash.make_small(),
-            (Self::Added, Large::Hash(hash)) => {
-                let field = last_name(hash.table());
-                hash.remove(&field, UnixMs(0));
-            }
+            (Self::Added, Large::Hash(hash)) => remove_last_field(hash),
             (Self::Added, Large::Set(set)) => {
                 let member = last_name(set.table());
                 set.remove(&member);
@@ -256,6 +276,11 @@ impl Change {
                 list.insert_chunks(inserted.start, removed, limits);
             }
             (Self::Stream(journal), Large::Stream(stream)) => stream.undo(journal),
+            (Self::Head(head), Large::Extension(value)) => value.head = head,
+            (Self::Added, Large::Extension(value)) => remove_last_field(value.pages.fields_mut()),
+            (Self::Field(position, blob), Large::Extension(value)) => {
+                value.pages.fields_mut().restore_value(position, blob)
+            }
             _ => unreachable!("a change is undone on the value that it was made to"),
         }
     }

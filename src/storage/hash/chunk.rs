@@ -18,6 +18,9 @@
 //!            5: u8 | as in `stream::snapshot`                                 a stream
 //!            8: u8 | the same, of a hash that reports `listpackex`
 //!            3: u8 | count: varint | count * (length: varint | length bytes)  a set: records of its members
+//!            6: u8 | count: varint | count * element                          an extension type. The first element of a value is
+//!                                                                             `type: u8 | length: varint | head`, and the others
+//!                                                                             are its pages, as records of fields
 //! ```
 //!
 //! Records of the other forms are the very bytes that stand in memory, so that writing is copying.

@@ -7,6 +7,7 @@ use super::blob::Blob;
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
 use super::expiry::DUE_BYTES;
+use super::extension_value::ExtensionValue;
 use super::fields::FieldExpiry;
 use super::list_view::ListElements;
 use super::prefetch;
@@ -17,6 +18,7 @@ use super::{
     HashEngine, HashFields, INLINE_EDITED_MAX_BYTES, INLINE_MAX_BYTES, access, clock_of, compact, database_mut, hashes,
     small_set,
 };
+use crate::storage::extension::{ExtensionEngine, ExtensionObject};
 use crate::storage::field_expiry::FieldExpiryEngine;
 use crate::storage::sets::SetEncoding;
 use crate::storage::settings::EMBSTR_MAX_BYTES;
@@ -73,6 +75,7 @@ impl<'a> Found<'a> {
                 Large::Set(_) => View::Other(Kind::Set),
                 Large::Zset(zset) => View::Zset(SortedSet::large(zset)),
                 Large::Stream(_) => View::Other(Kind::Stream),
+                Large::Extension(value) => View::Other(Kind::Extension(value.head.identity().id)),
             },
         }
     }
@@ -98,7 +101,7 @@ impl<'a> Found<'a> {
             Payload::List(_) => "quicklist",
             Payload::Set(bytes) => small_set::encoding(bytes).name(),
             Payload::Large(index) => match self.table.large(index) {
-                Large::String(_) => "raw",
+                Large::String(_) | Large::Extension(_) => "raw",
                 Large::Hash(hash) if hash.is_small() => "listpackex",
                 Large::Hash(_) | Large::Set(_) => "hashtable",
                 Large::List(_) => "quicklist",
@@ -124,6 +127,7 @@ fn kind_of(table: &SlotTable, record: Record<'_>) -> Kind {
             Large::Set(_) => Kind::Set,
             Large::Zset(_) => Kind::Zset,
             Large::Stream(_) => Kind::Stream,
+            Large::Extension(value) => Kind::Extension(value.head.identity().id),
         },
     }
 }
@@ -380,6 +384,10 @@ impl Engine for HashEngine {
                 Some(stream) => Some(Object::Stream(Box::new(StreamObject::of(&*stream)?))),
                 None => None,
             },
+            View::Other(Kind::Extension(id)) => match self.extension(at, id, now)? {
+                Some(value) => Some(Object::Extension(Box::new(ExtensionObject::of(&*value)?))),
+                None => None,
+            },
             View::Other(_) => return Err(StorageError::WrongType),
         };
         Ok(object.map(|object| (object, found.record.expires_at())))
@@ -457,6 +465,10 @@ impl Engine for HashEngine {
             Object::Set(members) => self.put_set(at, members, SetEncoding::Intset, expires_at)?,
             Object::Zset(members) => self.put_zset(at, members, expires_at)?,
             Object::Stream(stream) => self.put_stream(at, &stream, expires_at)?,
+            Object::Extension(object) => {
+                let value = NewValue::Large(Large::Extension(ExtensionValue::new(*object)));
+                database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+            }
         }
         Ok(())
     }

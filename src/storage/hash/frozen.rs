@@ -3,6 +3,7 @@
 //! | what | is frozen | a write meanwhile copies |
 //! |---|---|---|
 //! | a hash, a set, a sorted set | from 256 KiB of memory | a page or two (`paged`) for each element |
+//! | an extension type | the same | the same, and it clones the head once |
 //! | a slot | when its table has pages | the same for each key |
 //! | a list | from 32 chunks | the chunk that it changes |
 //! | a stream | from 256 KiB of entries | the node that it changes |
@@ -16,8 +17,9 @@ use std::collections::VecDeque;
 use super::blob::Blob;
 use super::dense::prefetched_run;
 use super::layout::{
-    CHUNK_FULL_BYTES, LARGE_LIST, LARGE_SET, LARGE_STREAM, LARGE_STRING, LARGE_ZSET, VERSION, VERSION_KEYS,
-    VERSION_LAST_PART, VERSION_PART, VERSION_VALUE, kind_of_hash, push_large_head, push_section, write_large,
+    CHUNK_FULL_BYTES, LARGE_EXTENSION, LARGE_LIST, LARGE_SET, LARGE_STREAM, LARGE_STRING, LARGE_ZSET, VERSION,
+    VERSION_KEYS, VERSION_LAST_PART, VERSION_PART, VERSION_VALUE, kind_of_hash, push_large_head, push_section,
+    write_large,
 };
 use super::paged::FrozenPages;
 use super::quicklist::FrozenChunk;
@@ -27,6 +29,8 @@ use super::sharing::{Counted, Frozen};
 use super::slot_table::{FROZEN_MIN_BYTES, Large, SlotTable};
 use super::stream::FrozenStream;
 use crate::codec::{push_sized, push_varint};
+use crate::storage::extension::push_head;
+use crate::types::extension::Head;
 use crate::types::{Db, Slot};
 
 /// Fewest chunks of a list that is frozen.
@@ -40,7 +44,7 @@ pub(super) fn is_to_freeze(value: &Large) -> bool {
         Large::String(bytes) => bytes.len() >= FROZEN_MIN_BYTES,
         Large::List(list) => list.chunk_count() >= FROZEN_MIN_CHUNKS,
         Large::Stream(stream) => stream.node_bytes() >= FROZEN_MIN_BYTES,
-        Large::Hash(_) | Large::Set(_) | Large::Zset(_) => value.bytes() >= FROZEN_MIN_BYTES,
+        Large::Hash(_) | Large::Set(_) | Large::Zset(_) | Large::Extension(_) => value.bytes() >= FROZEN_MIN_BYTES,
     }
 }
 
@@ -58,6 +62,10 @@ enum Elements {
     },
     List(VecDeque<FrozenChunk>),
     Stream(FrozenStream),
+    Extension {
+        head: Option<Frozen<Head>>,
+        pages: Option<FrozenPages<Blob>>,
+    },
 }
 
 /// A large value as it was, given out in chunks.
@@ -85,6 +93,10 @@ impl FrozenValue {
             }
             Large::List(list) => Elements::List(list.freeze()),
             Large::Stream(stream) => Elements::Stream(stream.freeze()),
+            Large::Extension(value) => Elements::Extension {
+                head: Some(value.head.freeze()),
+                pages: value.pages.0.as_ref().map(|hash| hash.records().freeze()),
+            },
         };
         Box::new(Self { elements, len: value.elements(), given: 0, bytes: value.bytes(), whole: None })
     }
@@ -127,6 +139,7 @@ impl FrozenValue {
             Elements::Records { kind, .. } => out.push(*kind),
             Elements::Zset { .. } => out.push(LARGE_ZSET),
             Elements::List(_) => out.push(LARGE_LIST),
+            Elements::Extension { .. } => out.push(LARGE_EXTENSION),
             Elements::Stream(stream) => {
                 out.push(LARGE_STREAM);
                 out.extend_from_slice(stream.counters());
@@ -150,9 +163,15 @@ impl FrozenValue {
                 count = if fits(1, rest.len()) { rest.len() } else { CHUNK_FULL_BYTES };
                 out.extend_from_slice(&rest[..count]);
             }
-            Elements::Records { records, .. } => take_records(records, |blob| {
-                admit(out.len() + blob.len()).then(|| push_sized(out, blob.bytes())).is_some()
-            }),
+            Elements::Records { records, .. } => copy_records(records, out, admit),
+            Elements::Extension { head, pages } => {
+                if let Some(head) = head.take_if(|_| admit(out.len())) {
+                    push_head(out, &**head);
+                }
+                if let Some(pages) = pages {
+                    copy_records(pages, out, admit);
+                }
+            }
             Elements::Zset { members, scores } => take_records(members, |blob| {
                 let is_admitted = admit(out.len() + blob.len());
                 if is_admitted {
@@ -186,6 +205,11 @@ fn start_part(version: u8, before: usize, after: usize) -> Vec<u8> {
     push_varint(&mut out, before as u64);
     push_varint(&mut out, after as u64);
     out
+}
+
+/// Writes records as they are, while `admit` accepts the length that `out` would have.
+fn copy_records(records: &mut FrozenPages<Blob>, out: &mut Vec<u8>, mut admit: impl FnMut(usize) -> bool) {
+    take_records(records, |blob| admit(out.len() + blob.len()).then(|| push_sized(out, blob.bytes())).is_some());
 }
 
 /// Offers records to `take` until it declines one, which stays.

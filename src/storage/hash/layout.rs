@@ -2,6 +2,7 @@
 
 use super::blob::Blob;
 use super::dense::prefetched;
+use super::extension_value::ExtensionValue;
 use super::fields::LargeHash;
 use super::packed;
 use super::quicklist::Quicklist;
@@ -12,6 +13,7 @@ use super::sorted::LargeZset;
 use super::stream::MemoryStream;
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::storage::StorageResult;
+use crate::storage::extension::{ExtensionObject, push_head, read_head};
 use crate::storage::object_codec::corrupt;
 use crate::types::{Db, Slot};
 
@@ -26,6 +28,7 @@ pub(super) const LARGE_LIST: u8 = 2;
 pub(super) const LARGE_ZSET: u8 = 4;
 pub(super) const LARGE_STREAM: u8 = 5;
 pub(super) const LARGE_SET: u8 = 3;
+pub(super) const LARGE_EXTENSION: u8 = 6;
 const LARGE_SMALL_HASH: u8 = 8;
 
 /// Length from which a chunk takes no further key.
@@ -85,6 +88,12 @@ pub(super) fn write_large(out: &mut Vec<u8>, value: &Large) {
             out.push(LARGE_STREAM);
             stream.write(out);
         }
+        Large::Extension(ExtensionValue { head, pages }) => {
+            out.push(LARGE_EXTENSION);
+            push_varint(out, value.elements() as u64);
+            push_head(out, &***head);
+            pages.0.iter().flat_map(|hash| prefetched(hash.records())).for_each(|page| push_sized(out, page.bytes()));
+        }
         Large::Set(set) => {
             out.push(LARGE_SET);
             push_varint(out, set.len() as u64);
@@ -139,6 +148,14 @@ pub(super) fn load_large(reader: &mut Reader<'_>) -> StorageResult<Large> {
         }
         LARGE_ZSET => load_zset(reader).map(|zset| Large::Zset(Box::new(zset))),
         LARGE_STREAM => Ok(Large::Stream(Box::new(MemoryStream::read(reader)?))),
+        LARGE_EXTENSION => {
+            let pages = read_count(reader)? - 1;
+            let mut value = ExtensionValue::new(ExtensionObject::new(read_head(reader)?));
+            if pages > 0 {
+                load_fields(reader, value.pages.fields_mut(), pages)?;
+            }
+            Ok(Large::Extension(value))
+        }
         LARGE_SET => {
             let count = read_count(reader)?;
             let mut set = LargeSet::with_capacity(count);

@@ -31,6 +31,7 @@
 //! | `hashes`, `zsets` | its writes of hashes and of sorted sets |
 //! | `stream` | one stream: packed entries, groups |
 //! | `streams` | the engine's interface to streams |
+//! | `extension_value`, `extensions` | a value of an extension type; the engine's operations on it |
 //! | `field_expiry` | fields that expire |
 //! | `small_set` | a small set inside its key's record |
 //! | `set_members` | large sets, and the read view of all sets |
@@ -67,6 +68,8 @@ mod dense;
 mod due_keys;
 mod engine;
 mod expiry;
+mod extension_value;
+mod extensions;
 mod field_expiry;
 mod fields;
 mod fork;

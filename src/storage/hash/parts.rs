@@ -7,8 +7,8 @@
 use super::database::Database;
 use super::dense::hash_of;
 use super::layout::{
-    LARGE_SET, LARGE_STRING, LARGE_ZSET, VERSION, VERSION_KEYS, VERSION_LAST_PART, VERSION_PART, VERSION_VALUE,
-    kind_of_hash, load_fields, load_large, load_members, read_count, read_scored,
+    LARGE_EXTENSION, LARGE_SET, LARGE_STRING, LARGE_ZSET, VERSION, VERSION_KEYS, VERSION_LAST_PART, VERSION_PART,
+    VERSION_VALUE, kind_of_hash, load_fields, load_large, load_members, read_count, read_scored,
 };
 use super::record::Payload;
 use super::slot_table::Large;
@@ -124,7 +124,8 @@ fn reserve(value: &mut Large, elements: usize) {
         Large::Hash(hash) => hash.reserve(items),
         Large::Set(set) => set.reserve(items),
         Large::Zset(zset) => zset.reserve(items),
-        Large::List(_) | Large::Stream(_) => {}
+        Large::Extension(value) if items > 0 => value.pages.fields_mut().reserve(items),
+        Large::List(_) | Large::Stream(_) | Large::Extension(_) => {}
     }
 }
 
@@ -145,6 +146,7 @@ fn add_elements(reader: &mut Reader<'_>, value: &mut Large, after: usize) -> Sto
     reserve(value, after.saturating_add(count));
     match value {
         Large::Hash(hash) if kind == kind_of_hash(hash) => load_fields(reader, hash, count)?,
+        Large::Extension(value) if kind == LARGE_EXTENSION => load_fields(reader, value.pages.fields_mut(), count)?,
         Large::Set(set) if kind == LARGE_SET => load_members(reader, set, count)?,
         Large::Zset(zset) if kind == LARGE_ZSET => {
             for _ in 0..count {

@@ -117,7 +117,7 @@ impl Large {
             Self::Hash(hash) => Some(hash.table()),
             Self::Set(set) => Some(set.table()),
             Self::Zset(zset) => Some(zset.table()),
-            Self::String(_) | Self::List(_) | Self::Stream(_) => None,
+            Self::String(_) | Self::List(_) | Self::Stream(_) | Self::Extension(_) => None,
         }
     }
 }

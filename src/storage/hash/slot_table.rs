@@ -3,6 +3,7 @@
 use super::allocation::allocated_bytes;
 use super::blob::Blob;
 use super::dense::{DenseTable, record_bytes};
+use super::extension_value::ExtensionValue;
 use super::fields::LargeHash;
 use super::quicklist::Quicklist;
 use super::record::{Payload, Record};
@@ -32,6 +33,8 @@ pub(super) enum Large {
     Stream(Box<MemoryStream>),
     /// A set with a table of its own.
     Set(Box<LargeSet>),
+    /// A value of an extension type.
+    Extension(ExtensionValue),
 }
 
 impl Large {
@@ -52,7 +55,8 @@ impl Large {
         bytes.share_from(FROZEN_MIN_BYTES);
     }
 
-    /// Number of the elements that a snapshot writes: bytes of a string, chunks of a list, nodes of a stream, fields or members.
+    /// Number of the elements that a snapshot writes: bytes of a string, chunks of a list, nodes of a stream, fields, members,
+    /// or a head and its pages.
     pub(super) fn elements(&self) -> usize {
         match self {
             Self::String(bytes) => bytes.len(),
@@ -61,6 +65,7 @@ impl Large {
             Self::Zset(zset) => zset.len(),
             Self::Stream(stream) => stream.node_count(),
             Self::Set(set) => set.len(),
+            Self::Extension(value) => 1 + value.pages.len(),
         }
     }
 
@@ -74,6 +79,7 @@ impl Large {
                 Self::Zset(zset) => allocated_bytes(size_of::<LargeZset>()) + zset.bytes(),
                 Self::Stream(stream) => stream.bytes(),
                 Self::Set(set) => allocated_bytes(size_of::<LargeSet>()) + set.bytes(),
+                Self::Extension(value) => value.bytes(),
             }
     }
 
@@ -85,6 +91,7 @@ impl Large {
             Self::List(list) => list.chunk_count() >= LAZY_FREE_MIN_CHUNKS,
             Self::Zset(zset) => zset.len() >= super::LAZY_FREE_MIN_ITEMS,
             Self::Stream(stream) => stream.allocations() >= super::LAZY_FREE_MIN_ITEMS,
+            Self::Extension(value) => value.bytes() >= FROZEN_MIN_BYTES,
             Self::Set(set) => set.len() >= super::LAZY_FREE_MIN_ITEMS,
         }
     }

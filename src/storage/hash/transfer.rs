@@ -91,6 +91,6 @@ fn copy_of(large: &Large, now: UnixMs) -> Option<Large> {
             let members = members.iter().map(|(score, member)| (*score, &member[..]));
             Some(Large::Zset(Box::new(LargeZset::from_ordered(members))))
         }
-        Large::List(_) | Large::Stream(_) => None,
+        Large::List(_) | Large::Stream(_) | Large::Extension(_) => None,
     }
 }

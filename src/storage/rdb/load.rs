@@ -4,7 +4,7 @@ use super::expiring_hash;
 use super::input::{Input, Memory};
 use super::kinds::*;
 use super::listpack::{self, Item};
-use super::{intset, stream, ziplist, zipmap};
+use super::{intset, module, stream, ziplist, zipmap};
 use crate::codec::DecodeError;
 use crate::storage::Object;
 use crate::types::number::parse_f64;
@@ -27,6 +27,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeErro
             check_names(input, fields.iter().map(|field| field.field.as_slice()))?;
             Ok(expiring_hash::object(fields))
         }
+        MODULE if !input.is_before_redis_8 => Ok(Object::Extension(Box::new(module::load(input)?))),
         MODULE | MODULE_OLD => Err(input.error("a value of a module")),
         _ => Err(input.error("unknown value type")),
     }

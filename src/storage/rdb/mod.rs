@@ -13,6 +13,7 @@
 //! | `input`, `output` | lengths and strings, of which everything else is made |
 //! | `load`, `save` | values from and to their bodies |
 //! | `stream` | the body of streams |
+//! | `module` | the body of extension types |
 //! | `listpack`, `ziplist`, `zipmap`, `intset` | collections packed into one string |
 //! | `lzf`, `crc64` | compression and checksum |
 //!
@@ -32,6 +33,7 @@ mod kinds;
 mod listpack;
 mod load;
 mod lzf;
+mod module;
 mod output;
 mod save;
 mod stream;
@@ -49,6 +51,8 @@ use input::{Input, Memory};
 use super::{EncodingSettings, Object};
 use crate::codec::DecodeError;
 use crate::level::Level;
+use crate::types::extension::Identity;
+use crate::types::{Db, text};
 
 /// The version of Redis 7.0, the oldest that is written.
 pub const VERSION: u16 = 10;
@@ -107,6 +111,23 @@ pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, Rest
 /// Whether a payload of kvorum is a stream with state that Valkey cannot hold.
 pub fn exceeds_valkey(payload: &[u8]) -> bool {
     matches!(payload, [kinds::STREAM_4 | kinds::STREAM_5, ..])
+}
+
+/// The extension type of a value, with or without a footer.
+pub fn extension_of(value: &[u8]) -> Option<&'static Identity> {
+    let id = Input::new(value.strip_prefix(&[kinds::MODULE])?, "value").length().ok()?;
+    module::type_of(id).map(|entry| &entry.identity)
+}
+
+/// The type of a value that only kvorum can load.
+pub fn unportable_type(object: &Object) -> Option<&'static Identity> {
+    let Object::Extension(object) = object else { return None };
+    Some(object.head.identity()).filter(|identity| !identity.is_portable())
+}
+
+/// Names a key that only kvorum can load, and the reason.
+pub fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
+    format!("key {} in database {}: Redis and Valkey cannot load kvorum's {}", text::key(key), db.0, identity.title)
 }
 
 /// Whether a value of kvorum, with or without a footer, is a hash with fields that expire.

@@ -5,7 +5,7 @@ use super::intset;
 use super::kinds::*;
 use super::listpack::Writer;
 use super::output::Output;
-use super::stream;
+use super::{module, stream};
 use crate::storage::{EncodingSettings, Object};
 use crate::types::number::{format_f64_17_digits, parse_i64};
 
@@ -60,6 +60,10 @@ pub(super) fn save(object: &Object, options: SaveOptions<'_>, dialect: Dialect, 
         Object::ExpiringHash(fields) => expiring_hash::save(fields, &mut out),
         Object::Zset(members) => save_zset(members, encoding, &mut out),
         Object::Stream(stream) => stream::save(stream, dialect, &mut out),
+        Object::Extension(object) => {
+            module::save(object, &mut out);
+            MODULE
+        }
     }
 }
 

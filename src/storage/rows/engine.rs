@@ -8,8 +8,9 @@ use super::databases::Database;
 use super::field_times::FieldTimes;
 use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested, key_row};
 use super::hash_view::RowHash;
-use super::known::Known;
+use super::known::{Known, expires_at};
 use super::{RowEngine, SWEEP_ROWS_PER_COMMIT};
+use crate::storage::extension::{ExtensionEngine, ExtensionObject};
 use crate::storage::field_expiry::FieldExpiryEngine;
 use crate::storage::sets::SetEncoding;
 use crate::storage::settings::EMBSTR_MAX_BYTES;
@@ -35,15 +36,6 @@ fn string_body(value: &[u8], number: &mut [u8; 8]) -> Shape {
             Shape::Int
         }
         None => Shape::Bytes,
-    }
-}
-
-/// The expiry of a key that is written.
-fn expires_at(old: Option<Known>, expiry: Expiry, now: UnixMs) -> Option<UnixMs> {
-    match expiry {
-        Expiry::Clear => None,
-        Expiry::Keep => old.filter(|known| known.is_live(now)).and_then(|known| known.expires_at),
-        Expiry::At(at) => Some(at),
     }
 }
 
@@ -105,7 +97,7 @@ impl Engine for RowEngine {
             Ok(match meta.shape {
                 Shape::Int => "int",
                 Shape::Bytes if !meta.edited && meta.body.len() <= EMBSTR_MAX_BYTES => "embstr",
-                Shape::Bytes => "raw",
+                Shape::Bytes | Shape::Extension(_) => "raw",
                 Shape::Set => meta.set_encoding().name(),
                 Shape::Hash if !meta.big && FieldTimes::of(meta)?.is_some() => "listpackex",
                 Shape::Hash | Shape::List | Shape::Zset if !meta.big => "listpack",
@@ -196,6 +188,10 @@ impl Engine for RowEngine {
             Kind::List => self.list_object(at, now)?,
             Kind::Set => self.set_object(at, now)?,
             Kind::Zset => self.zset_object(at, now)?,
+            Kind::Extension(id) => match self.extension(at, id, now)? {
+                Some(value) => Some(Object::Extension(Box::new(ExtensionObject::of(&*value)?))),
+                None => None,
+            },
             Kind::Stream => match self.stream(at, now)? {
                 Some(stream) => Some(Object::Stream(Box::new(StreamObject::of(&*stream)?))),
                 None => None,
@@ -264,6 +260,10 @@ impl Engine for RowEngine {
             Object::Set(members) => self.put_set(at, members, SetEncoding::Intset, expires_at),
             Object::Zset(members) => self.put_zset(at, members, expires_at),
             Object::Stream(stream) => self.put_stream(at, &stream, expires_at),
+            // The time matters only for an expiry that is kept.
+            Object::Extension(object) => {
+                self.put_extension(at, *object, expires_at.map_or(Expiry::Clear, Expiry::At), UnixMs(0))
+            }
         }
     }
 

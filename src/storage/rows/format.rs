@@ -27,13 +27,16 @@
 //! The value of a key's row:
 //!
 //! ```text
-//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream
+//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension type
 //!        bit 4: expires   bit 5: edited, so reported as raw   bit 6: left the compact encoding   bit 7: digested name
+//! u8     which extension type, if it is one
 //! i64    expires_at, when bit 4 is set
 //! u32 …  length and bytes of the full name, when bit 7 is set
 //! …      string: its bytes    integer: i64    collection: version u64, elements u64, then what its kind keeps besides:
 //!        set: u8 1 when it is an intset
 //!        hash, once a field of it got an expiry: expiries u64, fields that expire u64, earliest expiry i64
+//!        extension type: its head, unless that is long and so the element with the empty name; the other elements are
+//!        its pages, named by their number as a u32
 //! ```
 //!
 //! The expiries of a hash's fields are elements of a version of their own, `expiries`, whose values are times (i64); in
@@ -53,8 +56,10 @@ use std::ops::Range;
 use sha2::{Digest, Sha256};
 use twox_hash::XxHash3_64;
 
+use crate::storage::extension::registered;
 use crate::storage::sets::SetEncoding;
 use crate::storage::{Kind, StorageError, StorageResult};
+use crate::types::extension::ExtensionId;
 use crate::types::{Db, SLOT_COUNT, Slot, UnixMs};
 
 /// Version of the row format, in the state row.
@@ -391,6 +396,8 @@ pub(super) enum Shape {
     Zset,
     /// A stream.
     Stream,
+    /// A value of an extension type.
+    Extension(ExtensionId),
 }
 
 impl Shape {
@@ -402,6 +409,7 @@ impl Shape {
             Self::Set => Kind::Set,
             Self::Zset => Kind::Zset,
             Self::Stream => Kind::Stream,
+            Self::Extension(id) => Kind::Extension(id),
         }
     }
 
@@ -438,7 +446,7 @@ impl<'r> Meta<'r> {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut value = Vec::with_capacity(1 + 8 + 4 + self.name.map_or(0, <[u8]>::len) + self.body.len());
+        let mut value = Vec::with_capacity(2 + 8 + 4 + self.name.map_or(0, <[u8]>::len) + self.body.len());
         let mut head = match self.shape {
             Shape::Bytes => 0,
             Shape::Int => 1,
@@ -447,6 +455,7 @@ impl<'r> Meta<'r> {
             Shape::Set => 4,
             Shape::Zset => 5,
             Shape::Stream => 6,
+            Shape::Extension(_) => 7,
         };
         for (set, flag) in [
             (self.expires_at.is_some(), FLAG_EXPIRES),
@@ -457,6 +466,9 @@ impl<'r> Meta<'r> {
             head |= if set { flag } else { 0 };
         }
         value.push(head);
+        if let Shape::Extension(ExtensionId(id)) = self.shape {
+            value.push(id);
+        }
         if let Some(UnixMs(at)) = self.expires_at {
             value.extend_from_slice(&at.to_be_bytes());
         }
@@ -478,6 +490,10 @@ impl<'r> Meta<'r> {
             4 => Shape::Set,
             5 => Shape::Zset,
             6 => Shape::Stream,
+            7 => {
+                let id = rest.split_off_first().ok_or_else(|| corrupt(WHAT, value))?;
+                Shape::Extension(registered(ExtensionId(*id))?.identity.id)
+            }
             _ => return Err(corrupt(WHAT, value)),
         };
         let mut expires_at = None;

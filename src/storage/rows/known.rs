@@ -3,7 +3,7 @@
 use super::field_times::FieldTimes;
 use super::format::Meta;
 use crate::storage::sets::SetEncoding;
-use crate::storage::{Kind, StorageError, StorageResult};
+use crate::storage::{Expiry, Kind, StorageError, StorageResult};
 use crate::types::UnixMs;
 
 /// What is known of a key that is there, expired or not.
@@ -48,4 +48,13 @@ impl Known {
 /// Whether reads see a key with this expiry.
 pub(super) fn is_live(expires_at: Option<UnixMs>, now: UnixMs) -> bool {
     expires_at.is_none_or(|at| now <= at)
+}
+
+/// The expiry of a key that is written.
+pub(super) fn expires_at(old: Option<Known>, expiry: Expiry, now: UnixMs) -> Option<UnixMs> {
+    match expiry {
+        Expiry::Clear => None,
+        Expiry::Keep => old.filter(|known| known.is_live(now)).and_then(|known| known.expires_at),
+        Expiry::At(at) => Some(at),
+    }
 }

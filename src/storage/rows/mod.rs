@@ -48,6 +48,7 @@ mod databases;
 mod dead_ranges;
 mod dead_rows;
 mod engine;
+mod extensions;
 mod field_expiry;
 mod field_times;
 mod fields;

@@ -11,11 +11,13 @@ use parking_lot::RwLock;
 
 use super::RowEngine;
 use super::counted_btree::{CountedBTree, NodeRows};
+use super::extensions::{head_row, inline_head, page_row};
 use super::format::{Meta, RowRange, Shape, element_body, element_row, elements_from, key_row, node_row};
 use super::lists::tree_of;
 use super::overlay::Overlay;
 use super::store::{OrderedStore, StoreView};
 use super::zset_view::{Head, decode_score, item};
+use crate::storage::extension::decode_head;
 use crate::storage::{Address, StorageError, StorageResult};
 
 /// Elements that are read from the beginning of a hash or set.
@@ -26,11 +28,12 @@ const FIRST_ELEMENTS: usize = 128;
 pub enum ValuePart<'a> {
     /// Nothing more.
     Key,
-    /// A field of a hash, or a member of a set or sorted set.
+    /// A field of a hash, a member of a set or sorted set, or an item of an extension type.
     Member(&'a [u8]),
     /// The same, and the member's place in the order of a sorted set.
     RankedMember(&'a [u8]),
-    /// The first elements of a hash or set, or both ends of a list or sorted set. That is all of a small collection.
+    /// The first elements of a hash or set, both ends of a list or sorted set, or the head of an extension type. That is all
+    /// of a small collection.
     Ends,
 }
 
@@ -130,6 +133,15 @@ impl Probe<'_> {
             }
             (Shape::List, ValuePart::Ends) => self.follow_ends(&tree_of(meta)?),
             (Shape::Zset, ValuePart::Ends) => self.follow_ends(&Head::of(meta)?.tree),
+            (Shape::Extension(id), _) => match (inline_head(meta), part) {
+                (None, _) => self.get(head_row(version), |_| Ok(())),
+                (Some(head), ValuePart::Member(item)) => {
+                    // A page that does not exist must not end the look-up.
+                    let mut probe = |number| drop(self.get(page_row(version, number), |_| Ok(())));
+                    decode_head(id, head).map(|head| head.visit_pages_of(item, &mut probe))
+                }
+                _ => Ok(()),
+            },
             _ => Ok(()),
         }
     }

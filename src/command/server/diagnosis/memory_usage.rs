@@ -95,6 +95,15 @@ fn sample(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, visit: &mut dyn FnMut(u
             zset.walk(0..zset.len(), false, &mut |member, _| visit(member.len() + size_of::<f64>()))
                 .map(|()| zset.len())
         }),
+        Kind::Extension(id) => engine.extension(at, id, now)?.map(|value| {
+            // Each page stands for its share of the head.
+            let (pages, head_bytes) = (value.page_count(), value.head().bytes());
+            if pages == 0 {
+                visit(head_bytes);
+            }
+            value.for_each_page(&mut |_, page| visit(page.len() + head_bytes / pages as usize))?;
+            Ok(pages.max(1))
+        }),
         Kind::Stream => engine.stream(at, now)?.map(|stream| {
             let bytes = |(field, value): &(&[u8], &[u8])| field.len() + value.len();
             stream.entries(IdRange::ALL, false, &mut |_, fields| visit(fields.iter().map(bytes).sum()))?;

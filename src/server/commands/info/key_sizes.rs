@@ -77,7 +77,7 @@ fn size(engine: &dyn Engine, at: Address<'_>, kind: Kind, now: UnixMs) -> Storag
         Kind::Set => engine.members(at, now)?.map(|set| set.len()),
         Kind::Zset => engine.zset(at, now)?.map(|zset| zset.len()),
         Kind::Hash => engine.hash(at, now)?.map(|hash| hash.len()),
-        Kind::Stream => None,
+        Kind::Stream | Kind::Extension(_) => None,
     })
 }
 

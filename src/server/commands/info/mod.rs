@@ -38,7 +38,7 @@ const SECTIONS: &[Section] = &[
     section("stats", true, counters::stats),
     section("replication", true, data::replication),
     section("cpu", true, process::cpu),
-    section("modules", true, |out, _| out.title("Modules")),
+    section("modules", true, |out, _| modules(out)),
     section("commandstats", false, counters::commandstats),
     section("errorstats", true, counters::errorstats),
     section("latencystats", false, counters::latencystats),
@@ -50,6 +50,13 @@ const SECTIONS: &[Section] = &[
     section("backup", true, backup),
     section("shards", true, data::shards),
 ];
+
+fn modules(out: &mut Writer) {
+    out.title("Modules");
+    for (name, version) in super::misc::modules() {
+        out.field("module", format!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"));
+    }
+}
 
 /// Writes lines.
 #[derive(Default)]

@@ -70,8 +70,7 @@ pub(super) fn checked(reply: &[u8]) -> Result<ReplyReader<'_>, Stop> {
 /// The kind that TYPE has answered.
 pub(super) fn kind_of(reply: &[u8]) -> Result<Option<Kind>, Stop> {
     let name = checked(reply)?.rest().trim_ascii_end().strip_prefix(b"+");
-    let kinds = [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::Zset, Kind::Stream];
-    Ok(kinds.into_iter().find(|kind| name == Some(kind.name().as_bytes())))
+    Ok(Kind::all().find(|kind| name == Some(kind.name().as_bytes())))
 }
 
 fn reply_of(outcome: Outcome) -> Result<Vec<u8>, Stop> {

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::ops::Range;
 
 use super::super::super::output::Output;
-use super::super::super::{VALKEY_VERSION, VERSION_HASH_EXPIRY, expiring_hash, kinds};
+use super::super::super::{VALKEY_VERSION, VERSION_HASH_EXPIRY, expiring_hash, kinds, module};
 use super::super::FileError;
 use super::{FileReader, FileResult};
 use crate::storage::streams::ProducerLimits;
@@ -83,8 +83,8 @@ impl<R: Read> FileReader<R> {
                 self.skip_array()
             }
             kinds::MODULE => {
-                self.unsupported = Some("a module value");
-                self.length()?;
+                let id = self.length()?;
+                self.unsupported = module::type_of(id).is_none().then(|| module::describe_foreign(id));
                 self.skip_module_parts()
             }
             kinds::MODULE_OLD => Err(self.damaged("a module value in an encoding that cannot be skipped")),

@@ -1,0 +1,151 @@
+//! What every engine does for the [extension types](crate::types::extension).
+
+use super::{Address, Expiry, StorageError, StorageResult};
+use crate::codec::{Reader, push_sized, push_varint};
+use crate::types::extension::{AnyHead, ExtensionId, ExtensionType, Head, Malformed};
+use crate::types::{EXTENSIONS, UnixMs};
+
+/// The pages of a value.
+pub trait Pages {
+    /// Passes a page to `found`, if it exists.
+    fn read(&self, number: u32, found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
+}
+
+/// The pages of a value that is being changed.
+pub trait PagesMut: Pages {
+    /// Changes a page, which is empty if it does not exist yet.
+    fn edit(&mut self, number: u32, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()>;
+}
+
+/// A stored value.
+pub trait ExtensionView: Pages {
+    /// Its head.
+    fn head(&self) -> &dyn AnyHead;
+    /// The number of pages that exist.
+    fn page_count(&self) -> u64;
+    /// Visits pages, in the same order on all replicas, until `visit` returns false.
+    fn for_each_page(&self, visit: &mut dyn FnMut(u32, &[u8]) -> bool) -> StorageResult<()>;
+}
+
+/// Changes a value and returns true, or leaves it as it is and returns false.
+pub type EditExtension<'e> = dyn FnMut(&mut dyn AnyHead, &mut dyn PagesMut) -> bool + 'e;
+
+/// The part of [`Engine`](super::Engine) for extension types.
+pub trait ExtensionEngine {
+    /// The value at a key; `WrongType` when it has another type.
+    fn extension(
+        &self,
+        at: Address<'_>,
+        id: ExtensionId,
+        now: UnixMs,
+    ) -> StorageResult<Option<Box<dyn ExtensionView + '_>>>;
+
+    /// Edits the value at a key, if there is one; `WrongType` when it has another type.
+    fn edit_extension(
+        &mut self,
+        at: Address<'_>,
+        id: ExtensionId,
+        now: UnixMs,
+        edit: &mut EditExtension<'_>,
+    ) -> StorageResult<()>;
+
+    /// Creates or replaces a key, whatever it held.
+    fn put_extension(
+        &mut self,
+        at: Address<'_>,
+        object: ExtensionObject,
+        expiry: Expiry,
+        now: UnixMs,
+    ) -> StorageResult<()>;
+}
+
+/// The type that stored data names.
+pub(super) fn registered(id: ExtensionId) -> StorageResult<&'static ExtensionType> {
+    let unknown = || StorageError::TooNew { what: "value", detail: format!("extension type {}", id.0) };
+    EXTENSIONS.iter().find(|entry| entry.identity.id == id).ok_or_else(unknown)
+}
+
+/// Decodes a stored head.
+pub(super) fn decode_head(id: ExtensionId, bytes: &[u8]) -> StorageResult<Head> {
+    (registered(id)?.decode)(bytes).map_err(corrupt)
+}
+
+fn corrupt(Malformed(reason): Malformed) -> StorageError {
+    StorageError::Corrupt { what: "value of an extension type", detail: reason.to_owned() }
+}
+
+/// Appends `type: u8 | head: run`.
+pub(super) fn push_head(out: &mut Vec<u8>, head: &dyn AnyHead) {
+    out.push(head.identity().id.0);
+    push_sized(out, &head.encoded());
+}
+
+/// Reads what [`push_head`] wrote.
+pub(super) fn read_head(reader: &mut Reader<'_>) -> StorageResult<Head> {
+    decode_head(ExtensionId(reader.u8()?), reader.sized()?)
+}
+
+/// A whole value, outside of any engine.
+#[derive(Clone, Debug)]
+pub struct ExtensionObject {
+    /// Its head.
+    pub head: Head,
+    /// Its pages in order of their numbers.
+    pub pages: Vec<(u32, Vec<u8>)>,
+}
+
+impl PartialEq for ExtensionObject {
+    fn eq(&self, other: &Self) -> bool {
+        *self.head == *other.head && self.pages == other.pages
+    }
+}
+
+impl ExtensionObject {
+    /// A value without pages.
+    pub fn new(head: Head) -> Self {
+        Self { head, pages: Vec::new() }
+    }
+
+    /// A copy of a stored value.
+    pub(super) fn of(view: &dyn ExtensionView) -> StorageResult<Self> {
+        let mut pages = Vec::new();
+        view.for_each_page(&mut |number, page| {
+            pages.push((number, page.to_vec()));
+            true
+        })?;
+        pages.sort_unstable_by_key(|&(number, _)| number);
+        Ok(Self { head: view.head().cloned(), pages })
+    }
+
+    /// Adds a page from input that may be damaged.
+    pub(super) fn push_page(&mut self, number: u64, page: Vec<u8>) -> Result<(), Malformed> {
+        let follows = |&number: &u32| self.pages.last().is_none_or(|&(last, _)| last < number);
+        let number = u32::try_from(number).ok().filter(follows).filter(|&it| self.head.can_have_page(it, &page));
+        self.pages.push((number.ok_or(Malformed("a page that does not belong to its value"))?, page));
+        Ok(())
+    }
+
+    /// Appends `type: u8 | head: run | count: varint | count * (number: varint | page: run)`.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        push_head(out, &*self.head);
+        push_varint(out, self.pages.len() as u64);
+        for (number, page) in &self.pages {
+            push_varint(out, u64::from(*number));
+            push_sized(out, page);
+        }
+    }
+
+    /// Reads what [`encode`](Self::encode) wrote.
+    pub(super) fn decode(reader: &mut Reader<'_>) -> StorageResult<Self> {
+        let mut object = Self::new(read_head(reader)?);
+        for _ in 0..reader.varint()? {
+            object.push_page(reader.varint()?, reader.sized()?.to_vec()).map_err(corrupt)?;
+        }
+        Ok(object)
+    }
+}
+
+/// The number of a page, which engines keep as a field with a name of four big-endian bytes.
+pub(super) fn page_number(name: &[u8]) -> StorageResult<u32> {
+    name.try_into().map(u32::from_be_bytes).map_err(|_| corrupt(Malformed("a page without a number")))
+}

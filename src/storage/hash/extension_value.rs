@@ -1,0 +1,86 @@
+//! A value of an extension type in memory. Its pages are the fields of a hash, so snapshots share them in the same way.
+
+use super::allocation::allocated_bytes;
+use super::fields::LargeHash;
+use super::record::Record;
+use super::sharing::{Keep, Live};
+use crate::storage::StorageResult;
+use crate::storage::extension::{ExtensionObject, ExtensionView, Pages, page_number};
+use crate::types::extension::{AnyHead, Head};
+
+/// Bytes of the allocations around a head.
+const HEAD_OVERHEAD_BYTES: usize = 48;
+
+impl Keep for Head {
+    fn keep(&self) -> usize {
+        self.bytes()
+    }
+}
+
+/// The pages of a value. Without any it takes no memory.
+#[derive(Clone, Default)]
+pub(super) struct PageTable(pub(super) Option<Box<LargeHash>>);
+
+impl PageTable {
+    pub(super) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |hash| hash.len())
+    }
+
+    pub(super) fn get(&self, number: u32) -> Option<&[u8]> {
+        Some(self.0.as_ref()?.record(&number.to_be_bytes())?.payload_bytes())
+    }
+
+    pub(super) fn fields_mut(&mut self) -> &mut LargeHash {
+        self.0.get_or_insert_with(|| Box::new(LargeHash::with_capacity(1)))
+    }
+}
+
+/// A head and its pages.
+#[derive(Clone)]
+pub(super) struct ExtensionValue {
+    pub(super) head: Live<Head>,
+    pub(super) pages: PageTable,
+}
+
+impl ExtensionValue {
+    pub(super) fn new(object: ExtensionObject) -> Self {
+        let mut pages = PageTable::default();
+        for (number, page) in object.pages {
+            pages.fields_mut().load_field(&number.to_be_bytes(), &page, None);
+        }
+        Self { head: Live::new(object.head), pages }
+    }
+
+    /// Approximate bytes of memory.
+    pub(super) fn bytes(&self) -> usize {
+        let pages = self.pages.0.as_ref().filter(|hash| hash.len() > 0);
+        let page_bytes = pages.map_or(0, |hash| allocated_bytes(size_of::<LargeHash>()) + hash.bytes());
+        HEAD_OVERHEAD_BYTES + self.head.bytes() + page_bytes
+    }
+}
+
+impl Pages for &ExtensionValue {
+    fn read(&self, number: u32, found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        self.pages.get(number).into_iter().for_each(found);
+        Ok(())
+    }
+}
+
+impl ExtensionView for &ExtensionValue {
+    fn head(&self) -> &dyn AnyHead {
+        &**self.head
+    }
+
+    fn page_count(&self) -> u64 {
+        self.pages.len() as u64
+    }
+
+    fn for_each_page(&self, visit: &mut dyn FnMut(u32, &[u8]) -> bool) -> StorageResult<()> {
+        for record in self.pages.0.iter().flat_map(|hash| hash.records().iter()).map(Record::of) {
+            if !visit(page_number(record.key())?, record.payload_bytes()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
