@@ -223,6 +223,7 @@ golden!(
     numbers,
     lcs,
     bitmaps,
+    bloom,
     hyperloglog,
     sort,
     expiry,

@@ -25,6 +25,7 @@ pub mod spec;
 pub mod table;
 
 mod bitmaps;
+mod bloom;
 mod databases;
 mod dump;
 mod full_keyspaces;

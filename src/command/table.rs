@@ -44,6 +44,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     blocking::COMMANDS,
     &scripts::SCRIPT_CALLS,
     scripts::COMMANDS,
+    super::bloom::COMMANDS,
 ];
 
 /// Slots of the table; a power of two several times the number of commands, so that most names are

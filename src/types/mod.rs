@@ -3,6 +3,7 @@
 //! Nothing here does I/O, reads a clock, or knows of any other module.
 
 pub mod bits;
+pub mod bloom;
 mod damage;
 pub mod decimal;
 pub mod eviction;
@@ -32,7 +33,7 @@ pub use stream_id::StreamId;
 use extension::{ExtensionId, ExtensionType, Identity};
 
 /// The registry of extension types.
-pub static EXTENSIONS: &[ExtensionType] = &[];
+pub static EXTENSIONS: &[ExtensionType] = &[ExtensionType::of::<bloom::Filter>()];
 
 impl ExtensionId {
     /// The names of the type.

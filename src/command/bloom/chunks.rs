@@ -1,0 +1,96 @@
+//! A filter in chunks: BF.SCANDUMP and BF.LOADCHUNK.
+//!
+//! ```text
+//! chunk := "kvbf" | body | CRC-32 of the body: u32                  little-endian
+//! body  := the head                                                 with the iterator 1
+//!          (number: u32 | length: varint | page)*                   with the iterator 1 + the number of the next page
+//! ```
+
+use super::read::NOT_FOUND;
+use crate::codec::{DecodeError, Reader, push_sized};
+use crate::command::error::{CommandError, CommandResult};
+use crate::command::events::EventClass;
+use crate::command::{ReadContext, WriteContext};
+use crate::resp::Reply;
+use crate::storage::Expiry;
+use crate::types::bloom::Filter;
+use crate::types::extension::Extension;
+use crate::types::number::parse_i64;
+
+const MAGIC: &[u8] = b"kvbf";
+const HEAD_ITERATOR: i64 = 1;
+/// A chunk stays below 1 MiB, the lowest `proto-max-bulk-len`.
+const CHUNK_PAGES: u32 = 2048;
+
+const BAD_DATA: CommandError = CommandError::Static("ERR received bad data");
+const FOREIGN: CommandError =
+    CommandError::Static("ERR received bad data: only chunks from kvorum's BF.SCANDUMP can be loaded");
+
+/// `BF.SCANDUMP key iterator`
+pub(super) fn scandump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    let filter = ctx.extension::<Filter>(args[1])?.ok_or(NOT_FOUND)?;
+    let iterator = parse_i64(args[2]).ok_or(CommandError::Static("Second argument must be numeric"))?;
+    let mut body = Vec::new();
+    let next = match u32::try_from(iterator.saturating_sub(HEAD_ITERATOR)) {
+        _ if iterator == 0 => {
+            filter.encode(&mut body);
+            HEAD_ITERATOR
+        }
+        Ok(first) if first < filter.page_count() => {
+            let end = filter.page_count().min(first + CHUNK_PAGES);
+            for number in first..end {
+                filter.pages().read(number, &mut |page| {
+                    body.extend(number.to_le_bytes());
+                    push_sized(&mut body, page);
+                })?;
+            }
+            HEAD_ITERATOR + i64::from(end)
+        }
+        _ => 0,
+    };
+    let chunk = if next == 0 { Vec::new() } else { [MAGIC, &body, &crc32fast::hash(&body).to_le_bytes()].concat() };
+    reply.array(2);
+    reply.integer(next);
+    reply.bulk(&chunk);
+    Ok(())
+}
+
+fn body_of(chunk: &[u8]) -> Result<&[u8], CommandError> {
+    let (body, checksum) = chunk.strip_prefix(MAGIC).ok_or(FOREIGN)?.split_last_chunk().ok_or(BAD_DATA)?;
+    if crc32fast::hash(body).to_le_bytes() == *checksum { Ok(body) } else { Err(BAD_DATA) }
+}
+
+fn pages_of<'b>(body: &'b [u8], filter: &Filter) -> Result<Vec<(u32, &'b [u8])>, DecodeError> {
+    let (mut reader, mut pages) = (Reader::new(body, "chunk"), Vec::new());
+    while reader.remaining() > 0 {
+        let (number, page) = (reader.u32()?, reader.sized()?);
+        if !filter.accepts_page(number, page) {
+            return Err(reader.error("a page of another filter"));
+        }
+        pages.push((number, page));
+    }
+    Ok(pages)
+}
+
+/// `BF.LOADCHUNK key iterator data`
+pub(super) fn loadchunk(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    let (key, chunk) = (args[1], args[3]);
+    let iterator = parse_i64(args[2]).ok_or(CommandError::Static("ERR Second argument must be numeric"))?;
+    if iterator == HEAD_ITERATOR {
+        // Only a filter may be replaced.
+        ctx.extension::<Filter>(key)?;
+        ctx.put_extension(key, Filter::decode(body_of(chunk)?).map_err(|_| BAD_DATA)?, Expiry::Keep)?;
+    } else {
+        let edited = ctx.edit_extension(key, |filter: &mut Filter, pages| {
+            let loaded = pages_of(body_of(chunk)?, filter).ok().filter(|_| iterator > HEAD_ITERATOR);
+            for (number, bytes) in loaded.ok_or(BAD_DATA)? {
+                pages.edit(number, &mut |page| bytes.clone_into(page))?;
+            }
+            Ok(true)
+        });
+        edited?.ok_or(NOT_FOUND)?;
+    }
+    ctx.changed(1, EventClass::Module, "bloom.loadchunk", key);
+    reply.ok();
+    Ok(())
+}

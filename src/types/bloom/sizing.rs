@@ -1,0 +1,55 @@
+//! How large a sub-filter must be. `libm` gives the same results on every replica, and `std` does not.
+
+use libm::{ceil, exp, log, log2, pow, round, sqrt};
+
+/// Smaller pages would fill more unevenly, and larger ones cost more to rewrite. With its number and header, a page of this
+/// size fits an allocation of 512 bytes.
+pub(super) const PAGE_MAX_BYTES: u16 = 496;
+const PAGE_MAX_BITS: f64 = PAGE_MAX_BYTES as f64 * 8.0;
+/// The share of the error rate that is planned for, so that a measured rate stays below the requested one.
+const MARGIN: f64 = 0.85;
+
+/// The dimensions of a sub-filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Shape {
+    pub(super) pages: u32,
+    pub(super) page_bytes: u16,
+    pub(super) item_bits: u8,
+}
+
+impl Shape {
+    /// The dimensions for a capacity and an error rate. The number of pages saturates.
+    pub(super) fn of(capacity: u64, error_rate: f64) -> Self {
+        let rate = error_rate * MARGIN;
+        // False positives are not counted as items, and the fill of a small filter varies.
+        let items = capacity as f64 * (1.0 + rate / 2.0) + sqrt(capacity as f64);
+        let item_bits = round(-log2(rate));
+        let bits_per_item = -item_bits / log(1.0 - pow(rate, 1.0 / item_bits));
+        let bits = items * bits_per_item;
+        if bits <= PAGE_MAX_BITS {
+            return Self { pages: 1, page_bytes: ceil(bits / 64.0) as u16 * 8, item_bits: item_bits as u8 };
+        }
+        let mut load = PAGE_MAX_BITS / bits_per_item;
+        while rate_at(load, item_bits) > rate {
+            load *= 0.98;
+        }
+        Self { pages: ceil(items / load) as u32, page_bytes: PAGE_MAX_BYTES, item_bits: item_bits as u8 }
+    }
+
+    pub(super) fn bytes(self) -> u64 {
+        u64::from(self.pages) * u64::from(self.page_bytes)
+    }
+}
+
+/// The false-positive rate with a mean of `load` items in a page. Their number has a Poisson distribution.
+fn rate_at(load: f64, item_bits: f64) -> f64 {
+    let spread = 8.0 * sqrt(load);
+    let first = (load - spread).max(0.0) as u32;
+    let (mut weight, mut weights, mut sum) = (1.0, 0.0, 0.0);
+    for items in (first..(load + spread + 2.0 * item_bits) as u32).map(f64::from) {
+        sum += weight * pow(1.0 - exp(-item_bits * items / PAGE_MAX_BITS), item_bits);
+        weights += weight;
+        weight *= load / (items + 1.0);
+    }
+    sum / weights
+}
