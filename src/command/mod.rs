@@ -34,6 +34,7 @@ mod geo;
 mod hashes;
 mod hyperloglog;
 mod items;
+mod json;
 mod keys;
 mod lists;
 mod look_ups;
@@ -52,6 +53,7 @@ mod text;
 mod zsets;
 
 pub use blocking::Waiting;
+pub use bloom::filter_chunks;
 pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
 pub use databases::replaces_a_database;

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use super::spec::CommandSpec;
 use super::{
-    bitmaps, blocking, databases, dump, geo, hashes, hyperloglog, keys, lists, ranges, scripts, server, sets, sort,
-    streams, strings, zsets,
+    bitmaps, blocking, databases, dump, geo, hashes, hyperloglog, json, keys, lists, ranges, scripts, server, sets,
+    sort, streams, strings, zsets,
 };
 
 /// The families, in the order of [`all`] and of [`index_of`].
@@ -45,6 +45,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     &scripts::SCRIPT_CALLS,
     scripts::COMMANDS,
     super::bloom::COMMANDS,
+    json::COMMANDS,
 ];
 
 /// Slots of the table; a power of two several times the number of commands, so that most names are

@@ -26,7 +26,6 @@ pub mod extension;
 pub mod field_expiry;
 pub mod hash;
 mod hidden;
-pub mod keyed_hash;
 mod kind;
 pub mod lists;
 mod null;
@@ -56,6 +55,7 @@ pub use settings::EncodingSettings;
 pub use value::{Expiry, KeyMeta, Kind, ScanCursor, SlotUsage, StringValue, SyncJob};
 pub use zsets::{ScoreRule, ZaddOutcome, ZsetEdge};
 
+pub use crate::types::keyed_hash;
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 

@@ -13,6 +13,8 @@ pub mod glob;
 pub mod hll;
 pub mod human;
 pub mod ids;
+pub mod json;
+pub mod keyed_hash;
 pub mod number;
 pub mod prefixes;
 mod read_policy;
@@ -33,7 +35,8 @@ pub use stream_id::StreamId;
 use extension::{ExtensionId, ExtensionType, Identity};
 
 /// The registry of extension types.
-pub static EXTENSIONS: &[ExtensionType] = &[ExtensionType::of::<bloom::Filter>()];
+pub static EXTENSIONS: &[ExtensionType] =
+    &[ExtensionType::of::<json::Document>(), ExtensionType::of::<bloom::Filter>()];
 
 impl ExtensionId {
     /// The names of the type.

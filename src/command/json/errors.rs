@@ -1,0 +1,60 @@
+//! Error replies. The texts are Redis's, including those without an error code.
+
+use crate::command::error::{CommandError, arity_error};
+use crate::storage::StorageError;
+use crate::types::json::ParseError;
+use crate::types::json::limits::LimitError;
+use crate::types::json::path::PathError;
+
+pub(super) const WRONG_KEY_TYPE: CommandError = CommandError::Static("Existing key has wrong Redis type");
+pub(super) const NO_KEY: CommandError =
+    CommandError::Static("ERR could not perform this operation on a key that doesn't exist");
+pub(super) const NO_PATH: CommandError = CommandError::Static("ERR Path does not exist");
+pub(super) const NO_ARRAY: CommandError = CommandError::Static("ERR Path does not exist or not an array");
+pub(super) const NO_OBJECT: CommandError = CommandError::Static("ERR Path does not exist or not an object");
+pub(super) const NO_STRING: CommandError = CommandError::Static("ERR Path does not exist or not a string");
+pub(super) const NO_BOOL: CommandError = CommandError::Static("ERR Path does not exist or not a bool");
+pub(super) const NO_NUMBER: CommandError =
+    CommandError::Static("ERR Path does not exist or does not contains a number");
+pub(super) const EXPECTED_ARRAY: CommandError =
+    CommandError::Static("WRONGTYPE wrong type of path value - expected array");
+pub(super) const EXPECTED_OBJECT: CommandError =
+    CommandError::Static("WRONGTYPE wrong type of path value - expected object");
+pub(super) const EXPECTED_STRING: CommandError =
+    CommandError::Static("WRONGTYPE wrong type of path value - expected string");
+
+impl From<LimitError> for CommandError {
+    fn from(error: LimitError) -> Self {
+        Self::Text(format!("ERR {error}"))
+    }
+}
+
+impl From<PathError> for CommandError {
+    fn from(error: PathError) -> Self {
+        Self::Text(if matches!(error, PathError::Syntax { .. }) { error.to_string() } else { format!("ERR {error}") })
+    }
+}
+
+/// The error for a value that was to be stored.
+impl From<ParseError> for CommandError {
+    fn from(error: ParseError) -> Self {
+        Self::Text(error.to_string())
+    }
+}
+
+/// The error for a value that was to be added, appended to a string or searched for.
+pub(super) fn invalid_operand(error: &ParseError) -> CommandError {
+    CommandError::Text(format!("ERR {error}"))
+}
+
+/// Gives the error for a key of another type the text that JSON commands use.
+pub(super) fn key_error(error: impl Into<CommandError>) -> CommandError {
+    match error.into() {
+        CommandError::Storage(StorageError::WrongType) => WRONG_KEY_TYPE,
+        other => other,
+    }
+}
+
+pub(super) fn wrong_arity(args: &[&[u8]]) -> CommandError {
+    arity_error(&String::from_utf8_lossy(args[0]).to_ascii_lowercase())
+}

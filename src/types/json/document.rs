@@ -1,0 +1,126 @@
+//! The value of a key.
+
+use smallvec::{SmallVec, smallvec};
+
+use super::limits::{LimitError, Work, check_depth, check_size};
+use super::path::Location;
+use super::{Node, Style, Value, cbor, codec, parse};
+use crate::types::extension::{Extension, ExtensionId, Identity, Malformed, RdbField, RdbFields};
+
+/// The RDB encoding that is one string of JSON text. Redis and Valkey both load it.
+const RDB_TEXT: u16 = 3;
+/// The RDB encoding of Redis 8.8: one string of CBOR.
+const RDB_CBOR: u16 = 4;
+
+/// A value within the limits, and its size.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Document {
+    root: Value,
+    /// Always equal to `root.size_bytes()`.
+    size_bytes: usize,
+}
+
+impl Document {
+    /// Measures a value.
+    ///
+    /// # Errors
+    /// When it is too deep or too large.
+    pub fn new(root: Value) -> Result<Self, LimitError> {
+        check_depth(root.depth())?;
+        let size_bytes = root.size_bytes();
+        check_size(size_bytes)?;
+        Ok(Self { root, size_bytes })
+    }
+
+    /// The whole value.
+    pub fn root(&self) -> &Value {
+        &self.root
+    }
+
+    fn node<'a>(&'a mut self, location: &[usize], work: &'a mut Work) -> Option<Node<'a>> {
+        let value = location.iter().try_fold(&mut self.root, |value, &position| value.child_mut(position))?;
+        Some(Node::new(value, location.len(), &mut self.size_bytes, work))
+    }
+
+    /// Calls `edit` for each location, and returns the results in the order of the locations. Descendants are edited
+    /// before their ancestors, so no edit invalidates the location of another.
+    ///
+    /// # Errors
+    /// The first error of `edit`, which must have left its own node unchanged. The edits before it are undone.
+    pub fn edit<T: Clone, E>(
+        &mut self,
+        locations: &[Location],
+        work: &mut Work,
+        mut edit: impl FnMut(&mut Node<'_>) -> Result<Option<T>, E>,
+    ) -> Result<SmallVec<[Option<T>; 1]>, E> {
+        let mut edit_at = |document: &mut Self, location: &Location| {
+            document.node(location, work).map_or(Ok(None), |mut node| edit(&mut node))
+        };
+        if let [location] = locations {
+            return Ok(smallvec![edit_at(self, location)?]);
+        }
+        let mut order: Vec<_> = locations.iter().enumerate().collect();
+        order.sort_by_key(|(_, location)| std::cmp::Reverse(location.len()));
+        let mut results = smallvec![None; locations.len()];
+        let mut edited = self.clone();
+        for (index, location) in order {
+            results[index] = edit_at(&mut edited, location)?;
+        }
+        *self = edited;
+        Ok(results)
+    }
+
+    /// Removes values other than the root. Returns their number, without repetitions and those inside another.
+    pub fn remove(&mut self, mut locations: Vec<Location>) -> usize {
+        locations.sort_unstable();
+        locations.dedup_by(|later, earlier| later.starts_with(earlier));
+        let mut children: Vec<_> = locations.iter().filter_map(|location| location.split_last()).collect();
+        // The sort is stable, so siblings stay together and in order.
+        children.sort_by_key(|(_, parent)| std::cmp::Reverse(parent.len()));
+        for siblings in children.chunk_by(|(_, one), (_, other)| one == other) {
+            if let Some(mut parent) = self.node(siblings[0].1, &mut Work::default()) {
+                parent.remove_children(siblings.iter().map(|&(&position, _)| position));
+            }
+        }
+        children.len()
+    }
+}
+
+impl Extension for Document {
+    const IDENTITY: Identity = Identity {
+        id: ExtensionId(1),
+        type_name: "ReJSON-RL",
+        module: ("ReJSON", 80800),
+        category: "@json",
+        title: "JSON",
+        rdb: ("ReJSON-RL", RDB_TEXT),
+    };
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(self.size_bytes / 2);
+        codec::encode(&self.root, out);
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        codec::decode(bytes).map(|(root, size_bytes)| Self { root, size_bytes })
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    fn to_rdb(&self) -> Vec<RdbField<'static>> {
+        let text = Style { is_exact: true, ..Style::default() }.print(&self.root, usize::MAX);
+        vec![RdbField::String(text.expect("the length has no limit").into())]
+    }
+
+    fn from_rdb(version: u16, fields: &mut RdbFields<'_, '_>) -> Result<Self, Malformed> {
+        let root = match (version, fields.next()) {
+            (RDB_TEXT, Some(RdbField::String(text))) => parse(&text).ok(),
+            (RDB_CBOR, Some(RdbField::String(bytes))) => cbor::decode(&bytes),
+            _ => return Err(Malformed("an unknown encoding of a JSON document")),
+        };
+        root.and_then(|root| Self::new(root).ok())
+            .ok_or(Malformed("a JSON document that is malformed or exceeds a limit"))
+    }
+}

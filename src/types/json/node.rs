@@ -1,0 +1,183 @@
+//! Edits of one value in a document. Each checks the limits first, and keeps the document's size up to date.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+
+use super::limits::{LimitError, Work, check_depth, check_size};
+use super::value::{VALUE_BYTES, release_spare};
+use super::{Object, Text, Value};
+
+/// A value that is being edited. An edit for another type of value does nothing.
+#[derive(Debug)]
+pub struct Node<'a> {
+    value: &'a mut Value,
+    /// The number of its ancestors.
+    depth: usize,
+    document_bytes: &'a mut usize,
+    work: &'a mut Work,
+}
+
+/// The result of an edit. After an error the document is unchanged.
+type Edited = Result<(), LimitError>;
+
+impl<'a> Node<'a> {
+    pub(super) fn new(value: &'a mut Value, depth: usize, document_bytes: &'a mut usize, work: &'a mut Work) -> Self {
+        Self { value, depth, document_bytes, work }
+    }
+
+    /// The value as it is now.
+    pub fn value(&self) -> &Value {
+        self.value
+    }
+
+    /// Replaces the value.
+    pub fn replace(&mut self, new: &Value) -> Edited {
+        check_depth(self.depth + new.depth())?;
+        let new_bytes = new.heap_bytes();
+        self.work.charge(new_bytes)?;
+        resize(self.document_bytes, self.value.heap_bytes(), new_bytes)?;
+        *self.value = new.clone();
+        Ok(())
+    }
+
+    /// Appends to a string.
+    pub fn append_text(&mut self, suffix: &str) -> Edited {
+        let Value::String(text) = self.value else { return Ok(()) };
+        resize(self.document_bytes, text.heap_bytes(), Text::heap_bytes_for(text.len() + suffix.len()))?;
+        text.push_str(suffix);
+        Ok(())
+    }
+
+    /// Replaces elements of an array. The range must be within the array.
+    pub fn splice(&mut self, range: Range<usize>, new: &[Value]) -> Edited {
+        let Value::Array(array) = self.value else { return Ok(()) };
+        check_depth(self.depth + 1 + new.iter().map(Value::depth).max().unwrap_or(0))?;
+        self.work.charge((array.len() - range.end) * VALUE_BYTES)?;
+        resize(self.document_bytes, total_bytes(&array[range.clone()]), total_bytes(new))?;
+        let elements = array.elements_mut();
+        elements.splice(range, new.iter().cloned());
+        release_spare(elements);
+        Ok(())
+    }
+
+    /// Removes the elements of an array that are outside a range. The range must be within the array.
+    pub fn trim(&mut self, kept: Range<usize>) -> Edited {
+        let Value::Array(array) = self.value else { return Ok(()) };
+        self.work.charge(kept.len() * VALUE_BYTES)?;
+        *self.document_bytes -= total_bytes(&array[..kept.start]) + total_bytes(&array[kept.end..]);
+        let elements = array.elements_mut();
+        elements.truncate(kept.end);
+        elements.drain(..kept.start);
+        release_spare(elements);
+        Ok(())
+    }
+
+    /// Adds a member to an object that lacks it. Returns whether it did.
+    pub fn add_member(&mut self, name: &str, value: &Value) -> Result<bool, LimitError> {
+        let Value::Object(object) = self.value else { return Ok(false) };
+        if object.position(name).is_some() {
+            return Ok(false);
+        }
+        check_depth(self.depth + 1 + value.depth())?;
+        let name = Text::from(name);
+        resize(self.document_bytes, 0, member_bytes(object, &name, value))?;
+        object.push(name, value.clone());
+        Ok(true)
+    }
+
+    /// Applies a merge patch (RFC 7396).
+    pub fn merge(&mut self, patch: &Value) -> Edited {
+        check_depth(self.depth + patch.depth())?;
+        let patch_bytes = patch.heap_bytes();
+        self.work.charge(patch_bytes)?;
+        // A member that gives its object an index adds several times its own size, but less than eight times. Only a
+        // merge that may exceed the limit pays for the copies that keeping the original causes.
+        let original = check_size(*self.document_bytes + 8 * patch_bytes).is_err().then(|| self.value.clone());
+        let mut merged_bytes = *self.document_bytes;
+        merge(self.value, patch, &mut merged_bytes);
+        if let (Some(original), Err(error)) = (original, check_size(merged_bytes)) {
+            *self.value = original;
+            return Err(error);
+        }
+        *self.document_bytes = merged_bytes;
+        Ok(())
+    }
+
+    /// Removes the children at ascending positions, in one pass.
+    pub(super) fn remove_children(&mut self, positions: impl Iterator<Item = usize>) {
+        match self.value {
+            Value::Array(array) => {
+                let mut positions = positions.peekable();
+                let Some(&first) = positions.peek() else { return };
+                let mut visited = first..;
+                let is_removed = |_: &mut Value| visited.next().and_then(|at| positions.next_if_eq(&at)).is_some();
+                let elements = array.elements_mut();
+                for removed in elements.extract_if(first.., is_removed) {
+                    *self.document_bytes -= removed.size_bytes();
+                }
+                release_spare(elements);
+            }
+            Value::Object(object) => {
+                // The order of removal decides the order of the remaining members. Redis removes them by name, and
+                // those named by a number last, in descending order.
+                let mut names: Vec<_> = positions.filter_map(|at| Some(object.get_index(at)?.0.clone())).collect();
+                let number = |name: &Text| name.parse::<u64>().ok().map(Reverse);
+                names.sort_unstable_by(|one, other| {
+                    (number(one), one.as_bytes()).cmp(&(number(other), other.as_bytes()))
+                });
+                names.iter().for_each(|name| remove_member(object, name, self.document_bytes));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn resize(document_bytes: &mut usize, removed_bytes: usize, added_bytes: usize) -> Edited {
+    let new_bytes = *document_bytes - removed_bytes + added_bytes;
+    check_size(new_bytes)?;
+    *document_bytes = new_bytes;
+    Ok(())
+}
+
+fn total_bytes(elements: &[Value]) -> usize {
+    elements.iter().map(Value::size_bytes).sum()
+}
+
+/// What a member adds to an object that does not have it.
+fn member_bytes(object: &Object, name: &Text, value: &Value) -> usize {
+    let slot_bytes = Object::heap_bytes_for(object.len() + 1) - Object::heap_bytes_for(object.len());
+    slot_bytes + name.heap_bytes() + value.heap_bytes()
+}
+
+fn remove_member(object: &mut Object, name: &Text, document_bytes: &mut usize) {
+    if let Some(value) = object.remove(name) {
+        *document_bytes -= member_bytes(object, name, &value);
+    }
+}
+
+fn merge(target: &mut Value, patch: &Value, document_bytes: &mut usize) {
+    let replacement = match (&*target, patch) {
+        (Value::Object(_), Value::Object(_)) => None,
+        (_, Value::Object(_)) => Some(Value::Object(Object::default())),
+        _ => Some(patch.clone()),
+    };
+    if let Some(new) = replacement {
+        *document_bytes = *document_bytes - target.heap_bytes() + new.heap_bytes();
+        *target = new;
+    }
+    let (Value::Object(object), Value::Object(patch)) = (target, patch) else { return };
+    for (name, value) in patch.iter() {
+        if matches!(value, Value::Null) {
+            remove_member(object, name, document_bytes);
+            continue;
+        }
+        let position = object.position(name).unwrap_or_else(|| {
+            *document_bytes += member_bytes(object, name, &Value::Null);
+            object.push(name.clone(), Value::Null);
+            object.len() - 1
+        });
+        if let Some(member) = object.value_mut(position) {
+            merge(member, value, document_bytes);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Objects, whose members keep their insertion order.
+
+use std::sync::Arc;
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+
+use super::value::{CONTAINER_BYTES, release_spare};
+use super::{Text, Value};
+use crate::types::keyed_hash::keyed_hash;
+
+/// The most members that are searched linearly.
+const LINEAR_MEMBERS_MAX: usize = 32;
+
+const MEMBER_BYTES: usize = 32;
+
+/// A member's average share of the index.
+const INDEX_ENTRY_BYTES: usize = 8;
+
+/// An object. Names are unique.
+#[derive(Clone, Debug, Default)]
+pub struct Object(Arc<Members>);
+
+#[derive(Clone, Debug, Default)]
+struct Members {
+    list: Vec<(Text, Value)>,
+    /// The positions in a long list, by name. It is never iterated, so hashes have no visible effect.
+    index: Option<Box<HashTable<u32>>>,
+}
+
+fn hash_at(list: &[(Text, Value)], position: u32) -> u64 {
+    keyed_hash(list[position as usize].0.as_bytes())
+}
+
+impl Members {
+    fn position(&self, name: &[u8]) -> Option<usize> {
+        let Some(index) = &self.index else { return self.list.iter().position(|(other, _)| other.as_bytes() == name) };
+        index.find(keyed_hash(name), |&at| self.list[at as usize].0.as_bytes() == name).map(|&at| at as usize)
+    }
+
+    /// Builds the index if the list needs one. A repeated name keeps its first position and its last value.
+    fn new(mut list: Vec<(Text, Value)>) -> Self {
+        let mut index = (list.len() > LINEAR_MEMBERS_MAX).then(|| Box::new(HashTable::with_capacity(list.len())));
+        let mut kept = 0;
+        for next in 0..list.len() {
+            let name = &list[next].0;
+            let earlier = match &mut index {
+                None => list[..kept].iter().position(|(other, _)| other == name),
+                Some(index) => {
+                    let is_same = |&at: &u32| list[at as usize].0 == *name;
+                    match index.entry(keyed_hash(name.as_bytes()), is_same, |&at| hash_at(&list, at)) {
+                        Entry::Occupied(entry) => Some(*entry.get() as usize),
+                        Entry::Vacant(entry) => {
+                            entry.insert(kept as u32);
+                            None
+                        }
+                    }
+                }
+            };
+            list.swap(earlier.unwrap_or(kept), next);
+            kept += usize::from(earlier.is_none());
+        }
+        list.truncate(kept);
+        let mut members = Self { list, index };
+        members.release_spare();
+        members
+    }
+
+    fn release_spare(&mut self) {
+        if release_spare(&mut self.list)
+            && let Some(index) = &mut self.index
+        {
+            index.shrink_to_fit(|&at| hash_at(&self.list, at));
+        }
+    }
+}
+
+impl Object {
+    /// The number of members.
+    pub fn len(&self) -> usize {
+        self.0.list.len()
+    }
+
+    /// Whether there are no members.
+    pub fn is_empty(&self) -> bool {
+        self.0.list.is_empty()
+    }
+
+    /// The position of a member.
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.0.position(name.as_bytes())
+    }
+
+    /// The value of a member.
+    pub fn get(&self, name: &str) -> Option<&Value> {
+        self.position(name).map(|position| &self.0.list[position].1)
+    }
+
+    /// The member at a position.
+    pub fn get_index(&self, position: usize) -> Option<(&Text, &Value)> {
+        self.0.list.get(position).map(|(name, value)| (name, value))
+    }
+
+    /// The members in order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Text, &Value)> + DoubleEndedIterator {
+        self.0.list.iter().map(|(name, value)| (name, value))
+    }
+
+    pub(super) fn value_mut(&mut self, position: usize) -> Option<&mut Value> {
+        Arc::make_mut(&mut self.0).list.get_mut(position).map(|(_, value)| value)
+    }
+
+    /// Appends a member whose name is new.
+    pub(super) fn push(&mut self, name: Text, value: Value) {
+        let members = Arc::make_mut(&mut self.0);
+        let position = members.list.len() as u32;
+        members.list.push((name, value));
+        if let Some(index) = &mut members.index {
+            index.insert_unique(hash_at(&members.list, position), position, |&at| hash_at(&members.list, at));
+        } else if members.list.len() > LINEAR_MEMBERS_MAX {
+            *members = Members::new(std::mem::take(&mut members.list));
+        }
+    }
+
+    /// Removes a member in constant time. As in Redis, the last member takes its position.
+    pub(super) fn remove(&mut self, name: &Text) -> Option<Value> {
+        let position = self.0.position(name.as_bytes())? as u32;
+        let members = Arc::make_mut(&mut self.0);
+        if let Some(index) = &mut members.index {
+            if let Ok(entry) = index.find_entry(hash_at(&members.list, position), |&at| at == position) {
+                entry.remove();
+            }
+            let last = members.list.len() as u32 - 1;
+            if let Some(moved) = index.find_mut(hash_at(&members.list, last), |&at| at == last) {
+                *moved = position;
+            }
+        }
+        let (_, value) = members.list.swap_remove(position as usize);
+        members.release_spare();
+        Some(value)
+    }
+
+    /// The memory of an object of `len` members, without what their names and values allocate.
+    pub(super) const fn heap_bytes_for(len: usize) -> usize {
+        CONTAINER_BYTES + len * if len > LINEAR_MEMBERS_MAX { MEMBER_BYTES + INDEX_ENTRY_BYTES } else { MEMBER_BYTES }
+    }
+}
+
+impl PartialEq for Object {
+    fn eq(&self, other: &Self) -> bool {
+        self.len() == other.len() && self.iter().all(|(name, value)| other.get(name) == Some(value))
+    }
+}
+
+impl From<Vec<(Text, Value)>> for Object {
+    fn from(members: Vec<(Text, Value)>) -> Self {
+        Self(Arc::new(Members::new(members)))
+    }
+}
+
+impl FromIterator<(Text, Value)> for Object {
+    fn from_iter<I: IntoIterator<Item = (Text, Value)>>(members: I) -> Self {
+        Vec::from_iter(members).into()
+    }
+}
