@@ -38,6 +38,7 @@ pub mod runtime;
 pub mod storage {
     mod address;
     pub mod aof;
+    pub mod extension;
     pub mod field_expiry;
     mod kind;
     mod object;
@@ -56,6 +57,9 @@ pub mod storage {
         pub use super::kind::Kind;
     }
 
+    /// Named by the engine trait in [`extension`], which nothing here implements.
+    pub enum Expiry {}
+
     /// Result of a storage operation.
     pub type StorageResult<T> = Result<T, StorageError>;
 
@@ -65,6 +69,14 @@ pub mod storage {
         /// The key holds another kind of value.
         #[error("wrong type")]
         WrongType,
+        /// Bytes were written by a later version.
+        #[error("{what} is too new: {detail}")]
+        TooNew {
+            /// Which structure it is.
+            what: &'static str,
+            /// What was found.
+            detail: String,
+        },
         /// Bytes do not have the form they should have.
         #[error("corrupt {what}: {detail}")]
         Corrupt {
