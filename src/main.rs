@@ -37,16 +37,12 @@ fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
+    let with_code = |(text, is_complete)| Some((text, if is_complete { EXIT_OK } else { EXIT_ERROR }));
     let done: anyhow::Result<_> = match &invocation {
         Invocation::Cluster(options) => options.execute().map(Some).map_err(Into::into),
         Invocation::Backup(options) => options.execute().map(Some),
-        Invocation::Import(options) => {
-            let with_code = |(text, is_complete)| Some((text, if is_complete { EXIT_OK } else { EXIT_ERROR }));
-            kvorum::cli::import(options).map(with_code).map_err(Into::into)
-        }
-        Invocation::Export(options) => {
-            kvorum::cli::export(options).map(|text| Some((text, EXIT_OK))).map_err(Into::into)
-        }
+        Invocation::Import(options) => kvorum::cli::import(options).map(with_code).map_err(Into::into),
+        Invocation::Export(options) => kvorum::cli::export(options).map(with_code).map_err(Into::into),
         Invocation::Repair(options) => kvorum::server::repair(options).map(|text| Some((text, EXIT_OK))),
         Invocation::Reference(reference) => {
             reference.generate(command()).map(|text| Some((text, EXIT_OK))).map_err(Into::into)

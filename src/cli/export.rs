@@ -4,7 +4,7 @@
 //! asked for before and after its value, and both are asked for again if it has changed. The file as a whole is
 //! of no single moment; SAVE writes one that is.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
 use std::hash::BuildHasherDefault;
 use std::io::{IsTerminal, Seek, Write};
@@ -44,6 +44,8 @@ pub struct ExportOptions {
     pub force: bool,
     /// Which server is to load the file.
     pub dialect: Dialect,
+    /// Whether values that only kvorum can load are written too.
+    pub is_for_kvorum: bool,
 }
 
 /// Names that were seen, as two hashes each: SCAN may name a key twice, and a file may not.
@@ -54,15 +56,20 @@ struct Export<W: Write> {
     writer: FileWriter<W>,
     path: PathBuf,
     dialect: Dialect,
+    is_for_kvorum: bool,
+    selected: Db,
     seen: Seen,
     keys: u64,
+    skipped: u64,
+    /// The modules that Redis needs to load the file.
+    modules: BTreeSet<&'static str>,
 }
 
-/// Exports to a file; answers what to print.
+/// Exports to a file; answers what to print, and whether no key was skipped.
 ///
 /// # Errors
 /// When the server or the file fails. Then there is no file, or the one that was there before.
-pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
+pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     let in_file = |error: std::io::Error| AdminError::File { path: options.file.clone(), message: error.to_string() };
     let is_piped = options.file.as_os_str() == "-";
     if is_piped && std::io::stdout().is_terminal() {
@@ -85,18 +92,18 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
     let mut progress = Progress::begin(Some(total), Unit::Keys);
     if is_piped {
         // The header's version is known only at the end.
-        let (mut file, summary) =
+        let (mut file, summary, is_complete) =
             write(node, tempfile::tempfile().map_err(in_file)?, options, &databases, &mut progress)?;
         let mut out = std::io::stdout().lock();
         file.rewind().and_then(|()| std::io::copy(&mut file, &mut out)).and_then(|_| out.flush()).map_err(in_file)?;
         terminal::print_error(summary);
-        return Ok(String::new());
+        return Ok((String::new(), is_complete));
     }
     let directory = options.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Created exclusively with mode 0600, and removed on an error.
     let part = tempfile::Builder::new().prefix("kvorum-export-").suffix(".part").tempfile_in(directory);
     let (file, part) = part.map_err(in_file)?.into_parts();
-    let (file, summary) = write(node, file, options, &databases, &mut progress)?;
+    let (file, summary, is_complete) = write(node, file, options, &databases, &mut progress)?;
     inherit_permissions(&file, &options.file).and_then(|()| file.sync_all()).map_err(in_file)?;
     let renamed = if options.force { part.persist(&options.file) } else { part.persist_noclobber(&options.file) };
     renamed.map_err(|error| in_file(error.error))?;
@@ -105,7 +112,7 @@ pub fn export(options: &ExportOptions) -> Result<String, AdminError> {
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
         synced => synced.map_err(in_file)?,
     }
-    Ok(summary)
+    Ok((summary, is_complete))
 }
 
 /// Whether the node sends clients to other nodes, and so lists only its own keys.
@@ -166,28 +173,39 @@ fn number(reply: &Value) -> Option<u64> {
     }
 }
 
-/// Returns the file, and what to print.
+/// Returns the file, what to print, and whether no key was skipped.
 fn write(
     node: Pipeline,
     file: File,
     options: &ExportOptions,
     databases: &[(Db, u64)],
     progress: &mut Progress,
-) -> Result<(File, String), AdminError> {
+) -> Result<(File, String, bool), AdminError> {
     let path = options.file.clone();
     let in_file = |error: std::io::Error| AdminError::File { path: path.clone(), message: error.to_string() };
     let (writer, dialect) = (FileWriter::new(file, true).map_err(in_file)?, options.dialect);
-    let mut export = Export { node, writer, path: path.clone(), dialect, seen: HashSet::default(), keys: 0 };
+    let mut export = Export {
+        node,
+        writer,
+        path: path.clone(),
+        dialect,
+        is_for_kvorum: options.is_for_kvorum,
+        selected: Db(0),
+        seen: HashSet::default(),
+        keys: 0,
+        skipped: 0,
+        modules: BTreeSet::new(),
+    };
     export.about().map_err(in_file)?;
     export.node.libraries()?.iter().try_for_each(|text| export.writer.library(text)).map_err(in_file)?;
     let written = databases.iter().try_for_each(|&(db, _)| export.database(db, progress));
     progress.end();
     written?;
-    let note = version_note(export.writer.version());
+    let note = export.notes();
     let file = export.writer.finish().map_err(in_file)?;
     let bytes = human::bytes(file.metadata().map_err(in_file)?.len());
     let elapsed = human::duration(progress.elapsed().as_secs_f64());
-    Ok((file, format!("exported {} keys, {bytes}, in {elapsed}\n{note}", export.keys)))
+    Ok((file, format!("exported {} keys, {bytes}, in {elapsed}\n{note}", export.keys), export.skipped == 0))
 }
 
 /// A line that says which servers load a file, unless all do.
@@ -205,6 +223,18 @@ fn version_note(version: u16) -> String {
 }
 
 impl<W: Write + Seek> Export<W> {
+    /// Lines about who can load the file, and what it lacks.
+    fn notes(&self) -> String {
+        if self.is_for_kvorum {
+            return String::new();
+        }
+        let modules =
+            self.modules.iter().map(|name| format!("Redis and Valkey need their {name} module to load the file\n"));
+        let skipped = (self.skipped > 0)
+            .then(|| format!("INCOMPLETE: {} keys were skipped; --format kvorum includes them\n", self.skipped));
+        std::iter::once(version_note(self.writer.version())).chain(modules).chain(skipped).collect()
+    }
+
     fn about(&mut self) -> std::io::Result<()> {
         self.writer.aux(b"redis-ver", crate::server::version::REDIS_VERSION.as_bytes())?;
         self.writer.aux(b"redis-bits", b"64")?;
@@ -219,6 +249,7 @@ impl<W: Write + Seek> Export<W> {
     fn database(&mut self, db: Db, progress: &mut Progress) -> Result<(), AdminError> {
         self.node.call(&[b"SELECT", db.0.to_string().as_bytes()])?;
         self.writer.select(db).map_err(|error| self.in_file(error))?;
+        self.selected = db;
         self.seen.clear();
         let mut cursor = b"0".to_vec();
         loop {
@@ -291,6 +322,15 @@ impl<W: Write + Seek> Export<W> {
             return Ok(false);
         }
         let Value::Bytes(value) = value else { return Ok(true) };
+        if let Some(identity) = rdb::extension_of(&value).filter(|_| !self.is_for_kvorum) {
+            if !identity.is_portable() {
+                let what = rdb::describe_unportable(self.selected, key, identity);
+                terminal::print_error(format_args!("skipped {what}\n"));
+                self.skipped += 1;
+                return Ok(true);
+            }
+            self.modules.insert(identity.title);
+        }
         let invalid = |error| self.node.strange(&format!("the value of key {}: {error}", text::key(key)));
         let converted = rdb::convert(&value, self.dialect).map_err(invalid)?;
         if self.dialect == Dialect::Valkey && rdb::exceeds_valkey(&value) {

@@ -30,11 +30,16 @@ Examples:
 
 The file gets the oldest RDB version that holds its values; the command says so if Redis 7.0 or Valkey cannot load it.
 Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
-The active times of stream consumers are kept only in the formats redis-7.2 and valkey.
+The active times of stream consumers are kept only in the formats redis-7.2, valkey and kvorum.
+Only the format kvorum holds Bloom filters. With the others, each filter is listed as skipped and the exit code is 1.
 Each key is read atomically, but the file is not a point-in-time snapshot. For that, use SAVE or BGSAVE.";
 
-const FORMATS: [(&str, Dialect); 3] =
-    [("redis", Dialect::Redis70), ("redis-7.2", Dialect::Redis), ("valkey", Dialect::Valkey)];
+const FORMATS: [(&str, Dialect); 4] = [
+    ("redis", Dialect::Redis70),
+    ("redis-7.2", Dialect::Redis),
+    ("valkey", Dialect::Valkey),
+    ("kvorum", Dialect::Redis),
+];
 
 fn common(command: Command, file_help: &'static str) -> Command {
     let file = Arg::new("file").value_name("FILE").required(true).value_parser(ValueParser::path_buf()).help(file_help);
@@ -118,6 +123,7 @@ pub(super) fn export_invocation(matches: &ArgMatches) -> Invocation {
     let (_, dialect) = FORMATS.into_iter().find(|(name, _)| name == format).expect("the parser takes only these");
     Invocation::Export(ExportOptions {
         dialect,
+        is_for_kvorum: format == "kvorum",
         file: file(matches),
         node: node(matches),
         db: matches.get_one::<u16>("db").copied(),

@@ -3,11 +3,13 @@
 //! A Redis replica has neither the time nor the seed of a log entry. So an effect depends on no clock and no chance, and never
 //! waits.
 
+use std::collections::BTreeSet;
+
 use crate::limits::EFFECTS_MAX_BYTES;
 use crate::resp::{Protocol, Reply};
 use crate::storage::rdb::{self, SaveOptions};
 use crate::storage::store::Store;
-use crate::storage::{Address, StorageResult};
+use crate::storage::{Address, Kind, StorageResult};
 use crate::types::{Db, UnixMs};
 
 /// Encoded requests in order, each with its database.
@@ -17,6 +19,8 @@ pub struct Effects {
     bytes: usize,
     /// Some are missing, so the others are of no use.
     is_incomplete: bool,
+    /// Descriptions of the written keys that a Redis replica could not load.
+    skipped: BTreeSet<String>,
 }
 
 /// Encodes a request.
@@ -58,11 +62,34 @@ impl Effects {
         (!is_incomplete).then_some(requests)
     }
 
+    /// Takes what [`skip_unportable`](Self::skip_unportable) has noted.
+    pub fn take_skipped(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.skipped)
+    }
+
+    /// Notes a key and returns true if only kvorum can load its value. Such a key must not exist on a Redis replica.
+    ///
+    /// # Errors
+    /// When the key cannot be read.
+    pub fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
+        match store.engine(at.db, at.key).meta(at, now)?.map(|meta| meta.kind) {
+            Some(Kind::Extension(id)) if !id.identity().is_portable() => {
+                self.skipped.insert(rdb::describe_unportable(at.db, at.key, id.identity()));
+                Ok(true)
+            }
+            _ => Ok(false),
+        }
+    }
+
     /// Adds the request that replaces a key with its whole value, or removes it.
     ///
     /// # Errors
     /// When the value cannot be read.
     pub fn push_value(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
+        if self.skip_unportable(store, at, now)? {
+            self.push(at.db, &[b"DEL", at.key]);
+            return Ok(());
+        }
         match store.engine(at.db, at.key).object(at, now)? {
             Some((object, expires_at)) => {
                 let payload = rdb::dump(&object, SaveOptions { encoding: store.encoding(), compress: false });

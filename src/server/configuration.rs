@@ -13,6 +13,15 @@ use crate::command::renames::{RenameError, Renames};
 use crate::settings::{Rename, Settings};
 use crate::types::text::key;
 
+/// Files of Redis's modules, and what kvorum has of each.
+const BUILT_IN_MODULES: [(&str, &str); 2] = [
+    ("rejson.so", "the JSON.* commands are built in"),
+    (
+        "redisbloom.so",
+        "the BF.* commands are built in, with fixed defaults; CF.*, CMS.*, TOPK.* and TDIGEST.* are not available",
+    ),
+];
+
 /// `kvorum server --check`: the report on a valid configuration. It creates no file and opens no port.
 ///
 /// # Errors
@@ -61,9 +70,15 @@ fn is_absent(name: &[u8]) -> bool {
 
 fn warnings(settings: &Settings, renames: &Renames) -> Vec<String> {
     let mut warnings = Vec::new();
-    let (ignored, modules) = (settings.ignored_at_start(), settings.modules());
+    let (ignored, mut modules) = (settings.ignored_at_start(), settings.modules());
     if !ignored.is_empty() {
         warnings.push(format!("settings that are accepted and have no effect in this server: {}", ignored.join(", ")));
+    }
+    for (file, offer) in BUILT_IN_MODULES {
+        if modules.contains(&file) {
+            modules.retain(|other| *other != file);
+            warnings.push(format!("loadmodule {file} is ignored: {offer}"));
+        }
     }
     if !modules.is_empty() {
         let names = modules.join(", ");

@@ -33,7 +33,7 @@ use crate::script::Libraries;
 use crate::settings::{SavePoint, Setting, Settings};
 use crate::shard::{Feed, Shard, ShardImage};
 use crate::storage::rdb::file::FileWriter;
-use crate::storage::rdb::{Dialect, SaveOptions};
+use crate::storage::rdb::{self, Dialect, SaveOptions};
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
 /// Why nothing was saved.
@@ -263,7 +263,7 @@ impl Server {
             let all = self.complete_replicas(&router).await.ok().filter(|shards| shards.len() == router.len());
             let all =
                 all.ok_or_else(|| io::Error::other("this node does not have a complete replica of every shard"))?;
-            let (images, covered) = self.images(all, feed).await?;
+            let (images, covered) = self.images(all, feed.clone()).await?;
             if !covered.is_all() {
                 // The feed has begun, so there is no second attempt. The Redis replica asks again.
                 return Err(io::Error::other("some slots are migrating between shards"));
@@ -279,7 +279,9 @@ impl Server {
             let path = server.settings.dir().join(format!("{UNFINISHED_RDB_PREFIX}0.rdb"));
             let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
             fs::remove_file(path)?;
-            let mut file = write_file(file, ("", dialect), &libraries, images, &server.settings)?;
+            // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup.
+            let replica = feed.as_deref().filter(|_| wishes.is_psync);
+            let mut file = write_file(file, ("", dialect), &libraries, images, replica, &server.settings)?;
             file.rewind()?;
             Ok(file)
         });
@@ -329,6 +331,7 @@ impl Server {
                     (&files.id, Dialect::Redis70),
                     &libraries,
                     images,
+                    None,
                     &server.settings,
                 )?;
                 file.sync_all()?;
@@ -344,11 +347,13 @@ impl Server {
     }
 }
 
+/// A file for a Redis replica lacks the keys that only kvorum can load.
 fn write_file(
     file: File,
     (directory_id, dialect): (&str, Dialect),
     libraries: &Libraries,
     images: Vec<ShardImage>,
+    replica: Option<&Feed>,
     settings: &Settings,
 ) -> io::Result<File> {
     let compress = settings.bool(Setting::Rdbcompression);
@@ -364,9 +369,16 @@ fn write_file(
         let encoding = image.encoding().clone();
         let options = SaveOptions { encoding: &encoding, compress };
         image.for_each(&mut |db, key, expires_at, object| {
+            if let Some((feed, identity)) = replica.zip(rdb::unportable_type(object)) {
+                feed.skip(&rdb::describe_unportable(db, key, identity));
+                return Ok(());
+            }
             writer.select(db)?;
             writer.object(key, expires_at, object, options)
         })?;
+    }
+    if let Some(warning) = writer.portability_warning() {
+        tracing::warn!("{warning}");
     }
     let mut file = writer.finish()?;
     file.flush()?;

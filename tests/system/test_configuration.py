@@ -126,7 +126,7 @@ def test_stock_files_are_valid(tmp_path, kind):
 
 def test_check_finds_what_a_start_would_and_creates_nothing(tmp_path):
     done = check(tmp_path, "-", text="dir data\nlogfile log.txt\nloadmodule ./rejson.so\nrename-command FAILOVER ''\n")
-    assert done.returncode == 0 and "rejson.so" in done.stdout, done.stderr
+    assert done.returncode == 0 and "rejson.so is ignored: the JSON.* commands are built in" in done.stdout, done.stderr
     for text, expected in [
         ("\nuser app on >s3cret +nonsense", "standard input:2: Unknown command"),
         ("user app on\nuser app off", "standard input:2: Duplicate user"),

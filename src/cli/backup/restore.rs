@@ -75,6 +75,7 @@ impl Restore {
         written.warnings.iter().filter(|warning| !plan.warnings.contains(warning)).for_each(warn);
 
         let Destination::Node(node) = &self.destination else {
+            written.portability_warning.iter().for_each(warn);
             let (keys, bytes, path) = (written.keys, human::bytes(written.bytes), options.path.display());
             return Ok(format!("wrote {keys} keys to {path} ({bytes}); an RDB file has no users or settings\n"));
         };

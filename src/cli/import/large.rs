@@ -4,6 +4,7 @@ use super::super::AdminError;
 use super::super::pipeline::Pipeline;
 use super::sender::Sender;
 use crate::resp::client::Value;
+use crate::server::restore::filter_chunks;
 use crate::storage::rdb::file::Entry;
 use crate::storage::{ExpiringField, Object, rdb};
 use crate::types::text;
@@ -48,6 +49,11 @@ pub(super) fn store(sender: &mut Sender<'_>, entry: Entry<'_>) -> Result<(), Adm
         Object::ExpiringHash(fields) => {
             pieces.add(["HSET", "HLEN"], fields.iter().map(|it| [it.field.clone(), it.value.clone()]))?;
             pieces.expire_fields(&fields)?;
+        }
+        Object::Extension(filter) if filter_chunks(&filter).is_some() => {
+            for (iterator, chunk) in filter_chunks(&filter).into_iter().flatten() {
+                pieces.call(&["BF.LOADCHUNK".into(), key.clone(), iterator.to_string().into(), chunk], 0)?;
+            }
         }
         // No commands rebuild a stream exactly, and a string or a document is one argument anyway.
         whole @ (Object::String(_) | Object::Stream(_) | Object::Extension(_)) => {

@@ -13,6 +13,7 @@ use crate::command::events::EventClass;
 use crate::command::{ReadContext, WriteContext};
 use crate::resp::Reply;
 use crate::storage::Expiry;
+use crate::storage::extension::ExtensionObject;
 use crate::types::bloom::Filter;
 use crate::types::extension::Extension;
 use crate::types::number::parse_i64;
@@ -39,20 +40,40 @@ pub(super) fn scandump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<
         Ok(first) if first < filter.page_count() => {
             let end = filter.page_count().min(first + CHUNK_PAGES);
             for number in first..end {
-                filter.pages().read(number, &mut |page| {
-                    body.extend(number.to_le_bytes());
-                    push_sized(&mut body, page);
-                })?;
+                filter.pages().read(number, &mut |page| push_page(&mut body, number, page))?;
             }
             HEAD_ITERATOR + i64::from(end)
         }
         _ => 0,
     };
-    let chunk = if next == 0 { Vec::new() } else { [MAGIC, &body, &crc32fast::hash(&body).to_le_bytes()].concat() };
+    let chunk = if next == 0 { Vec::new() } else { chunk_of(&body) };
     reply.array(2);
     reply.integer(next);
     reply.bulk(&chunk);
     Ok(())
+}
+
+/// The iterators and chunks with which BF.LOADCHUNK rebuilds a value; `None` if it is not a filter.
+pub fn filter_chunks(object: &ExtensionObject) -> Option<impl Iterator<Item = (i64, Vec<u8>)>> {
+    let pages = object.pages.chunks(CHUNK_PAGES as usize).map(|pages| {
+        let (mut body, mut end) = (Vec::new(), 0);
+        for (number, page) in pages {
+            push_page(&mut body, *number, page);
+            end = number + 1;
+        }
+        (HEAD_ITERATOR + i64::from(end), chunk_of(&body))
+    });
+    let head = std::iter::once_with(|| (HEAD_ITERATOR, chunk_of(&object.head.encoded())));
+    (object.head.identity().id == Filter::IDENTITY.id).then_some(head.chain(pages))
+}
+
+fn push_page(body: &mut Vec<u8>, number: u32, page: &[u8]) {
+    body.extend(number.to_le_bytes());
+    push_sized(body, page);
+}
+
+fn chunk_of(body: &[u8]) -> Vec<u8> {
+    [MAGIC, body, &crc32fast::hash(body).to_le_bytes()].concat()
 }
 
 fn body_of(chunk: &[u8]) -> Result<&[u8], CommandError> {

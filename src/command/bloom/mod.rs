@@ -5,6 +5,8 @@ mod options;
 mod read;
 mod write;
 
+pub use chunks::filter_chunks;
+
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
 use crate::level::Level;
 use crate::types::bloom::Filter;

@@ -49,7 +49,12 @@ impl RedisReplica {
         let state = if self.is_online.load(Relaxed) { "online" } else { "send_bulk" };
         let offset = self.acknowledged_bytes.load(Relaxed);
         let lag = (now_ms - self.acknowledged_at_ms.load(Relaxed)) / 1000;
-        let lag_bytes = self.feed.upgrade()?.offset().saturating_sub(offset);
-        Some(format!("port={},state={state},offset={offset},lag={lag},lag_bytes={lag_bytes}", self.port))
+        let feed = self.feed.upgrade()?;
+        let lag_bytes = feed.offset().saturating_sub(offset);
+        let skipped = match feed.skipped_keys() {
+            0 => String::new(),
+            keys => format!(",skipped_keys={keys}"),
+        };
+        Some(format!("port={},state={state},offset={offset},lag={lag},lag_bytes={lag_bytes}{skipped}", self.port))
     }
 }

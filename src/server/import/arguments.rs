@@ -1,5 +1,8 @@
 //! Rewrites the commands that Redis replicates and logs, where the handlers here would read them differently.
 
+use std::collections::BTreeMap;
+
+use crate::command::{CommandSpec, Group};
 use crate::types::number::parse_i64;
 
 /// The command, whose name is in upper case, as it has the same effect here.
@@ -11,6 +14,54 @@ pub(in crate::server) fn normalize(args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         b"HPEXPIREAT" => options_first(args, 1),
         _ => args,
     }
+}
+
+/// Why a command of Redis or Valkey must not be executed here, if so.
+///
+/// On a Bloom filter that was skipped, BF.ADD would create one that lacks the earlier items. Even a complete history is not
+/// enough: with another hash function, a filter becomes full at another item.
+pub(in crate::server) fn refusal(spec: &CommandSpec) -> Option<String> {
+    let Group::Extension(id) = spec.group else { return None };
+    let identity = Some(id.identity()).filter(|identity| !identity.is_portable())?;
+    Some(format!("the {} of Redis and Valkey have an undocumented format and cannot be imported", identity.title))
+}
+
+/// Adapts a command of Valkey's JSON module, or says why it has no equivalent.
+pub(in crate::server) fn adapt_valkey(args: &mut [Vec<u8>]) -> Result<(), &'static str> {
+    let is_negative = |index: &[u8]| parse_i64(index).is_some_and(i64::is_negative);
+    match args {
+        // Valkey does not count these indexes from the end.
+        [name, _, _, start, stop] if name == b"JSON.ARRTRIM" => {
+            if is_negative(stop) {
+                (*start, *stop) = ("1".into(), "0".into());
+            } else if is_negative(start) {
+                *start = "0".into();
+            }
+            Ok(())
+        }
+        [name, ..] if name == b"JSON.CLEAR" => {
+            Err("Valkey's JSON.CLEAR also clears strings and booleans, and kvorum's does not")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The commands that must follow one of Valkey. There, replacing the root of a document removes the key's expiry.
+pub(in crate::server) fn valkey_follow_ups(args: &[Vec<u8>]) -> Vec<Vec<Vec<u8>>> {
+    if !matches!(&args[0][..], b"JSON.SET" | b"JSON.MSET") {
+        return Vec::new();
+    }
+    let replaced = args[1..].chunks_exact(3).filter(|triple| matches!(&triple[1][..], b"$" | b"."));
+    replaced.map(|triple| vec!["PERSIST".into(), triple[0].clone()]).collect()
+}
+
+/// One JSON.MSET for each key of one, so that the keys may be in any slots.
+pub(super) fn split_json_mset(args: &[Vec<u8>]) -> impl Iterator<Item = Vec<Vec<u8>>> {
+    let mut commands = BTreeMap::new();
+    for triple in args[1..].chunks(3) {
+        commands.entry(&triple[0]).or_insert_with(|| vec![args[0].clone()]).extend_from_slice(triple);
+    }
+    commands.into_values()
 }
 
 /// The source makes an approximate trim an exact one, and leaves its LIMIT in the command. That must not count again.

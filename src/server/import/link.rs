@@ -53,7 +53,7 @@ impl Link<'_> {
         let port = self.server.port.to_string();
         ask(&mut remote, &["REPLCONF", "listening-port", &port, "capa", "eof", "capa", "psync2"]).await?;
         // Valkey sends hashes whose fields expire only to a replica of this version. Redis refuses the option.
-        drop(remote.call(&["REPLCONF", "version", "9.0.0"]).await?);
+        let is_valkey = remote.call(&["REPLCONF", "version", "9.0.0"]).await?.is_ok();
         let (history, next) = match decoder {
             Some(decoder) => (decoder.position.history.clone(), (decoder.position.offset + 1).to_string()),
             None => ("?".to_owned(), "-1".to_owned()),
@@ -86,6 +86,7 @@ impl Link<'_> {
             }
             _ => return Err(strange()),
         };
+        decoder.is_valkey = is_valkey;
         self.stream(remote, decoder).await
     }
 

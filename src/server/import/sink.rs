@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::arguments::refusal;
 use super::fence::FencingToken;
 use super::source::{Chunk, Fault};
 use super::status::Phase;
 use crate::cluster::node::errors::{NO_LEADER, OUT_OF_MEMORY};
 use crate::cluster::node::router::{Args, Route, Router, Target};
+use crate::command::error::unavailable_command;
 use crate::command::{CommandSpec, Flags, Handler, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
@@ -21,6 +23,7 @@ use crate::server::dispatch::all_keys::is_indivisible;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
+use crate::storage::rdb;
 use crate::types::{Db, ReadPolicy, SlotSet};
 
 /// How often a batch is sent to a shard that has no leader, and the pause between.
@@ -47,7 +50,7 @@ pub(super) struct Sink<'s> {
 }
 
 /// The fault that follows from an error of a write.
-fn refused(args: &[&[u8]], why: &str) -> Fault {
+pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
     const SHOWN_BYTES: usize = 64;
     if [UNKNOWN, "CLUSTERDOWN", "TRYAGAIN"].iter().any(|passing| why.starts_with(passing)) {
         return Fault::CopyAgain(why.to_owned());
@@ -98,6 +101,12 @@ impl<'s> Sink<'s> {
             let Some(spec) = known.filter(|spec| matches!(spec.handler, Handler::Write(_))) else {
                 return Err(refused(&args, "kvorum does not support this write command"));
             };
+            if !spec.level.is_in_force() {
+                return Err(refused(&args, &unavailable_command(spec).to_string()));
+            }
+            if let Some(why) = refusal(spec) {
+                return Err(refused(&args, &why));
+            }
             if db.0 >= databases {
                 return Err(refused(
                     &args,
@@ -202,7 +211,13 @@ impl<'s> Sink<'s> {
         let Some((error, args)) = failed else { return Ok(true) };
         // The commands of a copy may be executed twice, those of a stream may not.
         let may_repeat = error == NO_LEADER || (is_copy && error.starts_with(UNKNOWN));
-        if may_repeat { Ok(false) } else { Err(refused(args, &error)) }
+        if may_repeat {
+            return Ok(false);
+        }
+        // RESTORE does not say what is wrong with a value.
+        let cause = args.get(3).filter(|_| args[0] == b"RESTORE").and_then(|payload| rdb::restore(payload).err());
+        let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
+        Err(refused(args, &format!("{error}{cause}")))
     }
 
     /// The replies to a part, or one error for all; `None` if it was not executed. It will not be executed later.

@@ -1,6 +1,7 @@
 //! From the bytes of a replication stream to the writes that are executed here.
 
-use super::arguments::normalize;
+use super::arguments::{adapt_valkey, normalize, split_json_mset, valkey_follow_ups};
+use super::sink::refused;
 use super::source::{Fault, Position, Write};
 use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS, TRANSACTION_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
@@ -30,6 +31,7 @@ pub(super) struct Decoder {
     arguments: usize,
     /// Other masters have other keys.
     is_of_cluster: bool,
+    pub(super) is_valkey: bool,
 }
 
 impl Decoder {
@@ -40,7 +42,7 @@ impl Decoder {
     /// Forgets the bytes that a new connection brings again.
     pub(super) fn resume(&mut self, history: &str) {
         let position = Position { history: history.to_owned(), offset: self.position.offset };
-        *self = Self { db: self.db, ..Self::new(position, self.is_of_cluster) };
+        *self = Self { db: self.db, is_valkey: self.is_valkey, ..Self::new(position, self.is_of_cluster) };
     }
 
     /// Takes all complete commands and transactions out of the input.
@@ -55,6 +57,12 @@ impl Decoder {
             }
             let mut args: Vec<Vec<u8>> = self.parser.args(&self.input).map(<[u8]>::to_vec).collect();
             args[0].make_ascii_uppercase();
+            if self.is_valkey
+                && let Err(why) = adapt_valkey(&mut args)
+            {
+                return Err(refused(&args.iter().map(Vec::as_slice).collect::<Vec<_>>(), why));
+            }
+            let follow_ups = if self.is_valkey { valkey_follow_ups(&args) } else { Vec::new() };
             let (db, writes) = self.open.as_mut().map_or((&mut self.db, &mut done), |(db, writes)| (db, writes));
             match &args[0][..] {
                 b"SELECT" => {
@@ -77,6 +85,7 @@ impl Decoder {
                     args[0] = "MSET".into();
                     writes.push((*db, args));
                 }
+                b"JSON.MSET" => writes.extend(split_json_mset(&args).map(|args| (*db, args))),
                 b"EVAL" | b"EVALSHA" => {
                     let problem =
                         "the source replicates scripts instead of their effects; set its lua-replicate-commands to yes";
@@ -97,6 +106,8 @@ impl Decoder {
                 }
                 _ => writes.push((*db, with_absolute_expiry(normalize(args), now))),
             }
+            let (db, writes) = self.open.as_mut().map_or((self.db, &mut done), |(db, writes)| (*db, writes));
+            writes.extend(follow_ups.into_iter().map(|args| (db, args)));
             if self.open.is_none() {
                 (end, self.arguments) = (self.parser.consumed(), 0);
             }

@@ -17,3 +17,5 @@ pub use error::RestoreError;
 pub use rdb::{RdbOptions, Written, write_rdb};
 pub use replay::{Progress, Stage};
 pub use verify::{Replayed, verify_replay};
+
+pub use crate::command::filter_chunks;

@@ -99,6 +99,10 @@ impl Output {
         })
     }
 
+    pub(super) fn portability_warning(&self) -> Option<String> {
+        self.writer.portability_warning()
+    }
+
     /// Gives the file its name, and returns its size in bytes.
     pub(super) fn finish(self) -> io::Result<u64> {
         let file = self.writer.finish()?;

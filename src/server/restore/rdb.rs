@@ -37,6 +37,8 @@ pub struct Written {
     pub dropped: usize,
     /// What the operator should know, besides the warnings of the plan.
     pub warnings: Vec<String>,
+    /// Why Redis and Valkey cannot load the file, if so.
+    pub portability_warning: Option<String>,
 }
 
 /// Writes the keys that were live at a plan's mark. Replaying blocks the calling task.
@@ -78,6 +80,7 @@ pub async fn write_rdb(
     Ok(Written {
         keys: output.keys,
         databases: output.databases,
+        portability_warning: output.portability_warning(),
         bytes: on_large_stack(|| output.finish()).map_err(RestoreError::of_file(&options.path))?,
         committed: committed.len(),
         dropped: prepared.len() - committed.len(),

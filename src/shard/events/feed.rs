@@ -2,6 +2,7 @@
 //!
 //! A feed has every change since its images were taken, or it has ended. The state machine never waits for one.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -11,6 +12,9 @@ use tokio::sync::Notify;
 
 use crate::command::effects::{Effects, request, word};
 use crate::types::{Db, SlotSet};
+
+/// The most skipped keys that a feed logs and counts.
+const SKIPPED_MAX_KEYS: usize = 1000;
 
 /// The stream of one Redis replica. All shards append to it.
 pub struct Feed {
@@ -27,9 +31,17 @@ struct State {
     db: Option<Db>,
     /// The reason why nothing is appended any more.
     end: Option<&'static str>,
+    /// Descriptions of the keys that the replica does not get.
+    skipped: BTreeSet<String>,
 }
 
 impl State {
+    fn skip(&mut self, what: &str) {
+        if self.skipped.len() < SKIPPED_MAX_KEYS && self.skipped.insert(what.to_owned()) {
+            tracing::warn!("a Redis replica does not get {what}");
+        }
+    }
+
     fn select(&mut self, db: Db) {
         if self.db.replace(db) != Some(db) {
             self.bytes.extend(request(&[b"SELECT", &word(db.0)]));
@@ -47,6 +59,16 @@ impl Feed {
     pub fn offset(&self) -> u64 {
         let state = self.state.lock();
         state.taken_bytes + state.bytes.len() as u64
+    }
+
+    /// Reports a key that the replica could not load, once.
+    pub fn skip(&self, what: &str) {
+        self.state.lock().skip(what);
+    }
+
+    /// The number of keys that were reported.
+    pub fn skipped_keys(&self) -> usize {
+        self.state.lock().skipped.len()
     }
 
     /// Appends a request that concerns no database.
@@ -108,6 +130,9 @@ impl Feeds {
     /// Moves effects to all feeds. Several become a transaction.
     #[cold]
     pub(in crate::shard) fn send(&self, effects: &mut Effects) {
+        for what in effects.take_skipped() {
+            self.change(|state| state.skip(&what));
+        }
         let Some(requests) = effects.take() else {
             return self.end("a change is too large or cannot be expressed as a command");
         };

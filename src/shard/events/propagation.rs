@@ -67,6 +67,19 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
     let (db, key) = (context.db, args[1]);
     let find = |from: usize, option: &[u8]| (from..args.len()).find(|&at| args[at].eq_ignore_ascii_case(option));
     let written = || written_keys(context, spec, args).into_iter().map(|(_, key)| key);
+    if matches!(spec.name, "RENAME" | "RENAMENX" | "COPY" | "MOVE" | "RESTORE" | "RESTORE-ASKING") {
+        let mut is_skipped = false;
+        for (db, key) in written_keys(context, spec, args) {
+            if effects.skip_unportable(context.store, Address::new(db, key), context.now)? {
+                // The replica lacks the value, but may have the one that it replaces.
+                effects.push(db, &[b"DEL", key]);
+                is_skipped = true;
+            }
+        }
+        if is_skipped {
+            return Ok(());
+        }
+    }
     match spec.name {
         "SET" if args.len() == 5 && args[3].eq_ignore_ascii_case(b"PXAT") && context.meta(key)?.is_some() => {
             effects.push(db, args);
@@ -85,7 +98,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             Some(None) => effects.push(db, &[b"PERSIST", key]),
             None => effects.push(db, &[b"DEL", key]),
         },
-        "RESTORE" | "RESTORE-ASKING" if !is_widely_known(args[3]) => {
+        "RESTORE" | "RESTORE-ASKING" if !is_widely_known(args[3]) || rdb::extension_of(args[3]).is_some() => {
             effects.push_value(context.store, context.at(key), context.now)?;
         }
         "RESTORE" | "RESTORE-ASKING" => match context.meta(key)?.map(|meta| meta.expires_at) {
@@ -113,9 +126,36 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
                 .filter(|&name| seen.insert(name))
                 .try_for_each(|name| field(effects, context, key, name))?;
         }
+        _ if is_plain_json_edit(spec, args) && context.meta(key)?.is_some() => effects.push(db, args),
+        _ if matches!(spec.group, Group::Extension(_)) => {
+            for key in written().collect::<BTreeSet<_>>() {
+                if !effects.skip_unportable(context.store, context.at(key), context.now)? {
+                    effects.push_value(context.store, context.at(key), context.now)?;
+                }
+            }
+        }
         _ => effects.push(db, args),
     }
     Ok(())
+}
+
+/// Whether the JSON modules of Redis and Valkey both execute a write as kvorum does. They differ in the other commands, and in
+/// paths that have more than names and indexes.
+fn is_plain_json_edit(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    let is_plain = |path: &[u8]| {
+        let steps = path.strip_prefix(b"$").unwrap_or(path);
+        steps.iter().any(u8::is_ascii_alphanumeric)
+            && steps.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.[]".contains(byte))
+            && !steps.windows(2).any(|pair| matches!(pair, [b'.', b'.' | b'[' | b'0'..=b'9']))
+    };
+    let is_common = matches!(
+        (spec.name, args.len()),
+        ("JSON.DEL" | "JSON.FORGET" | "JSON.TOGGLE" | "JSON.ARRPOP", 3)
+            | ("JSON.SET" | "JSON.NUMINCRBY" | "JSON.STRAPPEND" | "JSON.ARRPOP", 4)
+            | ("JSON.SET", 5)
+            | ("JSON.ARRAPPEND" | "JSON.ARRINSERT", 4..)
+    );
+    is_common && is_plain(args[2])
 }
 
 /// Whether every replica takes the version in the footer of a payload.

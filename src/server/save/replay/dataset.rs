@@ -19,6 +19,7 @@ use crate::command::{
 use crate::level::Level;
 use crate::limits::BULK_MAX_BYTES_MAX;
 use crate::resp::{Protocol, Reply, ReplyReader};
+use crate::server::import::arguments::refusal;
 use crate::storage::rdb::file::{Entry, FileWriter};
 use crate::storage::rdb::{self, SaveOptions};
 use crate::storage::store::Store;
@@ -140,6 +141,9 @@ impl Dataset {
         args: &[&[u8]],
         reply: &mut Reply<'_>,
     ) -> CommandResult {
+        if let Some(why) = refusal(spec) {
+            return Err(CommandError::Text(format!("ERR {why}")));
+        }
         self.admit(db.0.into());
         if matches!(spec.name, "MOVE" | "COPY" | "SWAPDB") {
             let destinations = &args[if spec.name == "SWAPDB" { 1 } else { 2 }..];

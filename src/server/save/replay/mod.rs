@@ -7,6 +7,7 @@ mod dataset;
 mod files;
 mod lua;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use self::dataset::{Dataset, Failure};
 pub use self::files::AofFiles;
 use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::server::dispatch::renames;
-use crate::server::import::arguments::normalize;
+use crate::server::import::arguments::{adapt_valkey, normalize, valkey_follow_ups};
 use crate::storage::EncodingSettings;
 use crate::storage::aof::manifest::ManifestError;
 use crate::storage::aof::{AofError, Command, CommandReader};
@@ -93,6 +94,10 @@ pub struct Replay<'o> {
     /// The size of the files that are done.
     done_bytes: u64,
     steps: u64,
+    /// Only an RDB preamble tells.
+    is_valkey: bool,
+    /// Keys whose values could not be read.
+    unreadable: BTreeSet<(Db, Vec<u8>)>,
 }
 
 impl<'o> Replay<'o> {
@@ -105,7 +110,15 @@ impl<'o> Replay<'o> {
         tolerates_truncation: bool,
         observer: &'o mut dyn Observer,
     ) -> io::Result<Self> {
-        Ok(Self { dataset: Dataset::new(encoding)?, observer, tolerates_truncation, done_bytes: 0, steps: 0 })
+        Ok(Self {
+            dataset: Dataset::new(encoding)?,
+            observer,
+            tolerates_truncation,
+            done_bytes: 0,
+            steps: 0,
+            is_valkey: false,
+            unreadable: BTreeSet::new(),
+        })
     }
 
     /// Replays all files.
@@ -172,15 +185,20 @@ impl<'o> Replay<'o> {
         let key_in = |db: Db, key: &[u8]| format!("key {} in database {}", text::key(key), db.0);
         while let Some(record) = reader.next_record()? {
             let lost = match record {
-                Record::Key(entry) => {
-                    self.dataset.put(&entry).err().map(|why| format!("{}: {why}", key_in(entry.db, &entry.key)))
-                }
+                Record::Key(entry) => self.dataset.put(&entry).err().map(|why| {
+                    self.unreadable.insert((entry.db, entry.key.clone()));
+                    format!("{}: {why}", key_in(entry.db, &entry.key))
+                }),
                 Record::Unsupported(db, key, what) => Some(format!("{}: it has {what}", key_in(db, &key))),
                 Record::Functions(code) => {
                     self.dataset.lua.function(&[b"LOAD", &code]).err().map(|why| format!("a function library: {why}"))
                 }
                 Record::Aux(name, code) if name == b"lua" => {
                     self.dataset.lua.remember(&code);
+                    None
+                }
+                Record::Aux(name, _) if name == b"valkey-ver" => {
+                    self.is_valkey = true;
                     None
                 }
                 Record::ModuleData => {
@@ -203,9 +221,13 @@ impl<'o> Replay<'o> {
         if let Some(spec) = renames::of_node().and_then(|renames| renames.find(&args[0])) {
             args[0] = spec.name.into();
         }
+        let adapted = self.adapt(&mut args).map_err(|why| Failure::Lost(why.to_owned()));
+        let follow_ups = if self.is_valkey { valkey_follow_ups(&args) } else { Vec::new() };
         let args = normalize(args);
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        let Err(failure) = self.dataset.apply(&args) else { return Ok(()) };
+        let Err(failure) = adapted.and_then(|()| self.dataset.apply(&args)) else {
+            return follow_ups.into_iter().try_for_each(|args| self.command(Command { offset, args }));
+        };
         // The first argument is nearly always the key.
         let first = args.get(1).filter(|_| !matches!(args[0], b"AUTH" | b"EVAL"));
         let first = first.map(|arg| format!(" {}", text::key(arg))).unwrap_or_default();
@@ -215,6 +237,16 @@ impl<'o> Replay<'o> {
             Failure::Lost(why) => self.observer.lose(format!("{what}: {why}"))?,
         }
         Ok(())
+    }
+
+    fn adapt(&self, args: &mut [Vec<u8>]) -> Result<(), &'static str> {
+        if let [name, key, ..] = args
+            && name == b"JSON.MERGE"
+            && self.unreadable.contains(&(self.dataset.db, key.clone()))
+        {
+            return Err("the document was skipped, and the patch would create only a part of it");
+        }
+        if self.is_valkey { adapt_valkey(args) } else { Ok(()) }
     }
 
     fn step(&mut self, offset: u64) {

@@ -3,7 +3,9 @@
 use std::io::{self, Seek, SeekFrom, Write};
 
 use super::super::output::Output;
-use super::super::{Dialect, SaveOptions, VALKEY_VERSION, VERSION, crc64, kinds, save};
+use super::super::{
+    Dialect, SaveOptions, VALKEY_VERSION, VERSION, crc64, describe_unportable, kinds, save, unportable_type,
+};
 use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT, VALKEY_MAGIC};
 use crate::storage::Object;
 use crate::types::{Db, UnixMs};
@@ -20,6 +22,8 @@ pub struct FileWriter<W> {
     db: Option<Db>,
     version: u16,
     dialect: Dialect,
+    /// The first object that only kvorum can load, and the number of such objects.
+    unportable: Option<(String, u64)>,
 }
 
 /// The first nine bytes of a file.
@@ -35,7 +39,7 @@ impl<W: Write + Seek> FileWriter<W> {
     /// When it cannot be written.
     pub fn new(out: W, checksum: bool) -> io::Result<Self> {
         let (checksum, gathered) = (checksum.then_some(0), header(VERSION));
-        Ok(Self { out, checksum, gathered, db: None, version: VERSION, dialect: Dialect::Redis })
+        Ok(Self { out, checksum, gathered, db: None, version: VERSION, dialect: Dialect::Redis, unportable: None })
     }
 
     /// Has [`object`](Self::object) write for this server.
@@ -47,6 +51,15 @@ impl<W: Write + Seek> FileWriter<W> {
     /// The version that the values so far need.
     pub fn version(&self) -> u16 {
         self.version
+    }
+
+    /// A warning if [`object`](Self::object) has written a value that only kvorum can load.
+    pub fn portability_warning(&self) -> Option<String> {
+        let (first, count) = self.unportable.as_ref()?;
+        Some(format!(
+            "only kvorum can load this RDB file, because of {count} of its keys, such as {first}. \
+             'kvorum export' writes a file without them"
+        ))
     }
 
     fn flush_if_large(&mut self) -> io::Result<()> {
@@ -131,6 +144,10 @@ impl<W: Write + Seek> FileWriter<W> {
         object: &Object,
         options: SaveOptions<'_>,
     ) -> io::Result<()> {
+        if let Some(identity) = unportable_type(object) {
+            let db = self.db.unwrap_or(Db(0));
+            self.unportable.get_or_insert_with(|| (describe_unportable(db, key, identity), 0)).1 += 1;
+        }
         self.expiry(expires_at);
         // The form stands before the key, and is known when the body is written.
         let form_at = self.gathered.len();
