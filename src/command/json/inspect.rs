@@ -3,7 +3,6 @@
 use super::access::{Query, Target, is_legacy, reply_count};
 use super::errors::{EXPECTED_OBJECT, EXPECTED_STRING, NO_ARRAY, NO_KEY, NO_OBJECT, NO_PATH};
 use crate::command::context::ReadContext;
-use crate::command::docs::help;
 use crate::command::error::CommandResult;
 use crate::resp::{Protocol, Reply};
 use crate::types::json::Value;
@@ -101,7 +100,10 @@ pub(super) fn reply_value(reply: &mut Reply<'_>, value: &Value) {
 /// `JSON.DEBUG MEMORY key [path]` and `JSON.DEBUG HELP`
 pub(super) fn debug(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     if args[1].eq_ignore_ascii_case(b"HELP") {
-        help("JSON.DEBUG", reply);
+        // Unlike the HELP of other commands, this is one bulk string for each subcommand.
+        reply.array(2);
+        reply.bulk(b"MEMORY <key> [path] - estimates the memory of values");
+        reply.bulk(b"HELP                - describes the subcommands");
         return Ok(());
     }
     let target = Target::of(&args[1..]);
