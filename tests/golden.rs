@@ -248,6 +248,9 @@ golden!(
     bitop_operators,
     geo_polygons,
     streams_references,
+    json,
+    json_values,
+    json_paths,
     streams_redis8
 );
 

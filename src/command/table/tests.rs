@@ -54,7 +54,7 @@ fn names_are_upper_case_and_unique() {
     let mut seen = BTreeSet::new();
     for spec in all() {
         // Looking names up relies on their having no other bytes than these.
-        assert!(spec.name.bytes().all(|byte| byte.is_ascii_uppercase() || b"_-".contains(&byte)), "{}", spec.name);
+        assert!(spec.name.bytes().all(|byte| byte.is_ascii_uppercase() || b"_-.".contains(&byte)), "{}", spec.name);
         assert!(seen.insert(spec.name.to_owned()), "{} is there twice", spec.name);
         for subcommand in spec.subcommands {
             assert_eq!(subcommand.name, subcommand.name.to_uppercase());
