@@ -1,7 +1,6 @@
 """The commands that are timed, the data that they need, and one run of redis-benchmark."""
 
 import contextlib
-import csv
 import random
 import subprocess
 import tempfile
@@ -94,14 +93,25 @@ def additions(command: str, count: int) -> Iterator[bytes]:
         yield Client.encode([command, COLLECTION, *words])
 
 
-def benchmark_line(route: Route, name: str, pipeline: int, clients: int, requests: int, keys: int) -> list[str]:
+def benchmark_line(
+    route: Route, name: str, pipeline: int, clients: int, requests: int, keys: int, request: str = ""
+) -> list[str]:
     options = ["-h", HOST, "-p", route.port, "-c", clients, "-P", pipeline, "-n", requests, "-r", keys, "--csv"]
-    words = COMMANDS[name].line.replace("<tag>", route.tag).split()
+    words = (request or COMMANDS[name].line).replace("<tag>", route.tag).split()
     return list(map(str, [peers.program("redis8", "redis-benchmark"), *options, *words]))
 
 
-def timed(contender: Contender, name: str, pipeline: int, requests: int, keys: int) -> Run:
-    """One redis-benchmark for each route. Its own cluster mode would round the duration up to a quarter of a second."""
+def csv_rows(output: str) -> list[dict[str, str]]:
+    """Splits from the right: the first column is the request, whose quotes redis-benchmark does not escape."""
+    header, *rows = output.replace('"', "").splitlines() or [""]
+    return [dict(zip(header.split(","), row.rsplit(",", header.count(",")), strict=False)) for row in rows]
+
+
+def timed(contender: Contender, name: str, pipeline: int, requests: int, keys: int, request: str = "") -> Run:
+    """One redis-benchmark for each route. Its own cluster mode would round the duration up to a quarter of a second.
+
+    `request` is for a command that COMMANDS lacks. redis-benchmark fails at the first error reply.
+    """
     routes = contender.routes()
     share = requests // len(routes) // pipeline * pipeline
     before, rows = contender.cpu_seconds(), []
@@ -109,13 +119,13 @@ def timed(contender: Contender, name: str, pipeline: int, requests: int, keys: i
         processes = []
         for number, route in enumerate(routes):
             clients = len(range(number, CLIENTS, len(routes)))
-            line = benchmark_line(route, name, pipeline, clients, share, keys // len(routes))
+            line = benchmark_line(route, name, pipeline, clients, share, keys // len(routes), request)
             process = start_process(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
             processes.append(stack.enter_context(process))
             stack.callback(process.kill)
         for process in processes:
             output, errors = process.communicate(timeout=WITHIN_S)
-            found = list(csv.DictReader(output.splitlines()))
+            found = csv_rows(output)
             if process.returncode or len(found) != 1:
                 raise Failed(f"{name} on {contender.name}: {' '.join((errors or output).split())[-300:]}")
             rows += found

@@ -1,0 +1,1 @@
+"""Benchmarks of JSON documents and Bloom filters."""
