@@ -227,6 +227,10 @@ bench-features: setup build ## scripts, transactions, PUBLISH and tracking besid
 	cargo build --release --locked --example load
 	benches/features/run.py $(ARGS) | tee benches/features/RESULTS.md
 
+.PHONY: bench-extensions
+bench-extensions: setup $(if $(KVORUM_BIN),,build) ## JSON and Bloom filters beside Kvrocks, and large values beside small ones; writes benches/extensions/RESULTS.md
+	benches/extensions/run.py $(ARGS)
+
 .PHONY: bench-transactions
 bench-transactions: setup build ## transactions across shards against their targets; writes benches/transactions/RESULTS.md
 	cargo build --release --locked --example load
@@ -291,6 +295,11 @@ differential-cluster: setup build ## the same on three nodes with four shards an
 	tests/differential/run --cluster --commands $(CLUSTER_COMMANDS) $(ARGS)
 faults-transactions: setup build ## transactions across shards under faults (TRANSACTION_ROUNDS=300), and planted defects
 	KVORUM_ROUNDS=$(TRANSACTION_ROUNDS) $(PYTEST) tests/system/test_atomicity.py -s $(ARGS)
+
+.PHONY: differential-kvrocks
+KVROCKS_COMMANDS ?= 100000
+differential-kvrocks: setup $(if $(KVORUM_BIN),,build) ## random JSON and Bloom filter commands against Kvrocks, on every engine (KVROCKS_COMMANDS=100000)
+	KVORUM_COMMANDS=$(KVROCKS_COMMANDS) $(PYTEST) tests/kvrocks -s $(ARGS)
 
 .PHONY: faults-backup
 BACKUP_MARKS ?= 100
