@@ -81,6 +81,15 @@ def test_commands_mean_what_they_meant_to_their_writer(server, tmp_path, writer,
     assert node.call("PEXPIRETIME", "new") == (FAR_MS if writer == b"redis-ver" else -1)
 
 
+def test_valkey_keeps_an_emptied_document_and_its_other_paths_are_reported(server, tmp_path):
+    node, file = server(), tmp_path / "appendonly.aof"
+    edits = aof("JSON.SET doc $.*.new 1", "JSON.DEL doc $.z[?(@.x!=1)]", "JSON.MSET doc .a 1 doc $a 9")
+    edits += aof(f"PEXPIREAT doc {FAR_MS}", "JSON.DEL doc $.z", "JSON.FORGET doc a")
+    file.write_bytes(rdb(aux(b"valkey-ver", b"9"), TEXT) + edits)
+    assert kvorum("import", file, "--port", node.port, code=1).count("evaluate this path differently") == 3
+    assert (node.call("JSON.GET", "doc"), node.call("PEXPIRETIME", "doc")) == (b"{}", FAR_MS)
+
+
 def test_live_import_divides_json_mset_and_stops_at_a_filter(server, scripted_master):
     node = server({"shards": 4})
     mset = ["JSON.MSET", "a", "$", 1, "b", "$", 2, "doc", "$.a", 3, "a", "$", 4]
@@ -145,7 +154,11 @@ def test_replicas_get_whole_documents_unless_an_edit_is_plain(server):
         stream.read(int(next(line for line in stream if line.startswith(b"$"))[1:]))
         for command, effect in [
             ("JSON.SET doc $.z[0] 7", b"JSON.SET"),
-            ("JSON.MERGE doc $.a 2", b"RESTORE"),
+            ("JSON.ARRAPPEND doc $['z'] 8", b"JSON.ARRAPPEND"),
+            ("JSON.NUMINCRBY doc $.z[0] 0.2", b"JSON.SET"),
+            ("JSON.ARRPOP doc $.z x", b"JSON.SET"),
+            ("JSON.MERGE doc $.a 2", b"JSON.SET"),
+            ("JSON.MERGE doc $ {}", b"RESTORE"),
             ("JSON.DEL doc $..a", b"RESTORE"),
             ("JSON.DEL doc $.z", b"DEL"),
         ]:

@@ -10,14 +10,15 @@ use crate::resp::Reply;
 use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Array, Object, Value};
 
-/// `JSON.DEL key [path]` and `JSON.FORGET key [path]`. A key whose root becomes empty is deleted.
+/// `JSON.DEL key [path [KEEPEMPTY]]`, and JSON.FORGET. Without the option, a key whose root becomes empty is deleted.
 pub(super) fn del(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let target = Target::of(args);
+    let keeps_empty = args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"KEEPEMPTY"));
     let (mut count, mut removes_key) = (0, false);
     if !target.is_root() {
         edit_document(ctx, target.key, "json.del", |document| {
             count = document.remove(Path::parse(target.path)?.locate(document.root(), &mut Budget::new())?);
-            removes_key = count > 0 && document.root().child(0).is_none();
+            removes_key = count > 0 && !keeps_empty && document.root().child(0).is_none();
             Ok(count > 0)
         })?;
     } else if exists(ctx, target.key)? {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::command::{CommandSpec, Group};
+use crate::types::json::path::Path;
 use crate::types::number::parse_i64;
 
 /// The command, whose name is in upper case, as it has the same effect here.
@@ -27,9 +28,24 @@ pub(in crate::server) fn refusal(spec: &CommandSpec) -> Option<String> {
 }
 
 /// Adapts a command of Valkey's JSON module, or says why it has no equivalent.
-pub(in crate::server) fn adapt_valkey(args: &mut [Vec<u8>]) -> Result<(), &'static str> {
+pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'static str> {
     let is_negative = |index: &[u8]| parse_i64(index).is_some_and(i64::is_negative);
-    match args {
+    let paths = match &args[0][..] {
+        b"JSON.MSET" => usize::MAX,
+        name => usize::from(name.starts_with(b"JSON.")),
+    };
+    let is_common =
+        |path: &Vec<u8>| Path::parse(path).is_ok_and(|it| it.is_static() && it.is_legacy() != path.starts_with(b"$"));
+    // Without a path, the value of JSON.STRAPPEND is in its place.
+    let has_path = args[0] != b"JSON.STRAPPEND" || args.len() > 3;
+    if has_path && !args.iter().skip(2).step_by(3).take(paths).all(is_common) {
+        return Err("Valkey may evaluate this path differently; only paths of names and indexes can be imported");
+    }
+    match &mut args[..] {
+        [name, _, _] if name == b"JSON.DEL" || name == b"JSON.FORGET" => {
+            args.push("KEEPEMPTY".into());
+            Ok(())
+        }
         // Valkey does not count these indexes from the end.
         [name, _, _, start, stop] if name == b"JSON.ARRTRIM" => {
             if is_negative(stop) {

@@ -3,6 +3,7 @@
 pub(super) mod blocked_clients;
 pub(super) mod feed;
 mod invalidations;
+mod json_effects;
 pub(super) mod key_events;
 pub(super) mod notifications;
 pub(super) mod propagation;

@@ -126,8 +126,10 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
                 .filter(|&name| seen.insert(name))
                 .try_for_each(|name| field(effects, context, key, name))?;
         }
-        _ if is_plain_json_edit(spec, args) && context.meta(key)?.is_some() => effects.push(db, args),
         _ if matches!(spec.group, Group::Extension(_)) => {
+            if super::json_effects::push_edit(effects, context, spec, args)? {
+                return Ok(());
+            }
             for key in written().collect::<BTreeSet<_>>() {
                 if !effects.skip_unportable(context.store, context.at(key), context.now)? {
                     effects.push_value(context.store, context.at(key), context.now)?;
@@ -137,25 +139,6 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
         _ => effects.push(db, args),
     }
     Ok(())
-}
-
-/// Whether the JSON modules of Redis and Valkey both execute a write as kvorum does. They differ in the other commands, and in
-/// paths that have more than names and indexes.
-fn is_plain_json_edit(spec: &CommandSpec, args: &[&[u8]]) -> bool {
-    let is_plain = |path: &[u8]| {
-        let steps = path.strip_prefix(b"$").unwrap_or(path);
-        steps.iter().any(u8::is_ascii_alphanumeric)
-            && steps.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.[]".contains(byte))
-            && !steps.windows(2).any(|pair| matches!(pair, [b'.', b'.' | b'[' | b'0'..=b'9']))
-    };
-    let is_common = matches!(
-        (spec.name, args.len()),
-        ("JSON.DEL" | "JSON.FORGET" | "JSON.TOGGLE" | "JSON.ARRPOP", 3)
-            | ("JSON.SET" | "JSON.NUMINCRBY" | "JSON.STRAPPEND" | "JSON.ARRPOP", 4)
-            | ("JSON.SET", 5)
-            | ("JSON.ARRAPPEND" | "JSON.ARRINSERT", 4..)
-    );
-    is_common && is_plain(args[2])
 }
 
 /// Whether every replica takes the version in the footer of a payload.

@@ -239,8 +239,8 @@ impl<'o> Replay<'o> {
         Ok(())
     }
 
-    fn adapt(&self, args: &mut [Vec<u8>]) -> Result<(), &'static str> {
-        if let [name, key, ..] = args
+    fn adapt(&self, args: &mut Vec<Vec<u8>>) -> Result<(), &'static str> {
+        if let [name, key, ..] = &args[..]
             && name == b"JSON.MERGE"
             && self.unreadable.contains(&(self.dataset.db, key.clone()))
         {
