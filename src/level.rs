@@ -38,8 +38,8 @@
 //! - The coordinator answers a question for the load of all slots.
 //! - Idle raft groups quiesce, with the service `COALESCED_HEARTBEAT`.
 //! - Backups: the record `backup/record` in the metadata, the services `BACKUP_…`, and the command BACKUP.
-//! - Extension types in rows, snapshots, objects and RESTORE, and their commands.
 //!   The command RESTORING and the record `cluster/restore` close a target during a restore.
+//! - Extension types in rows, snapshots, objects and RESTORE, and their commands.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 

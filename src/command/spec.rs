@@ -161,7 +161,7 @@ pub enum Databases {
 }
 
 /// The memory that a write may add.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub enum Growth {
     /// About as much as its arguments take.
     Arguments,
@@ -169,6 +169,8 @@ pub enum Growth {
     Offset(u8),
     /// It stores a copy of other values.
     Copy,
+    /// A command of an extension type estimates it from its arguments.
+    Estimated(fn(&[&[u8]]) -> u64),
 }
 
 impl Growth {
@@ -188,6 +190,7 @@ impl Growth {
                 offsets.max().unwrap_or(0) / u64::from(per_byte)
             }
             Self::Copy => u64::MAX,
+            Self::Estimated(estimate) => estimate(args),
         }
     }
 }

@@ -125,7 +125,7 @@ impl<'c> Commands<'c> {
         let of_command = match spec.map_or(Growth::Arguments, |spec| spec.growth) {
             // The shard measures what such a command really does.
             _ if self.environment.level >= Level::INTEGRITY => 0,
-            Growth::Arguments => 0,
+            Growth::Arguments | Growth::Estimated(_) => 0,
             Growth::Copy => 10_000,
             offset @ Growth::Offset(_) => offset.bytes(args).min(1 << 29) as usize / 1024,
         };

@@ -5,6 +5,9 @@ use crate::codec::{Reader, push_sized, push_varint};
 use crate::types::extension::{AnyHead, ExtensionId, ExtensionType, Head, Malformed};
 use crate::types::{EXTENSIONS, UnixMs};
 
+/// What a page counts as in estimates.
+pub const NOMINAL_PAGE_BYTES: u64 = 512;
+
 /// The pages of a value.
 pub trait Pages {
     /// Passes a page to `found`, if it exists.
@@ -23,6 +26,10 @@ pub trait ExtensionView: Pages {
     fn head(&self) -> &dyn AnyHead;
     /// The number of pages that exist.
     fn page_count(&self) -> u64;
+    /// A size that does not depend on the engine.
+    fn nominal_bytes(&self) -> u64 {
+        self.head().bytes() as u64 + self.page_count() * NOMINAL_PAGE_BYTES
+    }
     /// Visits pages, in the same order on all replicas, until `visit` returns false.
     fn for_each_page(&self, visit: &mut dyn FnMut(u32, &[u8]) -> bool) -> StorageResult<()>;
 }

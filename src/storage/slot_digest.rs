@@ -99,7 +99,10 @@ fn add_key(digest: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixM
         Kind::Extension(id) => engine.extension(at, id, now)?.map(|value| value.page_count()),
     };
     if let Some(elements) = elements.filter(|&elements| elements > ELEMENTS_MAX) {
-        let summary = [&[kind.tag()][..], &elements.to_le_bytes()].concat();
+        let mut summary = [&[kind.tag()][..], &elements.to_le_bytes()].concat();
+        if let Kind::Extension(id) = kind {
+            summary.extend(engine.extension(at, id, now)?.map(|value| value.head().encoded()).unwrap_or_default());
+        }
         fold_object(digest, at, &Object::String(summary), expires_at);
         return Ok(bytes + elements as usize * ELEMENT_COST_BYTES);
     }

@@ -7,8 +7,9 @@ mod write;
 
 pub use chunks::filter_chunks;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
 use crate::level::Level;
+use crate::storage::extension::NOMINAL_PAGE_BYTES;
 use crate::types::bloom::Filter;
 use crate::types::extension::Extension;
 
@@ -29,8 +30,13 @@ const READ: CommandSpec = CommandSpec {
     complexity: "O(1)",
     ..CommandSpec::BASE
 };
-const WRITE: CommandSpec =
-    CommandSpec { flags: Flags::WRITE.or(Flags::DENYOOM), keys: &[KeySpec::one(1, Access::Insert)], ..READ };
+const WRITE: CommandSpec = CommandSpec {
+    flags: Flags::WRITE.or(Flags::DENYOOM),
+    keys: &[KeySpec::one(1, Access::Insert)],
+    // Each item can create a page.
+    growth: Growth::Estimated(|args| args.len() as u64 * NOMINAL_PAGE_BYTES),
+    ..READ
+};
 
 /// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[

@@ -1,6 +1,7 @@
 //! Reads values as JSON text.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
@@ -10,7 +11,7 @@ use crate::command::context::ReadContext;
 use crate::command::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::storage::StorageError;
-use crate::types::json::limits::REPLY_MAX_BYTES;
+use crate::types::json::limits::{LimitError, REPLY_MAX_BYTES};
 use crate::types::json::path::{Budget, Path, PathError};
 use crate::types::json::{Document, Style, Text, Value};
 
@@ -57,21 +58,32 @@ fn text_at(
     if path.is_legacy() {
         Ok(matches.first().map(|value| style.print(value, max_bytes)).transpose()?)
     } else {
+        if matches.len() > 1 {
+            room_after(&matches, max_bytes)?;
+        }
         Ok(Some(style.print_all(&matches, max_bytes)?))
     }
+}
+
+/// Subtracts the sizes of matches, which can repeat and overlap. That refuses a huge reply much sooner than printing it.
+fn room_after(matches: &[Cow<'_, Value>], room_bytes: usize) -> Result<usize, LimitError> {
+    matches.iter().try_fold(room_bytes, |room, value| room.checked_sub(value.size_bytes())).ok_or(LimitError::Reply)
 }
 
 /// An object with a member for each path. As in Redis, a path with a syntax error is left out.
 fn matches_by_path(root: &Value, paths: &[&[u8]]) -> Result<Value, CommandError> {
     let are_legacy = paths.iter().all(|path| is_legacy(path));
-    let mut budget = Budget::new();
+    let (mut budget, mut room_bytes) = (Budget::new(), REPLY_MAX_BYTES);
     let mut members = Vec::with_capacity(paths.len());
     for path in paths {
         let path = match Path::parse(path) {
             Err(PathError::Syntax { .. }) => continue,
             parsed => parsed?,
         };
-        let mut matches = path.select(root, &mut budget)?.into_iter().map(Cow::into_owned);
+        let mut matches = path.select(root, &mut budget)?;
+        matches.truncate(if are_legacy { 1 } else { usize::MAX });
+        room_bytes = room_after(&matches, room_bytes)?;
+        let mut matches = matches.into_iter().map(Cow::into_owned);
         let value = if are_legacy { matches.next().ok_or(NO_PATH)? } else { Value::Array(matches.collect()) };
         members.push((Text::from(path.text()), value));
     }
@@ -86,18 +98,21 @@ pub(super) fn mget(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
         parsed => Some(parsed?),
     };
     let (mut budget, mut room_bytes) = (Budget::new(), REPLY_MAX_BYTES);
-    let mut texts = Vec::with_capacity(keys.len());
+    // The disk engines would decode a repeated key's document each time.
+    let mut texts = BTreeMap::new();
     for key in keys {
-        let text = match (ctx.extension::<Document>(key), &path) {
-            (Ok(Some(document)), Some(path)) => {
-                text_at(document.root(), path, Style::default(), &mut budget, room_bytes)?
-            }
-            (Ok(_) | Err(StorageError::WrongType), _) => None,
-            (Err(error), _) => return Err(error.into()),
-        };
-        room_bytes -= text.as_ref().map_or(0, Vec::len);
-        texts.push(text.map(Vec::into_boxed_slice));
+        if !texts.contains_key(key) {
+            let text = match (ctx.extension::<Document>(key), &path) {
+                (Ok(Some(document)), Some(path)) => {
+                    text_at(document.root(), path, Style::default(), &mut budget, room_bytes)?
+                }
+                (Ok(_) | Err(StorageError::WrongType), _) => None,
+                (Err(error), _) => return Err(error.into()),
+            };
+            texts.insert(*key, text.map(Vec::into_boxed_slice));
+        }
+        room_bytes = room_bytes.checked_sub(texts[key].as_deref().map_or(0, <[u8]>::len)).ok_or(LimitError::Reply)?;
     }
-    reply_each(reply, texts, |reply, text| reply.bulk(&text));
+    reply_each(reply, keys.iter().map(|key| texts[key].as_deref()), |reply, text| reply.bulk(text));
     Ok(())
 }

@@ -1,10 +1,12 @@
 //! The declarations of the `JSON.*` commands.
 
 use super::{arrays, get, inspect, remove, scalars, set};
-use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, Subcommand};
+use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, Subcommand};
 use crate::level::Level;
 use crate::types::extension::Extension;
 use crate::types::json::Document;
+use crate::types::json::limits::DOCUMENT_MAX_BYTES;
+use crate::types::json::path::Path;
 
 const KEY: Arg = Arg::key("key");
 const PATH: Arg = Arg::string("path");
@@ -13,6 +15,8 @@ const VALUE: Arg = Arg::string("value");
 const CONDITION: Arg = Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")]).optional();
 const PRECISIONS: &[Arg] =
     &[Arg::word("fp16", "FP16"), Arg::word("bf16", "BF16"), Arg::word("fp32", "FP32"), Arg::word("fp64", "FP64")];
+const DEL_ARGS: &[Arg] =
+    &[KEY, Arg::block("target", &[PATH, Arg::word("keepempty", "KEEPEMPTY").optional()]).optional()];
 
 const READ: CommandSpec = CommandSpec {
     since: "8.0.0",
@@ -28,7 +32,19 @@ const READ: CommandSpec = CommandSpec {
 
 const WRITE: CommandSpec = CommandSpec { flags: Flags::WRITE, keys: &[KeySpec::one(1, Access::ReadWrite)], ..READ };
 
-const GROWING_WRITE: CommandSpec = CommandSpec { flags: Flags::WRITE.or(Flags::DENYOOM), ..WRITE };
+const GROWING_WRITE: CommandSpec =
+    CommandSpec { flags: Flags::WRITE.or(Flags::DENYOOM), growth: Growth::Estimated(growth_bytes), ..WRITE };
+
+/// A path with several matches can fill a document. Otherwise a write adds the nodes of its values.
+fn growth_bytes(args: &[&[u8]]) -> u64 {
+    let operands = args.get(2..).unwrap_or_default();
+    // JSON.MSET has a path in each triple.
+    if operands.iter().step_by(3).any(|path| Path::parse(path).is_ok_and(|path| !path.is_static())) {
+        return DOCUMENT_MAX_BYTES as u64;
+    }
+    const NODE_BYTES: u64 = 64;
+    operands.iter().map(|text| memchr::memchr3_iter(b',', b'[', b'{', text).count() as u64 * NODE_BYTES).sum()
+}
 
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
@@ -123,12 +139,14 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "JSON.DEL",
         summary: "Deletes the values at a path.",
+        args: DEL_ARGS,
         handler: Handler::Write(remove::del),
         ..WRITE
     },
     CommandSpec {
         name: "JSON.FORGET",
         summary: "Deletes the values at a path, like JSON.DEL.",
+        args: DEL_ARGS,
         handler: Handler::Write(remove::del),
         ..WRITE
     },

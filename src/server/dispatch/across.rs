@@ -88,7 +88,7 @@ impl Dispatcher<'_> {
         self.release();
         request.batches.push(Routed { position: DRIVER, slot: None }, spec, request.session.db, args);
         request.batches.demand(DRIVER, policy);
-        if spec.growth != Growth::Arguments && self.may_use_up_memory(request.batches, spec, args) {
+        if !matches!(spec.growth, Growth::Arguments) && self.may_use_up_memory(request.batches, spec, args) {
             return Outcome::Submit;
         }
         full(request.batches)

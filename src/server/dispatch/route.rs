@@ -310,7 +310,7 @@ impl Dispatcher<'_> {
         self.begin(request);
         self.release();
         request.batches.push(routed, spec, request.session.db, args);
-        if spec.growth != Growth::Arguments && self.may_use_up_memory(request.batches, spec, args) {
+        if !matches!(spec.growth, Growth::Arguments) && self.may_use_up_memory(request.batches, spec, args) {
             return Outcome::Submit;
         }
         full(request.batches)

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{Access, CommandOutcome, CommandSpec, Flags, Group, Growth, keys_of};
+use crate::command::{Access, CommandOutcome, CommandSpec, Group, Growth, keys_of};
 use crate::level::Level;
 use crate::script::{Abort, Environment, Invocation};
 use crate::shard::events::key_events::{ChangedKeys, changed_keys};
@@ -27,8 +27,6 @@ const STEPS_PER_READ_ELEMENT: u64 = 4;
 const STEPS_PER_STORED_ELEMENT: u64 = 16;
 /// A merge visits all registers, however short the value is.
 const STEPS_PER_HYPERLOGLOG: u64 = 2048;
-/// What a page of an extension type counts as.
-const PAGE_BYTES: u64 = 512;
 
 type Command<'c> = (&'c CommandSpec, Db, &'c [&'c [u8]]);
 
@@ -59,7 +57,7 @@ pub(in crate::shard) struct ScriptGrowth<'s> {
 
 fn copies(spec: &CommandSpec) -> bool {
     // Those that are named unpack a value.
-    spec.growth == Growth::Copy || matches!(spec.name, "RESTORE" | "RESTORE-ASKING" | "PFMERGE")
+    matches!(spec.growth, Growth::Copy) || matches!(spec.name, "RESTORE" | "RESTORE-ASKING" | "PFMERGE")
 }
 
 fn written_keys<'c>((spec, db, args): Command<'c>, databases: u16) -> impl Iterator<Item = (Db, &'c [u8])> {
@@ -83,9 +81,7 @@ impl<'s> ScriptGrowth<'s> {
 
     fn measure_before(&mut self, store: &Store, command @ (spec, db, args): Command<'_>) -> StorageResult<()> {
         self.before = None;
-        // One JSON value can go to many places, and one item of a filter can create a page.
-        let extends = matches!(spec.group, Group::Extension(_)) && spec.flags.has(Flags::DENYOOM);
-        if extends || matches!(spec.growth, Growth::Offset(_)) && spec.growth.bytes(args) > FREE_BYTES {
+        if matches!(spec.growth, Growth::Offset(_) | Growth::Estimated(_)) && spec.growth.bytes(args) > FREE_BYTES {
             self.before = Some(self.written_size(store, command)?);
         } else if copies(spec) && self.measures_work() {
             let before = self.written_size(store, command)?;
@@ -147,7 +143,7 @@ impl<'s> ScriptGrowth<'s> {
     fn extension_bytes(&self, store: &Store, at: Address<'_>, id: ExtensionId) -> StorageResult<u64> {
         match store.engine(at.db, at.key).extension(at, id, self.environment.now) {
             Err(StorageError::WrongType) => Ok(0),
-            found => Ok(found?.map_or(0, |value| value.head().bytes() as u64 + value.page_count() * PAGE_BYTES)),
+            found => Ok(found?.map_or(0, |value| value.nominal_bytes())),
         }
     }
 

@@ -57,7 +57,7 @@ impl Drop for Readable {
 
 #[derive(PartialEq, Eq)]
 enum Missing {
-    Row(Vec<u8>),
+    Rows(Vec<Vec<u8>>),
     FirstOf(RowRange),
 }
 
@@ -80,7 +80,7 @@ impl RowRead {
         let Some(Ok(view)) = files.as_ref().map(|files| files.view()) else { return };
         let mut left = FIRST_ELEMENTS;
         let _ = match &self.missing {
-            Missing::Row(row) => view.get(row, &mut |_| {}),
+            Missing::Rows(rows) => rows.iter().try_for_each(|row| view.get(row, &mut |_| {})),
             Missing::FirstOf(range) => view.walk(&range.start, &range.end, false, &mut |_, _| {
                 left -= 1;
                 Ok(left > 0)
@@ -109,7 +109,12 @@ impl Probe<'_> {
         match self.overlay.get(&row) {
             Some(value) => value.into_iter().for_each(found),
             None if self.view.get_from_memory(&row, &mut found) => {}
-            None => return Err(self.miss(Missing::Row(row))),
+            None => {
+                // The pages of an item do not depend on each other, so one read fetches them all.
+                let mut rows = if let Some(Missing::Rows(rows)) = self.missing.take() { rows } else { Vec::new() };
+                rows.push(row);
+                return Err(self.miss(Missing::Rows(rows)));
+            }
         }
         result.unwrap_or_else(|| Err(io::Error::from(io::ErrorKind::NotFound).into()))
     }

@@ -96,13 +96,8 @@ fn sample(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, visit: &mut dyn FnMut(u
                 .map(|()| zset.len())
         }),
         Kind::Extension(id) => engine.extension(at, id, now)?.map(|value| {
-            // Each page stands for its share of the head.
-            let (pages, head_bytes) = (value.page_count(), value.head().bytes());
-            if pages == 0 {
-                visit(head_bytes);
-            }
-            value.for_each_page(&mut |_, page| visit(page.len() + head_bytes / pages as usize))?;
-            Ok(pages.max(1))
+            visit(value.nominal_bytes() as usize);
+            Ok(1)
         }),
         Kind::Stream => engine.stream(at, now)?.map(|stream| {
             let bytes = |(field, value): &(&[u8], &[u8])| field.len() + value.len();

@@ -146,6 +146,10 @@ impl Scene {
             "SMOVE" => Plan::MoveMember,
             "BLPOP" | "BRPOP" | "LMPOP" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX" | "ZMPOP" | "BZMPOP" => Plan::PopFirst,
             "XREAD" => Direct::by_stream(command).map_or(Plan::Malformed, Plan::Direct),
+            "JSON.MGET" => {
+                let part = |&key| Part::read(db, &[args[0], key, args[args.len() - 1]]);
+                Plan::Direct(Direct { parts: keys.iter().map(part).collect(), join: Join::Values })
+            }
             "XREADGROUP" => Plan::ReadGroup,
             _ => Plan::Whole,
         }
