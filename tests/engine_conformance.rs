@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, reason = "clippy knows that a #[test] is a test, and not its helpers")]
 
+#[path = "engine_conformance/extensions.rs"]
+mod extensions;
 #[path = "engine_conformance/model.rs"]
 mod model;
 #[path = "engine_conformance/stream_formats.rs"]

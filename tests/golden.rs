@@ -1,7 +1,7 @@
 //! Golden scripts: transcripts of commands and replies, run against a store with every engine.
 //!
 //! A line `> COMMAND arguments` is a request and the line after it the reply: `+simple`, `-error`, a number,
-//! `"bulk"`, `nil`, `[array]`, `~[set]`, `{map: value}`. After `>~` the elements of the reply (those of
+//! `"bulk"`, `nil`, `#t`, `[array]`, `~[set]`, `{map: value}`. After `>~` the elements of the reply (those of
 //! the nested array, for scans) are sorted before they are compared, because their order is
 //! the engine's. `#` begins a comment. Directives:
 //!
@@ -77,7 +77,7 @@ impl Text {
             Err(_) => Self::One("nil".to_owned()),
         };
         match kind {
-            "+" | "-" => Self::One(line),
+            "+" | "-" | "#" => Self::One(line),
             ":" | "," => Self::One(rest.to_owned()),
             "_" => Self::One("nil".to_owned()),
             "*" => many("", 1),

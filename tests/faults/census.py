@@ -36,6 +36,8 @@ class Population:
                 (["SADD", f"{name}:set", *pairs, "text"], ["SMISMEMBER", f"{name}:set", *numbers]),
                 (["ZADD", f"{name}:sorted", *pairs], ["ZRANGE", f"{name}:sorted", 0, -1, "WITHSCORES"]),
                 (["XADD", f"{name}:stream", "*", "field", "value"], ["XRANGE", f"{name}:stream", "-", "+"]),
+                (["JSON.SET", f"{name}:json", "$", str(pairs * 8)], ["JSON.GET", f"{name}:json"]),
+                (["BF.MADD", f"{name}:bloom", *numbers], ["BF.MEXISTS", f"{name}:bloom", *numbers]),
                 (["SET", f"{name}:expiring", "value", "EX", 86_400], ["PEXPIRETIME", f"{name}:expiring"]),
             ):
                 writes.append(write)
@@ -130,6 +132,7 @@ class Census:
             ["SADD", f"{name}:set", f"a{member}", f"b{member}"], ["SPOP", f"{name}:set"],
             ["XADD", f"{name}:stream", "MAXLEN", 10, "*", "field", member], ["EVAL", script, 1, f"{name}:script"],
             ["MSET", *(word for number in range(4) for word in (f"churn:spread:{number}", member))],
+            ["JSON.MERGE", f"{name}:json", "$", f'{{"{member:.1f}":{member}}}'], ["BF.ADD", f"{name}:bloom", member],
             ["MULTI"], ["LPUSH", f"{name}:list", member], ["LTRIM", f"{name}:list", 0, 9], ["EXEC"],
         ])  # fmt: skip
         for reply in replies:

@@ -4,7 +4,7 @@ import os
 import time
 
 import pytest
-from harness import info, wait_until
+from harness import ReplyError, info, wait_until
 from recording import Recorder, Terms, check_all, check_histories, two_engines
 
 RELEASED_LEVEL = 4
@@ -28,6 +28,7 @@ VALUES = [
         ("XADD", f"stream:{n}", "*", "field", n),
     )
 ]
+NEW_COMMANDS = [("JSON.SET", "document", "$", "[1]"), ("BF.ADD", "filter", "item")]
 
 pytestmark = pytest.mark.slow
 
@@ -87,9 +88,15 @@ def test_node_by_node(tmp_path, cluster, engine, released):
         restart(first, None)
         assert [level(node) for node in made.nodes] == [RELEASED_LEVEL] * 3
         assert len(set(first.call("LRANGE", "orders", 0, -1))) == 1, "a new build ran an old level's script its own way"
+        assert first.call("MODULE", "LIST") == []
+        for command in NEW_COMMANDS:
+            with pytest.raises(ReplyError, match="feature level"):
+                first.call(*command)
         restart(third, None)
         wait_until("the level rises", lambda: all(level(node) > RELEASED_LEVEL for node in made.nodes))
         work()
+        for command in NEW_COMMANDS:
+            assert first.call(*command)
         # A log with entries of both levels is replayed.
         second.kill()
         second.start()
