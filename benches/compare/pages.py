@@ -145,7 +145,9 @@ def summary_parts(results: Results) -> list[str]:
     text = (
         f'Medians over the commands of {WORKLOAD}. Above 1, kvorum is faster; "Valkey or Redis" is the faster of the two. '
         f"A standalone kvorum has its log on. Peers: {distinct(peer for each in origins for peer in each.peers)}. "
-        f"At least {min(each.rounds for each in origins)} paired rounds on {distinct(each.machine for each in origins)}."
+        f"At least {min(each.rounds for each in origins)} paired rounds on {distinct(each.machine for each in origins)}. "
+        f"A round takes at most about {max(each.seconds for each in origins):g} s per server, and leaves out the "
+        "compactions and snapshots that follow it."
     )
     heads = ["requests per second", "no pipeline", "pipeline of 16", "slower in", "lowest"]
     return [table(heads, lines), paragraph(text)]
@@ -182,8 +184,7 @@ def performance_page(page: str, results: Results) -> str:
     speed = summary_parts(results) + sections("hash", "disk", "cluster-plain", "cluster-aware")
     page = with_block(page, "throughput", speed)
     page = with_block(page, "memory", sections("memory", "memory-10m"))
-    page = with_block(page, "memory-disk", sections("memory-disk"))
-    return with_block(page, "targets", target_parts(results))
+    return with_block(page, "memory-disk", sections("memory-disk"))
 
 
 def readme(page: str, results: Results) -> str:
