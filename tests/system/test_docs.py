@@ -78,18 +78,10 @@ class Reader:
                 pass
             case ["make", target]:
                 self.make(target)
-            case ["export", assignment] if assignment.startswith("KVORUM_NODE="):
-                self.environment["KVORUM_NODE"] = self.address(assignment.partition("=")[2])
             case ["redis-cli", "-p", port, *command]:
                 self.redis_cli(port, command)
             case ["redis-cli", *command]:
                 self.redis_cli("6379", command)
-            case ["kvorum", "server", *flags, "&"]:
-                settings = {name.removeprefix("--"): it for name, it in zip(flags[::2], flags[1::2], strict=True)}
-                self.start(settings.pop("port"), settings.pop("dir"), settings)
-            case ["kvorum", "cluster", *arguments]:
-                assert "KVORUM_NODE" in self.environment, "this would use the default port"
-                self.run(kvorum_binary(), "cluster", *(self.address(it) if ":" in it else it for it in arguments))
             case _:
                 pytest.fail(f"this test cannot run the README's `{line}`")
 
@@ -104,17 +96,9 @@ class Reader:
 
     def start_configured(self, file):
         port = re.search(r"^port = (\d+)", file.read_text(), re.MULTILINE)[1]
-        return self.start(port, file.stem, {"config": file})
-
-    def start(self, port, directory, settings):
-        node = self.server({**settings, "cluster-port": free_port()}, directory=self.directory / directory)
+        node = self.server({"config": file, "cluster-port": free_port()}, directory=self.directory / file.stem)
         self.ports[port] = node.port
         return node
-
-    def address(self, written):
-        host, port = written.split(":")
-        assert host == HOST
-        return f"{HOST}:{self.ports[port]}"
 
     def redis_cli(self, port, command):
         assert not command[0].startswith("-"), "an option could name another server"
