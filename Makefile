@@ -42,11 +42,10 @@ ARGS ?=
 RELEASE := 12815b5
 RELEASE_BIN := $(CACHE)/releases/$(RELEASE)/kvorum
 PYTEST := $(CACHE)/python-tools/bin/pytest
-LANE := $(PYTEST) tests --exitfirst --verbose -o console_output_style=times
-
-step = @scripts/step
-# Names the steps of one `make test`.
-export KVORUM_RUN := $(or $(KVORUM_RUN),$(shell echo $$(date +%s)-$$PPID))
+# Most tests wait more than they compute. tests/scheduling.py decides how many of these workers are busy.
+WORKERS ?= 8
+QUEUE := $(PYTEST) --numprocesses $(WORKERS)
+SYSTEM_TESTS := tests/system tests/test_listed_programs.py
 
 .PHONY: help
 help: ## list the targets
@@ -89,33 +88,24 @@ run-cluster: build ## start a cluster of three nodes on ports 7001 to 7003
 	exec scripts/run-cluster $(KVORUM) $(ARGS)
 
 .PHONY: test
-test: setup ## everything that CI runs
-	$(step) "formatting, clippy, documentation" $(MAKE) lint
-	$(step) "build" cargo build --release --locked --bin kvorum
-	$(step) "tests" $(MAKE) test-rust
-	$(step) "system tests that run alone" $(LANE) -m exclusive
-	@KVORUM_SIDE_BY_SIDE=yes $(MAKE) -j2 test-lane-1 test-lane-2 || scripts/step --failed
-	@scripts/step --summary
+test: setup ## everything that CI runs: builds, lints, Rust tests and system tests, in one queue
+	$(QUEUE) tests -m "not slow" $(ARGS)
 
-# tests/drivers.py says what runs in each lane.
-.PHONY: test-lane-1 test-lane-2
-test-lane-1:
-	$(step) "system tests, lane 1" $(LANE) -m "lane_1 and not slow"
-test-lane-2:
-	$(step) "system tests, lane 2" $(LANE) -m "lane_2 and not slow"
+.PHONY: dev
+dev: setup ## the system tests whose name contains TEST, on an incremental, unoptimised build (TEST=name)
+	@[ -n "$(TEST)" ] || { echo "usage: make dev TEST=name" >&2; exit 2; }
+	env -u CARGO_INCREMENTAL scripts/cargo-tests build --release --locked --bin kvorum
+	KVORUM_BIN=$(CARGO_TARGET_DIR)/tests/release/kvorum $(PYTEST) $(SYSTEM_TESTS) -k "$(TEST)" $(ARGS)
 
 .PHONY: test-rust
-test-rust: ## unit, integration and documentation tests
-	scripts/cargo-tests nextest run --release --locked $(ARGS)
-	scripts/cargo-tests test --release --locked --doc --quiet
+test-rust: ## the Rust tests
+	scripts/cargo-tests nextest run --release --locked --tests $(ARGS)
 
-.PHONY: test-system test-drivers test-slow upgrade release-build
-test-system: setup build ## the tests in tests/system, except the slow ones (ARGS="-k NAME")
-	$(PYTEST) tests/system -m "not slow" $(ARGS)
-test-drivers: setup build ## the test programs listed in tests/drivers.py (ARGS="-k NAME")
-	$(PYTEST) tests/test_drivers.py $(ARGS)
-test-slow: setup build release-build ## the pytest tests that take too long for `make test`
-	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) tests/system -m slow $(ARGS)
+.PHONY: test-system test-slow upgrade release-build
+test-system: setup build ## the system tests, except the slow ones, on the release build (ARGS="-k NAME")
+	$(QUEUE) $(SYSTEM_TESTS) -m "not slow" $(ARGS)
+test-slow: setup build release-build ## the system tests that `make test` leaves out
+	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) $(SYSTEM_TESTS) -m slow $(ARGS)
 upgrade: setup build release-build ## upgrade a loaded cluster node by node from the last release's real binary
 	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) tests/system/test_upgrade.py $(ARGS)
 release-build: setup-build
@@ -137,13 +127,22 @@ test-kubernetes: setup build ## the Helm chart against a real API server, and th
 test-console: setup build ## the web console in headless Chromium; needs chromium and chromedriver
 	$(PYTEST) tests/system/test_console.py tests/system/test_console_browser.py $(ARGS)
 
-.PHONY: lint
-lint: setup ## rustfmt, clippy, documentation, ruff, mypy, shellcheck, dependencies
+# tests/test_build.py runs each of these parts.
+.PHONY: lint lint-format lint-scripts lint-dependencies lint-clippy lint-rustdoc lint-fuzz
+lint: setup lint-format lint-scripts lint-clippy lint-rustdoc lint-fuzz lint-dependencies ## rustfmt, ruff, mypy, shellcheck, clippy, rustdoc, fuzz targets, dependencies
+lint-format:
 	cargo fmt --check
+lint-scripts:
 	scripts/lint-scripts
-	cargo clippy --release --locked --all-targets --quiet -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --release --locked --no-deps --quiet
+lint-dependencies:
 	scripts/check-dependencies
+lint-clippy:
+	cargo clippy --release --locked --all-targets --quiet -- -D warnings
+lint-rustdoc:
+	RUSTDOCFLAGS="-D warnings" cargo doc --release --locked --no-deps --lib --quiet
+# Without debug information, like the server, so that both use the same compiled dependencies.
+lint-fuzz:
+	cargo check --manifest-path fuzz/Cargo.toml --config profile.release.debug=false --release --locked --quiet
 
 .PHONY: redis-tests
 redis-tests: setup build ## Redis's own test suite (ENGINE=hash|lsm|btree|all UNITS="unit/type/string …")

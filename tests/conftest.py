@@ -1,58 +1,121 @@
-"""Puts the tests into the lanes of `make test`, in order. The fixtures for servers are in `system/conftest.py`."""
+"""Sets up the queue, measures each test, and prints the summary. The fixtures for servers are in `system/conftest.py`."""
 
+import json
 import os
+import tempfile
+import time
+from pathlib import Path
 
 import pytest
-from drivers import DRIVERS, LANES, OTHER_TESTS_FOLLOW
+from harness import alone
+from programs import run_program
+from scheduling import Controller, Worker, read_times, write_times
 
+CPU_BEFORE_S = pytest.StashKey[float]()
 SUMMARY = pytest.StashKey[list]()
-LAST_BEGUN = pytest.StashKey[str]()
 
 
-def driver_name(item):
-    return item.callspec.id if item.path.name == "test_drivers.py" else None
+def pytest_addoption(parser):
+    parser.addoption("--record-times", action="store_true", help="write the times of this run to tests/times.txt")
 
 
-@pytest.hookimpl(wrapper=True)
+def pytest_configure(config):
+    if hasattr(config, "workerinput"):
+        config.pluginmanager.register(Worker())
+        return
+    directory = tempfile.TemporaryDirectory(prefix="kvorum-queue-")
+    config.add_cleanup(directory.cleanup)
+    config.pluginmanager.register(Controller(Path(directory.name) / "jobs.json"))
+    config.pluginmanager.register(Report(config))
+
+
 def pytest_collection_modifyitems(items):
-    # Before `-m` selects, so that no test is left out of all lanes.
     for item in items:
-        if not any(item.get_closest_marker(lane) for lane in LANES):
-            item.add_marker("lane_1")
-    result = yield
-    names = [driver.name for driver in DRIVERS]
+        # In a run of selected tests, the first of these waits for the compiler.
+        if "rust_tests" in item.fixturenames:
+            item.add_marker(pytest.mark.timeout(5400), append=False)
 
-    def position(item):
-        name = driver_name(item)
-        return names.index(name) if name else names.index(OTHER_TESTS_FOLLOW) + 0.5
 
-    items.sort(key=position)
-    return result
+def cpu_s():
+    """The CPU time of this process, and of all that it has waited for."""
+    return sum(os.times()[:4])
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    item.stash[CPU_BEFORE_S] = cpu_s()
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item):
-    """Shows progress while `scripts/step` holds a lane's output back, and stops when the other lane has failed."""
-    name = driver_name(item) or item.path.name
-    descriptor = os.environ.get("KVORUM_PROGRESS_FD")
-    if descriptor and item.config.stash.get(LAST_BEGUN, None) != name:
-        item.config.stash[LAST_BEGUN] = name
-        os.write(int(descriptor), f"     begun: {name}\n".encode())
-    result = yield
-    if os.path.exists(os.environ.get("KVORUM_STOP_FILE", "")) and not item.session.testsfailed:
-        # `scripts/step` looks for these words.
-        item.session.shouldstop = "the other lane failed"
-    return result
+def pytest_runtest_makereport(item, call):
+    report = yield
+    # A report takes its attributes along from a worker to the controller.
+    if call.when == "teardown":
+        report.cpu_s = cpu_s() - item.stash.get(CPU_BEFORE_S, cpu_s())
+        report.summary = item.stash.get(SUMMARY, [])
+    return report
+
+
+class Report:
+    """Collects times and summary lines."""
+
+    def __init__(self, config):
+        self.config = config
+        self.begun = time.monotonic()
+        self.times = {}
+        self.not_passed = set()
+        self.lines = []
+
+    def pytest_runtest_logreport(self, report):
+        wall_s, _ = self.times.get(report.nodeid, (0, 0))
+        self.times[report.nodeid] = (wall_s + report.duration, getattr(report, "cpu_s", 0))
+        self.lines += getattr(report, "summary", [])
+        if not report.passed and not hasattr(report, "wasxfail"):
+            self.not_passed.add(report.nodeid)
+        if report.failed:
+            self.config.get_terminal_writer().line(f"\nfailed: {report.nodeid}")
+
+    def pytest_terminal_summary(self, terminalreporter):
+        if self.lines:
+            terminalreporter.section("notes")
+            terminalreporter.line("\n".join(self.lines))
+        if len(self.times) > 1:
+            terminalreporter.section("slowest tests")
+            for name, (wall_s, cpu_s) in sorted(self.times.items(), key=lambda row: row[1], reverse=True)[:10]:
+                terminalreporter.line(f"{wall_s:5.0f} s, CPU {cpu_s:5.0f} s  {name}")
+            total_cpu_s = sum(cpu_s for _, cpu_s in self.times.values())
+            terminalreporter.line(f"{time.monotonic() - self.begun:5.0f} s, CPU {total_cpu_s:5.0f} s  the whole run")
+
+    def pytest_sessionfinish(self):
+        if self.config.option.record_times:
+            option, recorded = self.config.option, read_times()
+            ran_all = not option.keyword and not option.maxfail and self.config.args == ["tests"]
+            kept = {name: times for name, times in recorded.items() if name in self.times or not ran_all}
+            write_times(kept | {name: times for name, times in self.times.items() if name not in self.not_passed})
 
 
 @pytest.fixture
 def summary(request):
     """Lines to print at the end of the run."""
-    return request.config.stash.setdefault(SUMMARY, [])
+    return request.node.stash.setdefault(SUMMARY, [])
 
 
-def pytest_terminal_summary(terminalreporter, config):
-    if lines := config.stash.get(SUMMARY, []):
-        terminalreporter.section("drivers")
-        for line in lines:
-            terminalreporter.line(line)
+@pytest.fixture
+def rust_tests(request, tmp_path_factory):
+    """Builds the Rust tests and the differential client, once for each run. Returns nextest's list of the binaries."""
+    shared = tmp_path_factory.getbasetemp()
+    shared = shared.parent if hasattr(request.config, "workerinput") else shared
+    listing, begun = shared / "rust-tests.json", shared / "rust-tests-begun"
+    with alone("build-tests"):
+        if not begun.exists():
+            begun.touch()
+            run_program("scripts/build-tests", listing, low_priority=True)
+    if not listing.exists():
+        pytest.fail("the Rust tests did not compile", pytrace=False)
+    return listing
+
+
+@pytest.fixture
+def rust_test_binary(rust_tests):
+    """`rust_test_binary(name)` is the path of the program that was built from `tests/NAME.rs`."""
+    return lambda name: json.loads(rust_tests.read_text())["rust-binaries"][f"kvorum::{name}"]["binary-path"]

@@ -112,7 +112,6 @@ def test_a_new_leader_continues_the_archive(cluster, archive):
     assert backup_status(nodes[0])["chain"] == chain
 
 
-@pytest.mark.slow
 def test_another_replica_archives_what_the_leader_lacks(cluster, archive):
     made = cluster(nodes=3, shards=1, settings=archive.settings)
     chain = wait_for_chain(made.nodes[0])
@@ -162,7 +161,6 @@ def test_an_image_right_after_a_restart_fits_the_log(server, archive, engine):
     archive.check_restore(node)
 
 
-@pytest.mark.slow
 @pytest.mark.root
 def test_writes_go_on_when_the_log_cannot_be_held(server, archive, small_disk):
     node = server(archive.settings | QUICK | {"disk-reserve-bytes": "1mb"}, directory=small_disk(32))
@@ -177,7 +175,6 @@ def test_writes_go_on_when_the_log_cannot_be_held(server, archive, small_disk):
     archive.check_restore(node)
 
 
-@pytest.mark.slow
 def test_shards_come_and_go_within_one_chain(cluster, archive):
     made = cluster(nodes=3, shards=2, settings=archive.settings)
     node = made.nodes[0]
@@ -225,7 +222,7 @@ def test_a_failing_image_is_reported_while_other_uploads_succeed(server, archive
     wait_until("the error is gone", lambda: backup_status(node)["state"] == "ok")
 
 
-@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
+@pytest.mark.quiet  # A flush waits only 200 ms for its mark.
 def test_a_flush_is_marked_after_a_start_without_the_storage(server, archive):
     node = server(archive.settings)
     wait_for_chain(node)
@@ -239,7 +236,6 @@ def test_a_flush_is_marked_after_a_start_without_the_storage(server, archive):
     assert node.call("GET", "key") == b"value"
 
 
-@pytest.mark.slow
 def test_a_hung_mount_does_not_use_up_threads(server, archive):
     node = server(archive.settings | QUICK)
     chain = wait_for_chain(node)

@@ -208,7 +208,6 @@ def test_a_gap_is_shown_and_a_new_chain_begins(server, archive):
     assert backup_now(node)["gap"] == 0
 
 
-@pytest.mark.slow
 def test_a_cluster_finishes_a_backup_after_losing_its_coordinator(cluster, archive, tmp_path):
     made = cluster(nodes=3, shards=3, settings=settings(archive))
     wait_ok(made.nodes[0])
@@ -231,7 +230,6 @@ def test_a_cluster_finishes_a_backup_after_losing_its_coordinator(cluster, archi
     wait_until("the missing URL is reported", lambda: "not set" in json.dumps(status(survivor)["backup"]["problems"]))
 
 
-@pytest.mark.slow
 def test_backups_begin_when_the_last_node_is_upgraded(cluster, archive):
     made = cluster(settings=settings(archive), start=False)
     for node in made.nodes:

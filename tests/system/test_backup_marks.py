@@ -39,7 +39,7 @@ def before_flush(archive, source, target):
 
 
 @pytest.mark.parametrize("shape", [1, 4, "cluster"])
-@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
+@pytest.mark.quiet  # A flush waits only 200 ms for its mark.
 def test_mark_has_the_pipeline_before_a_flush_and_nothing_after(request, server, tmp_path, shape):
     archive, target = Archive(tmp_path), server()
     nodes = start(request, shape, {**archive.settings, **RARE})
@@ -57,7 +57,7 @@ def test_mark_has_the_pipeline_before_a_flush_and_nothing_after(request, server,
         assert before_flush(archive, node, target) == expected, flush
 
 
-@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
+@pytest.mark.quiet  # A flush waits only 200 ms for its mark.
 def test_only_flushes_that_may_run_are_labelled(request, tmp_path):
     archive = Archive(tmp_path)
     [node] = start(request, 1, archive.settings)

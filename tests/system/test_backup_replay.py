@@ -41,7 +41,7 @@ def total(node):
     return sum(map(int, node.call("MGET", *ACCOUNTS)))
 
 
-@pytest.mark.parametrize("variant", ["mixed", *(pytest.param(name, marks=pytest.mark.slow) for name in ENGINES)])
+@pytest.mark.parametrize("variant", ["mixed", *ENGINES])
 def test_every_command_is_replayed_to_the_live_digest(archive, restored, servers, tmp_path, variant):
     node = open_server(tmp_path / "source", variant)
     node.settings.update(archive.settings)

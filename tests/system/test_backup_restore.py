@@ -100,7 +100,7 @@ def interrupt(backup, node, after_bytes=1_200_000):
         listener.shutdown(socket.SHUT_RDWR)
 
 
-@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
+@pytest.mark.quiet  # A flush waits only 200 ms for its mark.
 def test_example_of_the_manual(server, tmp_path):
     page = (ROOT / "docs/backup.md").read_text()
     example = re.search(r"^## Example.*?^```console\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[1]
@@ -343,7 +343,7 @@ def test_large_values_and_expiries(server, tmp_path):
     assert 0 < target.call("PEXPIRETIME", "session") - source.call("PEXPIRETIME", "session") < 600_000
 
 
-@pytest.mark.exclusive  # A flush waits only 200 ms for its mark.
+@pytest.mark.quiet  # A flush waits only 200 ms for its mark.
 def test_flushed_cluster_gets_its_data_back(cluster, tmp_path):
     archive = Archive(tmp_path)
     nodes = cluster(3, 4, 3, archive.settings).nodes

@@ -144,7 +144,6 @@ def test_a_repair_waits_for_memory(cluster):
     assert count_keys(made) == keys
 
 
-@pytest.mark.slow
 def test_a_full_cache_is_repaired_and_resharded(cluster):
     made = cluster(
         nodes=4, shards=2, settings={**QUICK_REPAIR, "maxmemory-policy": "allkeys-lru"}
@@ -162,7 +161,6 @@ def test_a_full_cache_is_repaired_and_resharded(cluster):
     assert count_keys(made) > keys // 4
 
 
-@pytest.mark.slow
 def test_a_removal_waits_for_memory_and_its_dry_run_says_so(cluster):
     made = cluster(nodes=4, shards=4)
     keys, watch = fill_memory(made, 32), Watch(made)
@@ -178,7 +176,6 @@ def test_a_removal_waits_for_memory_and_its_dry_run_says_so(cluster):
     assert count_keys(made) == keys
 
 
-@pytest.mark.slow
 def test_a_small_new_node_gets_what_fits(cluster, server):
     made = cluster(shards=4)
     # A node needs this much only once it has joined.
@@ -196,7 +193,6 @@ def test_a_small_new_node_gets_what_fits(cluster, server):
     watch.until("the node has its share", lambda status: replicas_on(status, new) == 3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("policy", "before", "after"),
     [("noeviction", 1, 2), ("allkeys-lru", 1, 2), ("noeviction", 4, 2)],
@@ -212,7 +208,6 @@ def test_a_resharding_finishes_with_less_free_memory_than_it_migrates(
     assert count_keys(made) == keys and made.total("stats", "evicted_keys") == 0
 
 
-@pytest.mark.slow
 def test_a_migration_waits_for_a_follower_without_memory(cluster):
     made = cluster(shards=2)
     keys, watch = fill_memory(made, 20), Watch(made)
@@ -233,7 +228,6 @@ def test_a_migration_waits_for_a_follower_without_memory(cluster):
     assert count_keys(made) == keys
 
 
-@pytest.mark.slow
 def test_more_shards_than_memory_holds_are_not_created(cluster):
     made = cluster()
     limit_memory(made.nodes, free_mib=20)
@@ -243,7 +237,6 @@ def test_more_shards_than_memory_holds_are_not_created(cluster):
 
 
 @pytest.mark.root
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["hash", "lsm"])
 def test_a_resharding_finishes_on_disks_that_are_75_percent_full(
     cluster, small_disk, engine
@@ -258,7 +251,6 @@ def test_a_resharding_finishes_on_disks_that_are_75_percent_full(
 
 
 @pytest.mark.root
-@pytest.mark.slow
 def test_the_last_slot_of_a_shard_is_not_charged_for_its_whole_file(cluster, small_disk):
     made = cluster_on_small_disks(cluster, small_disk, 2, "btree")
     keys = fill(made, 8)
@@ -270,7 +262,6 @@ def test_the_last_slot_of_a_shard_is_not_charged_for_its_whole_file(cluster, sma
 
 
 @pytest.mark.root
-@pytest.mark.slow
 def test_a_resharding_waits_for_disk(cluster, small_disk):
     made = cluster_on_small_disks(cluster, small_disk, 2, "btree")
     # All data of a shard is in one slot, so its migration cannot be split.

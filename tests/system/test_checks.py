@@ -1,17 +1,20 @@
 """The test tools themselves: a skip, a typing mistake or a broken checker is never a pass."""
 
 import os
-import shutil
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from drivers import DRIVERS, RUN_ELSEWHERE, Driver
 from harness import CANNOT_RUN, ROOT, wait_until
+from programs import run_program
 from recording import check_histories
 
-DRIVERS_WITH_ONLY = [
+LEFT_OUT_MAX = 20
+# A developer runs it, to write the replay corpus of a release.
+NOT_TESTS = {"tests/system/corpus.py"}
+PROGRAMS_WITH_ONLY = [
     path
     for path in sorted(ROOT.glob("tests/*/*"))
     if path.is_file() and os.access(path, os.X_OK) and 'add_argument("--only"' in path.read_text()
@@ -20,33 +23,11 @@ DRIVERS_WITH_ONLY = [
 ]
 
 
-@pytest.mark.parametrize("driver", DRIVERS_WITH_ONLY, ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_mistyped_only_is_refused(driver):
-    done = subprocess.run([driver, "--only", "no_such_check"], capture_output=True, text=True, timeout=60)
+@pytest.mark.parametrize("program", PROGRAMS_WITH_ONLY, ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_mistyped_only_is_refused(program):
+    done = subprocess.run([program, "--only", "no_such_check"], capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
     assert "no_such_check" in done.stderr
-
-
-@pytest.mark.parametrize(
-    ("script", "status", "summary"),
-    [
-        ("true", 0, "all steps passed"),
-        (f"echo SKIPPED needs root; exit {CANNOT_RUN}", 0, "did not run:\nSKIPPED needs root"),
-        ("echo '  SKIPPED one of many'", 0, "did not run:\n  SKIPPED one of many"),
-        (f"exit {CANNOT_RUN}", CANNOT_RUN, None),
-        ("echo SKIPPED one; exit 1", 1, None),
-    ],
-)
-def test_step_reports_skips(tmp_path, script, status, summary):
-    def step(*arguments):
-        environment = {"PATH": os.environ["PATH"], "XDG_CACHE_HOME": str(tmp_path), "KVORUM_RUN": "1"}
-        return subprocess.run([ROOT / "scripts/step", *arguments], env=environment, capture_output=True, text=True)
-
-    assert step("name", "sh", "-c", script).returncode == status
-    if summary:
-        printed = step("--summary").stdout
-        assert summary in printed
-        assert ("all steps passed" in printed) == (script == "true")
 
 
 @pytest.mark.parametrize("checker", ["false", "true"])
@@ -64,19 +45,21 @@ def test_every_executable_is_run():
         for path in (ROOT / folder).rglob("*")
         if path.is_file() and os.access(path, os.X_OK) and "node_modules" not in path.parts
     }
-    listed = {driver.command[0] for driver in DRIVERS} - {"make"} | set(RUN_ELSEWHERE)
-    assert executables == listed, "tests/drivers.py must list exactly the executables that exist"
+    tests = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
+    not_run = {name for name in executables if not re.search(f'"{name}[" ]', tests)}
+    assert not not_run - NOT_TESTS, "add these to tests/test_listed_programs.py"
 
 
-def test_each_name_selects_one_driver():
-    for driver in DRIVERS:
-        assert [other.name for other in DRIVERS if driver.name in other.name] == [driver.name]
+def test_few_cases_are_left_out():
+    command = [sys.executable, "-m", "pytest", "tests", "--collect-only", "--quiet", "-m", "slow"]
+    left_out = [line for line in run_program(*command).splitlines() if "::" in line]
+    assert 0 < len(left_out) <= LEFT_OUT_MAX, left_out
 
 
 def outcome_of(script, **options):
-    """The verdict on a driver that is this shell script, and the reason for it."""
+    """The verdict on a program that is this shell script, and the reason for it."""
     try:
-        Driver("lane_1", "fake", ["sh", "-c", script]).run(lambda _: None, **options)
+        run_program("sh", "-c", script, **options)
     except pytest.skip.Exception as skip:
         return "skipped", skip.msg
     except pytest.fail.Exception as failure:
@@ -95,7 +78,7 @@ def outcome_of(script, **options):
         ("kill -KILL $$", "failed", "status -9"),
     ],
 )
-def test_verdict_on_a_driver(script, verdict, reason):
+def test_verdict_on_a_program(script, verdict, reason):
     found, message = outcome_of(script)
     assert found == verdict
     assert reason in message
@@ -107,40 +90,7 @@ def test_time_limit_kills_the_process_group(tmp_path):
     assert "killed after 2 s" in reason
     # A zombie has an empty command line.
     child = Path("/proc", (tmp_path / "pid").read_text().strip(), "cmdline")
-    wait_until("the driver's child ends", lambda: not child.exists() or not child.read_bytes(), 10)
-
-
-def test_failure_stops_both_lanes(tmp_path):
-    for name in ("pytest.ini", "conftest.py", "test_drivers.py"):
-        shutil.copy(ROOT / "tests" / name, tmp_path)
-    scripts = [
-        ("lane_1", f"until [ -e {tmp_path}/begun ]; do sleep 0.1; done; echo lost $((6 * 7)) writes; exit 1"),
-        ("lane_1", f"touch {tmp_path}/too-late"),
-        ("lane_2", f"touch {tmp_path}/begun; until [ -e {tmp_path}/kvorum/steps-1-failed ]; do sleep 0.1; done"),
-        ("lane_2", f"touch {tmp_path}/too-late"),
-    ]
-    fakes = [Driver(lane, f"fake-{at}", ["sh", "-c", script]) for at, (lane, script) in enumerate(scripts)]
-    (tmp_path / "drivers.py").write_text(f"{(ROOT / 'tests/drivers.py').read_text()}\nDRIVERS = {fakes!r}\n")
-    environment = {
-        "PATH": os.environ["PATH"],
-        "PYTHONPATH": str(ROOT / "scripts"),
-        "XDG_CACHE_HOME": str(tmp_path),
-        "KVORUM_RUN": "1",
-        "KVORUM_SIDE_BY_SIDE": "yes",
-    }
-    options = {"cwd": tmp_path, "env": environment, "stdout": subprocess.PIPE, "text": True}
-    step = ROOT / "scripts/step"
-    lanes = [
-        subprocess.Popen([step, lane, sys.executable, "-m", "pytest", ".", "--exitfirst", "-m", lane], **options)
-        for lane in ("lane_1", "lane_2")
-    ]
-    outputs = [lane.communicate(timeout=120)[0] for lane in lanes]
-    assert [lane.returncode for lane in lanes] == [1, 2]
-    assert "begun: fake-2" in outputs[1]
-    assert not (tmp_path / "too-late").exists()
-    summary = subprocess.run([step, "--failed"], **options).stdout
-    assert "lost 42 writes" in summary
-    assert "lane_2" not in summary
+    wait_until("the program's child ends", lambda: not child.exists() or not child.read_bytes(), 10)
 
 
 @pytest.mark.parametrize(("crate", "is_found"), [("itoa", True), ("not-a-dependency", False)])

@@ -84,7 +84,6 @@ def test_libraries_on_a_default_cluster(cluster):
     survive_the_master(made, [redis_py(), node_js()])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("shards", "routing"), [(1, "proxy"), (2, "proxy"), (4, "redirect")])
 def test_libraries_with_replicas_or_redirection(cluster, shards, routing):
     made = filled(cluster, shards)

@@ -126,15 +126,6 @@ def wait_healed(made, node):
     wait_until("all keys are served", lambda: not read_all(node))
 
 
-def case(engine, damage, slow=True):
-    return pytest.param(
-        engine,
-        damage,
-        marks=[pytest.mark.slow] if slow else [],
-        id=f"{engine}-{damage.__name__}",
-    )
-
-
 DAMAGES = [
     ("btree", change_key),
     *((engine, damage) for engine in FILES for damage in (change_value, truncate)),
@@ -173,7 +164,7 @@ def test_truncating_the_file_of_a_running_server_raises_no_signal(server):
 
 @pytest.mark.parametrize(
     ("engine", "damage"),
-    [case(*pair, slow=pair != ("btree", change_value)) for pair in DAMAGES],
+    DAMAGES,
 )
 def test_cluster_heals_a_damaged_node(cluster, engine, damage):
     made = filled_cluster(cluster, engine)
@@ -190,7 +181,6 @@ def test_cluster_heals_a_damaged_node(cluster, engine, damage):
     wait_healed(made, node)
 
 
-@pytest.mark.slow
 def test_write_does_not_spread_a_damaged_row(cluster):
     made = filled_cluster(cluster, "btree")
     node = made.nodes[2]
@@ -201,7 +191,6 @@ def test_write_does_not_spread_a_damaged_row(cluster):
     wait_healed(made, node)
 
 
-@pytest.mark.slow
 def test_copy_does_not_spread_a_damaged_row(cluster):
     small_log = {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
     made = filled_cluster(cluster, "btree", UNSCRUBBED | small_log)
@@ -221,7 +210,6 @@ def test_copy_does_not_spread_a_damaged_row(cluster):
     wait_healed(made, emptied)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["lsm", "btree"])
 def test_scrub_finds_damage_that_no_client_reads(cluster, engine):
     made = filled_cluster(cluster, engine)
@@ -244,7 +232,6 @@ def test_scrub_replaces_a_damaged_snapshot(server):
     assert read_all(node.start()) == []
 
 
-@pytest.mark.slow
 def test_scrub_replaces_damaged_snapshots_of_an_idle_cluster(cluster):
     made = filled_cluster(cluster, "hash")
     for node in made.nodes:
@@ -279,7 +266,7 @@ def diverge(made, node, digit=b"9"):
     made.wait_healthy()
 
 
-@pytest.mark.parametrize("leads", [pytest.param(True, marks=pytest.mark.slow), False])
+@pytest.mark.parametrize("leads", [True, False])
 def test_scrub_rebuilds_the_replica_that_differs(cluster, leads):
     made = filled_cluster(cluster, "hash")
     node = made.nodes[2]
@@ -291,7 +278,6 @@ def test_scrub_rebuilds_the_replica_that_differs(cluster, leads):
     wait_healed(made, node)
 
 
-@pytest.mark.slow
 def test_scrub_only_reports_when_no_majority_agrees(cluster):
     made = filled_cluster(cluster, "hash")
     diverge(made, made.nodes[1], b"8")
@@ -303,7 +289,6 @@ def test_scrub_only_reports_when_no_majority_agrees(cluster):
     assert not any("rebuilding a replica from" in node.log_path.read_text() for node in made.nodes)
 
 
-@pytest.mark.slow
 def test_status_shows_a_damaged_replica_that_cannot_be_rebuilt_yet(cluster):
     made = filled_cluster(cluster, "btree")
     made.nodes[1].stop()
@@ -342,7 +327,6 @@ def churn(node, stop):
             )
 
 
-@pytest.mark.slow
 def test_scrub_reports_no_false_difference(cluster, tmp_path):
     """Three engines, thresholds that differ by node, expiry, migrating slots and a restart."""
     config = tmp_path / "kvorum.toml"
@@ -391,7 +375,6 @@ def run_old_build(node, old=True):
     node.prefix = ["env", "KVORUM_NEWEST_LEVEL=4"] if old else []
 
 
-@pytest.mark.slow
 def test_old_file_gains_checksums_across_crashes(server):
     node = server(engine="btree", settings={"shards": 1}, start=False)
     run_old_build(node)
@@ -418,7 +401,6 @@ def test_old_file_gains_checksums_across_crashes(server):
     assert read_all(node)
 
 
-@pytest.mark.slow
 def test_node_can_go_back_until_the_level_is_in_force(cluster):
     made = cluster(settings={"node-timeout": 2000}, engine="btree", start=False)
     for node in made.nodes:

@@ -57,7 +57,6 @@ def ext4(tmp_path):
 
 
 @pytest.mark.root
-@pytest.mark.slow
 @pytest.mark.parametrize("is_mounted_again", [False, True])
 def test_a_log_is_distrusted_after_its_file_system_was_mounted_again(ext4, cluster, is_mounted_again):
     path, mount_again = ext4

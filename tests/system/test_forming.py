@@ -133,7 +133,6 @@ def test_a_node_that_restarts_on_a_full_disk_says_so(peers, small_disk):
     wait_ready([node])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", range(3))
 @pytest.mark.parametrize("loses_disk", [False, True])
 def test_a_crash_during_creation_is_completed(peers, victim, loses_disk):

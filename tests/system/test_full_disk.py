@@ -87,7 +87,6 @@ def test_deletions_work_on_a_disk_that_another_program_has_filled(small_disk, se
 
 
 @pytest.mark.root
-@pytest.mark.slow
 @pytest.mark.parametrize("fsync", ["everysec", "always"])
 @pytest.mark.parametrize("removal", ["FLUSHALL", "DEL"])
 def test_a_server_that_has_filled_its_disk_recovers(small_disk, server, engine, fsync, removal):
@@ -110,7 +109,6 @@ def test_a_server_that_has_filled_its_disk_recovers(small_disk, server, engine, 
 
 
 @pytest.mark.root
-@pytest.mark.slow
 def test_a_server_starts_on_a_full_disk(small_disk, server, engine):
     disk = small_disk(64)
     node = start_on(disk, server(engine=engine, start=False)).start()
@@ -133,7 +131,6 @@ def cluster_on_small_disks(cluster, small_disk, engine, sizes_mib, settings=None
 
 
 @pytest.mark.root
-@pytest.mark.slow
 def test_cancel_and_deletions_work_when_all_disks_are_full(small_disk, cluster, engine):
     made, disks = cluster_on_small_disks(cluster, small_disk, engine, [96] * 3, {"snapshot-bytes-per-second": "64kb"})
     node = made.nodes[0]
@@ -154,7 +151,6 @@ def test_cancel_and_deletions_work_when_all_disks_are_full(small_disk, cluster, 
 
 
 @pytest.mark.root
-@pytest.mark.slow
 @pytest.mark.parametrize("sizes_mib", [[48, 48, 48], [40, 52, 200]], ids=["equal", "unequal"])
 def test_a_cluster_that_has_filled_its_disks_recovers(small_disk, cluster, engine, sizes_mib):
     made, _ = cluster_on_small_disks(cluster, small_disk, engine, sizes_mib)
@@ -166,7 +162,6 @@ def test_a_cluster_that_has_filled_its_disks_recovers(small_disk, cluster, engin
     wait_until("five megabytes fit again", lambda: len(write(node, range(100), batch=4)) == 100, 45)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["lsm", "btree"])
 @pytest.mark.parametrize("removal", ["FLUSHALL", "DEL"])
 def test_engine_files_shrink_after_a_large_deletion(server, engine, removal):
@@ -199,7 +194,6 @@ def stored_bytes(node):
     return total
 
 
-@pytest.mark.slow
 def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
     nodes = [server({"shards": 1, "snapshot-log-bytes": "16mb"}, engine) for engine in ("hash", "lsm", "btree")]
     kept = []
@@ -216,7 +210,6 @@ def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
         assert node.call("DBSIZE") == len(values)
 
 
-@pytest.mark.slow
 def test_idle_servers_give_back_the_space_of_small_shards_and_overwritten_values(server):
     cases = [*itertools.product(["lsm", "btree"], [(8, None), (1, b"x")], [True]), ("lsm", (8, b"x"), False)]
     nodes = []

@@ -6,7 +6,6 @@ import shutil
 import signal
 from pathlib import Path
 
-import pytest
 from harness import leader_ports, wait_until
 from network import Network, make
 
@@ -61,7 +60,6 @@ def wait_claimed(node, slot, owner):
     wait_until(f"slot {slot} is at {owner.address}", is_claimed)
 
 
-@pytest.mark.slow
 def test_a_lost_hand_over_keeps_the_writes_of_the_next_owner(cluster, tmp_path):
     made = cluster(nodes=3, shards=3, replicas=1, settings=SETTINGS)
     led = wait_until(
@@ -106,7 +104,6 @@ def test_a_lost_hand_over_keeps_the_writes_of_the_next_owner(cluster, tmp_path):
         ) == [b"new"]
 
 
-@pytest.mark.slow
 def test_slots_migrate_across_a_cut_link(cluster):
     # With one replica for each shard, no change of leaders can avoid the cut link.
     made = cluster(nodes=3, shards=3, replicas=1, settings=SETTINGS, start=False)

@@ -37,7 +37,7 @@ def assert_leaders_stay(observer, avoided, groups):
     assert all(term - before[shard] <= 1 for shard, term in terms(observer).items())
 
 
-@pytest.mark.parametrize("group", ["metadata", pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("group", ["metadata", 1])
 def test_a_node_that_accepts_no_connections_stops_leading(cluster, request, group):
     cluster = cluster(nodes=4, shards=4, settings=SETTINGS, start=False)
     network = start_behind_proxies(cluster, request)
@@ -58,7 +58,7 @@ def test_a_node_that_accepts_no_connections_stops_leading(cluster, request, grou
     wait_until("the metadata can change", lambda: others[0].call("CONFIG", "SET", "maxmemory-policy", "volatile-ttl"))
 
 
-@pytest.mark.parametrize("is_watched", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_watched", [False, True])
 def test_leadership_avoids_both_ends_of_a_cut_link(cluster, request, is_watched):
     cluster = cluster(nodes=3, shards=3, settings=SETTINGS, start=False)
     network = start_behind_proxies(cluster, request)
@@ -78,7 +78,6 @@ def test_leadership_avoids_both_ends_of_a_cut_link(cluster, request, is_watched)
         cluster.wait_leaders_at_home()
 
 
-@pytest.mark.slow
 def test_the_status_names_a_node_that_cannot_connect_to_others(cluster, request):
     cluster = cluster(nodes=3, shards=1, settings=SETTINGS, start=False)
     network = start_behind_proxies(cluster, request)
@@ -98,7 +97,7 @@ def write_until_refused(node):
     raise AssertionError("no write was refused")
 
 
-@pytest.mark.parametrize("is_watched", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_watched", [False, True])
 def test_a_leader_whose_engine_is_full_stops_leading(cluster, is_watched):
     cluster = cluster(nodes=3, shards=3, settings=SETTINGS, engine="btree", start=False)
     victim, other, _ = cluster.nodes
@@ -117,7 +116,6 @@ def test_a_leader_whose_engine_is_full_stops_leading(cluster, is_watched):
         assert_leaders_stay(other, [victim], [shard])
 
 
-@pytest.mark.slow
 def test_the_leader_stays_when_all_engines_are_full(cluster):
     nodes = cluster(3, shards=1, settings={**SETTINGS, "btree-map-bytes": "16mb"}, engine="btree")
     asked = nodes.nodes[0]

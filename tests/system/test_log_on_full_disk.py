@@ -1,14 +1,10 @@
 """Runs the Rust test of the write-ahead log that needs a mounted disk."""
 
-import os
-import subprocess
-
 import pytest
-from harness import ROOT
+from programs import run_program
 
 
 @pytest.mark.root
-def test_log_waits_for_room(small_disk):
-    command = [ROOT / "scripts/cargo-tests", "nextest", "run", "--release", "--locked", "--test", "raft_log"]
-    environment = {**os.environ, "KVORUM_SMALL_DISK": str(small_disk(1))}
-    subprocess.run([*command, "--run-ignored=only", "a_full_tmpfs_stalls"], cwd=ROOT, env=environment, check=True)
+def test_log_waits_for_room(rust_test_binary, small_disk):
+    command = [rust_test_binary("raft_log"), "--ignored", "a_full_tmpfs_stalls"]
+    assert " 1 passed;" in run_program(*command, environment={"KVORUM_SMALL_DISK": small_disk(1)})

@@ -11,7 +11,6 @@ def is_resharded(made, shards):
     return status["settled"] and len(status["shards"]) == shards
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flushed", [15, 0], ids=["unrelated", "migrating"])
 def test_a_migration_outlasts_repeated_flushes(cluster, engine, flushed):
     made = cluster(nodes=1, replicas=1, engine=engine, settings={"snapshot-bytes-per-second": "256kb"})
@@ -39,7 +38,6 @@ def test_a_migration_outlasts_repeated_flushes(cluster, engine, flushed):
         assert keeper.pipeline([("GET", key) for key in values]) == list(values.values())
 
 
-@pytest.mark.slow
 def test_a_flush_during_a_migration_reaches_keys_that_were_sent(cluster, engine):
     made = cluster(nodes=1, replicas=1, engine=engine, settings={"snapshot-bytes-per-second": "256kb"})
     node = made.nodes[0]
@@ -54,7 +52,6 @@ def test_a_flush_during_a_migration_reaches_keys_that_were_sent(cluster, engine)
         assert sorted(client.call("KEYS", "*")) == sorted(b"later:%d" % number for number in range(50))
 
 
-@pytest.mark.slow
 def test_a_migration_keeps_lfu_counters(cluster):
     made = cluster(nodes=1, replicas=1, settings={"maxmemory-policy": "allkeys-lfu", "lfu-log-factor": 0, "lfu-decay-time": 0})
     keys = [f"key:{number}" for number in range(20)]

@@ -118,7 +118,7 @@ def grown_from_one(cluster, kind):
     return made, backup
 
 
-@pytest.mark.parametrize("kind", ["volume", pytest.param("files", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["volume", "files"])
 def test_a_copy_from_when_the_node_was_alone_does_not_lead(cluster, kind):
     made, backup = grown_from_one(cluster, kind)
     first = made.nodes[0]
@@ -130,7 +130,6 @@ def test_a_copy_from_when_the_node_was_alone_does_not_lead(cluster, kind):
     assert read(made.nodes[1]) == {b"new"}
 
 
-@pytest.mark.slow
 def test_a_copy_that_served_alone_is_rebuilt_when_the_others_return(cluster):
     made, backup = grown_from_one(cluster, "files")
     first, *others = made.nodes
@@ -145,7 +144,6 @@ def test_a_copy_that_served_alone_is_rebuilt_when_the_others_return(cluster):
     assert_recovered(made, b"new")
 
 
-@pytest.mark.slow
 def test_a_copy_that_served_alone_does_not_win_by_its_term(cluster):
     made, backup = grown_from_one(cluster, "volume")
     first, second, third = made.nodes
@@ -165,7 +163,6 @@ def test_a_copy_that_served_alone_does_not_win_by_its_term(cluster):
     assert_recovered(made, b"new")
 
 
-@pytest.mark.slow
 def test_a_marked_copy_does_not_serve_alone(cluster):
     made, backup = grown_from_one(cluster, "volume")
     first, *others = made.nodes
@@ -190,7 +187,7 @@ def lose_the_second_copy(made, backup):
 
 @pytest.mark.parametrize(
     "evidence",
-    ["files", *(pytest.param(it, marks=pytest.mark.slow) for it in ("peer", "peer-later", "command"))],
+    ["files", "peer", "peer-later", "command"],
 )
 def test_a_restored_voter_does_not_elect_a_stale_leader(three, evidence):
     made = three()
@@ -213,7 +210,6 @@ def test_a_restored_voter_does_not_elect_a_stale_leader(three, evidence):
     assert_recovered(made, b"new")
 
 
-@pytest.mark.slow
 def test_an_operator_can_accept_the_loss_of_the_newest_replica(three):
     made = three()
     _, second, third = made.nodes
@@ -223,7 +219,6 @@ def test_an_operator_can_accept_the_loss_of_the_newest_replica(three):
     assert read(third) == {b"old"}
 
 
-@pytest.mark.slow
 def test_a_snapshot_of_a_running_node_is_rebuilt(three, engine):
     made = three(engine)
     node = made.nodes[1]
@@ -239,7 +234,6 @@ def test_a_snapshot_of_a_running_node_is_rebuilt(three, engine):
     assert_recovered(made, b"new")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restored", [2, 3])
 def test_the_longest_log_wins_when_most_nodes_are_restored(three, restored):
     made = three()
@@ -258,7 +252,6 @@ def test_the_longest_log_wins_when_most_nodes_are_restored(three, restored):
     assert_recovered(made, b"newer")
 
 
-@pytest.mark.slow
 def test_all_nodes_are_restored_at_new_addresses(three):
     made = three()
     for node in made.nodes:
@@ -271,7 +264,6 @@ def test_all_nodes_are_restored_at_new_addresses(three):
     assert_recovered(made, b"old")
 
 
-@pytest.mark.slow
 def test_a_single_node_cluster_serves_from_a_copy(cluster):
     node = cluster(nodes=1, replicas=1).nodes[0]
     write(node, "old")
@@ -284,7 +276,6 @@ def test_a_single_node_cluster_serves_from_a_copy(cluster):
     assert read(node) == {b"old"}
 
 
-@pytest.mark.slow
 def test_restarts_are_not_taken_for_restores(three):
     made = three()
     for round_ in range(2):
@@ -313,7 +304,6 @@ def test_a_clone_of_a_running_node_is_refused(three, server):
     assert_recovered(made, b"new")
 
 
-@pytest.mark.slow
 def test_a_node_that_was_replaced_without_its_volume_joins_again(three):
     made = three(**{"node-timeout": 2000})
     node = made.nodes[2]
@@ -336,7 +326,6 @@ def test_a_node_that_was_replaced_without_its_volume_joins_again(three):
     assert_recovered(made, b"new")
 
 
-@pytest.mark.slow
 def test_a_volume_that_returns_during_the_replacement_keeps_its_place(three):
     made = three(**{"node-timeout": 2000, "snapshot-bytes-per-second": "1mb"})
     first, _, node = made.nodes

@@ -94,7 +94,6 @@ def test_long_keys_have_the_order_that_they_have_in_redis(server):
     assert ours == theirs
 
 
-@pytest.mark.slow
 def test_a_long_list_of_similar_jobs_is_read_before_the_cut_off(server):
     client = server({"script-max-steps": 100_000_000}).client(120)
     client.call("RPUSH", "jobs", *jobs(120_000))
@@ -169,7 +168,6 @@ def peak_growth_bytes(node, clients, requests):
     return node.resident_bytes("VmHWM") - before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("holder", HOLDERS)
 def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
     follower = not_the_leader(cluster())
@@ -182,7 +180,6 @@ def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
     assert 0 < peak_growth_bytes(follower, clients, [request] * len(clients)) < 250 * MIB
 
 
-@pytest.mark.slow
 def test_logged_scripts_of_many_shards_share_the_bound(cluster):
     [node] = cluster(nodes=1, shards=12, replicas=1, settings={"busy-reply-threshold": 0}).nodes
     script = HOLDERS["heap"] + " redis.call('set', KEYS[1], tostring({}))" + BUSY_FOR_A_WHILE
@@ -294,7 +291,6 @@ def test_lack_of_address_space_is_named_and_is_not_damage(server):
     assert node.start().call("GET", "runs") == b"3"
 
 
-@pytest.mark.slow
 def test_the_client_of_a_script_that_is_cut_off_hears_why(cluster):
     node = cluster(settings={"script-max-steps": 100_000_000}).nodes[0]
     script = "redis.call('incr', KEYS[1]) local s = ('x'):rep(3e7) while s <= s do end"

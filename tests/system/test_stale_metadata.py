@@ -2,7 +2,6 @@
 
 import time
 
-import pytest
 from clusters import identity, keys_by_leader, status, wait_healthy
 from harness import ReplyError, info, wait_until
 
@@ -47,7 +46,6 @@ def fill_shard_of(cluster, node, count, value):
     return keys
 
 
-@pytest.mark.slow
 def test_a_restarted_node_does_not_evict_by_a_replaced_policy(cluster):
     cluster = cluster(nodes=3, shards=3, replicas=1)
     node, *others = cluster.nodes
@@ -71,7 +69,6 @@ def test_a_restarted_node_does_not_evict_by_a_replaced_policy(cluster):
     wait_until("it evicts by a current policy", lambda: node.call("EXISTS", *keys) < len(keys))
 
 
-@pytest.mark.slow
 def test_a_restarted_node_does_not_undo_an_engine_change(cluster):
     cluster = cluster(nodes=3, shards=3, replicas=1, engine="hash")
     node = cluster.nodes[0]

@@ -31,7 +31,6 @@ def test_a_node_over_maxmemory_and_a_migration_that_keeps_failing(cluster):
     wait_healthy(node)
 
 
-@pytest.mark.slow
 def test_slots_that_were_given_and_not_taken(cluster, request):
     cluster = cluster(nodes=3, shards=2, replicas=1, settings=SETTINGS, start=False)
     network = start_behind_proxies(cluster, request)
@@ -52,7 +51,6 @@ def test_slots_that_were_given_and_not_taken(cluster, request):
     wait_healthy(third)
 
 
-@pytest.mark.slow
 def test_a_replaced_node_that_returns_with_its_old_volume(cluster, tmp_path):
     cluster = cluster(nodes=3, shards=1, settings=SETTINGS)
     asked, _, victim = cluster.nodes
@@ -72,7 +70,6 @@ def test_a_replaced_node_that_returns_with_its_old_volume(cluster, tmp_path):
     wait_for_problem(asked, victim.address, "removed or replaced", "empty its directory")
 
 
-@pytest.mark.slow
 def test_two_processes_of_one_node(cluster, request, server, tmp_path):
     cluster = cluster(nodes=3, shards=1, settings={"node-timeout": 60_000}, start=False)
     network = start_behind_proxies(cluster, request)
@@ -90,7 +87,6 @@ def test_two_processes_of_one_node(cluster, request, server, tmp_path):
     wait_until("the line goes", lambda: "two processes" not in str(problems(asked)))
 
 
-@pytest.mark.slow
 def test_a_shard_with_fewer_voters_than_there_are_nodes_for(cluster, server):
     cluster = cluster(nodes=1, shards=1, replicas=3, settings=SETTINGS)
     (first,) = cluster.nodes

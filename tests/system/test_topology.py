@@ -216,7 +216,6 @@ def test_failover_fails_as_in_redis(server):
         assert list(map(str, ours.pipeline(commands))) == list(map(str, theirs.pipeline(commands)))
 
 
-@pytest.mark.slow
 def test_no_slot_has_several_owners(cluster):
     made = cluster(shards=4)
     made.wait_leaders_at_home()

@@ -1,0 +1,44 @@
+"""The builds, the lints and the Rust tests, as entries of the queue.
+
+cargo locks its build directory, so the marks put its commands in a row: the server, the Rust tests, the lints.
+"""
+
+import re
+
+import pytest
+from programs import run_program
+
+# At low priority, a command may get little of the CPU for most of a run.
+pytestmark = pytest.mark.timeout(5400)
+
+
+@pytest.mark.builds("server")
+@pytest.mark.needs
+def test_server_compiles():
+    run_program("make", "build")
+
+
+@pytest.mark.builds("rust_tests")
+@pytest.mark.low_priority
+def test_rust_tests_compile(rust_test_binary):
+    assert rust_test_binary("golden")
+
+
+def test_rust_tests_pass(rust_tests, summary):
+    # Given the binaries, nextest does not wait for cargo's lock.
+    output = run_program("cargo", "nextest", "run", "--binaries-metadata", rust_tests)
+    summary += [f"Rust tests: {line}" for line in re.findall(r"Summary \[.*\] (.*)", output)]
+
+
+@pytest.mark.low_priority
+@pytest.mark.needs
+@pytest.mark.parametrize("target", ["lint-format", "lint-scripts", "lint-dependencies"])
+def test_lint(target, summary):
+    output = run_program("make", target, low_priority=True)
+    summary += re.findall(r"(?m)^(?:NOTE|advisories):.*", output)
+
+
+@pytest.mark.low_priority
+@pytest.mark.needs("server", "rust_tests")
+def test_lint_with_the_compiler():
+    run_program("make", "--keep-going", "lint-clippy", "lint-rustdoc", "lint-fuzz", low_priority=True)
