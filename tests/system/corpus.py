@@ -6,6 +6,8 @@
 Each directory has a snapshot, and a log of random commands and scripts behind it. Random commands overwrite each
 other's results, so the final digest alone would miss most differences. Therefore a script follows each command, and
 appends a hash of the reply or of the touched keys to a list, the *trace*. A test names the first entry that differs.
+
+The variant "shards" also has transactions across shards, and a backup archive with the state at each of its marks.
 """
 
 import io
@@ -17,12 +19,16 @@ import tempfile
 from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("scripts", "tests/robustness")]
-from arguments import LIBRARY, SCRIPTS, TYPES, Requests, text
-from harness import ENGINES, ROOT, ReplyError, Server, free_port, info
+import arguments
+from arguments import LIBRARY, PREFIXES, SCRIPTS, text
+from harness import ENGINES, ROOT, Disconnected, ReplyError, Server, free_port, info, wait_until
 
 FIXTURES = ROOT / "tests/fixtures"
-# "mixed" has a keyspace in each engine, and so log records that move values between engines.
-VARIANTS = (*ENGINES, "mixed")
+# "mixed" and "shards" have a keyspace in each engine, and so log records that move values between engines.
+VARIANTS = (*ENGINES, "mixed", "shards")
+# Types by the prefix of their commands.
+EXTENSIONS = {"json": "json", "bf": "bloom"}
+TYPES = (*arguments.TYPES, *EXTENSIONS.values())
 # No random request names this database.
 TRACE_DB = 15
 ROUNDS = 6
@@ -41,6 +47,17 @@ LEFT_OUT = ("migrate", "flushall", "function|", "script|")
 # A script that calls these gets an error, which is traced like any reply.
 REFUSED_IN_SCRIPTS = ("blmpop", "bzmpop", "lolwut")
 NEED_BTREE = ("keycount", "keyrange")
+DOCUMENT = {"a": [1, 2.5, "x", [True], {"a": None}], "b": {"a": 7, "t": False}, "n": 0.1, "s": "\u00e9\n", "t": True}
+JSON_PATHS = (
+    "$", ".", "$.a", ".a", "$.b", ".n", "$.s", "$.t", "$.new", "$..a", "$..*", "$.*", "$.a[-1]", "$.a[0:4:2]",
+    "$['n','s']", "$.a[?(@ > 1)]", '$..[?(@ =~ "^[x\u00e9]")]', "$[",
+)  # fmt: skip
+JSON_VALUES = ("1", "-2.5", "1e308", str(2**64 - 1), '"x"', "null", "true", "[0.1,3]", '{"a":null,"c":[]}', "{")
+# Enough keys to be on every shard and in every engine.
+ACCOUNTS, LOCKED, PREPARED = (
+    [f"{engine}.{name}:{number}" for engine in ENGINES for number in range(4)] for name in ("account", "locked", "prepared")
+)
+YEAR_9999_MS = 253_370_764_800_000
 
 PRELUDE = f"""
 local function flat(value)
@@ -49,10 +66,10 @@ local function flat(value)
   for key, item in pairs(value) do parts[#parts + 1] = flat(key) .. '=' .. flat(item) end
   return '{{' .. table.concat(parts, ',') .. '}}'
 end
-local function trace(label, value)
+local function trace(label, value, list)
   local entry = label .. ' ' .. redis.sha1hex(flat(value)):sub(1, 8)
   redis.call('select', {TRACE_DB})
-  redis.call('rpush', 'trace', entry)
+  redis.call('rpush', list or 'trace', entry)
 end
 """
 CALL = f"""{PRELUDE}
@@ -63,7 +80,7 @@ return (type(reply) == 'table' and reply.err) and 0 or 1"""
 OBSERVE = f"""{PRELUDE}
 local seen = {{}}
 for i, key in ipairs(KEYS) do seen[i] = {{redis.call('dump', key), redis.call('pexpiretime', key)}} end
-trace(ARGV[1], seen)"""
+trace(ARGV[1], seen, ARGV[2])"""
 # Lua's own behaviour: hashing, addresses, the collector, libraries, and where the budgets end a script.
 PROGRAMS = {
     "flushall": f"""redis.call('select', {TRACE_DB}) local kept = redis.call('dump', 'trace')
@@ -96,19 +113,62 @@ PROGRAMS = {
 def open_server(directory, variant):
     """A server with the corpus's settings, not yet started."""
     settings = dict(SETTINGS)
-    if variant == "mixed":
+    if variant == "shards":
+        settings["shards"] = 4
+    if variant not in ENGINES:
         settings["config"] = directory.with_suffix(".toml")
-        rule = '[[keyspace]]\nname = "{0}"\ndatabase = 0\nprefix = "{0}."\nengine = "{0}"\n'
-        settings["config"].write_text("".join(map(rule.format, ENGINES)))
-    return Server("kvorum", directory, settings, "hash" if variant == "mixed" else variant)
+        database = "database = 0\n" if variant == "mixed" else ""
+        rule = '[[keyspace]]\nname = "{0}"\n{1}prefix = "{0}."\nengine = "{0}"\n'
+        settings["config"].write_text("".join(rule.format(engine, database) for engine in ENGINES))
+    return Server("kvorum", directory, settings, variant if variant in ENGINES else "hash")
 
 
 def state(server):
-    """What a replay has to reproduce."""
+    """What a replay has to reproduce, once no transaction is open."""
     with server.client(120) as client:
+        wait_until("open transactions are settled", lambda: info(client)["cross_shard_locked_slots"] == "0")
         client.call("SELECT", TRACE_DB)
-        trace = [entry.decode(errors="replace") for entry in client.call("LRANGE", "trace", 0, -1)]
+        lists = client.pipeline([("LRANGE", key, 0, -1) for key in sorted(client.call("KEYS", "*"))])
+        trace = [entry.decode(errors="replace") for entries in lists for entry in entries]
         return {"digest": text(client.call("DEBUG", "DIGEST")), "trace": trace}
+
+
+class Requests(arguments.Requests):
+    """Also makes valid requests for JSON documents and Bloom filters."""
+
+    # A reply of BF.SCANDUMP.
+    chunk = (1, b"")
+
+    def key(self, group=""):
+        if group in EXTENSIONS.values() and self.chance.random() < 0.9:
+            return f"{self.chance.choice(PREFIXES)}{group}{self.chance.randrange(2)}"
+        # Commands for keys of any type meet these types too.
+        if group == "generic" and self.chance.random() < 0.2:
+            return self.key(self.chance.choice(list(EXTENSIONS.values())))
+        return super().key(group)
+
+    def fill(self, kind):
+        if kind not in EXTENSIONS.values():
+            return super().fill(kind)
+        key, items = self.key(kind), range(self.chance.choice((1, 4, 40)))
+        if kind == "json":
+            command = ("JSON.SET", key, "$", json.dumps(DOCUMENT | {f"m{item}": item for item in items}))
+        else:
+            command = ("BF.INSERT", key, "CAPACITY", 10, "ITEMS", *items)
+        return [("DEL", key), command, ("DUMP", key)]
+
+    def value(self, name, kind, group, repeats):
+        usual = {
+            ("json", "path"): JSON_PATHS,
+            ("json", "value"): JSON_VALUES,
+            ("bloom", "error"): (0.5, 0.01, 1e-9),
+            ("bloom", "error_rate"): (0.5, 0.01, 1e-9),
+            ("bloom", "iterator"): (0, self.chunk[0]),
+            ("bloom", "data"): self.chunk[1:],
+        }.get((group, name))
+        if usual and self.chance.random() < 0.9:
+            return self.chance.choice(usual)
+        return super().value(name, kind, group, repeats)
 
 
 class Writer:
@@ -120,6 +180,8 @@ class Writer:
         self.docs, self.flags = {}, {}
         for name, docs in client.call("COMMAND", "DOCS").items():
             self.docs.update((text(name), own) for name, own in docs.get(b"subcommands", {name: docs}).items())
+        for name, docs in self.docs.items():
+            docs[b"group"] = EXTENSIONS.get(name.partition(".")[0], docs[b"group"])
         for row in client.call("COMMAND"):
             self.flags.update((text(own[0]), set(map(text, own[2]))) for own in row[9] or [row])
         # OBJECT and MEMORY describe one replica, so no logged script may call them.
@@ -133,7 +195,10 @@ class Writer:
             client.call("SCRIPT", "LOAD", script)
 
     def fill(self, kind):
-        dumped = self.client.pipeline(self.requests.fill(kind))[-1]
+        commands = self.requests.fill(kind)
+        dumped = self.client.pipeline(commands)[-1]
+        if kind == "bloom":
+            self.requests.chunk = self.client.call("BF.SCANDUMP", commands[-1][1], 0)
         if isinstance(dumped, bytes):
             self.requests.payloads = [*self.requests.payloads[-9:], dumped]
 
@@ -151,8 +216,11 @@ class Writer:
         else:
             succeeded = not isinstance(self.client.pipeline([request])[0], ReplyError)
         if "readonly" not in self.flags[name]:
-            self.client.pipeline([("EVAL", OBSERVE, len(keys), *keys, f"keys after {name}")])
+            self.observe(keys, f"keys after {name}")
         return succeeded
+
+    def observe(self, keys, label):
+        self.client.pipeline([("EVAL", OBSERVE, len(keys), *keys, label)])
 
     def cases(self):
         """Each write by itself, and each command that a script may call."""
@@ -203,6 +271,58 @@ class Writer:
                     self.client.call("HPERSIST", key, "FIELDS", len(fields), *fields)
 
 
+class ShardWriter(Writer):
+    """Sends requests to a server with several shards."""
+
+    def observe(self, keys, label):
+        """A script across shards logs its writes, so a replay would not compute its hash. Each key therefore has its
+        own trace, in its slot and engine."""
+        for key in keys:
+            if key and not set(b"{}") & set(key):
+                self.client.pipeline([("EVAL", OBSERVE, 1, key, label, b"%b{%b}" % (key, key))])
+
+    def transactions(self):
+        """Commits in each way that the driver has, and aborts after a changed watch and at a limit."""
+        client, first, last = self.client, ACCOUNTS[0], ACCOUNTS[-1]
+        documents, filters = ([f"{key}:{kind}" for key in ACCOUNTS] for kind in EXTENSIONS.values())
+        client.call(*mset(ACCOUNTS, 100))
+        client.call("PEXPIREAT", first, YEAR_9999_MS)
+        client.call("JSON.MSET", *(word for key in documents for word in (key, "$", json.dumps(DOCUMENT))))
+        writes = [("JSON.NUMINCRBY", key, "$.n", 0.2) for key in documents] + [("BF.ADD", key, key) for key in filters]
+        assert client.pipeline([("WATCH", *ACCOUNTS), ("MULTI",), *writes, ("EXEC",)])[-1][-1] == 1
+        client.call("COPY", filters[0], filters[-1], "REPLACE")
+        # The undeclared keys undo the first run of the script.
+        client.call("EVAL", "for _, key in ipairs(ARGV) do redis.call('incr', key) end", 1, first, *ACCOUNTS)
+        watched = [("WATCH", *ACCOUNTS), ("INCR", last), ("MULTI",), mset(ACCOUNTS, 0), ("EXEC",)]
+        assert client.pipeline(watched)[-1] is None
+        too_large = "for i = 1, 99 do redis.call('set', KEYS[1 + i % #KEYS], ('x'):rep(100)) end"
+        limit = ("CONFIG", "SET", "cross-shard-max-bytes")
+        replies = client.pipeline([(*limit, "1kb"), ("EVAL", too_large, len(ACCOUNTS), *ACCOUNTS), (*limit, "32mb")])
+        assert "cross-shard-max-bytes" in str(replies[1]), replies
+        assert client.call("MGET", *ACCOUNTS) == [b"101"] * (len(ACCOUNTS) - 1) + [b"102"]
+        self.observe([key.encode() for key in ACCOUNTS + documents + filters], "keys after transactions")
+        counters = info(client)
+        assert all(int(counters[f"cross_shard_{name}"]) for name in ("direct", "locked", "aborts", "undone_scripts"))
+
+
+def mset(keys, value):
+    return ("MSET", *(word for key in keys for word in (key, value)))
+
+
+def keep_shards(directory):
+    """Copies the shards' files. Returns a function that puts them back, so that a replay skips no later entry."""
+    kept = directory.with_suffix(".shards")
+    for shard in directory.glob("shard-*"):
+        shutil.copytree(shard, kept / shard.name)
+
+    def put_back():
+        for shard in kept.iterdir():
+            shutil.rmtree(directory / shard.name)
+            shutil.move(shard, directory / shard.name)
+
+    return put_back
+
+
 def write(directory, variant):
     """Fills a data directory. Returns the feature level and the state."""
     server, requests = open_server(directory, variant), Requests(f"corpus {variant}", free_port())
@@ -210,8 +330,7 @@ def write(directory, variant):
         Writer(client, requests).rounds(1)
         client.call("DEBUG", "RELOAD")
         assert server.stop() == 0
-    # The engines' files are kept as they are now, so that a replay skips no later entry.
-    shutil.copytree(directory / "shard-1", directory.with_suffix(".shard"))
+    put_back = keep_shards(directory)
     with server, server.client(120) as client:
         writer = Writer(client, requests)
         writer.rounds(1)
@@ -222,40 +341,118 @@ def write(directory, variant):
         writer.programs()
         writer.persist()
         level, expected = info(client)["feature_level"], state(server)
-    shutil.rmtree(directory / "shard-1")
-    shutil.move(directory.with_suffix(".shard"), directory / "shard-1")
+    put_back()
     return level, expected
+
+
+def crash(server, fail_point, *request):
+    """Has the server kill itself in the middle of a request."""
+    server.call("DEBUG", "FAIL", fail_point, "KILL")
+    try:
+        raise AssertionError(f"{fail_point} was not reached: {server.call(*request)}")
+    except Disconnected:
+        server.process.wait()
+
+
+def write_shards(directory):
+    """Fills a data directory, and an archive beside it. Both end with one locked and one prepared transaction."""
+    server, requests = open_server(directory, "shards"), Requests("corpus shards", free_port())
+    (archive := directory.with_name("archive")).mkdir()
+    # With these limits only named marks are taken, and no open transaction is settled.
+    server.settings |= {"backup-url": archive.as_uri(), "backup-mark-interval-ms": 60_000, "cross-shard-max-ms": 600_000}
+    marks = {}
+
+    def full_backup_id():
+        status = server.call("BACKUP", "STATUS")
+        return int(status[status.index(b"last_full_id") + 1])
+
+    def mark(name):
+        wait_until("the mark is restorable", lambda: server.call("BACKUP", "MARK", name, timeout_s=60))
+
+    with server, server.client(120) as client:
+        first_backup = wait_until("the first full backup is complete", full_backup_id)
+        client.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read")
+        writer = ShardWriter(client, requests)
+        writer.rounds(1)
+        writer.persist()
+        marks["log"] = state(server)
+        mark("log")
+        client.call("BACKUP", "NOW")
+        wait_until("the second full backup is complete", lambda: full_backup_id() != first_backup)
+        client.call("DEBUG", "RELOAD")
+        assert server.stop() == 0
+    put_back = keep_shards(directory)
+    with server, server.client(120) as client:
+        writer = ShardWriter(client, requests)
+        writer.rounds(2)
+        writer.persist()
+        client.call("SELECT", 0)
+        writer.transactions()
+        level, marks["image"] = info(client)["feature_level"], state(server)
+        mark("image")
+        script = "for _, key in ipairs(KEYS) do redis.call('set', key, 1) end"
+        # Syncs the locks, which a transaction does not wait for otherwise.
+        client.call("CONFIG", "SET", "appendfsync", "always")
+        crash(server, "driver-tried", "EVAL", script, len(LOCKED), *LOCKED)
+    with server, server.client(120) as client:
+        # One shard refuses to prepare, so the others abort what they have prepared.
+        assert str(client.pipeline([mset([LOCKED[0], *ACCOUNTS], 0)])[0]).startswith("TRYAGAIN")
+        crash(server, "driver-all-prepared", *mset(PREPARED, 1))
+    with server, server.client(120) as client:
+        mark("unsettled")
+        assert int(info(client)["cross_shard_locked_slots"]) == len(LOCKED + PREPARED)
+    # The expected state is what the release settles on with its newest files, without a replay of the whole log.
+    with open_server(shutil.copytree(directory, directory.with_name("settled")), "shards") as settled:
+        marks["unsettled"] = state(settled)
+        assert settled.call("MGET", *LOCKED, *PREPARED) == [None] * len(LOCKED) + [b"1"] * len(PREPARED)
+        assert marks["unsettled"]["trace"] == marks["image"]["trace"]
+    put_back()
+    return level, {**marks["unsettled"], "marks": marks}
 
 
 def pack(directory, expected, path):
     def anonymous(member):
+        """Leaves out diagnostics and what identifies the machine."""
         name = Path(member.name).name
-        is_diagnostic = name in ("server.log", "BOOT", "dump.rdb") or name.startswith("LOG")
-        return None if is_diagnostic else member.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
+        is_left_out = name in ("server.log", "BOOT", "MOUNT", "clock", "dump.rdb") or name.startswith("LOG")
+        return None if is_left_out else member.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
 
     with tarfile.open(path, "w:xz", preset=9) as archive:
         archive.add(directory, "data", filter=anonymous)
+        if "marks" in expected:
+            archive.add(directory.with_name("archive"), "archive", filter=anonymous)
         member, content = tarfile.TarInfo("expected.json"), json.dumps(expected).encode()
         member.size = len(content)
         archive.addfile(member, io.BytesIO(content))
 
 
-def replay(path, directory):
-    """Replays a corpus with the build under test. Returns the state and the expected one."""
+def fixture(level, variant):
+    return FIXTURES / f"corpus-level{level}-{variant}.tar.xz"
+
+
+def unpack(path, directory):
+    """Returns the expected state."""
     shutil.unpack_archive(path, directory)
-    with open_server(directory / "data", path.name.split(".")[0].rsplit("-", 1)[1]) as server:
-        return state(server), json.loads((directory / "expected.json").read_text())
+    return json.loads((directory / "expected.json").read_text())
+
+
+def replay(directory, variant):
+    """The state to which the build under test replays an unpacked corpus."""
+    with open_server(directory / "data", variant) as server:
+        return state(server)
 
 
 def main():
     for variant in sys.argv[1:] or VARIANTS:
         with tempfile.TemporaryDirectory(prefix="kvorum-corpus-") as work:
-            level, expected = write(Path(work) / "written", variant)
-            path = FIXTURES / f"corpus-level{level}-{variant}.tar.xz"
-            if path.exists():
+            written, replayed, packed = (Path(work) / name for name in ("written", "replayed", "corpus.tar.xz"))
+            level, expected = write_shards(written) if variant == "shards" else write(written, variant)
+            if (path := fixture(level, variant)).exists():
                 raise SystemExit(f"{path} exists; the corpus of a release is never replaced")
-            pack(Path(work) / "written", expected, path)
-            assert replay(path, Path(work) / "replayed")[0] == expected, f"the build that wrote {path} replays it wrongly"
+            pack(written, expected, packed)
+            unpack(packed, replayed)
+            assert replay(replayed, variant).items() <= expected.items(), f"the build replays its own {variant} wrongly"
+            shutil.move(packed, path)
             print(f"{path.name}: {len(expected['trace'])} traced results, {path.stat().st_size // 1024} KiB")
 
 

@@ -1,12 +1,13 @@
-"""Every build replays the logs of earlier releases as those releases executed them. `corpus.py` wrote them."""
-
-import json
-import shutil
+"""Every build replays the logs and restores the backups of earlier releases. `corpus.py` wrote them."""
 
 import pytest
-from corpus import FIXTURES, VARIANTS, open_server, replay, state
+from backups import kvorum
+from corpus import ACCOUNTS, SETTINGS, VARIANTS, YEAR_9999_MS, fixture, open_server, replay, state, unpack
+from harness import ENGINES
 
-RELEASED_LEVELS = (4,)
+# The variants that each released level has.
+CORPORA = {4: (*ENGINES, "mixed"), 5: VARIANTS}
+ARCHIVED_LEVELS = [level for level, variants in CORPORA.items() if "shards" in variants]
 
 
 def assert_same_state(found, expected):
@@ -16,15 +17,33 @@ def assert_same_state(found, expected):
     assert found["digest"] == expected["digest"], "the digest differs"
 
 
-@pytest.mark.parametrize("variant", VARIANTS)
-@pytest.mark.parametrize("level", RELEASED_LEVELS)
+@pytest.mark.parametrize(("level", "variant"), [(level, variant) for level in CORPORA for variant in CORPORA[level]])
 def test_replay_gives_the_released_state(tmp_path, level, variant):
-    assert_same_state(*replay(FIXTURES / f"corpus-level{level}-{variant}.tar.xz", tmp_path))
+    expected = unpack(fixture(level, variant), tmp_path)
+    assert_same_state(replay(tmp_path, variant), expected)
+
+
+@pytest.mark.parametrize(("mark", "target_engine"), [("log", "btree"), ("image", "lsm"), ("unsettled", "hash")])
+@pytest.mark.parametrize("level", ARCHIVED_LEVELS)
+def test_restore_gives_the_released_state(tmp_path, server, level, mark, target_engine):
+    expected, target = unpack(fixture(level, "shards"), tmp_path), server(SETTINGS, target_engine)
+    kvorum("restore", (tmp_path / "archive").as_uri(), "--mark", mark, "--node", target.address, "--work-dir", tmp_path)
+    assert_same_state(state(target), expected["marks"][mark])
+    assert target.call("FCALL", "call", 0, "ECHO", "library") == b"library"
+    if mark == "log":
+        assert target.call("AUTH", "reader", "secret") == "OK"
+    else:
+        assert target.call("PEXPIRETIME", ACCOUNTS[0]) == YEAR_9999_MS
+
+
+@pytest.mark.parametrize("level", ARCHIVED_LEVELS)
+def test_a_released_archive_verifies(tmp_path, level):
+    unpack(fixture(level, "shards"), tmp_path)
+    assert "images match" in kvorum("backup", "verify", (tmp_path / "archive").as_uri(), "--replay", "--work-dir", tmp_path)
 
 
 def test_a_replay_that_differs_is_noticed(tmp_path):
-    shutil.unpack_archive(FIXTURES / f"corpus-level{RELEASED_LEVELS[0]}-hash.tar.xz", tmp_path)
-    expected = json.loads((tmp_path / "expected.json").read_text())
+    expected = unpack(fixture(4, "hash"), tmp_path)
     with open_server(tmp_path / "data", "hash") as server:
         found = state(server)
         server.call("SET", "not in the corpus", 1)
