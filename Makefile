@@ -38,9 +38,10 @@ PORT ?= 6379
 #   make bench ARGS="--only hash --commands SET,GET --pipelines 16"
 ARGS ?=
 
-# The last release. Tests upgrade from it.
-RELEASE := 12815b5
-RELEASE_BIN := $(CACHE)/releases/$(RELEASE)/kvorum
+# The commits of the releases from which tests upgrade, oldest first.
+RELEASES := 12815b5 e482f425
+# The release of feature level 4, whose B+ tree has no checksums.
+RELEASE_BIN := $(CACHE)/releases/12815b5/kvorum
 PYTEST := $(CACHE)/python-tools/bin/pytest
 # Most tests wait more than they compute. tests/scheduling.py decides how many of these workers are busy.
 WORKERS ?= 8
@@ -106,10 +107,10 @@ test-system: setup build ## the system tests, except the slow ones, on the relea
 	$(QUEUE) $(SYSTEM_TESTS) -m "not slow" $(ARGS)
 test-slow: setup build release-build ## the system tests that `make test` leaves out
 	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) $(SYSTEM_TESTS) -m slow $(ARGS)
-upgrade: setup build release-build ## upgrade a loaded cluster node by node from the last release's real binary
-	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) tests/system/test_upgrade.py $(ARGS)
+upgrade: setup build release-build ## upgrade a loaded cluster node by node from the real binary of each release
+	$(PYTEST) tests/system/test_upgrade.py $(ARGS)
 release-build: setup-build
-	scripts/build-release $(RELEASE) $(RELEASE_BIN)
+	for commit in $(RELEASES); do scripts/build-release $$commit $(CACHE)/releases/$$commit/kvorum; done
 
 .PHONY: test-packages
 test-packages: setup build ## install the .deb, the tarball, the crate and the Git repository, and run a server from each
@@ -248,8 +249,9 @@ bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes
 	benches/slots/run.py $(ARGS)
 
 .PHONY: bench-integrity
-bench-integrity: setup build release-build ## what checksums and the scrub cost the B+ tree; writes benches/integrity/RESULTS.md
-	KVORUM_OLD_BIN=$(RELEASE_BIN) benches/integrity/run.py $(ARGS) | tee benches/integrity/RESULTS.md
+bench-integrity: setup build ## what checksums and the scrub cost the B+ tree; writes benches/integrity/RESULTS.md
+	scripts/build-release 12815b5 $(RELEASE_BIN)-optimised 3
+	KVORUM_OLD_BIN=$(RELEASE_BIN)-optimised benches/integrity/run.py $(ARGS) | tee benches/integrity/RESULTS.md
 
 .PHONY: bench-backup
 bench-backup: setup build ## what backups cost in throughput, latency and memory; writes benches/backup/RESULTS.md
