@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use kvorum::cli::arguments::{Invocation, command};
 use kvorum::cli::terminal::{print, print_error};
 use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE, secrets};
-use kvorum::server::{daemon, restart, runtime_files};
+use kvorum::server::process::{daemon, restart, runtime_files};
 
 /// jemalloc keeps fragmentation low over months; INFO and MEMORY read its statistics.
 #[global_allocator]
@@ -69,7 +69,7 @@ fn main() -> ExitCode {
         }
     };
     if matches!(invocation, Invocation::Server { only_checks: true, .. }) {
-        let checked = kvorum::server::configuration::check(settings).map(print);
+        let checked = kvorum::server::process::configuration::check(settings).map(print);
         let checked = checked.map_err(|error| print_error(format_args!("kvorum: {error:#}\n")));
         return ExitCode::from(if checked.is_ok() { EXIT_OK } else { EXIT_ERROR });
     }

@@ -13,9 +13,9 @@ use super::cluster_arguments::{cluster_command, cluster_options};
 use super::reference::{self, Reference};
 use super::transfer_arguments::{export_command, export_invocation, import_command, import_invocation};
 use crate::cli::{BackupOptions, ClusterOptions, ExportOptions, ImportOptions};
-use crate::server::banner::version;
+use crate::server::process::banner::version;
 
-use crate::server::repair::{RepairOptions, repair_command};
+use crate::server::persistence::repair::{RepairOptions, repair_command};
 use crate::settings::{Group, LoadError, SETTINGS, Setting, SettingSpec, Settings, Sources, When};
 
 const ABOUT: &str = "A Redis-protocol distributed store that loses no acknowledged write";

@@ -5,9 +5,6 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, bail, ensure};
 use tokio::runtime::{Handle, Runtime};
 
-use super::ports::listen_to_peers;
-use super::process::Server;
-use super::users::default_channels;
 use crate::acl::Users;
 use crate::cluster::conversion::Standalone;
 use crate::cluster::metadata::records::NodeRecord;
@@ -18,6 +15,9 @@ use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::start::ClusterNodeOptions;
 use crate::level::Level;
 use crate::runtime::{RAFT_THREADS, start_threads};
+use crate::server::access::users::default_channels;
+use crate::server::network::ports::listen_to_peers;
+use crate::server::state::Server;
 use crate::settings::{Setting, Settings};
 
 const NEEDS_RESTART: &str = "the server was converted to a cluster node; restart it to complete the conversion";

@@ -67,7 +67,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
         }
     }
     gather_cluster_secrets(&mut sources.flags);
-    sources.memory_limit_bytes = crate::server::memory::container_limit();
+    sources.memory_limit_bytes = crate::server::monitoring::memory::container_limit();
     Ok(Invocation::Server { sources, only_checks })
 }
 

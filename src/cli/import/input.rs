@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::super::{AdminError, terminal};
 use super::tally::Tally;
-use crate::server::save::replay::{AofFiles, Replay, ReplayError};
+use crate::server::persistence::save::replay::{AofFiles, Replay, ReplayError};
 use crate::storage::rdb::file::{FileReader, Record};
 use crate::storage::{EncodingSettings, aof};
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::super::progress::{Progress, Unit};
 use super::super::terminal;
 use crate::clock;
-use crate::server::save::replay::{Observer, ReplayError};
+use crate::server::persistence::save::replay::{Observer, ReplayError};
 use crate::storage::rdb::file::Record;
 use crate::types::{Db, human, text};
 

@@ -14,9 +14,9 @@ use crate::command::error::arity_error;
 use crate::command::{CommandError, find, find_subcommand, table};
 use crate::resp::Reply;
 use crate::server::Server;
+use crate::server::access::users::{acl_file, default_channels, read_configured};
 use crate::server::connection::clients::Client;
 use crate::server::replies::{LateReply, lossy};
-use crate::server::users::{acl_file, default_channels, read_configured};
 use crate::settings::{Setting, replace_file};
 
 /// Entries that ACL LOG answers without a count.

@@ -13,8 +13,8 @@ use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::CLIENT_LABEL_MAX_BYTES;
 use crate::server::connection::session::{ReplyMode, Session};
-use crate::server::process::PauseMode;
 use crate::server::replies::lossy;
+use crate::server::state::PauseMode;
 use crate::types::number::parse_i64;
 
 /// `CLIENT subcommand …`

@@ -14,7 +14,7 @@ use crate::cluster::node::roles::Roles;
 use crate::command::error::SYNTAX;
 use crate::resp::Reply;
 use crate::server::Server;
-use crate::server::topology::{Address, EndpointType, Topology};
+use crate::server::network::topology::{Address, EndpointType, Topology};
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
 /// How often a reply that waits for the ports of nodes looks for them.

@@ -9,7 +9,7 @@ use crate::cluster::node::errors::NO_LEADER;
 use crate::command::CommandSpec;
 use crate::level::Level;
 use crate::resp::Reply;
-use crate::server::memory as process_memory;
+use crate::server::monitoring::memory as process_memory;
 use crate::storage::Address;
 use crate::types::ShardId;
 

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::server::Server;
 use crate::server::connection::clients::Client;
-use crate::server::{Server, memory};
+use crate::server::monitoring::memory;
 use crate::storage::EngineKind;
 use crate::types::Db;
 

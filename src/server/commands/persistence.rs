@@ -10,9 +10,9 @@ use super::call::{Call, DONE, Executed, late_error, late_ok};
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::raft::SnapshotError;
-use crate::server::ending::FileNeed;
+use crate::server::persistence::save::SaveError;
+use crate::server::process::ending::FileNeed;
 use crate::server::replies::lossy;
-use crate::server::save::SaveError;
 
 type SaveResult = Result<(), SaveError>;
 

@@ -8,8 +8,8 @@ use crate::command::error::SYNTAX;
 use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::connection::clients::Client;
+use crate::server::persistence::restoring::RestoringError;
 use crate::server::replies::{LateReply, lossy};
-use crate::server::restoring::RestoringError;
 use crate::types::text;
 
 /// The longest description of a backup.

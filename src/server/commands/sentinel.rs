@@ -1,14 +1,14 @@
 //! `SENTINEL`: the subcommands with which clients find their master. Every node is a sentinel, and all but the master are
-//! replicas. [`crate::server::sentinel`] chooses the master.
+//! replicas. [`crate::server::network::sentinel`] chooses the master.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::call::{Call, DONE, Executed};
 use crate::command::CommandError;
 use crate::resp::Reply;
+use crate::server::network::sentinel::master;
+use crate::server::network::topology::Topology;
 use crate::server::replies::NO_CLUSTER;
-use crate::server::sentinel::master;
-use crate::server::topology::Topology;
 use crate::settings::Setting;
 
 const NO_MASTER: CommandError =

@@ -13,8 +13,8 @@ use super::stream::Stream;
 use super::{administrators, serve};
 use crate::clock;
 use crate::server::Server;
-use crate::server::loading::Entrance;
-use crate::server::tls::Tls;
+use crate::server::network::loading::Entrance;
+use crate::server::network::tls::Tls;
 use crate::settings::Setting;
 
 /// Pause after the operating system refused to accept.

@@ -5,6 +5,7 @@
 pub mod accept;
 mod administrators;
 pub mod buffers;
+pub(super) mod client_kind;
 pub mod clients;
 mod exec;
 mod export;

@@ -13,7 +13,7 @@ use super::clients::Client;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Handler, find_subcommand};
 use crate::script::{Invocation, Source};
-use crate::server::redact::redacted;
+use crate::server::access::redact::redacted;
 use crate::types::Db;
 
 /// Most bytes of lines that wait for a monitor's connection.

@@ -10,7 +10,7 @@ use crate::command::CommandSpec;
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
 use crate::pubsub::Tracker;
 use crate::resp::Protocol;
-use crate::server::client_kind::ClientKind;
+use crate::server::connection::client_kind::ClientKind;
 use crate::server::dispatch::transaction::{Transaction, Watches};
 use crate::shard::ExecuteOptions;
 use crate::types::{Db, ReadPolicy};

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use hyper::StatusCode;
 use hyper::http::uri::Authority;
 
-use crate::server::{Server, listeners};
+use crate::server::Server;
+use crate::server::network::listeners;
 use crate::settings::Setting;
 
 /// Why a request is not answered.

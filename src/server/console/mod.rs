@@ -33,9 +33,9 @@ use hyper::{Request, Response};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::health::Health;
 use crate::limits::CONSOLE_HISTORY_STEP;
 use crate::metrics::Pages;
+use crate::server::monitoring::health::Health;
 
 /// The console of a process.
 pub(super) struct Console {

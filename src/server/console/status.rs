@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::cache::error;
 use crate::cluster::coordinator::status::status;
 use crate::server::Server;
-use crate::server::health::why_broken;
+use crate::server::monitoring::health::why_broken;
 
 pub(super) async fn of(server: &Server) -> Value {
     let Some(node) = server.cluster.as_ref() else { return standalone(server) };

@@ -10,7 +10,7 @@ use crate::command::Shared;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::server::Server;
-use crate::server::snapshot_flags::Saving;
+use crate::server::persistence::snapshot_flags::Saving;
 use crate::shard::{Moved, SentTo, Shard};
 use crate::storage::EngineKind;
 use crate::types::{Db, NodeId, ShardId, SlotSet};

@@ -7,7 +7,7 @@ use super::gather::{as_one_reply, execute_limited};
 use crate::cluster::node::router::Target;
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
-use crate::server::transaction::{Job, Watched};
+use crate::server::cross_shard::{Job, Watched};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Replies};
 use crate::types::ReadPolicy;
 

@@ -18,6 +18,7 @@ mod flush_marks;
 pub mod gather;
 mod key_count;
 mod owner;
+pub(super) mod pause;
 pub mod pending;
 mod redirect;
 pub mod renames;

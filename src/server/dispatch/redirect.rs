@@ -10,7 +10,7 @@ use super::dispatcher::Dispatcher;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
 use crate::command::{CommandError, CommandSpec, keys_of};
 use crate::server::connection::session::Session;
-use crate::server::topology::Topology;
+use crate::server::network::topology::Topology;
 use crate::types::ReadPolicy;
 use crate::types::slot::slot_of;
 

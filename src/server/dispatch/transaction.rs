@@ -14,7 +14,7 @@ use crate::level::Level;
 use crate::script::Source;
 use crate::server::Server;
 use crate::server::connection::session::Session;
-use crate::server::transaction::Watched;
+use crate::server::cross_shard::Watched;
 use crate::shard::{CommandBatch, WatchId};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, ShardId, Slot};

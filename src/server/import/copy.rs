@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::source::{Chunk, Fault};
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
-use crate::server::remote::{Remote, within};
+use crate::server::network::remote::{Remote, within};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::types::{Db, text};
 

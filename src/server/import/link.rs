@@ -14,7 +14,7 @@ use crate::clock;
 use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::resp::client::push_request;
 use crate::server::Server;
-use crate::server::remote::{Remote, within};
+use crate::server::network::remote::{Remote, within};
 use crate::settings::Setting;
 
 /// The pause before a new connection. The master's backlog must hold what is written meanwhile.

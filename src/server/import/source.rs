@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use crate::clock;
 use crate::cluster::metadata::records;
-use crate::server::remote::Remote;
+use crate::server::network::remote::Remote;
 use crate::settings::{Setting, Settings};
 use crate::types::{Db, text};
 

@@ -12,7 +12,7 @@ use super::source::{Fault, Master, Position, Source, ask, field, masters_in};
 use super::status::Phase;
 use crate::clock;
 use crate::server::Server;
-use crate::server::remote::Remote;
+use crate::server::network::remote::Remote;
 
 /// The pause between two questions.
 const INTERVAL: Duration = Duration::from_millis(200);

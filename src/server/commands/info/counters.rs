@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Writer;
 use crate::pubsub::Subscription;
 use crate::server::Server;
-use crate::server::health::HeldLocks;
+use crate::server::monitoring::health::HeldLocks;
 use crate::settings::Setting;
 use crate::stats::counters::{BUCKETS, bucket_bound};
 

@@ -17,10 +17,10 @@ use super::{Blocking, End};
 use crate::clock;
 use crate::cluster::node::errors;
 use crate::command::{CommandOutcome, Waiting, keys_of};
+use crate::server::cross_shard::Job;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed};
 use crate::server::dispatch::gather::{as_one_reply, execute_limited};
 use crate::server::dispatch::request::Request;
-use crate::server::transaction::Job;
 use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
 
 /// Probes of one client that are in flight at a time.

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use super::{How, Item, PendingBatches};
 use crate::resp::ReplyBuffer;
-use crate::server::transaction::Job;
+use crate::server::cross_shard::Job;
 use crate::shard::{ExecuteOptions, Replies, Request};
 use crate::types::ReadPolicy;
 

@@ -1,0 +1,5 @@
+//! Access control: the users in force, authentication, and the secrets that stay out of logs.
+
+pub(super) mod redact;
+pub mod registry;
+pub(super) mod users;

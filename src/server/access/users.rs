@@ -1,0 +1,240 @@
+//! Puts users in force, authenticates sessions, and closes the connections that a change leaves without permission.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::acl::{AclError, Channels, DEFAULT_USER, User, Users};
+use crate::cluster::shared::users::SharedUsers;
+use crate::command::find;
+use crate::level::Level;
+use crate::pubsub::Subscription::{Channel, Pattern, ShardChannel};
+use crate::server::Server;
+use crate::server::connection::clients::Client;
+use crate::server::connection::session::Session;
+use crate::settings::{Setting, Settings};
+use crate::types::Db;
+
+/// The channels that a new user may use.
+pub(in crate::server) fn default_channels(settings: &Settings) -> Channels {
+    if settings.word(Setting::AclPubsubDefault) == "allchannels" { Channels::All } else { Channels::None }
+}
+
+/// The ACL file, if there is one. A relative path begins in the data directory.
+pub(in crate::server) fn acl_file(settings: &Settings) -> Option<PathBuf> {
+    let name = settings.string(Setting::Aclfile);
+    (!name.is_empty()).then(|| settings.dir().join(&*name))
+}
+
+/// Reads the users that the settings `requirepass`, `users` and `aclfile` give.
+pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, String> {
+    let lines = settings.string(Setting::Users);
+    let (source, text) = match acl_file(settings) {
+        None => ("setting users".to_owned(), Ok(lines.as_bytes().to_vec())),
+        Some(path) if lines.is_empty() => (format!("ACL file {}", path.display()), std::fs::read(path)),
+        Some(_) => return Err("the settings 'users' and 'aclfile' are mutually exclusive".to_owned()),
+    };
+    let text = text.map_err(|error| format!("{source}: {error}"))?;
+    Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass)).map_err(|error| {
+        match &error {
+            AclError::Line { number, why } => settings.user_place(*number).map(|place| format!("{place}: {why}")),
+            _ => None,
+        }
+        .unwrap_or_else(|| format!("{source}, {error}"))
+    })
+}
+
+/// Words each unchanged user as the configuration does, so that CONFIG REWRITE can leave that line alone.
+fn as_declared(settings: &Settings, users: &str) -> String {
+    let declared = settings.string(Setting::Users);
+    let by_canonical = |line| {
+        let name = str::split_ascii_whitespace(line).nth(1)?;
+        let users = Users::parse(line.as_bytes(), default_channels(settings), "").ok()?;
+        Some((users.get(name.as_bytes())?.line(), line))
+    };
+    let declared: BTreeMap<Vec<u8>, &str> = declared.lines().filter_map(by_canonical).collect();
+    users.lines().map(|line| declared.get(line.as_bytes()).copied().unwrap_or(line)).collect::<Vec<_>>().join("\n")
+}
+
+impl Server {
+    /// Puts the first users in force, before any client is served.
+    pub(in crate::server) fn start_users(self: &Arc<Self>, configured: Users) -> Result<(), String> {
+        self.set_users(configured, false);
+        self.share_users()?;
+        let (password, users) = (self.settings.string(Setting::Requirepass), self.acl.users());
+        let default = users.default_user();
+        if !password.is_empty() && (default.is_nopass() || !default.has_password(password.as_bytes())) {
+            tracing::warn!("requirepass has no effect: the ACL rules for the default user override it");
+        }
+        Ok(())
+    }
+
+    /// On a node, obeys the cluster's list of users from now on.
+    pub(in crate::server) fn share_users(self: &Arc<Self>) -> Result<(), String> {
+        if let Some(node) = self.cluster.as_ref() {
+            let server = Arc::downgrade(self);
+            let obey = move |users, is_catching_up| {
+                if let Some(server) = server.upgrade().filter(|server| server.settings.bool(Setting::ObeyClusterUsers))
+                {
+                    server.set_users(users, is_catching_up);
+                    tracing::info!("applied the cluster's ACL users");
+                }
+            };
+            let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey)).map_err(|error| error.to_string())?);
+        }
+        Ok(())
+    }
+
+    /// Puts users in force. A client stays when its password is taken away, as in Redis. On a node that is catching up it does
+    /// not: the cluster may have dropped the password before the client gave it.
+    fn set_users(&self, users: Users, is_catching_up: bool) {
+        let mut in_force = self.acl.users.write();
+        let before = std::mem::replace(&mut *in_force, Arc::new(users));
+        let default = in_force.default_user();
+        self.limits.password_required.store(!(default.is_enabled() && default.is_nopass()), Relaxed);
+        self.acl.generation.fetch_add(1, Relaxed);
+        for client in self.clients.all() {
+            let mut login = client.login.lock();
+            let stays = before.get(&login.user).zip(in_force.get(&login.user)).is_some_and(|(before, user)| {
+                if is_catching_up && !user.admits_all_of(before) && client.authenticated.load(Relaxed) {
+                    // One that has run no command yet may be about to give the right password.
+                    client.authenticated.store(false, Relaxed);
+                    return client.commands.load(Relaxed) == 0 && login.user == DEFAULT_USER;
+                }
+                user.permissions().rules() == before.permissions().rules() || may_go_on(&client, user)
+            });
+            login.is_revoked |= !stays || (!self.admits(&client) && is_receiving(&client));
+            if login.is_revoked && !login.is_changing_users {
+                client.kill();
+                self.clients.remove(client.id);
+            }
+        }
+    }
+
+    /// Checks a client that has just begun to wait or to listen. A change since the generation that allowed it has not seen that.
+    pub(in crate::server) fn check_again(&self, client: &Client, generation: u64) {
+        let users = self.acl.users.read();
+        let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();
+        if self.acl.generation.load(Relaxed) != generation
+            && (is_closed() || !users.get(&client.login.lock().user).is_some_and(|user| may_go_on(client, user)))
+        {
+            client.kill();
+        }
+    }
+
+    /// Changes users for a client; in a cluster on all nodes. `edit` may be called several times.
+    ///
+    /// The client's `command` and subcommand are checked again, because a node that was cut off has allowed them by old rules.
+    pub(in crate::server) async fn change_users<T>(
+        &self,
+        client: &Client,
+        command: [&str; 2],
+        edit: impl Fn(&mut Users) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let _turn = self.acl.changing.lock().await;
+        let result = self.edit_users(client, command, edit).await;
+        client.end_changing_users();
+        result
+    }
+
+    /// The same for a caller that holds `acl.changing`, and calls [`Client::end_changing_users`] afterwards.
+    pub(in crate::server) async fn edit_users<T>(
+        &self,
+        client: &Client,
+        command: [&str; 2],
+        edit: impl Fn(&mut Users) -> Result<T, String>,
+    ) -> Result<T, String> {
+        client.login.lock().is_changing_users = true;
+        let edit = |users: &mut Users| {
+            let in_force = self.acl.users();
+            let user = Some(client.login.lock()).filter(|it| !it.is_revoked).and_then(|it| in_force.get(&it.user));
+            if user.is_some_and(|user| may_run(client, user, &command.map(str::as_bytes))) {
+                edit(users)
+            } else {
+                Err("this connection's user no longer has permission to run the command".to_owned())
+            }
+        };
+        let mut users = Users::clone(&self.acl.users());
+        match self.acl.shared.get().filter(|shared| shared.is_member()) {
+            Some(shared) => shared.change(&users, edit).await.unwrap_or_else(|error| Err(error.to_string())),
+            None => edit(&mut users).inspect(|_| self.set_users(users, false)),
+        }
+    }
+
+    /// Makes `requirepass` the password of the default user.
+    pub(in crate::server) async fn obey_requirepass(&self, client: &Client) -> Result<(), String> {
+        let edit = |users: &mut Users| {
+            users.set_default_password(&self.settings.string(Setting::Requirepass));
+            Ok(())
+        };
+        if self.acl.shared.get().is_some_and(|shared| shared.is_confirmed())
+            && self.cluster.as_ref().and_then(|node| node.state()).is_some_and(|state| state.level < Level::PROGRAMS)
+        {
+            // Among older builds each node has its own password.
+            let _turn = self.acl.changing.lock().await;
+            let mut users = Users::clone(&self.acl.users());
+            return edit(&mut users).map(|()| self.set_users(users, false));
+        }
+        self.change_users(client, ["CONFIG", "SET"], edit).await
+    }
+
+    /// Makes the setting `users` say who is in force, for CONFIG REWRITE. Users of an ACL file stay there.
+    pub(in crate::server) fn store_users_in_settings(&self) -> Result<(), String> {
+        let (settings, text) = (&*self.settings, self.acl.users().text());
+        if acl_file(settings).is_none() && !read_configured(settings).is_ok_and(|users| users.text() == text) {
+            let text = String::from_utf8(text).map_err(|_| "a user's name or rule is not UTF-8; use an ACL file")?;
+            settings.set_users(if settings.is_redis_format() { as_declared(settings, &text) } else { text });
+        }
+        Ok(())
+    }
+
+    /// Authenticates a session that has proved otherwise who it is, as by a certificate. Answers false, and changes nothing, if
+    /// the user is unknown or disabled.
+    pub fn authenticate_as(&self, session: &mut Session, name: &[u8]) -> bool {
+        self.authenticate_if(session, name, |_| true)
+    }
+
+    /// Authenticates a session as an enabled user that passes a test.
+    pub(in crate::server) fn authenticate_if(
+        &self,
+        session: &mut Session,
+        name: &[u8],
+        test: impl FnOnce(&User) -> bool,
+    ) -> bool {
+        // Under the lock, so that a change of users sees either the old login or the new one.
+        let users = self.acl.users.read();
+        let Some(user) = users.get(name).filter(|user| user.is_enabled() && test(user)) else { return false };
+        session.set_user(Arc::clone(user));
+        session.set_authenticated(true);
+        // Otherwise it would go on listening by the permission of a user whose deletion does not reach it.
+        if !may_go_on(&session.client, user) {
+            session.closing = true;
+        }
+        true
+    }
+}
+
+fn may_run(client: &Client, user: &User, args: &[&[u8]]) -> bool {
+    find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(client.db.load(Relaxed)), args).is_ok())
+}
+
+/// Whether a client gets data without asking again.
+fn is_receiving(client: &Client) -> bool {
+    client.inbox.is_subscribed() || client.waits.load(Relaxed) || client.tracker.lock().is_some()
+}
+
+/// Whether a user is allowed the commands whose effect lasts on a connection.
+fn may_go_on(client: &Client, user: &User) -> bool {
+    let may_run = |args: &[&[u8]]| may_run(client, user, args);
+    let may_listen = |kind| {
+        let names = client.inbox.subscriptions(kind);
+        names.iter().all(|name| user.permissions().allows_subscription(name, matches!(kind, Pattern)))
+    };
+    let waiter = client.waiter.lock().clone();
+    (!client.monitor.load(Relaxed) || may_run(&[b"monitor"]))
+        && (client.tracker.lock().is_none() || may_run(&[b"client", b"tracking"]))
+        && (client.replica.get().is_none() || may_run(&[b"sync"]) || may_run(&[b"psync", b"?", b"-1"]))
+        && waiter.is_none_or(|waiter| may_run(&waiter.request.iter().map(Vec::as_slice).collect::<Vec<_>>()))
+        && [Channel, Pattern, ShardChannel].into_iter().all(may_listen)
+}

@@ -1,0 +1,227 @@
+//! Prepares a transaction, decides it by the votes, and commits it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use super::Attempt;
+use crate::clock;
+use crate::cluster::participants::Patience;
+use crate::fail_point::FailPoint;
+use crate::limits::FORWARD_RETRY;
+use crate::server::cross_shard::division::ShardReplies;
+use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
+use crate::server::cross_shard::routes::{brief, until};
+use crate::server::cross_shard::settling::{ask_votes, first_answer};
+use crate::shard::locks::{
+    Answer, Basis, Call, Client, Decision, Event, Operation, Response, Step, Steps, Work, decide, may_forget,
+};
+use crate::types::{ShardId, Slot, UnixMs};
+
+/// The time that the votes get, and then the commits, however late the request is. It covers an election.
+const FINISH_MIN: Duration = Duration::from_secs(3);
+/// How long a `Prepare` waits for its turn while another shard may be prepared already.
+const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
+
+/// What a transaction is to do.
+#[derive(Default)]
+pub(in crate::server::cross_shard) struct Proposal {
+    pub(in crate::server::cross_shard) operations: BTreeMap<ShardId, Vec<Operation>>,
+    pub(in crate::server::cross_shard) events: BTreeMap<ShardId, Vec<Event>>,
+    /// The slots that `Prepare` has to take on shards without locks.
+    pub(in crate::server::cross_shard) slots: BTreeMap<ShardId, Vec<Slot>>,
+    pub(in crate::server::cross_shard) client: Client,
+    /// Whether there was no trial.
+    pub(in crate::server::cross_shard) answers: bool,
+    pub(in crate::server::cross_shard) is_admitted: bool,
+}
+
+/// What the shards have said to `Prepare` and `Settle`.
+#[derive(Default)]
+struct Votes {
+    answers: BTreeMap<ShardId, Option<Answer>>,
+    /// Why a shard has refused.
+    failure: Option<Failure>,
+    /// The replies of the only shard, if it has committed in the same entry.
+    committed: Option<Vec<Vec<u8>>>,
+}
+
+impl Attempt {
+    /// Makes a proposal take effect, and answers the replies that have arrived. Without operations it only confirms that the locks
+    /// were held.
+    pub(in crate::server::cross_shard) async fn commit(
+        &mut self,
+        mut proposal: Proposal,
+    ) -> Result<ShardReplies, Failure> {
+        if proposal.operations.is_empty() {
+            return self.release(proposal).await.map(|()| ShardReplies::new());
+        }
+        for (&shard, held) in &self.held {
+            proposal.slots.insert(shard, held.slots.clone());
+        }
+        let shards: Vec<(ShardId, Basis)> = proposal.slots.keys().map(|&shard| (shard, self.basis(shard))).collect();
+        let mut votes = self.prepare(&shards, &mut proposal).await;
+        if let Some(replies) = votes.committed.take() {
+            self.note_commit();
+            self.forget(&shards);
+            return Ok(ShardReplies::from([(shards[0].0, replies)]));
+        }
+        let time = self.await_decision(&shards, votes).await?;
+        FailPoint::DriverAllPrepared.reach();
+        self.note_commit();
+        let mut calls = Vec::with_capacity(shards.len());
+        for &(shard, _) in &shards {
+            let steps = vec![Step::Commit { id: self.id, time }];
+            let events = proposal.events.remove(&shard).unwrap_or_default();
+            calls.push((shard, Call::Steps(Steps { steps, client: proposal.client, events, ..Steps::default() })));
+        }
+        // A shard that does not answer keeps its slots locked until it has committed, so the client may hear of the commit.
+        let patience = until(self.finish_by());
+        let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstCommitted)).await;
+        if may_forget(responses.iter().map(|(_, response)| first_answer(response))) {
+            self.forget(&shards);
+        }
+        let mut all = ShardReplies::new();
+        for (shard, response) in responses {
+            if let Response::Stepped { replies, .. } = response {
+                all.insert(shard, replies);
+            }
+        }
+        Ok(all)
+    }
+
+    fn finish_by(&self) -> Instant {
+        self.deadline.max(clock::instant() + FINISH_MIN)
+    }
+
+    fn basis(&self, shard: ShardId) -> Basis {
+        if let Some(held) = self.held.get(&shard) {
+            return Basis { epoch: held.epoch, is_locked: true };
+        }
+        let told = self.routes.server.driver.epochs.lock().get(&shard).copied();
+        let applied = self.routes.participants().local(shard).map(|replica| replica.lock_epoch());
+        Basis { epoch: told.max(applied).unwrap_or(0), is_locked: false }
+    }
+
+    async fn prepare(&mut self, shards: &[(ShardId, Basis)], proposal: &mut Proposal) -> Votes {
+        let (id, time, is_alone) = (self.id, self.time().unwrap_or_default(), shards.len() == 1);
+        let may_wait = shards.split_last().is_some_and(|(_, lower)| lower.iter().all(|(_, basis)| basis.is_locked));
+        let wait_ms = if may_wait { self.wait_ms(PREPARE_WAIT_MAX) } else { 0 };
+        let mut calls = Vec::with_capacity(shards.len());
+        for &(shard, basis) in shards {
+            let operations = proposal.operations.remove(&shard).unwrap_or_default();
+            let (slots, work) = (proposal.slots[&shard].clone(), Work { operations, answers: proposal.answers });
+            let steps = vec![Step::Prepare { id, slots, basis, shards: shards.to_vec(), work, not_before: time }];
+            let (client, is_admitted) = (proposal.client, proposal.is_admitted);
+            let mut call = Steps { steps, wait_ms, client, events: Vec::new(), is_admitted };
+            if is_alone {
+                call.steps.push(Step::Commit { id, time });
+                call.events = proposal.events.remove(&shard).unwrap_or_default();
+            }
+            calls.push((shard, Call::Steps(call)));
+        }
+        let patience = brief(self.deadline);
+        let patience = Patience { answer_by: patience.answer_by.max(self.finish_by()), ..patience };
+        let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstPrepared)).await;
+        let mut votes = Votes::default();
+        for (shard, response) in responses {
+            let vote = match response {
+                Response::Stepped { answers, replies, .. } => {
+                    if answers.get(1) == Some(&Answer::Done) {
+                        votes.committed = Some(replies);
+                    }
+                    answers.first().copied()
+                }
+                Response::Unknown => None,
+                Response::TooLarge => {
+                    votes.failure = Some(Failure::Refused(ENTRY_TOO_LARGE.to_owned()));
+                    Some(Answer::No)
+                }
+                refusal => {
+                    votes.failure = Some(self.routes.failure(shard, refusal).or_worse(votes.failure.take()));
+                    Some(Answer::No)
+                }
+            };
+            match vote {
+                Some(answer @ (Answer::Busy { .. } | Answer::Refused { .. } | Answer::NotOwned)) => {
+                    let failure = self.refusal(shard, &proposal.slots[&shard], answer);
+                    votes.failure = Some(failure.or_worse(votes.failure.take()));
+                }
+                Some(Answer::No) => {}
+                _ => {
+                    self.abortable.insert(shard);
+                }
+            }
+            votes.answers.insert(shard, vote);
+        }
+        votes
+    }
+
+    /// Asks the shards whose votes were lost until the transaction is decided. Answers its time if it commits.
+    async fn await_decision(&mut self, shards: &[(ShardId, Basis)], mut votes: Votes) -> Result<UnixMs, Failure> {
+        let (deadline, mut has_asked) = (self.finish_by(), false);
+        loop {
+            let decision = decide(votes.answers.values().copied());
+            match decision {
+                Decision::Commit(time) => return Ok(time),
+                Decision::Retry => return Err(votes.failure.unwrap_or(Failure::Void)),
+                Decision::Unknown => return Err(Failure::Unknown),
+                Decision::AskAgain if clock::instant() >= deadline => {
+                    // All may have prepared. Only the leaders can finish it now.
+                    self.abortable.clear();
+                    return Err(Failure::Unknown);
+                }
+                Decision::AskAgain => {}
+            }
+            if std::mem::replace(&mut has_asked, true) {
+                tokio::time::sleep(FORWARD_RETRY).await;
+            }
+            let mut silent = shards.to_vec();
+            silent.retain(|(shard, _)| votes.answers[shard].is_none());
+            let answers = ask_votes(&self.routes, self.id, &silent, until(deadline)).await;
+            votes.answers.extend(answers);
+        }
+    }
+
+    fn note_commit(&mut self) {
+        self.abortable.clear();
+        self.routes.server.counters.cross_shard.commits.fetch_add(1, Relaxed);
+    }
+
+    /// Tells the shards that all have committed, without holding up the clients.
+    fn forget(&self, shards: &[(ShardId, Basis)]) {
+        FailPoint::DriverAllCommitted.reach();
+        let (id, mut calls) = (self.id, Vec::new());
+        for &(shard, _) in shards {
+            if !self.routes.participants().local(shard).is_some_and(|replica| replica.forget_soon(id, false)) {
+                calls.push((shard, Call::Forget { id }));
+            }
+        }
+        if !calls.is_empty() {
+            let (routes, patience) = (self.routes.clone(), until(self.finish_by()));
+            tokio::spawn(async move {
+                routes.call_all(calls, patience, None).await;
+            });
+        }
+    }
+
+    /// Drops all locks, and fails unless each was held until now.
+    async fn release(&mut self, mut proposal: Proposal) -> Result<(), Failure> {
+        let (id, time, mut calls) = (self.id, self.time().unwrap_or_default(), Vec::new());
+        for (shard, held) in std::mem::take(&mut self.held) {
+            let steps = vec![Step::Release { id, time, slots: held.slots }];
+            let events = proposal.events.remove(&shard).unwrap_or_default();
+            calls.push((shard, Call::Steps(Steps { steps, events, ..Steps::default() })));
+        }
+        let responses = self.routes.call_all(calls, brief(self.deadline), None).await;
+        let mut failure = None;
+        for (shard, response) in responses {
+            if first_answer(&response) == Some(Answer::Done) {
+                self.abortable.remove(&shard);
+            } else {
+                failure = Some(self.routes.failure(shard, response).or_worse(failure));
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+}

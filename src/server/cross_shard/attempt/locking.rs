@@ -1,0 +1,172 @@
+//! Takes locks in an order that cannot deadlock, and checks watches under them.
+
+use std::collections::BTreeMap;
+
+use super::Attempt;
+use crate::server::cross_shard::failure::Failure;
+use crate::server::cross_shard::member::Member;
+use crate::server::cross_shard::routes::brief;
+use crate::shard::WatchId;
+use crate::shard::locks::{Answer, Call, Response, Step, Steps, WatchedKeys};
+use crate::types::{ShardId, Slot, UnixMs};
+
+/// Calls that are made at once.
+#[derive(Debug, PartialEq, Eq)]
+struct Round {
+    lock: Vec<ShardId>,
+    release: Vec<ShardId>,
+    /// Whether the `Lock`, of which there is one only, waits for its turn.
+    waits: bool,
+}
+
+impl Round {
+    /// `missing` and `held` are in ascending order. `busy` is the lowest shard that was busy in the round before.
+    fn next(missing: Vec<ShardId>, held: &[ShardId], busy: Option<ShardId>) -> Self {
+        if let Some(busy) = busy {
+            let release = held.iter().copied().filter(|&shard| shard > busy).collect();
+            return Self { lock: vec![busy], release, waits: true };
+        }
+        let waits = matches!(missing[..], [only] if held.iter().all(|&shard| shard < only));
+        Self { lock: missing, release: Vec::new(), waits }
+    }
+}
+
+impl Attempt {
+    /// Locks the slots of the shards on which it holds nothing yet. Nothing may have been read: locks are dropped and taken again.
+    pub(in crate::server::cross_shard) async fn lock(
+        &mut self,
+        wanted: &BTreeMap<ShardId, Vec<Slot>>,
+    ) -> Result<(), Failure> {
+        let mut busy = None;
+        loop {
+            let missing: Vec<ShardId> = wanted.keys().copied().filter(|it| !self.held.contains_key(it)).collect();
+            if missing.is_empty() {
+                return Ok(());
+            }
+            let held: Vec<ShardId> = self.held.keys().copied().collect();
+            let round = Round::next(missing, &held, busy);
+            busy = self.take_round(&round, wanted).await?;
+            if busy.is_some() {
+                if round.waits {
+                    return Err(Failure::Conflict);
+                }
+                self.count_conflict();
+            }
+        }
+    }
+
+    /// Adds slots that it does not hold. It cannot wait for them, because it keeps all its locks.
+    pub(in crate::server::cross_shard) async fn extend(&mut self, slots: Vec<Slot>) -> Result<(), Failure> {
+        let wanted = self.routes.divide(slots);
+        let round = Round { lock: wanted.keys().copied().collect(), release: Vec::new(), waits: false };
+        if self.take_round(&round, &wanted).await?.is_some() { Err(Failure::Conflict) } else { Ok(()) }
+    }
+
+    /// Answers the lowest shard that was busy.
+    async fn take_round(
+        &mut self,
+        round: &Round,
+        wanted: &BTreeMap<ShardId, Vec<Slot>>,
+    ) -> Result<Option<ShardId>, Failure> {
+        let (id, mut calls) = (self.id, Vec::new());
+        for &shard in &round.release {
+            self.held.remove(&shard);
+            // Not `Abort`: a late copy of it could remove this id after its `Prepare`.
+            calls.push((shard, Call::from(Step::Release { id, time: UnixMs::default(), slots: Vec::new() })));
+        }
+        let wait_ms = if round.waits { self.wait_ms(self.routes.server.cross_shard_limits().0) } else { 0 };
+        for &shard in &round.lock {
+            let steps = vec![Step::Lock { id, slots: wanted[&shard].clone() }];
+            calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
+        }
+        let responses = self.routes.call_all(calls, brief(self.deadline), None).await;
+        let (mut busy, mut failure) = (None, None);
+        for (shard, response) in responses {
+            let Response::Stepped { answers, index, .. } = response else {
+                if response == Response::Unknown {
+                    self.abortable.insert(shard);
+                }
+                failure = Some(self.routes.failure(shard, response).or_worse(failure));
+                continue;
+            };
+            let slots = wanted.get(&shard).map_or(&[][..], Vec::as_slice);
+            match answers.first().copied().unwrap_or(Answer::No) {
+                Answer::Locked { time, epoch } => {
+                    self.abortable.insert(shard);
+                    let held = self.held.entry(shard).or_default();
+                    held.slots.extend_from_slice(slots);
+                    (held.time, held.epoch, held.index) = (time, epoch, index);
+                }
+                Answer::Done => {
+                    self.abortable.remove(&shard);
+                }
+                answer => match self.refusal(shard, slots, answer) {
+                    Failure::Conflict => busy = busy.or(Some(shard)),
+                    other => failure = Some(other.or_worse(failure)),
+                },
+            }
+        }
+        failure.map_or(Ok(busy), Err)
+    }
+
+    /// For each member the keys that it watches, or `None` if one has changed. Their slots must be locked.
+    pub(in crate::server::cross_shard) async fn check_watches(
+        &self,
+        members: &[Member],
+        time: UnixMs,
+    ) -> Result<Vec<Option<WatchedKeys>>, Failure> {
+        let mut asked = BTreeMap::<ShardId, (Vec<usize>, Vec<WatchId>)>::new();
+        for (position, member) in members.iter().enumerate() {
+            for watched in &member.watches {
+                let (positions, watches) = asked.entry(watched.shard).or_default();
+                positions.push(position);
+                watches.push(watched.watch);
+            }
+        }
+        let mut calls = Vec::new();
+        for (&shard, (_, watches)) in &asked {
+            calls.push((shard, Call::Holds { watches: watches.clone(), time }));
+        }
+        let responses = self.routes.call_all(calls, brief(self.deadline), None).await;
+        let mut keys = vec![Some(WatchedKeys::new()); members.len()];
+        for (shard, response) in responses {
+            let positions = &asked[&shard].0;
+            let held = match response {
+                Response::Held(held) if held.len() == positions.len() => held,
+                // The shard is deleted, and its watches with it.
+                Response::Moved(_) => vec![None; positions.len()],
+                other => return Err(self.routes.failure(shard, other)),
+            };
+            for (&position, held) in positions.iter().zip(held) {
+                keys[position] = keys[position].take().zip(held).map(|(mut all, more)| {
+                    all.extend(more);
+                    all
+                });
+            }
+        }
+        Ok(keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shards(numbers: &[u32]) -> Vec<ShardId> {
+        numbers.iter().copied().map(ShardId).collect()
+    }
+
+    #[test]
+    fn a_transaction_waits_only_above_all_its_locks() {
+        let next = |missing: &[u32], held: &[u32], busy: Option<u32>| {
+            Round::next(shards(missing), &shards(held), busy.map(ShardId))
+        };
+        let round =
+            |lock: &[u32], release: &[u32], waits| Round { lock: shards(lock), release: shards(release), waits };
+        assert_eq!(next(&[1, 2, 3], &[], None), round(&[1, 2, 3], &[], false));
+        assert_eq!(next(&[2, 4], &[1, 3, 5], Some(2)), round(&[2], &[3, 5], true));
+        assert_eq!(next(&[3, 4], &[1, 2], None), round(&[3, 4], &[], false));
+        assert_eq!(next(&[3], &[1, 2], None), round(&[3], &[], true));
+        assert_eq!(next(&[2], &[1, 3], None), round(&[2], &[], false));
+    }
+}

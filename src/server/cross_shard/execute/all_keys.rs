@@ -1,0 +1,218 @@
+//! KEYS, SCAN, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL in a run that holds all slots.
+//!
+//! A walk goes by positions, which belong to keys alone. Every shard and the plain SCAN can go on at one.
+
+use super::parts::{Part, checked, kind_of};
+use super::{Command, Key, Scene, encoded, is_error};
+use crate::command::shard_walk;
+use crate::command::slot_walk::{Place, Step};
+use crate::resp::{Reply, ReplyReader};
+use crate::server::cross_shard::access::Stop;
+use crate::storage::placement::{Position, position};
+use crate::types::glob::Pattern;
+use crate::types::number::parse_u64;
+use crate::types::rng::Rng;
+use crate::types::{Db, SLOT_COUNT, Slot};
+
+/// Keys in one step of a flush.
+const FLUSH_STEP_KEYS: usize = 1024;
+/// Keys in one step of the search for a random key.
+const RANDOM_STEP_KEYS: usize = 32;
+
+/// The keys of a step, and the position at which the walk goes on.
+type Walked = (Vec<Vec<u8>>, Option<Position>);
+
+fn position_of(place: Place) -> Position {
+    match place {
+        Place::Position(position) => position,
+        // The order within a slot is the engine's own, so the slot begins anew.
+        Place::Hash(_) => position_of(Place::before(place.slot())),
+    }
+}
+
+/// The last value of an option among pairs of words and values.
+fn option<'a>(options: &[&'a [u8]], word: &[u8]) -> Option<&'a [u8]> {
+    options.chunks(2).rfind(|pair| pair[0].eq_ignore_ascii_case(word)).and_then(|pair| pair.get(1).copied())
+}
+
+fn write_keys(keys: &[Vec<u8>], reply: &mut Reply<'_>) {
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(key));
+}
+
+impl Scene {
+    pub(super) async fn about_all_keys(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        let ((spec, db, args), protocol) = (command, self.client.protocol());
+        if !matches!(spec.name, "KEYS" | "SCAN" | "DBSIZE" | "RANDOMKEY" | "FLUSHDB" | "FLUSHALL") {
+            let text = format!("ERR {} is not allowed in a script or a transaction across shards", spec.name);
+            return Ok(encoded(protocol, |reply| reply.error(&text)));
+        }
+        let without_keys = self.reply_without_keys(command)?;
+        if is_error(&without_keys) {
+            return Ok(without_keys);
+        }
+        self.access.need_all_slots()?;
+        self.update_overlay().await?;
+        match spec.name {
+            "KEYS" => self.keys(db, args).await,
+            "SCAN" => self.scan(db, args).await,
+            "DBSIZE" => {
+                let stored: u64 = self.key_counts(db).await?.iter().sum();
+                let count = stored.saturating_add_signed(self.overlay.gain(db).unwrap_or(0));
+                Ok(encoded(protocol, |reply| reply.integer(count.cast_signed())))
+            }
+            "RANDOMKEY" => {
+                let key = self.random_key(db).await?;
+                Ok(key.map_or(without_keys, |key| encoded(protocol, |reply| reply.bulk(&key))))
+            }
+            name => {
+                let numbers = if name == "FLUSHDB" { db.0..db.0 + 1 } else { 0..self.shared.databases };
+                for number in numbers {
+                    self.flush(Db(number)).await?;
+                }
+                Ok(without_keys)
+            }
+        }
+    }
+
+    async fn update_overlay(&mut self) -> Result<(), Stop> {
+        let stale: Vec<Key> = self.overlay.take_stale().into_iter().collect();
+        let probes: Vec<Part> = stale.iter().map(|(db, key)| Part::type_of(*db, key)).collect();
+        let replies = self.probe(probes).await?;
+        for (key, reply) in stale.into_iter().zip(replies) {
+            self.overlay.learn_current(key, kind_of(&reply)?);
+        }
+        Ok(())
+    }
+
+    /// The replies of all shards' stores to a read, in the same order every time.
+    async fn ask_all(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Stop> {
+        let mut shards = self.access.shards();
+        shards.sort_unstable();
+        let parts: Vec<Part> = shards.into_iter().map(|(_, slot)| Part::read_at(slot, db, args, &[])).collect();
+        self.probe(parts).await
+    }
+
+    async fn key_counts(&mut self, db: Db) -> Result<Vec<u64>, Stop> {
+        let replies = self.ask_all(db, &[b"DBSIZE"]).await?;
+        replies.iter().map(|reply| checked(reply).map(|mut reader| reader.integer().unsigned_abs())).collect()
+    }
+
+    /// Adds the keys of a shard's array that the run has not removed or replaced.
+    fn add_stored(&self, db: Db, mut reader: ReplyReader<'_>, keys: &mut Vec<Vec<u8>>) {
+        for _ in 0..reader.array() {
+            let key = reader.bulk();
+            if !self.overlay.hides(db, key) {
+                keys.push(key.to_vec());
+            }
+        }
+    }
+
+    async fn keys(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
+        let replies = self.ask_all(db, args).await?;
+        let (mut keys, pattern) = (Vec::new(), Pattern::new(args[1], false));
+        for reply in &replies {
+            self.add_stored(db, checked(reply)?, &mut keys);
+        }
+        let added = self.overlay.added_from(db, 0).filter(|(_, key, _)| pattern.matches(key));
+        keys.extend(added.map(|(_, key, _)| key.to_vec()));
+        Ok(encoded(self.client.protocol(), |reply| write_keys(&keys, reply)))
+    }
+
+    async fn scan(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
+        let Step { from, count, .. } = Step::parse(args).map_err(|error| Stop::Failed(error.to_string()))?;
+        // Where slots cannot migrate, the plain SCAN also has cursors of the engines.
+        let cursor = parse_u64(args[1]).filter(|&it| Place::of(it).is_none() && !self.server.may_migrate_slots());
+        let from = cursor.and_then(shard_walk::slot_of).map(Place::before).or(from);
+        let (keys, next) = match from {
+            Some(from) => self.walk(db, position_of(from), count, &args[2..]).await?,
+            None => (Vec::new(), None),
+        };
+        Ok(encoded(self.client.protocol(), |reply| {
+            reply.array(2);
+            reply.bulk_display(next.map_or(0, |next| Place::Position(next).cursor()));
+            write_keys(&keys, reply);
+        }))
+    }
+
+    /// One step of a walk with the options of SCAN. Each shard and the overlay visit about `count` keys, and the step ends where
+    /// the first of them has stopped.
+    async fn walk(&mut self, db: Db, from: Position, count: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
+        let (cursor, count_text) = (Place::Position(from).cursor().to_string(), count.to_string());
+        let mut args = vec![b"SCAN".as_slice(), cursor.as_bytes()];
+        args.extend_from_slice(options);
+        args.extend([b"COUNT".as_slice(), count_text.as_bytes()]);
+        let replies = self.ask_all(db, &args).await?;
+        let (mut keys, mut stops) = (Vec::new(), Vec::new());
+        for reply in &replies {
+            let mut reader = checked(reply)?;
+            reader.array();
+            stops.extend(parse_u64(reader.bulk()).and_then(Place::of).map(position_of));
+            self.add_stored(db, reader, &mut keys);
+        }
+        let pattern = option(options, b"MATCH").filter(|&it| it != b"*").map(|it| Pattern::new(it, false));
+        let (kind_name, mut last) = (option(options, b"TYPE"), None);
+        for (visited, (at, key, kind)) in self.overlay.added_from(db, from).enumerate() {
+            // Keys of one position stay together.
+            if visited >= count && last != Some(at) {
+                stops.push(at);
+                break;
+            }
+            last = Some(at);
+            if pattern.as_ref().is_none_or(|pattern| pattern.matches(key))
+                && kind_name.is_none_or(|name| name.eq_ignore_ascii_case(kind.name().as_bytes()))
+            {
+                keys.push(key.to_vec());
+            }
+        }
+        let stop = stops.into_iter().min();
+        keys.retain(|key| stop.is_none_or(|stop| position(key) < stop));
+        Ok((keys, stop))
+    }
+
+    async fn random_key(&mut self, db: Db) -> Result<Option<Vec<u8>>, Stop> {
+        let mut rng = Rng::new(self.seeds.next_u64());
+        if self.overlay.gain(db).is_none() {
+            // A shard is chosen by its share of the keys.
+            let counts = self.key_counts(db).await?;
+            let replies = self.ask_all(db, &[b"RANDOMKEY"]).await?;
+            let (mut chosen, mut total) = (None, 0);
+            for (count, reply) in counts.into_iter().zip(&replies) {
+                let mut reader = checked(reply)?;
+                if count > 0 && !reader.is_nil() {
+                    total += count;
+                    if rng.below(total) < count {
+                        chosen = Some(reader.bulk().to_vec());
+                    }
+                }
+            }
+            return Ok(chosen);
+        }
+        let start = Place::before(Slot(rng.below(u64::from(SLOT_COUNT)) as u16));
+        for beginning in [position_of(start), 0] {
+            let mut next = Some(beginning);
+            while let Some(from) = next {
+                let (mut keys, stop) = self.walk(db, from, RANDOM_STEP_KEYS, &[]).await?;
+                if !keys.is_empty() {
+                    let chosen = rng.below(keys.len() as u64) as usize;
+                    return Ok(Some(keys.swap_remove(chosen)));
+                }
+                next = stop;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes the keys of a database one by one.
+    async fn flush(&mut self, db: Db) -> Result<(), Stop> {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let (keys, stop) = self.walk(db, from, FLUSH_STEP_KEYS, &[]).await?;
+            for key in keys {
+                self.replace((db, key), None)?;
+            }
+            next = stop;
+        }
+        Ok(())
+    }
+}

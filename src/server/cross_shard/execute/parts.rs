@@ -1,0 +1,226 @@
+//! Sends actions to the shards, and records the writes and events that they yield.
+
+use super::{Key, Scene, failed};
+use crate::resp::ReplyReader;
+use crate::server::cross_shard::access::Stop;
+use crate::shard::locks::{Action, Event, Operation, Outcome, Value};
+use crate::storage::Kind;
+use crate::types::slot::slot_of;
+use crate::types::{Db, Slot};
+
+const UNEXPECTED: &str = "a shard gave an unexpected answer, which is a bug in kvorum";
+
+/// An action for one shard.
+pub(super) struct Part {
+    slot: Slot,
+    action: Action,
+    /// The keys that it names. A write has one.
+    keys: Vec<Key>,
+    is_write: bool,
+}
+
+/// Why an action is sent.
+enum Purpose {
+    Part,
+    NotedWrite,
+    StoredKind(Key),
+}
+
+fn command(db: Db, args: &[&[u8]]) -> Action {
+    Action::Command { db, args: args.iter().map(|arg| arg.to_vec()).collect() }
+}
+
+impl Part {
+    /// A command with one key.
+    pub(super) fn of_key(db: Db, args: &[&[u8]], key: &[u8], is_write: bool) -> Self {
+        Self { slot: slot_of(key), action: command(db, args), keys: vec![(db, key.to_vec())], is_write }
+    }
+
+    /// A read of its first argument.
+    pub(super) fn read(db: Db, args: &[&[u8]]) -> Self {
+        Self::of_key(db, args, args[1], false)
+    }
+
+    /// A write of its first argument.
+    pub(super) fn write(db: Db, args: &[&[u8]]) -> Self {
+        Self::of_key(db, args, args[1], true)
+    }
+
+    /// A read of keys that are all on the shard of `slot`. Without keys it sees no write of the run.
+    pub(super) fn read_at(slot: Slot, db: Db, args: &[&[u8]], keys: &[&[u8]]) -> Self {
+        let keys = keys.iter().map(|key| (db, key.to_vec())).collect();
+        Self { slot, action: command(db, args), keys, is_write: false }
+    }
+
+    /// TYPE of a key.
+    pub(super) fn type_of(db: Db, key: &[u8]) -> Self {
+        Self::read(db, &[b"TYPE", key])
+    }
+}
+
+/// The reply to a probe that has no error of its own.
+pub(super) fn checked(reply: &[u8]) -> Result<ReplyReader<'_>, Stop> {
+    let reader = ReplyReader::new(reply);
+    match reader.error() {
+        Some(text) => Err(Stop::Failed(String::from_utf8_lossy(text).into_owned())),
+        None => Ok(reader),
+    }
+}
+
+/// The kind that TYPE has answered.
+pub(super) fn kind_of(reply: &[u8]) -> Result<Option<Kind>, Stop> {
+    let name = checked(reply)?.rest().trim_ascii_end().strip_prefix(b"+");
+    Ok(Kind::all().find(|kind| name == Some(kind.name().as_bytes())))
+}
+
+fn reply_of(outcome: Outcome) -> Result<Vec<u8>, Stop> {
+    if let Outcome::Replied { reply, .. } = outcome { Ok(reply) } else { Err(failed(UNEXPECTED)) }
+}
+
+/// The write that repeats a tried one at the commit. SPOP would draw other members there.
+fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
+    if !args[0].eq_ignore_ascii_case(b"SPOP") {
+        return args;
+    }
+    let mut reader = ReplyReader::new(reply);
+    let count = match reply {
+        _ if reader.is_nil() => 0,
+        [b'$', ..] => 1,
+        [b'*' | b'~', ..] => reader.array(),
+        _ => 0,
+    };
+    if count == 0 {
+        return args;
+    }
+    [b"SREM".to_vec(), args[1].clone()].into_iter().chain((0..count).map(|_| reader.bulk().to_vec())).collect()
+}
+
+impl Scene {
+    /// Executes commands as the client's own. Answers their replies.
+    pub(super) async fn execute(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
+        let mut writes = Vec::with_capacity(parts.len());
+        for part in &parts {
+            writes.push(part.is_write.then(|| (part.keys[0].clone(), part.action.clone())));
+        }
+        let outcomes = self.send(parts).await?;
+        let mut replies = Vec::with_capacity(outcomes.len());
+        for (outcome, write) in outcomes.into_iter().zip(writes) {
+            let Outcome::Replied { reply, has_changed, must_prepare, events } = outcome else {
+                return Err(failed(UNEXPECTED));
+            };
+            self.add_events(events);
+            if must_prepare && let Some((key, Action::Command { db, args })) = write {
+                self.add_write(key, Operation::Command { db, args: repeatable(args, &reply) }, has_changed)?;
+            }
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+
+    /// Executes reads that have no events. Answers their replies.
+    pub(super) async fn probe(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
+        let outcomes = self.send(parts).await?;
+        outcomes.into_iter().map(reply_of).collect()
+    }
+
+    /// In one round trip, gets the values of some keys and the replies of some probes.
+    pub(super) async fn fetch(
+        &mut self,
+        keys: &[Key],
+        mut probes: Vec<Part>,
+    ) -> Result<(Vec<Option<Value>>, Vec<Vec<u8>>), Stop> {
+        for key in keys {
+            let action = Action::Fetch { db: key.0, key: key.1.clone() };
+            probes.push(Part { slot: slot_of(&key.1), action, keys: vec![key.clone()], is_write: false });
+        }
+        let (mut values, mut replies) = (Vec::with_capacity(keys.len()), Vec::new());
+        for outcome in self.send(probes).await? {
+            match outcome {
+                Outcome::Fetched(value) => {
+                    self.fetched_bytes += value.as_ref().map_or(0, |value| value.object.len() as u64);
+                    values.push(value);
+                }
+                other => replies.push(reply_of(other)?),
+            }
+        }
+        self.check_bytes(self.fetched_bytes)?;
+        Ok((values, replies))
+    }
+
+    /// Replaces or removes a key, without a round trip and without an event.
+    pub(super) fn replace(&mut self, (db, key): Key, value: Option<Value>) -> Result<(), Stop> {
+        if !self.access.may_write() {
+            return Err(Stop::NeedsLocks);
+        }
+        self.access.note_slot(slot_of(&key));
+        let (action, operation) = match value {
+            Some(Value { object, expires_at }) => (
+                Action::Put { db, key: key.clone(), expires_at, object: object.clone() },
+                Operation::Put { db, key: key.clone(), expires_at, object },
+            ),
+            None => {
+                let args = vec![b"DEL".to_vec(), key.clone()];
+                (Action::Command { db, args: args.clone() }, Operation::Command { db, args })
+            }
+        };
+        self.noted.insert((db, key.clone()), action);
+        self.add_write((db, key), operation, true)
+    }
+
+    pub(super) fn add_events(&mut self, events: Vec<Event>) {
+        self.results.events.extend(events.into_iter().map(|event| (slot_of(&event.key), event)));
+    }
+
+    fn add_write(&mut self, key: Key, operation: Operation, has_changed: bool) -> Result<(), Stop> {
+        self.written_bytes += operation.bytes() as u64;
+        self.results.writes.push((slot_of(&key.1), operation));
+        if self.access.has_all_slots() {
+            self.overlay.note_write(key.clone());
+        }
+        if has_changed {
+            self.changed.insert(key);
+        }
+        self.check_bytes(self.written_bytes)
+    }
+
+    /// Sends the parts, each behind the noted writes of its keys. Answers the outcomes of the parts.
+    async fn send(&mut self, parts: Vec<Part>) -> Result<Vec<Outcome>, Stop> {
+        if parts.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.check_deadline()?;
+        let (mut actions, mut purposes) = (Vec::with_capacity(parts.len()), Vec::with_capacity(parts.len()));
+        for Part { slot, action, keys, is_write } in parts {
+            if is_write && !self.access.may_write() {
+                return Err(Stop::NeedsLocks);
+            }
+            for key in keys {
+                let (key_slot, noted) = (slot_of(&key.1), self.noted.remove(&key));
+                if key_slot != slot {
+                    self.access.note_slot(key_slot);
+                }
+                // Once the trial has written a key, no action tells how it is stored.
+                if (is_write || noted.is_some()) && self.access.has_all_slots() && self.overlay.is_first_write(&key) {
+                    actions.push((key_slot, Part::type_of(key.0, &key.1).action));
+                    purposes.push(Purpose::StoredKind(key));
+                }
+                if let Some(noted) = noted {
+                    actions.push((key_slot, noted));
+                    purposes.push(Purpose::NotedWrite);
+                }
+            }
+            actions.push((slot, action));
+            purposes.push(Purpose::Part);
+        }
+        let all = self.access.act(actions).await?;
+        let mut outcomes = Vec::with_capacity(all.len());
+        for (outcome, purpose) in all.into_iter().zip(purposes) {
+            match purpose {
+                Purpose::Part => outcomes.push(outcome),
+                Purpose::NotedWrite => {}
+                Purpose::StoredKind(key) => self.overlay.learn_stored(key, kind_of(&reply_of(outcome)?)?),
+            }
+        }
+        Ok(outcomes)
+    }
+}

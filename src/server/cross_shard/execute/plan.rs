@@ -1,0 +1,174 @@
+//! Chooses how a command is executed, and executes those whose parts do not depend on each other.
+
+use super::parts::Part;
+use super::{Command, Scene, is_error};
+use crate::command::{Combine, Databases, Handler, Shards, keys_of};
+use crate::resp::{Protocol, Reply, ReplyReader};
+use crate::server::cross_shard::access::Stop;
+use crate::types::slot::slot_of;
+
+/// How a command is executed.
+pub(super) enum Plan {
+    Direct(Direct),
+    /// LMOVE, RPOPLPUSH and their blocking forms.
+    MoveElement,
+    /// SMOVE.
+    MoveMember,
+    /// A pop from the first of several keys that exists.
+    PopFirst,
+    /// XREADGROUP.
+    ReadGroup,
+    /// On copies of its values.
+    Whole,
+    /// Its arguments are refused before it looks at a key.
+    Malformed,
+    AllKeys,
+}
+
+/// A command whose parts are known before any of them has run.
+pub(super) struct Direct {
+    parts: Vec<Part>,
+    join: Join,
+}
+
+/// How the replies of parts become one. The first error among them is the whole reply.
+#[derive(Clone, Copy)]
+enum Join {
+    First,
+    Sum,
+    /// Arrays of one value each.
+    Values,
+    Streams,
+}
+
+/// The arguments of a command's keys; none if it has a wrong number of keys.
+pub(super) fn key_positions((spec, _, args): Command<'_>) -> Vec<usize> {
+    keys_of(spec, args).unwrap_or_default().iter().map(|&(at, _)| at).collect()
+}
+
+/// Whether a command may read keys that a pattern names.
+pub(super) fn has_patterns((spec, _, args): Command<'_>) -> bool {
+    matches!(spec.name, "SORT" | "SORT_RO") && args[2..].iter().any(|arg| arg.contains(&b'*'))
+}
+
+impl Direct {
+    /// Divides an XREAD or XREADGROUP by stream. `None` if its arguments cannot be right.
+    pub(super) fn by_stream(command: Command<'_>) -> Option<Self> {
+        let ((spec, db, args), keys) = (command, key_positions(command));
+        let first = *keys.first()?;
+        if first + 2 * keys.len() != args.len() || !spec.arity.accepts(first + 2) {
+            return None;
+        }
+        let part = |&at: &usize| {
+            let narrowed = [&args[..first], &[args[at], args[at + keys.len()]]].concat();
+            Part::of_key(db, &narrowed, args[at], spec.is_write())
+        };
+        Some(Self { parts: keys.iter().map(part).collect(), join: Join::Streams })
+    }
+
+    fn one(part: Part) -> Self {
+        Self { parts: vec![part], join: Join::First }
+    }
+}
+
+impl Join {
+    fn write(self, replies: &[Vec<u8>], reply: &mut Reply<'_>) {
+        if let Some(error) = replies.iter().find(|part| is_error(part)) {
+            return reply.raw(error);
+        }
+        match self {
+            Self::First => reply.raw(&replies[0]),
+            Self::Sum => reply.integer(replies.iter().map(|part| ReplyReader::new(part).integer()).sum()),
+            Self::Values => {
+                reply.array(replies.len());
+                replies.iter().for_each(|part| reply.raw(elements(part)));
+            }
+            Self::Streams => {
+                let found: Vec<_> = replies.iter().filter(|part| !ReplyReader::new(part).is_nil()).collect();
+                match (found.len(), reply.protocol()) {
+                    (0, _) => reply.null_array(),
+                    (count, Protocol::Resp2) => reply.array(count),
+                    (count, Protocol::Resp3) => reply.map(count),
+                }
+                found.into_iter().for_each(|part| reply.raw(elements(part)));
+            }
+        }
+    }
+}
+
+/// An array or a map without its header.
+fn elements(reply: &[u8]) -> &[u8] {
+    let mut reader = ReplyReader::new(reply);
+    reader.array();
+    reader.rest()
+}
+
+impl Scene {
+    pub(super) fn plan(&self, command: Command<'_>) -> Plan {
+        let (spec, db, args) = command;
+        if spec.is_about_all_keys() {
+            return Plan::AllKeys;
+        }
+        if spec.lacks_a_value(args.len()) {
+            return Plan::Malformed;
+        }
+        let positions = key_positions(command);
+        let keys: Vec<&[u8]> = positions.iter().map(|&at| args[at]).collect();
+        let Some(&first) = keys.first() else { return Plan::Whole };
+        if let Databases::Destination(of) = spec.databases {
+            return if of(db, self.shared.databases, args).is_ok() { Plan::Whole } else { Plan::Malformed };
+        }
+        if has_patterns(command) {
+            return Plan::Whole;
+        }
+        let is_write = matches!(spec.handler, Handler::Write(_));
+        if keys.iter().all(|&key| key == first) {
+            return Plan::Direct(Direct::one(Part::of_key(db, args, first, is_write)));
+        }
+        let slot = slot_of(first);
+        let shard = self.access.shard_of(slot);
+        if !is_write && keys.iter().all(|key| self.access.shard_of(slot_of(key)) == shard) {
+            return Plan::Direct(Direct::one(Part::read_at(slot, db, args, &keys)));
+        }
+        if let Shards::ByKey { width, combine } = spec.shards {
+            // One part for each key tells WATCH which of them have changed.
+            let part =
+                |&at: &usize| Part::of_key(db, &[&args[..1], &args[at..at + width]].concat(), args[at], is_write);
+            let join = match combine {
+                Combine::Ok => Join::First,
+                Combine::Sum => Join::Sum,
+                Combine::Values | Combine::Concatenated | Combine::Ordered => Join::Values,
+            };
+            return Plan::Direct(Direct { parts: positions.iter().map(part).collect(), join });
+        }
+        match spec.name {
+            "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH" => Plan::MoveElement,
+            "SMOVE" => Plan::MoveMember,
+            "BLPOP" | "BRPOP" | "LMPOP" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX" | "ZMPOP" | "BZMPOP" => Plan::PopFirst,
+            "XREAD" => Direct::by_stream(command).map_or(Plan::Malformed, Plan::Direct),
+            "JSON.MGET" => {
+                let part = |&key| Part::read(db, &[args[0], key, args[args.len() - 1]]);
+                Plan::Direct(Direct { parts: keys.iter().map(part).collect(), join: Join::Values })
+            }
+            "XREADGROUP" => Plan::ReadGroup,
+            _ => Plan::Whole,
+        }
+    }
+
+    /// Executes commands in one round trip, and appends their replies.
+    pub(super) async fn run_direct(&mut self, commands: Vec<Direct>, out: &mut Vec<u8>) -> Result<(), Stop> {
+        let (mut all, mut joins) = (Vec::new(), Vec::with_capacity(commands.len()));
+        for Direct { parts, join } in commands {
+            joins.push((parts.len(), join));
+            all.extend(parts);
+        }
+        let replies = self.execute(all).await?;
+        let (mut rest, mut reply) = (replies.as_slice(), Reply::new(out, self.client.protocol()));
+        for (count, join) in joins {
+            let (own, behind) = rest.split_at(count);
+            join.write(own, &mut reply);
+            rest = behind;
+        }
+        Ok(())
+    }
+}

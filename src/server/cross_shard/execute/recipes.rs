@@ -1,0 +1,164 @@
+//! Commands with several keys that need only a few elements of their values.
+//!
+//! Probes tell the kinds of the keys. The command's own handler then runs on tiny stand-ins, which gives its errors in their
+//! order. If it has work to do, commands with one key do that and yield the events.
+
+use super::parts::{Part, kind_of};
+use super::plan::{Direct, key_positions};
+use super::whole::Ran;
+use super::{Command, Scene, failed, is_error};
+use crate::command::{KeySpec, find};
+use crate::resp::ReplyReader;
+use crate::server::cross_shard::access::Stop;
+use crate::storage::{Address, Kind, Object};
+
+/// The group that an XREADGROUP names. `options` are the arguments between its name and its keys.
+fn group_of<'a>(mut options: &[&'a [u8]]) -> Option<&'a [u8]> {
+    let mut group = None;
+    while let Some(word) = options.first() {
+        let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        let operands = if is("GROUP") {
+            group = options.get(1).copied();
+            2
+        } else {
+            usize::from(is("COUNT") || is("BLOCK") || is("CLAIM"))
+        };
+        options = options.get(1 + operands..).unwrap_or_default();
+    }
+    group
+}
+
+impl Scene {
+    /// LMOVE and its like, between two keys.
+    pub(super) async fn move_element(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        let (spec, db, args) = command;
+        let (source, destination) = (args[1], args[2]);
+        let (from_head, to_head) = if spec.name.ends_with("RPOPLPUSH") {
+            (false, true)
+        } else {
+            (args[3].eq_ignore_ascii_case(b"LEFT"), args[4].eq_ignore_ascii_case(b"LEFT"))
+        };
+        let (index, pop) = if from_head { ("0", "LPOP") } else { ("-1", "RPOP") };
+        let push = if to_head { "LPUSH" } else { "RPUSH" };
+        let look = Part::read(db, &[b"LINDEX", source, index.as_bytes()]);
+        let (ran, element) = self.try_move(command, look, Object::List(vec![Vec::new()])).await?;
+        if ran.changed_keys().is_empty() {
+            return Ok(ran.reply);
+        }
+        // Redis names the push first.
+        let push = Part::write(db, &[push.as_bytes(), destination, ReplyReader::new(&element).bulk()]);
+        self.complete_move(vec![push, Part::write(db, &[pop.as_bytes(), source])]).await?;
+        Ok(element)
+    }
+
+    /// SMOVE between two keys.
+    pub(super) async fn move_member(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        let (_, db, args) = command;
+        let (source, destination, member) = (args[1], args[2], args[3]);
+        let look = Part::read(db, &[b"SISMEMBER", source, member]);
+        let (ran, is_member) = self.try_move(command, look, Object::Set(vec![member.to_vec()])).await?;
+        if ran.changed_keys().is_empty() {
+            return Ok(ran.reply);
+        }
+        if ReplyReader::new(&is_member).integer() == 1 {
+            let (remove, add) =
+                (Part::write(db, &[b"SREM", source, member]), Part::write(db, &[b"SADD", destination, member]));
+            self.complete_move(vec![remove, add]).await?;
+        }
+        Ok(is_member)
+    }
+
+    /// Runs a move with `stand_in` for each of its two keys that has that kind. Also answers the reply of `look`.
+    async fn try_move(&mut self, command: Command<'_>, look: Part, stand_in: Object) -> Result<(Ran, Vec<u8>), Stop> {
+        let (_, db, args) = command;
+        let mut replies = self.probe(vec![Part::type_of(db, args[1]), Part::type_of(db, args[2]), look]).await?;
+        let mut scratch = self.scratch();
+        for (key, reply) in args[1..3].iter().zip(&replies) {
+            let Some(kind) = kind_of(reply)? else { continue };
+            let object = if kind == stand_in.kind() { stand_in.clone() } else { Object::String(Vec::new()) };
+            scratch.put(Address::new(db, key), object, None).map_err(failed)?;
+        }
+        let (ran, looked) = (self.run_on(&mut scratch, command)?, replies.swap_remove(2));
+        // Without locks, the source may change between two probes.
+        if !ran.changed_keys().is_empty() && (is_error(&looked) || ReplyReader::new(&looked).is_nil()) {
+            return Err(Stop::Retry);
+        }
+        Ok((ran, looked))
+    }
+
+    /// Executes both halves of a move. One fails only if a key has changed since the probes, because its slot is not locked.
+    async fn complete_move(&mut self, halves: Vec<Part>) -> Result<(), Stop> {
+        let replies = self.execute(halves).await?;
+        if replies.iter().any(|reply| is_error(reply)) { Err(Stop::Retry) } else { Ok(()) }
+    }
+
+    /// A pop over several keys is the same command with only the first key that exists.
+    pub(super) async fn pop_first(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        let (spec, db, args) = command;
+        let without_keys = self.reply_without_keys(command)?;
+        if is_error(&without_keys) {
+            return Ok(without_keys);
+        }
+        let keys = key_positions(command);
+        let probes: Vec<Part> = keys.iter().map(|&at| Part::type_of(db, args[at])).collect();
+        let kinds = self.probe(probes).await?;
+        let mut found: Option<&[u8]> = None;
+        for (&at, reply) in keys.iter().zip(&kinds) {
+            if kind_of(reply)?.is_some() {
+                found = Some(args[at]);
+                break;
+            }
+        }
+        let Some(key) = found else { return Ok(without_keys) };
+        let mut narrowed = [&args[..keys[0]], &[key], &args[keys[0] + keys.len()..]].concat();
+        if matches!(spec.keys, [KeySpec::Counted { .. }]) {
+            narrowed[keys[0] - 1] = b"1";
+        }
+        Ok(self.execute(vec![Part::of_key(db, &narrowed, key, true)]).await?.swap_remove(0))
+    }
+
+    /// XREADGROUP checks all its streams before it changes one.
+    pub(super) async fn read_group(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        let (_, db, args) = command;
+        let keys = key_positions(command);
+        let (Some(direct), Some(group)) = (Direct::by_stream(command), group_of(&args[1..keys[0]])) else {
+            return self.reply_without_keys(command);
+        };
+        let mut probes = Vec::with_capacity(2 * keys.len());
+        for &at in &keys {
+            probes.push(Part::type_of(db, args[at]));
+            probes.push(Part::read(db, &[b"XPENDING", args[at], group, b"-", b"+", b"1"]));
+        }
+        let replies = self.probe(probes).await?;
+        let mut out = self.check_groups(command, group, &keys, &replies)?;
+        if !is_error(&out) {
+            out.clear();
+            self.run_direct(vec![direct], &mut out).await?;
+        }
+        Ok(out)
+    }
+
+    /// The reply of an XREADGROUP on empty stand-ins. `replies` has those of TYPE and XPENDING for each key.
+    fn check_groups(
+        &self,
+        command: Command<'_>,
+        group: &[u8],
+        keys: &[usize],
+        replies: &[Vec<u8>],
+    ) -> Result<Vec<u8>, Stop> {
+        let (_, db, args) = command;
+        let (mut scratch, xgroup) = (self.scratch(), find(b"XGROUP").expect("it is in the table"));
+        for (&at, replies) in keys.iter().zip(replies.chunks(2)) {
+            match kind_of(&replies[0])? {
+                Some(Kind::Stream) if !is_error(&replies[1]) => {
+                    let create: [&[u8]; 6] = [b"XGROUP", b"CREATE", args[at], group, b"0", b"MKSTREAM"];
+                    self.run_on(&mut scratch, (xgroup, db, &create))?;
+                }
+                // A stream without the group has the error of an absent key.
+                Some(Kind::Stream) | None => {}
+                Some(_) => scratch.put(Address::new(db, args[at]), Object::String(Vec::new()), None).map_err(failed)?,
+            }
+        }
+        Ok(self.run_on(&mut scratch, command)?.reply)
+    }
+}

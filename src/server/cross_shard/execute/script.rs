@@ -1,0 +1,186 @@
+//! Runs a script whose commands are executed on a scene.
+//!
+//! Lua is synchronous, so the script keeps a thread, which waits for the shards. Its memory comes from a pool that the scripts of
+//! shards do not use, so no shard waits for it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::{Command, Scene, encoded};
+use crate::clock;
+use crate::command::{CommandError, CommandOutcome, CommandSpec, Handler};
+use crate::level::Level;
+use crate::resp::{Reply, ReplyBuffer, ReplyReader};
+use crate::runtime::block_in_place;
+use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
+use crate::server::cross_shard::access::Stop;
+use crate::server::cross_shard::failure::KILLED;
+use crate::shard::Step;
+use crate::shard::locks::Client;
+use crate::stats::scripts::LongScript;
+use crate::types::{Db, Slot};
+
+/// After this time a script is long: FUNCTION STATS shows it, and it can be killed.
+const LONG: Duration = Duration::from_millis(10);
+/// FUNCTION STATS shows so many arguments, and so many bytes of each.
+const SHOWN_MAX: usize = 128;
+/// Most scripts that run at a time. Each has a thread and an interpreter.
+const THREADS_MAX: usize = 32;
+
+/// No client sees it: the [`Stop`] takes its place.
+const STOPPED: &str = "ERR the run of the transaction was stopped";
+
+static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
+
+/// One call of a script.
+struct Run<'r> {
+    scene: &'r mut Scene,
+    runtime: Handle,
+    invocation: Invocation<'r>,
+    request: &'r [&'r [u8]],
+    begun: Instant,
+    /// The time of the last command.
+    command_ns: u64,
+    long: Option<Arc<LongScript>>,
+    /// Why the run is void.
+    stop: Option<Stop>,
+}
+
+impl Scene {
+    /// Runs a request that ends with an [`Invocation`]. Answers its reply. After an error of the script its writes stay.
+    pub(super) async fn script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
+        let waiting = tokio::time::timeout_at(self.access.deadline().into(), THREADS.acquire());
+        let Ok(_permit) = waiting.await else { return Err(self.access.overdue()) };
+        let client = self.client;
+        let reply = block_in_place(|| self.run_script(db, args));
+        self.set_client(client);
+        reply
+    }
+
+    fn run_script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
+        let Some((invocation, request)) = Invocation::split(args) else {
+            return Err(Stop::Failed("ERR the script is not named".to_owned()));
+        };
+        let unbounded = Invocation { may_cross_slots: true, ..invocation }.encode();
+        let args = [request, &[unbounded.as_slice()]].concat();
+        let full_keyspaces = self.server.counters.budget.full_keyspaces();
+        let environment = Environment {
+            db,
+            now: self.access.time(),
+            seed: self.seeds.next_u64(),
+            level: Level::in_force().max(Level::TRANSACTIONS),
+            shared: self.shared,
+            full_keyspaces: &full_keyspaces,
+        };
+        let (protocol, mut buffer) = (self.client.protocol(), ReplyBuffer::default());
+        buffer.limit(self.reply_max_bytes());
+        let (runtime, begun) = (Handle::current(), clock::instant());
+        let mut run = Run { scene: self, runtime, invocation, request, begun, command_ns: 0, long: None, stop: None };
+        let result = script::run(&args, environment, &mut run, &mut buffer.reply(protocol));
+        if let Some(stop) = run.stop.take() {
+            return Err(stop);
+        }
+        match result.map_err(Fault::to_reply) {
+            Ok(()) if buffer.is_cut() => Err(Stop::Failed(super::REPLY_TOO_LONG.to_owned())),
+            Ok(()) => Ok(buffer.into_vec()),
+            Err(CommandError::Storage(error)) => Err(super::failed(error)),
+            Err(error) => Ok(encoded(protocol, |reply| reply.error(&error.to_string()))),
+        }
+    }
+
+    /// Keeps a PUBLISH or SPUBLISH for after the commit.
+    fn publish_later(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
+        self.written_bytes += args.iter().map(|arg| arg.len() as u64).sum::<u64>();
+        self.results.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
+        self.check_bytes(self.written_bytes)
+    }
+}
+
+impl Run<'_> {
+    fn abort(&mut self, stop: Stop) -> Abort {
+        self.stop.get_or_insert(stop);
+        Abort::Ended(STOPPED)
+    }
+
+    fn become_long(&self) -> Arc<LongScript> {
+        let name = self.invocation.kind.spec().name.to_ascii_lowercase().into_bytes();
+        let shown = self.request[1..].iter().take(SHOWN_MAX).map(|arg| arg[..arg.len().min(SHOWN_MAX)].to_vec());
+        let script = Arc::new(LongScript {
+            shard: self.scene.access.shard_of(Slot(0)),
+            begun: self.begun,
+            request: [name].into_iter().chain(shown).collect(),
+            is_function: self.invocation.kind.is_function(),
+            is_logged: false,
+            is_killed: false.into(),
+        });
+        self.scene.server.counters.scripts.begin(&script);
+        script
+    }
+}
+
+impl Host for Run<'_> {
+    fn execute(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> Result<CommandOutcome, Abort> {
+        self.poll()?;
+        let command = (spec, db, args);
+        if matches!(spec.handler, Handler::Server(_)) {
+            self.scene.publish_later(command).map_err(|stop| self.abort(stop))?;
+            // As in the log, the number of receivers is not known yet.
+            reply.integer(0);
+            return Ok(CommandOutcome::Done);
+        }
+        let (begun, client) = (clock::instant(), self.scene.client);
+        // A reply that is only somewhat too long ends the script at `script-max-memory`, as on one shard.
+        let reply_max_bytes = self.invocation.budget.memory_bytes.saturating_mul(2);
+        self.scene.set_client(Client::new(reply.protocol(), client.touch(), client.tracker(), reply_max_bytes));
+        let plan = self.scene.plan(command);
+        let result = self.runtime.block_on(self.scene.follow(plan, command));
+        self.command_ns = begun.elapsed().as_nanos() as u64;
+        let bytes = result.map_err(|stop| self.abort(stop))?;
+        reply.raw(&bytes);
+        Ok(match ReplyReader::new(&bytes).error() {
+            Some(text) => CommandOutcome::Failed(CommandError::Text(String::from_utf8_lossy(text).into_owned())),
+            None => CommandOutcome::Done,
+        })
+    }
+
+    fn is_urgent(&self) -> bool {
+        false
+    }
+
+    fn waits_for_shards(&self) -> bool {
+        true
+    }
+
+    fn note(&mut self, event: Event<'_>) {
+        let nanos = std::mem::take(&mut self.command_ns);
+        self.scene.results.calls.note(&self.scene.server, event, nanos);
+    }
+
+    fn poll(&mut self) -> Result<(), Abort> {
+        if self.long.is_none() && self.begun.elapsed() >= LONG {
+            self.long = Some(self.become_long());
+        }
+        if self.long.as_ref().is_some_and(|script| script.is_killed.load(Relaxed)) {
+            return Err(self.abort(Stop::Failed(KILLED.to_owned())));
+        }
+        self.scene.check_deadline().map_err(|stop| self.abort(stop))
+    }
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        if let Some(script) = &self.long {
+            self.scene.server.counters.scripts.end(script);
+        }
+    }
+}

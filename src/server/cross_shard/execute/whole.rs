@@ -1,0 +1,189 @@
+//! Runs a command's own handler here, on copies of its values, and writes the changed keys whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::parts::{Part, checked};
+use super::plan::has_patterns;
+use super::{Command, Key, REPLY_TOO_LONG, Scene, failed};
+use crate::command::events::{EventClass, Notification};
+use crate::command::{Access, Databases, keys_of};
+use crate::resp::ReplyBuffer;
+use crate::runtime::block_in_place;
+use crate::server::cross_shard::access::Stop;
+use crate::shard::Scratch;
+use crate::shard::locks::{Event, Value};
+use crate::storage::{Address, Object};
+use crate::types::UnixMs;
+
+/// With more bytes of values and keys, a command hands the thread's other tasks over.
+const QUICK_BYTES_MAX: usize = 16 << 10;
+
+/// What is known of a command's keys; `None` for an absent one.
+type Values = BTreeMap<Key, Option<Value>>;
+
+/// What a command has done on a scratch store.
+pub(super) struct Ran {
+    pub(super) reply: Vec<u8>,
+    notifications: Vec<Notification>,
+}
+
+impl Ran {
+    /// Every change has an event. The declared keys would not do: GEORADIUS may name a destination that it ignores.
+    pub(super) fn changed_keys(&self) -> BTreeSet<Key> {
+        let changes = self.notifications.iter().filter(|event| event.class != EventClass::KeyMiss);
+        changes.map(|event| (event.db, event.key.clone())).collect()
+    }
+}
+
+/// The result of a run on all the values that it has asked for.
+struct Complete {
+    ran: Ran,
+    changes: Values,
+}
+
+fn value_of(object: &Object, expires_at: Option<UnixMs>) -> Value {
+    let mut bytes = Vec::new();
+    object.encode(&mut bytes);
+    Value { object: bytes, expires_at }
+}
+
+/// Whether a pattern of SORT may name a key.
+fn may_name(pattern: &[u8], key: &[u8]) -> bool {
+    pattern.iter().position(|&byte| byte == b'*').is_some_and(|star| key.starts_with(&pattern[..star]))
+}
+
+/// Whether a command leaves its source alone if its destination exists.
+fn spares_destination((spec, _, args): Command<'_>) -> bool {
+    let replaces = || args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"REPLACE"));
+    matches!(spec.name, "RENAMENX" | "MOVE") || (spec.name == "COPY" && !replaces())
+}
+
+impl Scene {
+    pub(super) fn scratch(&self) -> Scratch {
+        Scratch::new(&self.server.settings.encoding(), self.access.time(), self.shared)
+    }
+
+    /// Runs a command on a scratch store, and records nothing.
+    pub(super) fn run_on(&self, scratch: &mut Scratch, command: Command<'_>) -> Result<Ran, Stop> {
+        let mut buffer = ReplyBuffer::default();
+        buffer.limit(self.reply_max_bytes());
+        let protocol = self.client.protocol();
+        let Ok(ran) = catch_unwind(AssertUnwindSafe(|| scratch.run(command, &mut buffer.reply(protocol)))) else {
+            // It may be half changed, and dropping it may panic again.
+            std::mem::forget(std::mem::replace(scratch, self.scratch()));
+            tracing::error!(command = command.0.name, "a command panicked; it was not executed");
+            return Err(failed(format_args!("{} failed, which is a bug in kvorum", command.0.name)));
+        };
+        let notifications = ran.map_err(failed)?;
+        if buffer.is_cut() {
+            return Err(Stop::Failed(REPLY_TOO_LONG.to_owned()));
+        }
+        Ok(Ran { reply: buffer.into_vec(), notifications })
+    }
+
+    /// The reply of a command in an empty store, which is its error if its arguments are wrong.
+    pub(super) fn reply_without_keys(&self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        Ok(self.run_on(&mut self.scratch(), command)?.reply)
+    }
+
+    pub(super) async fn on_whole_values(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+        let (mut sources, mut destinations) = self.sources_and_destinations(command);
+        let mut values = Values::new();
+        if spares_destination(command) {
+            destinations.extend_from_slice(&sources);
+            self.load(Vec::new(), std::mem::take(&mut destinations), &mut values).await?;
+            if let Ok(Complete { ran, changes }) = self.run_on_values(command, &values)?
+                && changes.is_empty()
+            {
+                return Ok(self.accept(ran));
+            }
+        }
+        loop {
+            self.load(sources, std::mem::take(&mut destinations), &mut values).await?;
+            match self.run_on_values(command, &values)? {
+                Ok(Complete { ran, changes }) => {
+                    self.check_deadline()?;
+                    for (key, value) in changes {
+                        self.replace(key, value)?;
+                    }
+                    return Ok(self.accept(ran));
+                }
+                Err(asked) => sources = asked,
+            }
+        }
+    }
+
+    /// Records a command's events. Answers its reply.
+    fn accept(&mut self, ran: Ran) -> Vec<u8> {
+        self.add_events(Event::all_of(self.shared.events, ran.notifications));
+        ran.reply
+    }
+
+    /// The keys whose values a command reads, and the others, of which only existence and expiry matter.
+    fn sources_and_destinations(&self, command: Command<'_>) -> (Vec<Key>, Vec<Key>) {
+        let (spec, db, args) = command;
+        let (mut sources, mut destinations) = (BTreeSet::new(), BTreeSet::new());
+        let keys = keys_of(spec, args).unwrap_or_default();
+        if let (Databases::Destination(of), Some(&(last, _))) = (spec.databases, keys.last()) {
+            if let Ok(other) = of(db, self.shared.databases, args) {
+                sources.insert((db, args[1].to_vec()));
+                destinations.insert((other, args[last].to_vec()));
+            }
+        } else {
+            let has_patterns = has_patterns(command);
+            for (at, access) in keys {
+                let is_named = has_patterns && args[2..].iter().any(|pattern| may_name(pattern, args[at]));
+                let is_replaced = matches!(access, Access::Overwrite | Access::Create) && !is_named;
+                let class = if is_replaced { &mut destinations } else { &mut sources };
+                class.insert((db, args[at].to_vec()));
+            }
+        }
+        destinations.retain(|key| !sources.contains(key));
+        (sources.into_iter().collect(), destinations.into_iter().collect())
+    }
+
+    /// Adds the values of some keys, and empty strings that stand in for others.
+    async fn load(&mut self, whole: Vec<Key>, stand_ins: Vec<Key>, values: &mut Values) -> Result<(), Stop> {
+        let probes: Vec<Part> = stand_ins.iter().map(|(db, key)| Part::read(*db, &[b"PEXPIRETIME", key])).collect();
+        let (fetched, replies) = self.fetch(&whole, probes).await?;
+        values.extend(whole.into_iter().zip(fetched));
+        for (key, reply) in stand_ins.into_iter().zip(replies) {
+            const ABSENT: i64 = -2;
+            let time = checked(&reply)?.integer();
+            let expires_at = (time >= 0).then_some(UnixMs(time));
+            values.insert(key, (time != ABSENT).then(|| value_of(&Object::String(Vec::new()), expires_at)));
+        }
+        Ok(())
+    }
+
+    /// The inner error has the keys that the command has looked at and that are not among the values.
+    fn run_on_values(&self, command: Command<'_>, values: &Values) -> Result<Result<Complete, Vec<Key>>, Stop> {
+        let run = || -> Result<Result<Complete, Vec<Key>>, Stop> {
+            let mut scratch = self.scratch();
+            for ((db, key), value) in values {
+                if let Some(Value { object, expires_at }) = value {
+                    let object = Object::decode(object).map_err(failed)?;
+                    scratch.put(Address::new(*db, key), object, *expires_at).map_err(failed)?;
+                }
+            }
+            let ran = self.run_on(&mut scratch, command)?;
+            let mut asked = scratch.take_asked();
+            asked.retain(|key| !values.contains_key(key));
+            if !asked.is_empty() {
+                // Each element of a SORT may name a key for each pattern.
+                self.check_bytes(asked.iter().map(|(_, key)| key.len() as u64).sum())?;
+                return Ok(Err(asked.into_iter().collect()));
+            }
+            let mut changes = Values::new();
+            for key in ran.changed_keys() {
+                let value = scratch.value(Address::new(key.0, &key.1)).map_err(failed)?;
+                changes.insert(key, value.map(|(object, expires_at)| value_of(&object, expires_at)));
+            }
+            Ok(Ok(Complete { ran, changes }))
+        };
+        let sizes = values.iter().map(|(key, value)| key.1.len() + value.as_ref().map_or(0, |it| it.object.len()));
+        // The time of LCS is quadratic.
+        if sizes.sum::<usize>() > QUICK_BYTES_MAX || command.0.name == "LCS" { block_in_place(run) } else { run() }
+    }
+}

@@ -1,0 +1,132 @@
+//! What the process uses of memory, as the allocator and the kernel see it.
+
+use std::ops::Range;
+
+use tikv_jemalloc_ctl::{epoch, stats};
+
+pub use crate::stats::machine::{allowed_total, container_limit, machine_total};
+use crate::storage::hash;
+
+/// Bytes, by the allocator's statistics.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AllocatorUsage {
+    /// Asked for by the program.
+    pub allocated: u64,
+    /// `used_memory`: the same without what raft allocates in advance, which neither data nor clients change.
+    pub used: u64,
+    /// In pages with something allocated in them.
+    pub active: u64,
+    /// In pages that are backed by memory.
+    pub resident: u64,
+    /// Kept from the operating system for later.
+    pub retained: u64,
+}
+
+/// The allocator's statistics now; all zero when another allocator is in use. What the hash engine keeps
+/// for records to come does not count as asked for, nor what its snapshots have not written yet.
+pub fn allocator() -> AllocatorUsage {
+    let _ = epoch::advance();
+    let allocated = stats::allocated::read().unwrap_or_default();
+    let allocated = allocated.saturating_sub(hash::idle_bytes() + hash::snapshot_bytes()) as u64;
+    AllocatorUsage {
+        allocated,
+        used: allocated.saturating_sub(crate::raft::reserved_bytes()),
+        active: stats::active::read().unwrap_or_default() as u64,
+        resident: stats::resident::read().unwrap_or_default() as u64,
+        retained: stats::retained::read().unwrap_or_default() as u64,
+    }
+}
+
+/// Resident set size of the process in bytes.
+pub fn resident_set() -> u64 {
+    let pages = std::fs::read_to_string("/proc/self/statm")
+        .ok()
+        .and_then(|statm| statm.split_whitespace().nth(1)?.parse::<u64>().ok())
+        .unwrap_or_default();
+    pages * rustix::param::page_size() as u64
+}
+
+/// Gives free pages of all arenas back to the operating system (`MEMORY PURGE`).
+///
+/// Of the names that jemalloc documents for all arenas at once, `purge` and `decay` are; a decay time can
+/// be set for one arena only, and jemalloc does not check that it is one.
+pub fn purge() {
+    // 4096 is MALLCTL_ARENAS_ALL.
+    const PURGE: &std::ffi::CStr = c"arena.4096.purge";
+    use std::ptr::null_mut;
+    #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
+    // SAFETY: the name is a C string, and `arena.<i>.purge` neither reads nor writes a value, which is
+    // said by null pointers and a length of 0.
+    let status = unsafe { tikv_jemalloc_sys::mallctl(PURGE.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
+    if status != 0 {
+        tracing::warn!(status, "the allocator failed to release its free pages");
+    }
+}
+
+/// The read-only parts of the program and of its libraries.
+pub(in crate::server) struct ProgramPages(Vec<Range<usize>>);
+
+impl ProgramPages {
+    /// To be called while no other thread can resolve a name: the C library maps files for that, and unmaps some again.
+    pub(in crate::server) fn find() -> Self {
+        Self(unchanged_file_mappings(&std::fs::read_to_string("/proc/self/smaps").unwrap_or_default()))
+    }
+
+    /// Leaves only those pages resident that are used from now on. Relocation tables, static initialisers and the code that
+    /// reads settings and opens files have run once, and are not needed again.
+    ///
+    /// The pages stay in the page cache until the kernel needs the room, so a further use costs no read from the disk.
+    pub(in crate::server) fn unmap(self) {
+        for range in self.0 {
+            let start = std::ptr::without_provenance_mut(range.start);
+            #[expect(unsafe_code, reason = "there is no safe interface to madvise")]
+            // SAFETY: the range is a read-only mapping of a file without private copies of pages, so the next access maps the
+            // same bytes again. The dynamic linker made it when the program started, and never removes it.
+            let _ = unsafe { libc::madvise(start, range.len(), libc::MADV_DONTNEED) };
+        }
+    }
+}
+
+/// The private read-only mappings of files in which no page was changed, by a relocation or a debugger for instance.
+fn unchanged_file_mappings(smaps: &str) -> Vec<Range<usize>> {
+    let (mut found, mut candidate) = (Vec::new(), None);
+    // Every process has a stack. An emulated /proc that reports none cannot be trusted about changed pages.
+    if smaps.lines().filter_map(|line| line.strip_prefix("Anonymous:")).all(|size| size.trim() == "0 kB") {
+        return found;
+    }
+    for line in smaps.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["Anonymous:" | "Swap:", kib, _] if kib != "0" => candidate = None,
+            // The last field of a mapping.
+            ["VmFlags:", ..] => found.extend(candidate.take()),
+            [addresses, "r--p" | "r-xp", _offset, _device, _inode, path, ..] if path.starts_with('/') => {
+                let parse = |address| usize::from_str_radix(address, 16).ok();
+                candidate = addresses.split_once('-').and_then(|(start, end)| Some(parse(start)?..parse(end)?));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_mappings_that_equal_their_files_are_unmapped() {
+        let smaps = [
+            ("1000-2000 r-xp 00000000 fe:00 7 /usr/bin/kvorum (deleted)", 0, 0),
+            ("2000-3000 r--p 00001000 fe:00 7 /usr/bin/kvorum", 4, 0),
+            ("3000-4000 r--p 00002000 fe:00 7 /usr/bin/kvorum", 0, 4),
+            ("4000-5000 rw-p 00003000 fe:00 7 /usr/bin/kvorum", 0, 0),
+            ("5000-6000 r--s 00000000 fe:00 8 /data/data.mdb", 0, 0),
+            ("6000-7000 r--p 00000000 00:00 0", 0, 0),
+            ("7000-8000 r-xp 00000000 00:00 0 [vdso]", 0, 0),
+            ("a000-b000 r--p 00000000 fe:00 9 /usr/lib/libc.so.6", 0, 0),
+        ]
+        .map(|(head, changed, swapped)| format!("{head}\nAnonymous: {changed} kB\nSwap: {swapped} kB\nVmFlags: rd\n"));
+        assert_eq!(unchanged_file_mappings(&smaps.concat()), [0x1000..0x2000, 0xa000..0xb000]);
+        assert!(unchanged_file_mappings(&smaps[0]).is_empty(), "no changed page is reported at all");
+    }
+}

@@ -1,0 +1,5 @@
+//! What the process reports about itself: health checks, metrics, memory and logs.
+
+pub(super) mod health;
+pub mod logging;
+pub mod memory;

@@ -1,0 +1,113 @@
+//! The member ports, to which CLUSTER SLOTS sends cluster clients.
+//!
+//! A plain client takes its node for the whole server, and a cluster client adds up what all nodes answer. Their requests are
+//! the same, so only the port can tell them apart. The ports are open only while the cluster uses them: an upgrade opens none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+use super::listeners::listen_at;
+use super::loading::Entrance;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::listings::MemberPorts;
+use crate::level::Level;
+use crate::server::Server;
+use crate::server::connection::accept::accept_forever;
+use crate::settings::{Setting, Settings};
+
+/// How far a member port is from its client port, unless a setting says otherwise.
+const OFFSET: u16 = 20_000;
+/// How often the settings and the metadata are looked at.
+const ROUND: Duration = Duration::from_millis(200);
+
+const COUNTS_ARE_WRONG: &str = "cluster clients use the main ports, and so count and scan each key once per node";
+
+/// Refuses a configured member port that is taken.
+pub(in crate::server) fn check(settings: &Settings) -> anyhow::Result<()> {
+    let mut held = Vec::new();
+    for setting in [Setting::ClusterMemberPort, Setting::ClusterMemberTlsPort] {
+        if let Some(port) = settings.port(setting).filter(|_| settings.bool(Setting::ClusterEnabled)) {
+            held.extend(listen_at(settings, port, setting.spec().name)?);
+        }
+    }
+    Ok(())
+}
+
+/// Opens the member port that goes with a client port.
+fn listen(settings: &Settings, setting: Setting, client_port: u16) -> anyhow::Result<(u16, Vec<TcpListener>)> {
+    let name = setting.spec().name;
+    let usual = client_port.checked_add(OFFSET).unwrap_or_else(|| client_port - OFFSET);
+    let listeners = match settings.port(setting) {
+        Some(port) => listen_at(settings, port, name)?,
+        None => listen_at(settings, usual, name).or_else(|error| {
+            tracing::warn!("{error:#}; using a free port instead, which a firewall may block");
+            listen_at(settings, 0, name)
+        })?,
+    };
+    Ok((listeners[0].local_addr()?.port(), listeners))
+}
+
+/// The ports while they are open.
+struct Open {
+    ports: MemberPorts,
+    accepting: Vec<JoinHandle<()>>,
+}
+
+impl Open {
+    fn new(server: &Server, node: &ClusterNode, entrance: &Entrance) -> anyhow::Result<Self> {
+        let open = |setting, port: Option<u16>| port.map(|port| listen(&server.settings, setting, port)).transpose();
+        let plain_port = Some(server.port).filter(|port| server.tls.port() != Some(*port));
+        let (plain, plain_listeners) = open(Setting::ClusterMemberPort, plain_port)?.unzip();
+        let (tls, tls_listeners) = open(Setting::ClusterMemberTlsPort, server.tls.port())?.unzip();
+        let ports = MemberPorts { plain, tls };
+        node.listings.set_bound(ports);
+        let mut accepting = Vec::new();
+        for (listeners, tls) in [(plain_listeners, None), (tls_listeners, Some(Arc::clone(&server.tls)))] {
+            let accept = |listener| tokio::spawn(accept_forever(entrance.clone(), listener, tls.clone()));
+            accepting.extend(listeners.into_iter().flatten().map(accept));
+        }
+        tracing::info!(port = plain, tls_port = tls, "listening for cluster clients");
+        Ok(Self { ports, accepting })
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.accepting.iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// Opens and closes the member ports as the cluster wants them, and keeps this node's listing current.
+pub(in crate::server) async fn serve(server: Arc<Server>, entrance: Entrance) {
+    let (mut open, mut last_problem) = (None::<Open>, None);
+    loop {
+        if let Some((node, state)) = server.cluster.as_ref().and_then(|node| Some((node, node.state()?))) {
+            let mut problem = None;
+            if !node.wants_member_ports(&state) {
+                open = None;
+                let is_upgraded = server.settings.word(Setting::ClusterUseMemberPorts) == "auto";
+                if is_upgraded && state.level >= Level::REDIS_8 {
+                    let remedy = "allow the member ports in the firewall, and set 'cluster-use-member-ports yes'";
+                    problem = Some(remedy.to_owned());
+                }
+            } else if open.is_none() {
+                match Open::new(&server, node, &entrance) {
+                    Ok(opened) => open = Some(opened),
+                    Err(error) => problem = Some(format!("{error:#}")),
+                }
+            }
+            if let Some(setting) = node.list_itself(&state, open.as_ref().map(|open| open.ports).unwrap_or_default()) {
+                problem = Some(format!("this node is behind NAT or a port mapping; set {}", setting.spec().name));
+            }
+            problem = problem.filter(|_| server.settings.word(Setting::ClusterRouting) == "proxy");
+            if let Some(problem) = problem.as_ref().filter(|_| problem != last_problem) {
+                tracing::warn!("{COUNTS_ARE_WRONG}: {problem}");
+            }
+            last_problem = problem;
+        }
+        tokio::time::sleep(ROUND).await;
+    }
+}

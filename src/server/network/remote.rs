@@ -1,0 +1,98 @@
+//! A connection to another server that speaks Redis's protocol, for MIGRATE and REPLICAOF.
+//!
+//! The other server is not trusted: every wait and every reply has a bound.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+use crate::limits::REMOTE_REPLY_MAX_BYTES;
+use crate::resp::client::{Needed, ReplyDecoder, ReplyLimits, Value, push_request};
+use crate::server::replies::lossy;
+
+const MAX_BYTES: u64 = REMOTE_REPLY_MAX_BYTES as u64;
+/// No command that is sent here replies with an array.
+const LIMITS: ReplyLimits = ReplyLimits { line_max_bytes: MAX_BYTES, bulk_max_bytes: MAX_BYTES, depth_max: 0 };
+
+/// The text of a reply, or that of an error reply.
+pub(in crate::server) type Answer = Result<String, String>;
+
+/// The connection.
+pub(in crate::server) struct Remote {
+    pub(in crate::server) stream: BufReader<TcpStream>,
+    /// The longest silence.
+    pub(in crate::server) timeout: Duration,
+}
+
+/// Fails when the work takes too long.
+pub(in crate::server) async fn within<T>(
+    timeout: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::time::timeout(timeout, work).await?
+}
+
+impl Remote {
+    pub(in crate::server) async fn connect(host: &str, port: u16, timeout: Duration) -> io::Result<Self> {
+        let stream = within(timeout, TcpStream::connect((host, port))).await?;
+        stream.set_nodelay(true)?;
+        Ok(Self { stream: BufReader::new(stream), timeout })
+    }
+
+    pub(in crate::server) async fn send(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            within(self.timeout, self.stream.write_buf(&mut bytes)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for as long as a master sends newlines, as it does while it prepares a copy.
+    pub(in crate::server) async fn skip_keepalives(&mut self) -> io::Result<()> {
+        while within(self.timeout, self.stream.fill_buf()).await?.starts_with(b"\n") {
+            self.stream.consume(1);
+        }
+        Ok(())
+    }
+
+    /// Reads the header of an RDB payload, which is not a RESP reply.
+    pub(in crate::server) async fn line(&mut self) -> io::Result<String> {
+        let mut line = Vec::new();
+        let mut bounded = (&mut self.stream).take(MAX_BYTES);
+        within(self.timeout, bounded.read_until(b'\n', &mut line)).await?;
+        if !line.ends_with(b"\n") {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(lossy(line.trim_ascii()).into_owned())
+    }
+
+    /// Reads a reply that is not an array.
+    pub(in crate::server) async fn reply(&mut self) -> io::Result<Answer> {
+        let mut decoder = ReplyDecoder::new(LIMITS);
+        loop {
+            let stream = &mut self.stream;
+            match decoder.needed() {
+                Needed::Line(max) => within(self.timeout, stream.take(max).read_until(b'\n', decoder.input())).await?,
+                Needed::Bytes(count) => within(self.timeout, stream.take(count).read_to_end(decoder.input())).await?,
+            };
+            match decoder.advance().map_err(io::Error::other)? {
+                None => {}
+                Some(Value::Error(message)) => return Ok(Err(message)),
+                Some(Value::Nil) => return Err(io::Error::other("unexpected nil reply")),
+                Some(reply) => return Ok(Ok(reply.text())),
+            }
+        }
+    }
+
+    pub(in crate::server) async fn request(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        let mut request = Vec::new();
+        push_request(&mut request, args);
+        self.send(&request).await
+    }
+
+    pub(in crate::server) async fn call(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<Answer> {
+        self.request(args).await?;
+        self.reply().await
+    }
+}

@@ -1,0 +1,266 @@
+//! The certificates of the process, their reload, and the handshakes of `tls-port`.
+//!
+//! A reload changes all or nothing, for clients and for the bus. It concerns new connections only.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use parking_lot::{Mutex, RwLock};
+use tokio::net::TcpStream;
+use tokio::signal::unix::Signal;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::{ServerConfig, SupportedProtocolVersion, version};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::asn1::ObjectIdentifier;
+
+use crate::bus::{self, Lobby};
+use crate::certificates::{Authorities, Failure, Identity, Source};
+use crate::clock;
+use crate::cluster::node::access::{Access, load_tls};
+use crate::limits::TLS_HANDSHAKE_TIMEOUT;
+use crate::server::connection::stream::Stream;
+use crate::settings::descriptors::Descriptors;
+use crate::settings::{Setting, Settings};
+use crate::stats::process::Seldom;
+
+/// The pause between two looks at `tls-auto-reload-interval`.
+const RELOAD_LOOK: Duration = Duration::from_secs(1);
+
+/// The certificate of a file that expires first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiry {
+    /// The end of its validity.
+    pub unix_seconds: i64,
+    /// Its serial number in hexadecimal digits.
+    pub serial: String,
+}
+
+#[derive(Default)]
+struct Loaded {
+    acceptor: Option<TlsAcceptor>,
+    server: Option<Expiry>,
+    authority: Option<Expiry>,
+}
+
+/// The TLS of the process. Without `tls-port` and `tls-cluster` it reads no file.
+pub struct Tls {
+    settings: Arc<Settings>,
+    loaded: RwLock<Loaded>,
+    /// Held during a reload, so that the last one has seen the newest settings.
+    reloading: Mutex<()>,
+    bus: Option<bus::Tls>,
+    bus_has_secret: bool,
+    lobby: Arc<Lobby>,
+    /// Each cause has its own rate limit, so that a port scanner or a health check does not hide the others.
+    logged_failures: Mutex<HashMap<Failure, Seldom>>,
+    /// Handshakes that failed, took too long or lost their place.
+    pub failed_handshakes: AtomicU64,
+    /// Reloads that left the old certificates in use.
+    pub failed_reloads: AtomicU64,
+}
+
+impl Tls {
+    /// Reads the files that the settings name.
+    pub(in crate::server) fn open(settings: &Arc<Settings>, access: &Access) -> anyhow::Result<Arc<Self>> {
+        let tls = Self {
+            settings: Arc::clone(settings),
+            loaded: RwLock::default(),
+            reloading: Mutex::default(),
+            bus: access.tls.clone(),
+            bus_has_secret: !access.secrets.is_empty(),
+            lobby: Lobby::new(Descriptors::of(settings).handshakes, TLS_HANDSHAKE_TIMEOUT),
+            logged_failures: Mutex::default(),
+            failed_handshakes: AtomicU64::new(0),
+            failed_reloads: AtomicU64::new(0),
+        };
+        *tls.loaded.write() = tls.load()?;
+        Ok(Arc::new(tls))
+    }
+
+    /// The certificates for other nodes, which a reload reaches too.
+    pub(in crate::server) fn of_nodes(&self) -> Option<bus::Tls> {
+        self.bus.clone()
+    }
+
+    /// The port for clients with TLS.
+    pub fn port(&self) -> Option<u16> {
+        self.settings.port(Setting::TlsPort)
+    }
+
+    /// Is true for the server's end of a connection with TLS.
+    pub fn serves(&self, local: SocketAddr) -> bool {
+        self.port() == Some(local.port())
+    }
+
+    /// The certificates that expire first, with the names that INFO and the metrics give their files.
+    pub fn expiries(&self) -> [(&'static str, Option<Expiry>); 2] {
+        let loaded = self.loaded.read();
+        [("server", loaded.server.clone()), ("ca", loaded.authority.clone())]
+    }
+
+    /// Reads the files again. Blocking.
+    pub(in crate::server) fn reload(&self) -> anyhow::Result<()> {
+        let _one_at_a_time = self.reloading.lock();
+        let both = self.load().and_then(|loaded| Ok((loaded, load_tls(&self.settings)?)));
+        self.failed_reloads.fetch_add(both.is_err().into(), Relaxed);
+        let (loaded, for_bus) = both?;
+        if let Some((in_use, new)) = self.bus.as_ref().zip(for_bus) {
+            in_use.replace(&new);
+        }
+        *self.loaded.write() = loaded;
+        Ok(())
+    }
+
+    /// Reloads at SIGHUP, and every `tls-auto-reload-interval` seconds.
+    pub(in crate::server) async fn reload_forever(self: Arc<Self>, mut hangup: Signal) {
+        let mut last = clock::instant();
+        loop {
+            let is_asked = tokio::time::timeout(RELOAD_LOOK, hangup.recv()).await.is_ok();
+            let interval_seconds = self.settings.unsigned(Setting::TlsAutoReloadInterval);
+            if is_asked || (interval_seconds > 0 && last.elapsed().as_secs() >= interval_seconds) {
+                let tls = Arc::clone(&self);
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || tls.reload()).await {
+                    tracing::warn!("TLS reload failed; the old certificates stay in use: {error:#}");
+                }
+                last = clock::instant();
+            }
+        }
+    }
+
+    /// Takes a place for a handshake at once; the future performs it.
+    pub(in crate::server) fn accept(
+        self: Arc<Self>,
+        tcp: TcpStream,
+        peer: SocketAddr,
+    ) -> impl Future<Output = Option<Stream>> {
+        let place = self.lobby.enter(peer.ip());
+        async move {
+            let acceptor = self.loaded.read().acceptor.clone()?;
+            // Only the speed of the handshake depends on it.
+            let _ = tcp.set_nodelay(true);
+            let accepted = tokio::select! {
+                accepted = acceptor.accept(tcp) => accepted,
+                () = place.is_lost() => Err(io::ErrorKind::TimedOut.into()),
+            };
+            if let Err(error) = &accepted {
+                self.note_failure(peer, error);
+            }
+            accepted.ok().map(Stream::from)
+        }
+    }
+
+    fn note_failure(&self, peer: SocketAddr, error: &io::Error) {
+        self.failed_handshakes.fetch_add(1, Relaxed);
+        let cause = Failure::of(error);
+        let suppressed = self.logged_failures.lock().entry(cause).or_default().say(clock::now().0);
+        match suppressed {
+            Some(suppressed) => tracing::warn!(%peer, %error, suppressed, "TLS handshake failed: {cause}"),
+            None => tracing::debug!(%peer, %error, "TLS handshake failed: {cause}"),
+        }
+    }
+
+    /// The user that a client's certificate names, with `tls-auth-clients-user CN`.
+    pub fn user_of(&self, stream: &Stream) -> Option<String> {
+        stream.certificate().filter(|_| self.settings.word(Setting::TlsAuthClientsUser) == "CN").and_then(common_name)
+    }
+
+    fn load(&self) -> anyhow::Result<Loaded> {
+        let (settings, has_port) = (&*self.settings, self.port().is_some());
+        if !has_port && self.bus.is_none() {
+            return Ok(Loaded::default());
+        }
+        let checks_clients = has_port && settings.word(Setting::TlsAuthClients) != "no";
+        ensure!(
+            !checks_clients || self.bus.is_none() || self.bus_has_secret,
+            "with tls-cluster, a client certificate would also grant access to the cluster bus: set cluster-secret, \
+             or 'tls-auth-clients no'"
+        );
+        let (certificate, key) = (file(settings, Setting::TlsCertFile)?, file(settings, Setting::TlsKeyFile)?);
+        let identity = Identity::read(Source("tls-cert-file", &certificate), Source("tls-key-file", &key))?;
+        let authorities = if checks_clients || self.bus.is_some() {
+            Some(Authorities::read(Source("tls-ca-cert-file", &file(settings, Setting::TlsCaCertFile)?))?)
+        } else {
+            None
+        };
+        let server = first_expiry(identity.chain.iter());
+        let authority = first_expiry(authorities.iter().flat_map(Authorities::certificates));
+        let of_clients = authorities.as_ref().filter(|_| checks_clients);
+        let acceptor = has_port.then(|| acceptor(settings, identity, of_clients)).transpose()?;
+        Ok(Loaded { acceptor, server, authority })
+    }
+}
+
+fn file(settings: &Settings, setting: Setting) -> anyhow::Result<PathBuf> {
+    let (name, text) = (setting.spec().name, settings.string(setting));
+    ensure!(!text.is_empty(), "TLS requires {name} to be set");
+    let path = settings.path(setting);
+    // A pipe or a device would be read for ever.
+    ensure!(
+        path.metadata().with_context(|| format!("{name} {text}"))?.is_file(),
+        "{name} {text} is not a regular file"
+    );
+    Ok(path)
+}
+
+/// Without `authorities`, clients are not asked for a certificate.
+fn acceptor(settings: &Settings, identity: Identity, authorities: Option<&Authorities>) -> anyhow::Result<TlsAcceptor> {
+    let verifier = match authorities {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(authorities) => authorities.of_clients(settings.word(Setting::TlsAuthClients) != "optional")?,
+    };
+    // A resumed session would outlive the client's certificate.
+    let resumes = settings.bool(Setting::TlsSessionCaching) && !verifier.offer_client_auth();
+    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_protocol_versions(&versions(&settings.string(Setting::TlsProtocols))?)?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(identity.chain, identity.key)
+        .context("tls-cert-file and tls-key-file cannot be used together")?;
+    config.ignore_client_order = settings.bool(Setting::TlsPreferServerCiphers);
+    if !resumes {
+        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+    }
+    Ok(Arc::new(config).into())
+}
+
+fn versions(names: &str) -> anyhow::Result<Vec<&'static SupportedProtocolVersion>> {
+    let names = if names.is_empty() { "TLSv1.2 TLSv1.3" } else { names };
+    let version = |name: &str| match name.to_ascii_lowercase().as_str() {
+        "tlsv1.2" => Ok(&version::TLS12),
+        "tlsv1.3" => Ok(&version::TLS13),
+        _ => Err(anyhow::anyhow!("tls-protocols contains {name}; only TLSv1.2 and TLSv1.3 are supported")),
+    };
+    names.split_whitespace().map(version).collect()
+}
+
+fn first_expiry<'a>(certificates: impl Iterator<Item = &'a CertificateDer<'static>>) -> Option<Expiry> {
+    let expiry = |der: &CertificateDer<'_>| {
+        let certificate = Certificate::from_der(der).ok()?;
+        let signed = certificate.tbs_certificate();
+        let digits = signed.serial_number().as_bytes().iter().skip_while(|byte| **byte == 0);
+        Some(Expiry {
+            unix_seconds: signed.validity().not_after.to_unix_duration().as_secs().cast_signed(),
+            serial: digits.map(|byte| format!("{byte:02X}")).collect(),
+        })
+    };
+    certificates.filter_map(expiry).min()
+}
+
+/// A subject with two common names has none: its authority may have checked only the other.
+fn common_name(der: &CertificateDer<'_>) -> Option<String> {
+    const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+    let certificate = Certificate::from_der(der).ok()?;
+    let subject = certificate.tbs_certificate().subject();
+    let name = subject.common_name().ok()??;
+    (subject.iter().filter(|part| part.oid == COMMON_NAME).count() == 1).then(|| name.value().into_owned())
+}

@@ -1,0 +1,156 @@
+//! Where a client is told to find the nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::listings::MemberPorts;
+use crate::server::Server;
+use crate::server::connection::client_kind::ClientKind;
+use crate::server::connection::clients::Client;
+use crate::server::connection::session::Session;
+use crate::settings::Setting;
+use crate::types::{NodeId, ReadPolicy, ShardId};
+
+impl Server {
+    /// The kind of a client that has just connected.
+    pub(in crate::server) fn kind_of(&self, client: &Client) -> ClientKind {
+        let (MemberPorts { plain, tls }, port) = (self.bound_member_ports(), Some(client.local.port()));
+        ClientKind::new(plain == port || tls == port)
+    }
+
+    /// Whether a client is connected to one of the ports for TLS.
+    pub(in crate::server) fn is_tls_client(&self, client: &Client) -> bool {
+        self.tls.serves(client.local) || self.bound_member_ports().tls == Some(client.local.port())
+    }
+
+    fn bound_member_ports(&self) -> MemberPorts {
+        self.cluster.as_ref().map(|node| node.listings.bound()).unwrap_or_default()
+    }
+
+    /// Whether a client is sent to the leaders of its keys, and asks every node about all keys.
+    #[inline]
+    pub(in crate::server) fn redirects(&self, session: &Session) -> bool {
+        (session.kind.is_member() || self.limits.redirects.load(Relaxed)) && !session.client.restores.load(Relaxed)
+    }
+
+    /// The shards for whose keys this node answers such a client: those of which it is the primary. After READONLY a replica
+    /// answers for its primary's. In ascending order.
+    pub(in crate::server) fn own_shards(&self, session: &Session) -> Vec<ShardId> {
+        let Some((node, state)) = self.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else {
+            return Vec::new();
+        };
+        let router = self.router();
+        let roles = node.roles(&state, router.targets().iter().map(|target| target.id()));
+        let followed =
+            roles.follows.get(&node.number).filter(|_| session.read_policy.is_some_and(ReadPolicy::any_replica));
+        let primary = followed.copied().unwrap_or(node.number);
+        roles.shards.keys().copied().filter(|shard| roles.primary(*shard) == Some(primary)).collect()
+    }
+}
+
+/// `cluster-preferred-endpoint-type`
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::server) enum EndpointType {
+    Ip,
+    Hostname,
+    Unknown,
+}
+
+/// How a client reaches one node.
+#[derive(Clone, Default)]
+pub(in crate::server) struct Address {
+    /// The node's name in the cluster.
+    pub(in crate::server) id: String,
+    /// The host of its record: an IP address, or the name by which it was added.
+    pub(in crate::server) ip: String,
+    /// The announced host name; may be empty.
+    pub(in crate::server) hostname: String,
+    /// The port of the client's kind.
+    pub(in crate::server) port: u16,
+    pub(in crate::server) plain_port: Option<u16>,
+    pub(in crate::server) tls_port: Option<u16>,
+    pub(in crate::server) bus_port: u16,
+}
+
+/// The nodes' addresses for a client with or without TLS.
+pub(in crate::server) struct Topology {
+    pub(in crate::server) node: Arc<ClusterNode>,
+    pub(in crate::server) state: Arc<ClusterState>,
+    pub(in crate::server) endpoint_type: EndpointType,
+    /// Cluster clients are sent to member ports: all nodes that this one has heard from have one.
+    pub(in crate::server) uses_member_ports: bool,
+    /// The ports that cluster clients are sent to answer only for their own slots.
+    pub(in crate::server) is_partitioned: bool,
+    is_tls: bool,
+    awaits_listings: bool,
+}
+
+impl Topology {
+    /// `None` outside a cluster.
+    pub(in crate::server) fn of(server: &Server, is_tls: bool) -> Option<Self> {
+        let node = Arc::clone(server.cluster.as_ref()?);
+        let (state, redirects) = (node.state()?, server.limits.redirects.load(Relaxed));
+        let endpoint_type = match server.settings.word(Setting::ClusterPreferredEndpointType) {
+            "ip" => EndpointType::Ip,
+            "hostname" => EndpointType::Hostname,
+            _ => EndpointType::Unknown,
+        };
+        let is_wanted = !redirects && node.wants_member_ports(&state);
+        let has_port = |number: &NodeId| match node.listings.member_ports(*number) {
+            Some(ports) => member_port(&state, *number, ports, is_tls).is_some(),
+            None => *number != node.number,
+        };
+        let uses_member_ports = is_wanted && state.nodes.keys().all(has_port);
+        let is_partitioned = redirects || uses_member_ports;
+        Some(Self { node, state, endpoint_type, uses_member_ports, is_partitioned, is_tls, awaits_listings: is_wanted })
+    }
+
+    /// Whether a running node's member port is about to be known, as just after a start.
+    pub(in crate::server) fn is_incomplete(&self) -> bool {
+        let is_due = |node: &NodeId| !self.node.is_down(*node) && self.node.listings.is_awaited(*node);
+        self.awaits_listings && self.state.nodes.keys().any(is_due)
+    }
+
+    /// A node's address for plain and Sentinel clients.
+    pub(in crate::server) fn main_address(&self, node: NodeId) -> Option<Address> {
+        let record = self.state.record_for(node, self.is_tls)?;
+        let tls_port = self.state.client_port(node, true);
+        Some(Address {
+            hostname: self.node.listings.of(node).unwrap_or_default().hostname,
+            plain_port: self.state.client_port(node, false).or(tls_port.is_none().then_some(record.port)),
+            tls_port,
+            id: record.name,
+            ip: record.host,
+            port: record.port,
+            bus_port: record.bus_port,
+        })
+    }
+
+    /// A node's address for cluster clients.
+    pub(in crate::server) fn address(&self, node: NodeId) -> Option<Address> {
+        let main = self.main_address(node)?;
+        let ports = self.node.listings.member_ports(node).filter(|_| self.uses_member_ports).unwrap_or_default();
+        Some(match member_port(&self.state, node, ports, self.is_tls) {
+            Some(port) => Address { port, plain_port: ports.plain, tls_port: ports.tls, ..main },
+            None => main,
+        })
+    }
+
+    /// The host to connect to. A node without a host name has its address in that place.
+    pub(in crate::server) fn host<'a>(&self, address: &'a Address) -> &'a str {
+        let is_named = self.endpoint_type == EndpointType::Hostname && !address.hostname.is_empty();
+        if is_named { &address.hostname } else { &address.ip }
+    }
+
+    /// The same for a cluster client; `None` tells it to keep the host that it has used.
+    pub(in crate::server) fn endpoint<'a>(&self, address: &'a Address) -> Option<&'a str> {
+        (self.endpoint_type != EndpointType::Unknown).then(|| self.host(address))
+    }
+}
+
+/// A node that has only one kind of port is listed with that.
+fn member_port(state: &ClusterState, node: NodeId, ports: MemberPorts, is_tls: bool) -> Option<u16> {
+    ports.get(is_tls).or_else(|| ports.get(!is_tls).filter(|_| state.client_port(node, is_tls).is_none()))
+}

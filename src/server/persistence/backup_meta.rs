@@ -1,0 +1,49 @@
+//! Tells the marks of backups which users, programs and settings are in force.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+
+use crate::backup::Meta;
+use crate::server::Server;
+use crate::server::scripts::{LIBRARY, SCRIPT};
+
+impl Server {
+    /// Lets marks be taken. It does nothing without backups.
+    pub(in crate::server) fn describe_to_backups(self: &Arc<Self>) {
+        let Some(backups) = self.backups.get() else { return };
+        let (server, cached) = (Arc::downgrade(self), Mutex::new((None, Arc::new(Vec::new()))));
+        backups.describe_with(Box::new(move || {
+            let server = server.upgrade().ok_or_else(|| io::Error::other("the server is shutting down"))?;
+            let epoch = server.metadata().map_or(0, |metadata| metadata.epoch());
+            // Read first, so that a change during the encoding is seen next time.
+            let versions = Some((epoch, server.settings.generation(), server.acl.generation.load(Relaxed)));
+            let mut cached = cached.lock();
+            if cached.0 != versions {
+                let bytes = server.meta().to_bytes()?;
+                if *cached.1 != bytes {
+                    cached.1 = Arc::new(bytes);
+                }
+                cached.0 = versions;
+            }
+            Ok(Arc::clone(&cached.1))
+        }));
+    }
+
+    fn meta(&self) -> Meta {
+        let texts = |prefix| self.metadata().map(|it| it.map_prefixed(prefix, |_, text| text.to_vec()));
+        let settings = self.settings.changed_cluster_wide().into_iter();
+        let mut keyspaces = Vec::new();
+        self.keyspace_rules().encode(&mut keyspaces);
+        Meta {
+            users: self.acl.users().text(),
+            libraries: texts(LIBRARY).unwrap_or_default(),
+            scripts: texts(SCRIPT).unwrap_or_default(),
+            settings: settings.map(|(setting, value)| (setting.spec().name.to_owned(), value)).collect(),
+            keyspaces,
+            databases: self.shared().databases,
+        }
+    }
+}

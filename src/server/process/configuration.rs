@@ -1,0 +1,91 @@
+//! Checks what the settings cannot check by themselves: command names, users, certificates and secrets.
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+
+use crate::acl::Permissions;
+use crate::cluster::node::access::Access;
+use crate::command::find;
+use crate::command::renames::{RenameError, Renames};
+use crate::server::access::users;
+use crate::server::network::tls::Tls;
+use crate::settings::{Rename, Settings};
+use crate::types::text::key;
+
+/// Files of Redis's modules, and what kvorum has of each.
+const BUILT_IN_MODULES: [(&str, &str); 2] = [
+    ("rejson.so", "the JSON.* commands are built in"),
+    (
+        "redisbloom.so",
+        "the BF.* commands are built in, with fixed defaults; CF.*, CMS.*, TOPK.* and TDIGEST.* are not available",
+    ),
+];
+
+/// `kvorum server --check`: the report on a valid configuration. It creates no file and opens no port.
+///
+/// # Errors
+/// With the error that a start would give.
+pub fn check(settings: Settings) -> anyhow::Result<String> {
+    let settings = Arc::new(settings);
+    let renames = renames(&settings)?;
+    crate::server::network::listeners::check(&settings)?;
+    let access = Access::load(&settings)?;
+    users::read_configured(&settings).map_err(anyhow::Error::msg)?;
+    Tls::open(&settings, &access)?;
+    crate::cluster::backup::Configured::load(&settings)?;
+    let mut warnings = warnings(&settings, &renames);
+    // Not an error: a supervisor may create it for each start.
+    if let Some(directory) = crate::server::network::unix_socket::missing_directory(&settings) {
+        warnings.push(format!("the server will not start until {} exists (setting unixsocket)", directory.display()));
+    }
+    let warnings: String = warnings.iter().map(|text| format!("warning: {text}\n")).collect();
+    Ok(format!("{warnings}the configuration is valid\n"))
+}
+
+/// Puts `rename-command` in force, and logs what has no effect.
+pub(in crate::server) fn apply(settings: &Settings) -> anyhow::Result<()> {
+    let renames = renames(settings)?;
+    warnings(settings, &renames).iter().for_each(|text| tracing::warn!("{text}"));
+    crate::server::dispatch::renames::enforce(renames);
+    Ok(())
+}
+
+fn renames(settings: &Settings) -> anyhow::Result<Renames> {
+    let mut renames = Renames::default();
+    for Rename { place, from, to } in settings.renames() {
+        match renames.rename(from, to) {
+            Err(RenameError::Unknown) if is_absent(from) => {}
+            renamed => renamed.with_context(|| format!("{place}: rename-command {}", key(from)))?,
+        }
+    }
+    Ok(renames)
+}
+
+/// Whether Redis or Valkey has a command that kvorum lacks. ACL rules may name those too.
+fn is_absent(name: &[u8]) -> bool {
+    let is_name = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte));
+    is_name && find(name).is_none() && Permissions::parse(&[b"-", name].concat()).is_ok()
+}
+
+fn warnings(settings: &Settings, renames: &Renames) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let (ignored, mut modules) = (settings.ignored_at_start(), settings.modules());
+    if !ignored.is_empty() {
+        warnings.push(format!("settings that are accepted and have no effect in this server: {}", ignored.join(", ")));
+    }
+    for (file, offer) in BUILT_IN_MODULES {
+        if modules.contains(&file) {
+            modules.retain(|other| *other != file);
+            warnings.push(format!("loadmodule {file} is ignored: {offer}"));
+        }
+    }
+    if !modules.is_empty() {
+        let names = modules.join(", ");
+        warnings.push(format!("loadmodule is ignored, so the commands of these modules are not available: {names}"));
+    }
+    if find(b"CLUSTER").is_some_and(|spec| renames.name_of(spec).is_some()) {
+        warnings.push("CLUSTER is renamed or disabled, so 'kvorum cluster' cannot manage this server".to_owned());
+    }
+    warnings
+}

@@ -1,0 +1,14 @@
+//! The process from its start to its end: the configuration, threads, signals, the service manager and the shutdown.
+//!
+//! [`threads::serve`] starts the runtimes, and [`run::run`] opens the data and the ports on them.
+
+pub mod banner;
+pub mod configuration;
+pub mod daemon;
+pub(super) mod ending;
+pub mod restart;
+pub mod run;
+pub mod runtime_files;
+pub(super) mod signals;
+pub(super) mod supervisor;
+pub mod threads;

@@ -1,0 +1,408 @@
+//! Start and end of the process.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::runtime::Handle;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::banner::{BannerFacts, banner};
+use super::signals::Signals;
+use super::supervisor::{self, State};
+use super::{daemon, runtime_files};
+use crate::clock;
+use crate::clock::file::ClockFile;
+use crate::cluster::backup::{Configured, hold_from_start};
+use crate::cluster::controller::leaders;
+use crate::cluster::metadata::Metadata;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::access::Access;
+use crate::cluster::node::router::{Router, Target, equal_ranges};
+use crate::cluster::node::shard_factory::{ShardFactory, check_databases};
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::relay::evictor::Evictor;
+use crate::cluster::scrub::Scrubber;
+use crate::cluster::start::ClusterNodeOptions;
+use crate::datadir;
+use crate::datadir::{DataDir, Persistence};
+use crate::level::Level;
+use crate::metrics::HttpPort;
+use crate::raft::{LogOptions, SharedLog};
+use crate::server::console::Console;
+use crate::server::monitoring::health::{Health, why_broken};
+use crate::server::monitoring::{logging, memory};
+use crate::server::network::listeners::Listeners;
+use crate::server::network::loading::Entrance;
+use crate::server::network::ports::{listen_on, listen_to_peers};
+use crate::server::network::tls::Tls;
+use crate::server::persistence::repair;
+use crate::server::persistence::save::startup::InitialLoad;
+use crate::server::state::{Data, Server};
+use crate::settings::descriptors;
+use crate::settings::{Setting, Settings};
+use crate::shard::{Shard, fsync_policy};
+use crate::stats::Counters;
+use crate::stats::budget::Budget;
+use crate::types::{NodeId, ShardId};
+
+/// How often memory, rates and idle clients are looked at.
+const HOUSEKEEPING: Duration = Duration::from_millis(100);
+/// How often it is looked whether the process can still do its work.
+const BROKEN_LOOK: Duration = Duration::from_millis(500);
+/// How long clients get to read their last replies when the process ends.
+const FAREWELL: Duration = Duration::from_millis(200);
+/// How long one step of the end may take on a disk that does not answer.
+const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
+/// How long a node that returns to its cluster waits to hear who leads before it lets clients in.
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Starts the server and runs it until it is asked to end. `raft` is the runtime of the bus and of raft's groups in a
+/// cluster.
+///
+/// # Errors
+/// When the data directory is in use or damaged, or an address cannot be listened on; when the server has to end, because it
+/// cannot serve its data any more; and when the log could not be closed.
+pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
+    let mut signals = Signals::catch()?;
+    let program_pages = memory::ProgramPages::find();
+    super::configuration::apply(&settings)?;
+    descriptors::hold_maxclients(&settings);
+    let listeners = Listeners::open(&settings)?;
+    let addresses = listeners.addresses()?;
+    crate::server::network::member_ports::check(&settings)?;
+    let port = addresses.first().map_or(0, SocketAddr::port);
+    let access = Access::load(&settings)?;
+    let users = crate::server::access::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
+    let tls = Tls::open(&settings, &access)?;
+    let backups = Configured::load(&settings)?;
+    tokio::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
+    let health = Arc::<Health>::default();
+    let _http = serve_http(&settings, &health)?;
+    let startup_memory = memory::allocator().allocated;
+    let data_dir = DataDir::open(&settings.dir())?;
+    // Only now, so that a second start by mistake leaves the file of the running server alone.
+    runtime_files::write_pidfile(&settings);
+    let planning = tokio::task::spawn_blocking({
+        let settings = Arc::clone(&settings);
+        move || InitialLoad::plan(&settings, &data_dir).map(|initial_load| (initial_load, data_dir))
+    });
+    let (initial_load, data_dir) = signals.unless_asked_to_end(planning).await??;
+    if settings.persistence() == Persistence::SavePoints {
+        tracing::info!(
+            "save points are configured, so the log is written to disk despite 'appendonly no' to keep the data \
+             across restarts"
+        );
+    }
+    let clustered = settings.bool(Setting::ClusterEnabled);
+    let clean = data_dir.take_clean_marker()?.is_some();
+    data_dir.prepare(settings.persistence())?;
+    if let Some(boot_id) = datadir::boot_id() {
+        tokio::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
+    }
+    tracing::info!(dir = %settings.dir().display(), clean, "locked the data directory");
+
+    data_dir.check_cluster(clustered)?;
+    if !clustered {
+        // No other build has to understand what it writes.
+        datadir::require_level(data_dir.path(), Level::newest())?;
+        Level::newest().enforce();
+    }
+    let machine_went_down = data_dir.was_in_use_at_a_crash(clean)?;
+
+    let (server_ready, entrance) =
+        Entrance::new(usize::try_from(settings.unsigned(Setting::Maxclients)).unwrap_or(usize::MAX));
+    listeners.accept(&settings, &entrance, &tls)?;
+    let loading = load(settings, Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft });
+    let (server, alone) = signals.unless_asked_to_end(loading).await?;
+    server.start_scripts(alone.as_ref());
+    server.start_users(users).map_err(anyhow::Error::msg)?;
+    if let Some(configured) = backups {
+        server.start_backups(configured, alone.clone());
+    }
+    tokio::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
+    tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
+    tokio::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
+    signals.unless_asked_to_end(initial_load.run(&server)).await?;
+    server.describe_to_backups();
+    let facts = BannerFacts {
+        addresses: &addresses,
+        node_id: server.data_dir.node_id(),
+        keys: (!clustered).then(|| server.key_count()),
+        cluster: server.cluster.as_deref(),
+    };
+    logging::print(&banner(&server.settings, &facts));
+    tokio::spawn(keep_house(Arc::clone(&server)));
+    tokio::spawn(crate::server::network::member_ports::serve(Arc::clone(&server), entrance.clone()));
+    tokio::spawn(crate::server::network::sentinel::watch(Arc::clone(&server)));
+    let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
+    let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
+    tokio::spawn(evictor.run(Arc::downgrade(&subscriber)));
+    let shared = (Arc::clone(&server.settings), Arc::clone(&server.counters));
+    tokio::spawn(Scrubber::new(shared, server.cluster.share(), alone.as_ref(), Arc::downgrade(&subscriber)).run());
+    if let Some(node) = server.cluster.as_ref() {
+        node.lifecycle.set_loading(true);
+        node.serve(Arc::downgrade(&subscriber));
+        if node.metadata().is_some() {
+            // A client that came before would be told that its slot is not served, or be sent to who does not lead.
+            let informed = async { tokio::join!(server.knows_leaders(), server.acl.confirmed()) };
+            let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
+        }
+    }
+    program_pages.unmap();
+    health.server.get_or_init(|| Arc::clone(&server));
+    server_ready.send_replace(Some(Arc::clone(&server)));
+    if let Some(node) = server.cluster.as_ref() {
+        node.lifecycle.set_loading(false);
+    }
+    tracing::info!(port, "Ready to accept connections");
+    supervisor::notify(State::Ready);
+    daemon::report_started();
+    let ended = tokio::select! {
+        () = signals.until_asked(&server) => Ok(()),
+        why = until_broken(&server) => {
+            tracing::error!("{why}; shutting down");
+            Err(why)
+        }
+    };
+    health.is_ending.store(true, Ordering::Relaxed);
+    supervisor::notify(State::Stopping);
+    let closed = shut_down(&server, alone.as_deref()).await;
+    ended.and(closed)
+}
+
+/// What a server is made from besides its settings.
+struct Loading {
+    data_dir: DataDir,
+    port: u16,
+    tls: Arc<Tls>,
+    access: Access,
+    machine_went_down: bool,
+    startup_memory: u64,
+    raft: Handle,
+}
+
+/// Reads the log and the snapshots. Answers with the metadata of a server that is in no cluster.
+async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Server>, Option<Arc<Metadata>>)> {
+    let Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft } = what;
+    let started = clock::instant();
+    let has_copies = data_dir.has_peers()?;
+    let log = tokio::task::spawn_blocking({
+        let settings = Arc::clone(&settings);
+        move || open_log(&settings, machine_went_down, has_copies)
+    });
+    let log = log.await??;
+    if !settings.string(Setting::BackupUrl).is_empty() {
+        hold_from_start(&log);
+    }
+    // Not before the log has written down what may be missing from it.
+    if log.is_stalled().is_none()
+        && let Err(error) = data_dir.note_boot()
+    {
+        // The next start has doubts that it need not have.
+        tracing::warn!(%error, "cannot record the machine's boot ID");
+    }
+    let rules = Arc::new(settings.keyspace_rules());
+    let counters = Arc::new(Counters::with_budget(Budget::new(rules.metered())));
+    if data_dir.has_import()? {
+        tracing::error!(
+            "a live import was interrupted; writes are refused until you restart it with REPLICAOF or end it with \
+             REPLICAOF NO ONE"
+        );
+        counters.import.set(Some(clock::now().0));
+    }
+    let factory = ShardFactory {
+        settings: Arc::clone(&settings),
+        dir: settings.dir(),
+        log: Arc::clone(&log),
+        rules: Arc::clone(&rules),
+        counters: Arc::clone(&counters),
+        pubsub: Arc::default(),
+    };
+    let pubsub = Arc::clone(&factory.pubsub);
+    let (router, alone, cluster) = if settings.bool(Setting::ClusterEnabled) {
+        let listener = listen_to_peers(&settings, port)?;
+        let options = ClusterNodeOptions { listener, port, access, factory, raft };
+        (Router::empty(), None, Some(ClusterNode::start(options, &data_dir).await?))
+    } else {
+        let (router, metadata) = open_alone(&settings, &factory).await?;
+        (router, Some(metadata), None)
+    };
+    let applied: u64 = router.shards().map(|shard| shard.applied_index().0).sum();
+    tracing::info!(seconds = started.elapsed().as_secs_f64(), shards = router.len(), applied, "data is loaded");
+    let data = Data { router, rules, counters, pubsub, cluster };
+    Ok((Server::new(settings, data, log, data_dir, port, tls, startup_memory), alone))
+}
+
+/// Opens the metadata and all shards of a server that is in no cluster.
+async fn open_alone(settings: &Settings, factory: &ShardFactory) -> anyhow::Result<(Router, Arc<Metadata>)> {
+    let node = NodeId::STANDALONE;
+    let metadata =
+        Metadata::open(factory.dir.join("metadata"), node, Arc::clone(&factory.log), clock::entropy()).await?;
+    let count = usize::try_from(settings.int(Setting::Shards)).expect("the table bounds it");
+    metadata.reconcile_shards(count).await?;
+    let first = Arc::new(metadata.first_keyspaces(&factory.rules).await?);
+    let numbers: Vec<ShardId> = (1..).map(ShardId).take(count).collect();
+    let shards = factory.open_all(node, &numbers, &first).await?;
+    check_databases(settings, &shards)?;
+    shards.iter().for_each(|shard| shard.want_keyspaces(&factory.rules));
+    let targets = shards.into_iter().map(Target::single).collect();
+    Ok((Router::new(1, targets, equal_ranges(count)), Arc::new(metadata)))
+}
+
+fn open_log(settings: &Settings, machine_went_down: bool, has_copies: bool) -> anyhow::Result<Arc<SharedLog>> {
+    let policy = fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync));
+    let segment_bytes = settings.unsigned(Setting::LogSegmentBytes);
+    let mut options =
+        LogOptions { segment_bytes, machine_went_down, has_copies, ..repair::log_options(&settings.dir(), policy) };
+    options.reserve_bytes = settings.unsigned(Setting::DiskReserveBytes);
+    if settings.bool(Setting::ClusterEnabled) {
+        options.task_sync_max_us = 0;
+    }
+    repair::open_log(&settings.dir(), options)
+}
+
+fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Option<HttpPort>> {
+    let Some(port) = settings.port(Setting::HttpPort) else { return Ok(None) };
+    let host = settings.string(Setting::HttpBind);
+    let listener = listen_on(&host, port, 511)
+        .with_context(|| format!("cannot listen on {host} port {port} (settings http-bind and http-port)"))?;
+    tracing::info!(%host, port, "serving metrics and health checks over HTTP");
+    let console =
+        (settings.word(Setting::HttpConsole) != "no").then(|| Console::new(Arc::clone(health))).transpose()?;
+    Ok(Some(HttpPort::start(listener, Arc::clone(health) as _, console.map(|console| console as _))?))
+}
+
+async fn keep_house(server: Arc<Server>) {
+    let mut interval = tokio::time::interval(HOUSEKEEPING);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        // The tickers of idle shards do this less often.
+        clock::pull();
+        server.sample_memory();
+        server.limit_memory_logs();
+        server.evict_clients();
+        server.stats.sample_rates(clock::now().0);
+        server.wake_silent_clients();
+        server.obey_save_points();
+        server.forget_keyspaces();
+    }
+}
+
+/// Lets groups that write little drop their part of the log when others have dropped theirs: what one group
+/// keeps holds up the deletion of segments for all.
+async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
+    let newest = |server: &Server| server.sum(|shard| shard.group().snapshot_index().unwrap_or(0));
+    let mut seen = newest(&server);
+    let mut interval = tokio::time::interval(Duration::from_secs(1));
+    loop {
+        interval.tick().await;
+        server.log.set_tail_bytes(own_log_bytes(&server));
+        let now = newest(&server);
+        let is_held = server.replicas().iter().any(|shard| shard.sends_copies() || shard.group().is_held_for_archive());
+        if now == seen && !is_held {
+            continue;
+        }
+        let metadata = alone.as_ref().or_else(|| server.cluster.as_ref()?.metadata());
+        if now != seen
+            && let Some(metadata) = metadata
+            && let Err(error) = metadata.snapshot().await
+        {
+            tracing::warn!(%error, "metadata snapshot failed");
+        }
+        seen = now;
+        for shard in server.replicas() {
+            // A shard that has stopped says so elsewhere.
+            drop(shard.trim_log().await);
+        }
+        // While the log is held for one shard, it does not get shorter by snapshots of others.
+        if !server.replicas().iter().any(|shard| shard.holds_log())
+            && let Some(shard) = straggler(&server)
+            && let Err(error) = shard.snapshot().await
+        {
+            tracing::warn!(shard = shard.id().0, %error, "snapshot failed; the log is kept");
+        }
+    }
+}
+
+/// What the shards may keep of the log for themselves between two snapshots.
+fn own_log_bytes(server: &Server) -> u64 {
+    let own = server.settings.unsigned(Setting::SnapshotLogBytes);
+    server.sum(|shard| own.max(shard.stats.snapshot_bytes()))
+}
+
+/// The shard that has gone longest without a snapshot, when the log has grown to more than what the shards may
+/// keep of it for themselves, and in a cluster for replicas that are a little behind.
+fn straggler(server: &Server) -> Option<Arc<Shard>> {
+    let replicas = server.replicas();
+    let tails = if server.cluster.is_some() { 2 } else { 1 };
+    // No snapshot frees what waits for the archive.
+    let unarchived_bytes = server.sum(|shard| shard.group().unarchived_bytes());
+    let bound = tails * own_log_bytes(server) + 2 * server.log.stats().current_bytes + unarchived_bytes;
+    if replicas.len() == 1 || server.log.stats().bytes <= bound {
+        return None;
+    }
+    replicas
+        .into_iter()
+        .filter(|shard| !shard.snapshot_running() && shard.status().snapshot_index < shard.status().applied)
+        .min_by_key(|shard| shard.stats.snapshot_last())
+}
+
+/// Waits until the process cannot do its work any more, and says why. Its supervisor should start it again.
+async fn until_broken(server: &Server) -> anyhow::Error {
+    loop {
+        tokio::time::sleep(BROKEN_LOOK).await;
+        if let Some(stop) = server.cluster.as_ref().and_then(|node| node.must_stop()) {
+            return stop.into();
+        }
+        if let Some(why) = why_broken(server) {
+            return anyhow::anyhow!(why);
+        }
+    }
+}
+
+/// The result, unless it takes too long.
+async fn bounded<T>(work: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(SHUTDOWN_STEP_MAX, work).await.ok()
+}
+
+async fn close_log(server: &Server) -> anyhow::Result<()> {
+    let log = Arc::clone(&server.log);
+    let closed = bounded(tokio::task::spawn_blocking(move || log.close())).await;
+    Ok(closed.context("timed out waiting for the disk")???)
+}
+
+async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Result<()> {
+    tracing::info!("shutting down");
+    server.backups.get().inspect(|backups| backups.end());
+    if let Some(node) = server.cluster.as_ref() {
+        leaders::hand_everything_over(node).await;
+    }
+    server.driver.finish().await;
+    // On a full disk the groups wait for the log, and could not end before it gives up.
+    let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
+    let metadata = async {
+        if let Some(node) = server.cluster.as_ref() {
+            node.shutdown().await;
+        } else if let Some(metadata) = alone {
+            metadata.shutdown().await;
+        }
+    };
+    for group in [bounded(server.shut_down_shards()).await, bounded(metadata).await] {
+        if group.is_none() {
+            tracing::error!("timed out waiting for a Raft group to stop");
+        }
+    }
+    tokio::time::sleep(FAREWELL.min(Duration::from_millis(if server.clients.is_empty() { 0 } else { 50 }))).await;
+    let closed = match closed_early {
+        Some(closed) => closed,
+        None => close_log(server).await,
+    };
+    let marked = closed.and_then(|()| Ok(server.data_dir.write_clean_marker()?));
+    marked.context("the log could not be closed cleanly; the next start will check it")?;
+    tracing::info!("everything is on disk; goodbye");
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! The files that last as long as the process, which are the PID file and the Unix socket, and the umask.
+//!
+//! A file is removed at exit only if it is still this process's: another server may have taken its path.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+use rustix::fs::Mode;
+use rustix::process::umask;
+
+use super::daemon;
+use crate::settings::{Setting, Settings};
+
+/// Where Redis writes the process ID of a daemon that has no `pidfile`.
+const DAEMON_PIDFILE: &str = "/var/run/redis.pid";
+/// A longer file is not a PID file.
+const PIDFILE_MAX_BYTES: u64 = 32;
+const OWNER_ONLY: Mode = Mode::RWXG.union(Mode::RWXO);
+
+static INHERITED_UMASK: OnceLock<Mode> = OnceLock::new();
+static CREATED: Mutex<Vec<Created>> = Mutex::new(Vec::new());
+
+enum Created {
+    Pidfile(PathBuf),
+    /// The handle keeps the inode's number from being reused.
+    Socket(PathBuf, File),
+}
+
+/// From now on, every file and directory that the program or a storage engine creates is for its owner only.
+pub fn restrict_umask() {
+    INHERITED_UMASK.get_or_init(|| umask(OWNER_ONLY));
+}
+
+/// Undoes [`restrict_umask`], for a program that replaces this one.
+pub(in crate::server) fn restore_umask() {
+    umask(inherited_umask());
+}
+
+fn inherited_umask() -> Mode {
+    INHERITED_UMASK.get().copied().unwrap_or(OWNER_ONLY)
+}
+
+/// What the umask with which the program was started leaves of a mode.
+pub(in crate::server) fn masked(mode: u32) -> u32 {
+    mode & !inherited_umask().bits()
+}
+
+/// Writes the PID file, if there is to be one. As in Redis, a failure does not stop the server: the stock configuration names a
+/// directory that only root can write to.
+pub(in crate::server) fn write_pidfile(settings: &Settings) {
+    let path = match &*settings.string(Setting::Pidfile) {
+        "" if daemon::is_daemon() => PathBuf::from(DAEMON_PIDFILE),
+        "" => return,
+        name => settings.dir().join(name),
+    };
+    // Containers say `pidfile /dev/null` for none.
+    if path.metadata().is_ok_and(|file| file.file_type().is_char_device()) {
+        return;
+    }
+    match write_pid(&path) {
+        Ok(()) => CREATED.lock().push(Created::Pidfile(path)),
+        Err(error) => tracing::warn!(path = %path.display(), %error, "cannot write the PID file"),
+    }
+}
+
+fn write_pid(path: &Path) -> io::Result<()> {
+    let is_new = !path.try_exists()?;
+    if !is_new && read_pid(path)?.is_none() {
+        return Err(io::Error::other("the file exists and is not a PID file"));
+    }
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
+    if is_new {
+        file.set_permissions(Permissions::from_mode(masked(0o644)))?;
+    }
+    file.write_all(format!("{}\n", std::process::id()).as_bytes())
+}
+
+/// The digits in a PID file; `None` for any other file.
+fn read_pid(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let metadata = path.symlink_metadata()?;
+    if !metadata.is_file() || metadata.len() > PIDFILE_MAX_BYTES {
+        return Ok(None);
+    }
+    let mut text = Vec::new();
+    File::open(path)?.take(PIDFILE_MAX_BYTES).read_to_end(&mut text)?;
+    Ok(Some(text.trim_ascii().to_vec()).filter(|digits| digits.iter().all(u8::is_ascii_digit)))
+}
+
+/// Has the socket file that this process has just bound removed at exit.
+pub(in crate::server) fn adopt_socket(path: &Path) -> io::Result<()> {
+    let handle = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
+    CREATED.lock().push(Created::Socket(path.to_owned(), handle));
+    Ok(())
+}
+
+/// Removes the files, the newest first.
+pub(in crate::server) fn remove_all() {
+    let created = std::mem::take(&mut *CREATED.lock());
+    for file in created.iter().rev() {
+        let (Created::Pidfile(path) | Created::Socket(path, _)) = file;
+        if file.is_still_ours().unwrap_or(false)
+            && let Err(error) = fs::remove_file(path)
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot remove the file");
+        }
+    }
+}
+
+impl Created {
+    fn is_still_ours(&self) -> io::Result<bool> {
+        match self {
+            Self::Pidfile(path) => Ok(read_pid(path)? == Some(std::process::id().to_string().into_bytes())),
+            Self::Socket(path, handle) => {
+                let (found, ours) = (path.symlink_metadata()?, handle.metadata()?);
+                Ok((found.dev(), found.ino()) == (ours.dev(), ours.ino()))
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The threads of the process, and the server on them from its beginning to its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::daemon::{self, Role};
+use super::{run::run, runtime_files};
+use crate::datadir::DataDir;
+use crate::runtime::{RAFT_THREADS, start_threads};
+use crate::server::monitoring::logging;
+use crate::settings::{Setting, Settings};
+
+/// How long the process waits for its threads when the server has ended.
+const LAST_WAIT: Duration = Duration::from_secs(5);
+
+/// Runs the server until it is asked to end. Not `async`, so that its code is made with this crate, and not once more for each
+/// program. With `daemonize`, it returns in the parent process as soon as the server has started.
+///
+/// # Errors
+/// When it cannot start, or had to end.
+pub fn serve(settings: Settings) -> anyhow::Result<()> {
+    logging::start(&settings)?;
+    if daemon::detach(&settings)? == Role::Parent {
+        return Ok(());
+    }
+    let ended = run_on_threads(settings);
+    runtime_files::remove_all();
+    ended
+}
+
+fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
+    let workers = start_threads("kvorum-worker", settings.io_threads())?;
+    if !settings.bool(Setting::ClusterEnabled) && DataDir::is_converted(&settings.dir()) {
+        tracing::warn!("this server was converted to a cluster node and starts as one; set 'cluster-enabled yes'");
+        settings.enable_cluster();
+    }
+    // A command that takes long must not keep a leader from its followers. A server that has none needs no threads for them.
+    let clustered = settings.bool(Setting::ClusterEnabled);
+    let raft = clustered.then(|| start_threads(RAFT_THREADS, settings.raft_threads())).transpose()?;
+    let of_raft = raft.as_ref().unwrap_or(&workers).handle().clone();
+    let ended = workers.block_on(run(Arc::new(settings), of_raft));
+    // A command that takes long may still be under way. Everything it has to wait for is on disk, or has failed.
+    for runtime in [Some(workers), raft].into_iter().flatten() {
+        runtime.shutdown_timeout(LAST_WAIT);
+    }
+    ended
+}

@@ -1,0 +1,341 @@
+//! What all connections of the process share.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::connection::clients::{Client, ClientMemory, Clients};
+use super::connection::monitor::Monitors;
+use super::import::status::Import;
+use super::keyspaces::KnownKeyspaces;
+use super::routing::RoutingTable;
+use crate::clock;
+use crate::cluster::backup::Backups;
+use crate::cluster::node::errors::OUT_OF_MEMORY;
+use crate::cluster::node::router::{Router, Target};
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::{ClusterNode, OptionalNode};
+use crate::command::{CommandError, CommandSpec, Flags};
+use crate::datadir::DataDir;
+use crate::level::Level;
+use crate::pubsub::PubSub;
+use crate::raft::SharedLog;
+use crate::server::access::registry::UserRegistry;
+use crate::server::cross_shard::Driver;
+use crate::server::dispatch::pause::Pause;
+pub use crate::server::dispatch::pause::PauseMode;
+use crate::server::monitoring::memory;
+use crate::server::network::tls::Tls;
+use crate::server::persistence::save::Saves;
+use crate::server::persistence::snapshot_flags::SnapshotFlags;
+use crate::server::process::ending::Shutdown;
+use crate::settings::{Origin, SettingError, Settings};
+use crate::shard::DISK_FULL;
+use crate::stats::Counters;
+use crate::stats::process::Stats;
+use crate::storage::KeyspaceRules;
+use crate::types::ReadPolicy;
+
+/// Settings that are looked at in every turn of a connection, copied out of [`Settings`] when they change.
+#[derive(Default)]
+pub struct HotLimits {
+    /// `proto-max-bulk-len`
+    pub bulk_max_bytes: AtomicI64,
+    /// `client-query-buffer-limit`
+    pub query_bytes: AtomicUsize,
+    /// `client-output-buffer-limit normal`
+    pub normal_output: OutputLimit,
+    /// `client-output-buffer-limit pubsub`
+    pub pubsub_output: OutputLimit,
+    /// Most bytes of replies that are made before any is sent: the hard limit or, without one, half of the
+    /// memory that the process may use.
+    pub replies_max_bytes: AtomicUsize,
+    /// `maxmemory`; 0 for none.
+    pub memory_max_bytes: AtomicU64,
+    /// `maxclients`
+    pub clients_max: AtomicUsize,
+    /// `timeout` in ms; 0 for none.
+    pub idle_ms: AtomicI64,
+    /// The default user has a password or is disabled.
+    pub password_required: AtomicBool,
+    /// Commands for keys that another node leads are not executed: `cluster-routing redirect`.
+    pub redirects: AtomicBool,
+    /// The number of `read-policy`.
+    pub read_policy: AtomicU8,
+}
+
+impl HotLimits {
+    /// The output limit of a client's class.
+    pub fn output_of(&self, client: &Client) -> &OutputLimit {
+        if client.inbox.is_subscribed() { &self.pubsub_output } else { &self.normal_output }
+    }
+}
+
+/// The unsent bytes that a class of clients may have.
+#[derive(Default)]
+pub struct OutputLimit {
+    /// The hard limit; 0 for none.
+    pub hard_bytes: AtomicUsize,
+    /// The soft limit; 0 for none.
+    pub soft_bytes: AtomicUsize,
+    /// How long the soft limit may be exceeded.
+    pub soft_ms: AtomicI64,
+}
+
+/// How often a waiting client checks whether the node has got its cluster's users, or a long script has ended.
+const USERS_LOOK: Duration = Duration::from_millis(10);
+
+/// The shards, and what they have in common.
+pub struct Data {
+    /// Which shard has which slots.
+    pub router: Router,
+    /// The keyspaces in this node's configuration.
+    pub rules: Arc<KeyspaceRules>,
+    /// Where all shards count commands.
+    pub counters: Arc<Counters>,
+    /// Where all shards publish.
+    pub pubsub: Arc<PubSub>,
+    /// This node's part in a cluster, if it has one.
+    pub cluster: Option<Arc<ClusterNode>>,
+}
+
+/// The process.
+pub struct Server {
+    /// All settings.
+    pub settings: Arc<Settings>,
+    /// Those looked at often.
+    pub limits: HotLimits,
+    pub(super) routing: RoutingTable,
+    /// The keyspaces in this node's configuration.
+    pub rules: Arc<KeyspaceRules>,
+    /// Those that may be in force.
+    pub keyspaces: KnownKeyspaces,
+    /// What is counted of commands.
+    pub counters: Arc<Counters>,
+    /// This node's part in a cluster, if it has one.
+    pub cluster: OptionalNode,
+    /// The write-ahead log.
+    pub log: Arc<SharedLog>,
+    /// The data directory, locked.
+    pub data_dir: DataDir,
+    /// The users.
+    pub acl: UserRegistry,
+    /// Scripts and functions.
+    pub scripts: super::scripts::Scripts,
+    /// Connections.
+    pub clients: Clients,
+    /// Clients that are shown all commands.
+    pub monitors: Monitors,
+    /// Clients that are sent pushes.
+    pub pubsub: Arc<PubSub>,
+    /// A client has sent SENTINEL.
+    pub(super) has_sentinel_clients: AtomicBool,
+    /// The number of the node that Sentinel clients were last sent to, or 0.
+    pub(super) last_master: AtomicU64,
+    /// Counters.
+    pub stats: Stats,
+    /// 40 hex digits that change with every start.
+    pub run_id: String,
+    /// When the process started, in ms since the Unix epoch.
+    pub started_ms: i64,
+    /// Bytes in use before any data was loaded.
+    pub startup_memory: u64,
+    /// Bytes in use, sampled ten times a second.
+    pub used_memory: AtomicU64,
+    /// The port that clients connect to; that for TLS if there is no other.
+    pub port: u16,
+    /// Certificates, and the port for TLS.
+    pub tls: Arc<Tls>,
+    pub(super) client_memory: ClientMemory,
+    pub(super) snapshot_flags: SnapshotFlags,
+    /// The RDB files that were written.
+    pub saves: Saves,
+    /// Its part in backups, if it has a `backup-url`.
+    pub backups: OnceLock<Arc<Backups>>,
+    pub(super) import: Import,
+    pub(super) pause: Pause,
+    pub(super) shutdown: Shutdown,
+    pub(super) driver: Driver,
+    /// Clients that wait for keys in several slots.
+    pub(super) wait_queues: super::dispatch::blocking::queues::WaitQueues,
+}
+
+impl Server {
+    /// Puts the parts together.
+    pub fn new(
+        settings: Arc<Settings>,
+        Data { router, rules, counters, pubsub, cluster }: Data,
+        log: Arc<SharedLog>,
+        data_dir: DataDir,
+        port: u16,
+        tls: Arc<Tls>,
+        startup_memory: u64,
+    ) -> Arc<Self> {
+        let random = [clock::entropy(), clock::entropy(), clock::entropy()];
+        let run_id = format!("{:016x}{:016x}{:08x}", random[0], random[1], random[2] as u32);
+        // Those that were made again from the log.
+        let changes = router.shards().map(|shard| shard.stats.dirty.load(Ordering::Relaxed)).sum();
+        let server = Self {
+            settings,
+            limits: HotLimits::default(),
+            routing: RoutingTable::new(router),
+            keyspaces: KnownKeyspaces::new(&rules),
+            rules,
+            counters,
+            cluster: OptionalNode::default(),
+            log,
+            data_dir,
+            acl: UserRegistry::default(),
+            scripts: Default::default(),
+            clients: Clients::default(),
+            monitors: Monitors::default(),
+            pubsub,
+            has_sentinel_clients: AtomicBool::new(false),
+            last_master: AtomicU64::new(0),
+            stats: Stats::default(),
+            run_id,
+            started_ms: clock::now().0,
+            startup_memory,
+            used_memory: AtomicU64::new(startup_memory),
+            port,
+            tls,
+            client_memory: ClientMemory::default(),
+            snapshot_flags: SnapshotFlags::default(),
+            saves: Saves::new(clock::now().0, changes),
+            backups: OnceLock::new(),
+            import: Import::default(),
+            pause: Pause::default(),
+            shutdown: Shutdown::default(),
+            driver: Driver::default(),
+            wait_queues: Default::default(),
+        };
+        if let Some(node) = cluster {
+            server.cluster.set(node);
+        }
+        server.apply_settings();
+        server.know_keyspaces(&[]);
+        Arc::new(server)
+    }
+
+    /// Why a write may not be executed on a shard now, if it may not.
+    #[inline]
+    pub fn write_refusal(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
+        let is_over_memory = || self.counters.budget.is_full() || target.is_some_and(Target::is_over_memory_elsewhere);
+        if self.counters.import.is_held() && spec.is_write() {
+            return Some(CommandError::Static("READONLY You can't write against a read only replica."));
+        }
+        if spec.flags.has(Flags::DENYOOM) && is_over_memory() {
+            return Some(CommandError::Static(OUT_OF_MEMORY));
+        }
+        let has_full_disk = |target: &Target| {
+            target.local().is_some_and(|shard| shard.lacks_disk_for(spec)) && target.serving().is_some()
+        };
+        target.is_some_and(has_full_disk).then_some(CommandError::Static(DISK_FULL))
+    }
+
+    /// How reads make sure that they miss nothing, where neither the connection nor the keyspace says.
+    #[inline]
+    pub fn read_policy(&self) -> ReadPolicy {
+        ReadPolicy::from_number(self.limits.read_policy.load(Ordering::Relaxed)).unwrap_or_default()
+    }
+
+    /// Takes a sample of the memory in use and compares it with `maxmemory`.
+    pub fn sample_memory(&self) {
+        let used = memory::allocator().used;
+        self.used_memory.store(used, Ordering::Relaxed);
+        self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);
+        self.counters.budget.note_memory(used, || {
+            let policy = Level::PROGRAMS.is_in_force().then(|| self.settings.eviction_policy());
+            (self.limits.memory_max_bytes.load(Ordering::Relaxed), policy)
+        });
+    }
+
+    /// Pauses clients until a time, in ms since the Unix epoch.
+    pub fn pause(&self, until_ms: i64, mode: PauseMode) {
+        self.pause.begin(until_ms, mode, || self.replicas());
+    }
+
+    /// Ends a pause.
+    pub fn unpause(&self) {
+        self.pause.end(|| self.replicas());
+    }
+
+    /// Whether a pause holds this command up.
+    #[inline]
+    pub fn pause_concerns(&self, spec: &CommandSpec) -> bool {
+        self.pause.concerns(spec, || self.replicas())
+    }
+
+    /// Waits until a pause is over, or may be.
+    pub async fn wait_unpaused(&self) {
+        if self.acl.is_awaited() || self.counters.scripts.any_long() {
+            return tokio::time::sleep(USERS_LOOK).await;
+        }
+        self.pause.wait(|| self.replicas()).await;
+    }
+
+    /// Whether a client may run commands: it has authenticated, or the password was taken away.
+    #[inline]
+    pub fn admits(&self, client: &Client) -> bool {
+        client.authenticated.load(Ordering::Relaxed) || !self.limits.password_required.load(Ordering::Relaxed)
+    }
+
+    /// Whether something may be written into the log about a client: about strangers it is once a minute. Answers how often it
+    /// was not since the last time.
+    pub fn may_say(&self, client: &Client) -> Option<u64> {
+        if self.admits(client) { Some(0) } else { self.stats.strangers.say(clock::now().0) }
+    }
+
+    /// Wakes the clients that seem to have been idle for longer than `timeout`, or to have left many replies unread: each
+    /// connection looks for itself. Who waits for a key, for the end of a pause, or for pushes is not idle.
+    pub fn wake_silent_clients(&self) {
+        let idle_ms = self.limits.idle_ms.load(Ordering::Relaxed);
+        let soft_bytes = self.limits.normal_output.soft_bytes.load(Ordering::Relaxed);
+        if idle_ms == 0 && soft_bytes == 0 && !self.pubsub.has_subscribers() {
+            return;
+        }
+        let now = clock::now().0;
+        for client in self.clients.all() {
+            let has = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+            let silent_ms = now - client.active_ms.load(Ordering::Relaxed);
+            let is_idle = idle_ms > 0 && silent_ms > idle_ms && !has(&client.blocked) && !client.is_listening();
+            let soft_bytes = self.limits.output_of(&client).soft_bytes.load(Ordering::Relaxed);
+            if is_idle || (soft_bytes > 0 && client.output_bytes.load(Ordering::Relaxed) > soft_bytes) {
+                client.mailbox.poke();
+            }
+        }
+    }
+
+    /// Zeroes the counters (`CONFIG RESETSTAT`).
+    pub fn reset_stats(&self) {
+        self.stats.reset();
+        self.counters.reset();
+        self.stats.peak_memory.store(self.used_memory.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+}
+
+impl Subscriber for Server {
+    fn router(&self) -> Arc<Router> {
+        self.router()
+    }
+
+    fn set_router(&self, router: Router) {
+        self.routing.replace(router);
+    }
+
+    fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]) {
+        self.know_keyspaces(lists);
+    }
+
+    fn obey_restore(&self) {
+        self.obey_restore();
+    }
+
+    fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError> {
+        let set = self.settings.set_many(&[(setting, value)], Origin::Local, |_changed| {
+            self.apply_settings();
+            Ok(())
+        });
+        set.map(drop)
+    }
+}
