@@ -79,7 +79,7 @@ impl Server {
         self.apply_settings();
         node.adopt_settings().await?;
         node.adopt_shards().await?;
-        self.share_users().map_err(anyhow::Error::msg)?;
+        self.share_users()?;
         let subscriber: Arc<dyn Subscriber> = Arc::clone(self) as _;
         node.serve(Arc::downgrade(&subscriber));
         Ok(())

@@ -22,7 +22,8 @@ use crate::acl::{Context, Denial};
 use crate::clock;
 use crate::cluster::metadata::state::Changes;
 use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
-use crate::command::CommandSpec;
+use crate::cluster::node::errors::NodeError;
+use crate::command::{CommandError, CommandSpec};
 use crate::limits::{LIBRARIES_MAX_BYTES, SCRIPT_LOAD_MAX_MS, SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES};
 use crate::script::{Budget, Catalog, Libraries, Library, Program, Sha1};
 use crate::settings::{Setting, Settings};
@@ -78,10 +79,23 @@ pub(super) fn load_timer() -> impl Fn() -> bool {
     move || begun.elapsed() > allowed && clock::processor_time() > used + allowed
 }
 
-/// An error is the client's reply.
-pub(super) fn check_library_bytes(bytes: usize) -> Result<(), String> {
+/// Why a change of the metadata has an unknown outcome.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CommitError {
+    #[error(transparent)]
+    Cluster(#[from] NodeError),
+    #[error(transparent)]
+    Standalone(#[from] MetadataError),
+    #[error(transparent)]
+    Encoding(#[from] std::io::Error),
+    #[error("timed out writing the metadata")]
+    TimedOut,
+}
+
+pub(super) fn check_library_bytes(bytes: usize) -> Result<(), CommandError> {
     if bytes > LIBRARIES_MAX_BYTES {
-        return Err(format!("ERR the total size of all function libraries is limited to {LIBRARIES_MAX_BYTES} bytes"));
+        let text = format!("ERR the total size of all function libraries is limited to {LIBRARIES_MAX_BYTES} bytes");
+        return Err(CommandError::Text(text));
     }
     Ok(())
 }
@@ -128,12 +142,12 @@ impl Server {
     }
 
     /// Finds or compiles a script, and keeps it. `is_loaded` says that it comes by SCRIPT LOAD.
-    pub(super) fn script_with_text(&self, text: &[u8], is_loaded: bool) -> Result<Arc<Program>, String> {
+    pub(super) fn script_with_text(&self, text: &[u8], is_loaded: bool) -> Result<Arc<Program>, CommandError> {
         let known = self.known_scripts().scripts.with_text(text).cloned();
         let script = match known {
             Some(script) if !is_loaded => return Ok(script),
             Some(script) => script,
-            None => Program::script(text, &load_timer())?,
+            None => Program::script(text, &load_timer()).map_err(CommandError::Text)?,
         };
         self.scripts.known.write().scripts.add(&script, is_loaded);
         Ok(script)
@@ -150,7 +164,7 @@ impl Server {
     }
 
     /// Gives a script to all nodes of the cluster. Others make room for it, as in any cache.
-    pub(super) async fn share_script(&self, script: &Program) -> Result<(), String> {
+    pub(super) async fn share_script(&self, script: &Program) -> Result<(), CommandError> {
         let (name, text) = (format!("{SCRIPT}{}", script.name), &script.source.text);
         if self.metadata().is_some_and(|metadata| metadata.get(&name).is_some()) {
             return Ok(());
@@ -173,7 +187,7 @@ impl Server {
     }
 
     /// Empties the cache of scripts on all nodes.
-    pub(super) async fn flush_scripts(&self) -> Result<(), String> {
+    pub(super) async fn flush_scripts(&self) -> Result<(), CommandError> {
         if self.cluster.is_none() {
             self.scripts.known.write().scripts = Catalog::default();
             return Ok(());
@@ -189,8 +203,8 @@ impl Server {
     /// Changes the libraries of all nodes. `edit` may be called several times.
     pub(super) async fn change_libraries(
         &self,
-        edit: impl Fn(&mut Libraries) -> Result<(), String>,
-    ) -> Result<(), String> {
+        edit: impl Fn(&mut Libraries) -> Result<(), CommandError>,
+    ) -> Result<(), CommandError> {
         self.change_scripts(|_| {
             let before = self.known_scripts().libraries.clone();
             let mut after = before.clone();
@@ -204,12 +218,15 @@ impl Server {
         .await
     }
 
-    /// Commits what `decide` makes of the current metadata. An error is the client's reply.
-    async fn change_scripts(&self, decide: impl Fn(&Metadata) -> Result<Changes, String>) -> Result<(), String> {
-        let metadata = self.metadata().ok_or("CLUSTERDOWN this node is not in a cluster")?;
+    /// Commits what `decide` makes of the current metadata.
+    async fn change_scripts(
+        &self,
+        decide: impl Fn(&Metadata) -> Result<Changes, CommandError>,
+    ) -> Result<(), CommandError> {
+        let metadata = self.metadata().ok_or(CommandError::Static("CLUSTERDOWN this node is not in a cluster"))?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut proposed = Changes::new();
-        let unknown = |why| format!("ERR outcome unknown: {why}");
+        let unknown = |why| CommandError::Text(format!("ERR outcome unknown: {why}"));
         let changing = async {
             let _turn = self.scripts.changing.lock().await;
             loop {
@@ -234,7 +251,7 @@ impl Server {
         };
         timeout_at(deadline, changing).await.unwrap_or_else(|_| {
             let outcome = if proposed.is_empty() { "CLUSTERDOWN nothing was changed" } else { "ERR outcome unknown" };
-            Err(format!("{outcome}: timed out writing the metadata"))
+            Err(CommandError::Text(format!("{outcome}: {}", CommitError::TimedOut)))
         })
     }
 
@@ -244,12 +261,12 @@ impl Server {
         metadata: &Metadata,
         transaction: Transaction,
         deadline: Instant,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, CommitError> {
         match self.cluster.as_ref() {
-            Some(node) => node.commit_everywhere(transaction, deadline).await.map_err(|error| error.to_string()),
+            Some(node) => Ok(node.commit_everywhere(transaction, deadline).await?),
             None => match metadata.transact(transaction).await {
                 Err(MetadataError::Conflict) => Ok(false),
-                other => other.map(|()| true).map_err(|error| error.to_string()),
+                other => Ok(other.map(|()| true)?),
             },
         }
     }

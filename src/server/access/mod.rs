@@ -1,5 +1,6 @@
 //! Access control: the users in force, authentication, and the secrets that stay out of logs.
 
+pub(super) mod error;
 pub(super) mod redact;
 pub mod registry;
 pub(super) mod users;

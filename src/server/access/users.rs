@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::error::UsersError;
 use crate::acl::{AclError, Channels, DEFAULT_USER, User, Users};
 use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
@@ -28,20 +29,22 @@ pub(in crate::server) fn acl_file(settings: &Settings) -> Option<PathBuf> {
 }
 
 /// Reads the users that the settings `requirepass`, `users` and `aclfile` give.
-pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, String> {
+pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, UsersError> {
     let lines = settings.string(Setting::Users);
-    let (source, text) = match acl_file(settings) {
+    let (origin, text) = match acl_file(settings) {
         None => ("setting users".to_owned(), Ok(lines.as_bytes().to_vec())),
         Some(path) if lines.is_empty() => (format!("ACL file {}", path.display()), std::fs::read(path)),
-        Some(_) => return Err("the settings 'users' and 'aclfile' are mutually exclusive".to_owned()),
+        Some(_) => return Err(UsersError::TwoSources),
     };
-    let text = text.map_err(|error| format!("{source}: {error}"))?;
+    let text = text.map_err(|cause| UsersError::Unreadable { origin: origin.clone(), cause })?;
     Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass)).map_err(|error| {
         match &error {
-            AclError::Line { number, why } => settings.user_place(*number).map(|place| format!("{place}: {why}")),
+            AclError::Line { number, why } => {
+                settings.user_place(*number).map(|place| UsersError::InvalidLine { place, cause: why.to_string() })
+            }
             _ => None,
         }
-        .unwrap_or_else(|| format!("{source}, {error}"))
+        .unwrap_or(UsersError::Invalid { origin, cause: error })
     })
 }
 
@@ -59,7 +62,7 @@ fn as_declared(settings: &Settings, users: &str) -> String {
 
 impl Server {
     /// Puts the first users in force, before any client is served.
-    pub(in crate::server) fn start_users(self: &Arc<Self>, configured: Users) -> Result<(), String> {
+    pub(in crate::server) fn start_users(self: &Arc<Self>, configured: Users) -> Result<(), UsersError> {
         self.set_users(configured, false);
         self.share_users()?;
         let (password, users) = (self.settings.string(Setting::Requirepass), self.acl.users());
@@ -71,7 +74,7 @@ impl Server {
     }
 
     /// On a node, obeys the cluster's list of users from now on.
-    pub(in crate::server) fn share_users(self: &Arc<Self>) -> Result<(), String> {
+    pub(in crate::server) fn share_users(self: &Arc<Self>) -> Result<(), UsersError> {
         if let Some(node) = self.cluster.as_ref() {
             let server = Arc::downgrade(self);
             let obey = move |users, is_catching_up| {
@@ -81,7 +84,7 @@ impl Server {
                     tracing::info!("applied the cluster's ACL users");
                 }
             };
-            let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey)).map_err(|error| error.to_string())?);
+            let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey))?);
         }
         Ok(())
     }
@@ -130,8 +133,8 @@ impl Server {
         &self,
         client: &Client,
         command: [&str; 2],
-        edit: impl Fn(&mut Users) -> Result<T, String>,
-    ) -> Result<T, String> {
+        edit: impl Fn(&mut Users) -> Result<T, UsersError>,
+    ) -> Result<T, UsersError> {
         let _turn = self.acl.changing.lock().await;
         let result = self.edit_users(client, command, edit).await;
         client.end_changing_users();
@@ -143,8 +146,8 @@ impl Server {
         &self,
         client: &Client,
         command: [&str; 2],
-        edit: impl Fn(&mut Users) -> Result<T, String>,
-    ) -> Result<T, String> {
+        edit: impl Fn(&mut Users) -> Result<T, UsersError>,
+    ) -> Result<T, UsersError> {
         client.login.lock().is_changing_users = true;
         let edit = |users: &mut Users| {
             let in_force = self.acl.users();
@@ -152,18 +155,18 @@ impl Server {
             if user.is_some_and(|user| may_run(client, user, &command.map(str::as_bytes))) {
                 edit(users)
             } else {
-                Err("this connection's user no longer has permission to run the command".to_owned())
+                Err(UsersError::NotPermitted)
             }
         };
         let mut users = Users::clone(&self.acl.users());
         match self.acl.shared.get().filter(|shared| shared.is_member()) {
-            Some(shared) => shared.change(&users, edit).await.unwrap_or_else(|error| Err(error.to_string())),
+            Some(shared) => shared.change(&users, edit).await?,
             None => edit(&mut users).inspect(|_| self.set_users(users, false)),
         }
     }
 
     /// Makes `requirepass` the password of the default user.
-    pub(in crate::server) async fn obey_requirepass(&self, client: &Client) -> Result<(), String> {
+    pub(in crate::server) async fn obey_requirepass(&self, client: &Client) -> Result<(), UsersError> {
         let edit = |users: &mut Users| {
             users.set_default_password(&self.settings.string(Setting::Requirepass));
             Ok(())
@@ -180,10 +183,10 @@ impl Server {
     }
 
     /// Makes the setting `users` say who is in force, for CONFIG REWRITE. Users of an ACL file stay there.
-    pub(in crate::server) fn store_users_in_settings(&self) -> Result<(), String> {
+    pub(in crate::server) fn store_users_in_settings(&self) -> Result<(), UsersError> {
         let (settings, text) = (&*self.settings, self.acl.users().text());
         if acl_file(settings).is_none() && !read_configured(settings).is_ok_and(|users| users.text() == text) {
-            let text = String::from_utf8(text).map_err(|_| "a user's name or rule is not UTF-8; use an ACL file")?;
+            let text = String::from_utf8(text).map_err(|_| UsersError::NotUtf8)?;
             settings.set_users(if settings.is_redis_format() { as_declared(settings, &text) } else { text });
         }
         Ok(())

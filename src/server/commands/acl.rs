@@ -14,6 +14,7 @@ use crate::command::error::arity_error;
 use crate::command::{CommandError, find, find_subcommand, table};
 use crate::resp::Reply;
 use crate::server::Server;
+use crate::server::access::error::UsersError;
 use crate::server::access::users::{acl_file, default_channels, read_configured};
 use crate::server::connection::clients::Client;
 use crate::server::replies::{LateReply, lossy};
@@ -72,7 +73,7 @@ fn fields(reply: &mut Reply<'_>, fields: &[(&str, impl AsRef<[u8]>)]) {
 /// Answers when some work is done. Its error has no code yet.
 fn later<F>(call: &Call<'_>, work: impl FnOnce(Arc<Server>, Arc<Client>) -> F) -> Executed
 where
-    F: Future<Output = Result<LateReply, String>> + Send + 'static,
+    F: Future<Output = Result<LateReply, UsersError>> + Send + 'static,
 {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let work = work(Arc::clone(&server), Arc::clone(&call.session.client));
@@ -103,7 +104,7 @@ fn setuser(call: &Call<'_>) -> Executed {
     later(call, |server, client| async move {
         let channels = default_channels(&server.settings);
         let changing = server.change_users(&client, ["ACL", "SETUSER"], |users| {
-            users.set(&name, rules.iter().map(Vec::as_slice), channels).map_err(|error| error.to_string())
+            Ok(users.set(&name, rules.iter().map(Vec::as_slice), channels)?)
         });
         changing.await.map(|()| late_ok())
     })
@@ -113,9 +114,7 @@ fn setuser(call: &Call<'_>) -> Executed {
 fn deluser(call: &Call<'_>) -> Executed {
     let (names, protocol) = (owned(&call.args[2..]), call.session.protocol);
     later(call, |server, client| async move {
-        let count = server
-            .change_users(&client, ["ACL", "DELUSER"], |users| users.delete(&names).map_err(|error| error.to_string()))
-            .await?;
+        let count = server.change_users(&client, ["ACL", "DELUSER"], |users| Ok(users.delete(&names)?)).await?;
         let mut bytes = Vec::new();
         Reply::new(&mut bytes, protocol).integer(count as i64);
         Ok(bytes.into())
@@ -128,7 +127,7 @@ fn load(call: &Call<'_>) -> Executed {
     later(call, |server, client| async move {
         let settings = Arc::clone(&server.settings);
         let read = tokio::task::spawn_blocking(move || read_configured(&settings)).await;
-        let read = read.map_err(|error| error.to_string())?.map_err(|why| format!("{why}. No users were changed."))?;
+        let read = read?.map_err(|why| UsersError::NotReloaded(why.into()))?;
         let changing = server.change_users(&client, ["ACL", "LOAD"], |users| {
             users.clone_from(&read);
             Ok(())
@@ -144,10 +143,7 @@ fn save(call: &Call<'_>) -> Executed {
         let _turn = server.acl.changing.lock().await;
         let text = server.acl.users().text();
         let written = tokio::task::spawn_blocking(move || replace_file(&path, &text)).await;
-        written
-            .map_err(std::io::Error::other)
-            .flatten()
-            .map_err(|error| format!("cannot write the ACL file: {error}"))?;
+        written.map_err(std::io::Error::other).flatten().map_err(UsersError::NotSaved)?;
         Ok(late_ok())
     })
 }

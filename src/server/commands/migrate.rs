@@ -13,7 +13,7 @@ use super::call::{Call, Executed, late_error, late_ok};
 use crate::cluster::node::ask;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Target};
 use crate::command::error::SYNTAX;
-use crate::command::{CommandError, CommandSpec, find};
+use crate::command::{CommandError, CommandOutcome, CommandSpec, find};
 use crate::resp::client::push_request;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
@@ -21,7 +21,7 @@ use crate::server::cross_shard::Watched;
 use crate::server::dispatch::driven::Single;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::dispatch::transaction::Watches;
-use crate::server::network::remote::Remote;
+use crate::server::network::remote::{ErrorReply, Remote};
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
 use crate::storage::rdb::{self, Dialect};
@@ -34,15 +34,16 @@ const ATTEMPTS_MAX: usize = 5;
 const TIMEOUT_DEFAULT_MS: u64 = 1000;
 
 const KEY_AND_KEYS: &str = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string";
-const KEEP_CHANGING: &str =
-    "TRYAGAIN the keys kept changing during MIGRATE; none were deleted here, and the target has stale copies";
+const KEEP_CHANGING: CommandError = CommandError::Static(
+    "TRYAGAIN the keys kept changing during MIGRATE; none were deleted here, and the target has stale copies",
+);
 /// How Redis and Valkey refuse a payload that is too new for them.
 const UNKNOWN_VERSION: &str = "ERR DUMP payload version";
-const CANNOT_CONNECT: &str = "IOERR error or timeout connecting to the client";
-const CANNOT_WRITE: &str = "IOERR error or timeout writing to target instance";
-const CANNOT_READ: &str = "IOERR error or timeout reading to target instance";
+const CANNOT_CONNECT: CommandError = CommandError::Static("IOERR error or timeout connecting to the client");
+const CANNOT_WRITE: CommandError = CommandError::Static("IOERR error or timeout writing to target instance");
+const CANNOT_READ: CommandError = CommandError::Static("IOERR error or timeout reading to target instance");
 
-/// A MIGRATE under way. Errors are the client's reply.
+/// A MIGRATE in progress.
 struct Migration {
     server: Arc<Server>,
     mailbox: Arc<Mailbox>,
@@ -73,8 +74,8 @@ fn spec(name: &str) -> &'static CommandSpec {
     find(name.as_bytes()).expect("it is in the table")
 }
 
-fn target_error(error: String) -> String {
-    format!("ERR Target instance replied with error: {}", error.replace('\r', " "))
+fn target_error(error: ErrorReply) -> CommandError {
+    CommandError::Text(format!("ERR Target instance replied with error: {}", error.0.replace('\r', " ")))
 }
 
 /// `MIGRATE host port key db timeout [COPY] [REPLACE] [AUTH password | AUTH2 user password] [KEYS key …]`
@@ -137,13 +138,13 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
         match done {
             Ok(()) if migration.sent.is_empty() => b"+NOKEY\r\n".to_vec().into(),
             Ok(()) => late_ok(),
-            Err(error) => late_error(&migration.server, protocol, &error),
+            Err(error) => late_error(&migration.server, protocol, &error.to_string()),
         }
     })))
 }
 
 impl Migration {
-    async fn run(&mut self, target: &Target) -> Result<(), String> {
+    async fn run(&mut self, target: &Target) -> Result<(), CommandError> {
         let Some(slot) = self.keys.first().filter(|_| !self.copies).map(|key| slot_of(key)) else {
             return self.send(Place::Shard(target, None)).await?.map_or(Ok(()), Err);
         };
@@ -152,8 +153,8 @@ impl Migration {
         for _ in 0..ATTEMPTS_MAX {
             let (owner, origin, number) = match self.server.ask_owner(slot, &watch).await {
                 Ok((owner, ask::Reply::Watch(origin, number))) => (owner, origin, number),
-                Ok(_) => return Err("ERR too many keys for one MIGRATE".to_owned()),
-                Err(_) => return Err(CANNOT_SERVE_TEXT.to_owned()),
+                Ok(_) => return Err(CommandError::Static("ERR too many keys for one MIGRATE")),
+                Err(_) => return Err(CommandError::Static(CANNOT_SERVE_TEXT)),
             };
             let has_moved = self.attempt(Place::Shard(&owner, Some(WatchId { origin, number }))).await;
             // If this is lost, the leader forgets the watch in time.
@@ -163,10 +164,10 @@ impl Migration {
                 return Ok(());
             }
         }
-        Err(KEEP_CHANGING.to_owned())
+        Err(KEEP_CHANGING)
     }
 
-    async fn run_across_slots(&mut self) -> Result<(), String> {
+    async fn run_across_slots(&mut self) -> Result<(), CommandError> {
         let watches = Watches::default();
         if self.copies {
             return self.send(Place::Driver(&watches)).await?.map_or(Ok(()), Err);
@@ -176,7 +177,7 @@ impl Migration {
             let is_asked = self.server.watch_keys(self.db, &keys, &watches).await;
             let is_lost = watches.lock().lost;
             let has_moved = match (is_asked, is_lost) {
-                (false, _) => Err(CANNOT_SERVE_TEXT.to_owned()),
+                (false, _) => Err(CommandError::Static(CANNOT_SERVE_TEXT)),
                 (true, true) => Ok(false),
                 (true, false) => self.attempt(Place::Driver(&watches)).await,
             };
@@ -186,11 +187,11 @@ impl Migration {
                 return Ok(());
             }
         }
-        Err(KEEP_CHANGING.to_owned())
+        Err(KEEP_CHANGING)
     }
 
     /// Sends the keys and deletes those that the target took. Answers `false` if one has changed meanwhile.
-    async fn attempt(&mut self, place: Place<'_>) -> Result<bool, String> {
+    async fn attempt(&mut self, place: Place<'_>) -> Result<bool, CommandError> {
         let refusal = self.send(place).await?;
         if !self.sent.is_empty() {
             let mut batch = CommandBatch::default();
@@ -203,8 +204,11 @@ impl Migration {
                 Place::Driver(watches) => watched = watches.lock().for_driver(),
             }
             let replies = self.execute(place, batch, watched).await;
-            let unknown =
-                |error| format!("ERR outcome unknown: the target has the keys; deleting them here returned: {error}");
+            let unknown = |error| {
+                CommandError::Text(format!(
+                    "ERR outcome unknown: the target has the keys; deleting them here returned: {error}"
+                ))
+            };
             if ReplyReader::new(&replies.map_err(unknown)?).is_nil() {
                 return Ok(false);
             }
@@ -213,7 +217,7 @@ impl Migration {
     }
 
     /// Sends the keys as they are now. Answers the first refusal of one.
-    async fn send(&mut self, place: Place<'_>) -> Result<Option<String>, String> {
+    async fn send(&mut self, place: Place<'_>) -> Result<Option<CommandError>, CommandError> {
         let mut batch = CommandBatch::default();
         batch.push_transaction(2 * self.keys.len());
         for key in &self.keys {
@@ -227,7 +231,7 @@ impl Migration {
         for key in &self.keys {
             let (mut ttl, mut dump) = (ReplyReader::new(dumps.raw()), ReplyReader::new(dumps.raw()));
             if let Some(error) = ttl.error().or(dump.error()) {
-                return Err(lossy(error).into_owned());
+                return Err(CommandError::Text(lossy(error).into_owned()));
             }
             let (is_here, was_sent) = (!dump.is_nil(), self.sent.remove(key));
             if is_here {
@@ -256,7 +260,7 @@ impl Migration {
                     (Ok(_), _, [_, key, _, ..]) => drop(self.sent.insert(key.to_vec())),
                     (Ok(_), ..) => {}
                     (Err(error), Some(&dialect), [_, _, _, payload, ..])
-                        if error.starts_with(UNKNOWN_VERSION) && !rdb::exceeds_valkey(payload) =>
+                        if error.0.starts_with(UNKNOWN_VERSION) && !rdb::exceeds_valkey(payload) =>
                     {
                         if let Ok(Some(converted)) = rdb::convert(payload, dialect) {
                             *payload = converted.into();
@@ -270,7 +274,7 @@ impl Migration {
         Ok(refusal)
     }
 
-    async fn connect(&self) -> Result<Remote, String> {
+    async fn connect(&self) -> Result<Remote, CommandError> {
         let port = self.port.ok_or(CANNOT_CONNECT)?;
         let mut remote = Remote::connect(&self.host, port, self.timeout).await.map_err(|_| CANNOT_CONNECT)?;
         for request in &self.greeting {
@@ -284,15 +288,15 @@ impl Migration {
         place: Place<'_>,
         mut batch: CommandBatch,
         watches: Vec<Watched>,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, CommandError> {
         let (mailbox, options) = (Arc::clone(&self.mailbox), self.options);
         let replies = match place {
             Place::Shard(target, _) => execute_batch(&self.server, target, &mut batch, &mailbox, options).await,
             Place::Driver(_) => Single { batch, watches, mailbox, options }.at_driver(&self.server).await,
         };
-        match replies.outcome.error() {
-            Some(error) => Err(error.to_string()),
-            None => Ok(replies.bytes.into_vec()),
+        match replies.outcome {
+            CommandOutcome::Failed(error) => Err(error),
+            _ => Ok(replies.bytes.into_vec()),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
+use crate::command::error::SYNTAX;
 use crate::command::{CommandError, find};
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
@@ -27,12 +28,15 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
             DONE
         }
         "FLUSH" if is_mode(&args[2..]) => Ok(Some(Box::pin(async move {
-            server.flush_scripts().await.map_or_else(|text| late_error(&server, protocol, &text), |()| late_ok())
+            server
+                .flush_scripts()
+                .await
+                .map_or_else(|error| late_error(&server, protocol, &error.to_string()), |()| late_ok())
         }))),
         "FLUSH" => Err(CommandError::Static("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
         "KILL" => kill(call, false),
         "LOAD" => {
-            let script = server.script_with_text(args[2], true).map_err(CommandError::Text)?;
+            let script = server.script_with_text(args[2], true)?;
             Ok(Some(Box::pin(async move {
                 // The client can go on with this node, and others answer NOSCRIPT.
                 if server.cluster.is_some()
@@ -79,7 +83,7 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let like = find(like).expect("it is in the table");
     server.write_refusal(like, None).map_or(Ok(()), Err)?;
-    let change = LibraryChange::parse(&server, call.args).map_err(CommandError::Text)?;
+    let change = LibraryChange::parse(&server, call.args)?;
     // A cluster client sends the change to every primary, and the first makes it for all.
     let is_repeated = call.session.kind.is_member();
     Ok(Some(Box::pin(async move {
@@ -90,7 +94,7 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
         match (server.change_libraries(edit).await, &change) {
             (Ok(()), LibraryChange::Load { library, .. }) => late_bulk(&library.name),
             (Ok(()), _) => late_ok(),
-            (Err(text), _) => late_error(&server, protocol, &text),
+            (Err(error), _) => late_error(&server, protocol, &error.to_string()),
         }
     })))
 }
@@ -103,12 +107,13 @@ pub(in crate::server) enum LibraryChange {
 }
 
 impl LibraryChange {
-    /// Reads a request, and compiles its libraries. An error is the reply.
-    pub(in crate::server) fn parse(server: &Server, args: &[&[u8]]) -> Result<Self, String> {
+    /// Reads a request, and compiles its libraries.
+    pub(in crate::server) fn parse(server: &Server, args: &[&[u8]]) -> Result<Self, CommandError> {
         let (is_late, mut bytes) = (load_timer(), 0);
         let mut load = |text: &[u8]| {
             let same = server.known_scripts().libraries.iter().find(|library| *library.source.text == *text).cloned();
-            let library = same.map_or_else(|| block_in_place(|| Library::load(text, &is_late)), Ok)?;
+            let library = same.map_or_else(|| block_in_place(|| Library::load(text, &is_late)), Ok);
+            let library = library.map_err(CommandError::Text)?;
             bytes += library.bytes();
             check_library_bytes(bytes).map(|()| library)
         };
@@ -118,24 +123,27 @@ impl LibraryChange {
             [_, name, mode @ ..] if is(name, "flush") && is_mode(mode) => {
                 Ok(Self::Restore { libraries: Vec::new(), replaces: false, flushes: true })
             }
-            [_, name, ..] if is(name, "flush") => Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".to_owned()),
+            [_, name, ..] if is(name, "flush") => {
+                Err(CommandError::Static("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"))
+            }
             [_, name, options @ .., text] if is(name, "load") => match options.iter().find(|it| !is(it, "replace")) {
-                Some(option) => Err(format!("ERR Unknown option given: {}", lossy(option))),
+                Some(option) => Err(CommandError::Text(format!("ERR Unknown option given: {}", lossy(option)))),
                 None => Ok(Self::Load { library: load(text)?, replaces: !options.is_empty() }),
             },
             [_, name, payload, policy @ ..] if is(name, "restore") => {
                 let policy = policy.first().copied().unwrap_or(b"append");
                 let (replaces, flushes) = (is(policy, "replace"), is(policy, "flush"));
                 if !replaces && !flushes && !is(policy, "append") {
-                    return Err(
-                        "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into()
-                    );
+                    return Err(CommandError::Static(
+                        "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+                    ));
                 }
-                let texts = functions::restore(payload).map_err(|error| format!("ERR DUMP {error}"))?;
+                let texts =
+                    functions::restore(payload).map_err(|error| CommandError::Text(format!("ERR DUMP {error}")))?;
                 let libraries = texts.iter().map(|text| load(text)).collect::<Result<_, _>>()?;
                 Ok(Self::Restore { libraries, replaces, flushes })
             }
-            _ => Err("ERR syntax error".to_owned()),
+            _ => Err(SYNTAX),
         }
     }
 
@@ -148,24 +156,24 @@ impl LibraryChange {
         }
     }
 
-    pub(in crate::server) fn apply(&self, all: &mut Libraries) -> Result<(), String> {
+    pub(in crate::server) fn apply(&self, all: &mut Libraries) -> Result<(), CommandError> {
         match self {
             Self::Delete(name) if all.remove(name) => Ok(()),
-            Self::Delete(_) => Err("ERR Library not found".to_owned()),
+            Self::Delete(_) => Err(CommandError::Static("ERR Library not found")),
             Self::Load { library, replaces } => {
                 if *replaces {
                     all.remove(&library.name);
                 }
-                all.add(library)
+                all.add(library).map_err(CommandError::Text)
             }
             Self::Restore { libraries, replaces, flushes } => {
                 if *flushes {
                     *all = Libraries::default();
                 }
                 if let Some(taken) = libraries.iter().find(|library| all.remove(&library.name) && !replaces) {
-                    return Err(format!("ERR Library {} already exists", taken.name));
+                    return Err(CommandError::Text(format!("ERR Library {} already exists", taken.name)));
                 }
-                libraries.iter().try_for_each(|library| all.add(library))
+                libraries.iter().try_for_each(|library| all.add(library)).map_err(CommandError::Text)
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::all_keys::AllKeys;
 use super::gather::execute_batch;
 use crate::cluster::node::router::NO_SHARDS;
-use crate::command::{Combine, find};
+use crate::command::{Combine, CommandError, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::replies::lossy;
@@ -16,20 +16,20 @@ const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
 
 /// The sum of replies to DBSIZE, or the first error among them.
-fn sum(replies: &[u8]) -> Result<u64, String> {
+fn sum(replies: &[u8]) -> Result<u64, CommandError> {
     let count = |reply: &[u8]| match ReplyReader::new(reply).error() {
         Some(error) => Err(lossy(error).into_owned()),
         None => lossy(reply).trim_start_matches(':').trim_end().parse::<u64>().map_err(|error| error.to_string()),
     };
-    ReplyReader::new(replies).map(count).sum()
+    ReplyReader::new(replies).map(|reply| count(reply).map_err(CommandError::Text)).sum()
 }
 
 impl Server {
     /// The number of keys. The error is a shard's error reply.
-    pub(in crate::server) async fn count_all_keys(self: &Arc<Self>) -> Result<u64, String> {
+    pub(in crate::server) async fn count_all_keys(self: &Arc<Self>) -> Result<u64, CommandError> {
         let (router, dbsize) = (self.router(), find(b"DBSIZE").expect("it is in the table"));
         if router.is_empty() {
-            return Err(NO_SHARDS.to_owned());
+            return Err(CommandError::Static(NO_SHARDS));
         }
         let mut keys = 0;
         if self.may_migrate_slots() {

@@ -145,7 +145,7 @@ impl Dispatcher<'_> {
 impl Server {
     fn program(&self, kind: Kind, name: &[u8]) -> Result<Arc<Program>, CommandError> {
         if kind.has_text() {
-            self.script_with_text(name, false).map_err(CommandError::Text)
+            self.script_with_text(name, false)
         } else if kind.is_function() {
             self.known_scripts().libraries.function(name).cloned().ok_or(NO_FUNCTION)
         } else {

@@ -60,7 +60,7 @@ impl Link<'_> {
         };
         remote.request(&["PSYNC", &history, &next]).await?;
         remote.skip_keepalives().await?;
-        let answer = remote.reply().await?.map_err(|error| refusal("PSYNC", &error))?;
+        let answer = remote.reply().await?.map_err(|error| refusal("PSYNC", &error.0))?;
         let strange = || Fault::Stop(format!("unexpected reply to PSYNC from the source: {answer}"));
         let words: Vec<&str> = answer.split(' ').collect();
         let decoder = match (&words[..], decoder) {

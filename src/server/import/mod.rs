@@ -36,6 +36,9 @@ use self::status::{Phase, Running, Status};
 use super::Server;
 use crate::clock;
 use crate::cluster::metadata::records::ImportRecord;
+use crate::cluster::relay::replication;
+use crate::command::CommandError;
+use crate::datadir::DataDirError;
 use crate::limits::IMPORT_CHUNKS_MAX;
 use crate::runtime::block_in_place;
 use crate::settings::Setting;
@@ -45,7 +48,27 @@ const COPIES_MAX: u64 = 10;
 /// The pause before the next copy, and between two steps of the shards' time.
 const PAUSE: Duration = Duration::from_secs(1);
 
-const OR_FORCE: &str = "REPLICAOF NO ONE FORCE ends the import and keeps the data as it is";
+/// Why an import cannot begin or end.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ImportError {
+    #[error("this server has keys, which an import would replace; delete them with FLUSHALL first")]
+    HasKeys,
+    /// Another node imports. The text is the problem in its status.
+    #[error("{0}")]
+    Elsewhere(String),
+    #[error("the import may be incomplete: {0}; REPLICAOF NO ONE FORCE ends the import and keeps the data as it is")]
+    Incomplete(String),
+    #[error(transparent)]
+    Source(#[from] Fault),
+    #[error(transparent)]
+    Count(#[from] CommandError),
+    #[error(transparent)]
+    Cluster(#[from] replication::ImportError),
+    #[error(transparent)]
+    Log(#[from] std::io::Error),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+}
 
 impl Server {
     /// The state of the import, if one holds this server.
@@ -63,12 +86,14 @@ impl Server {
         Some(Status { host, port, phase: Phase::Elsewhere, problem, ..Status::default() })
     }
 
-    /// Begins an import, or begins it anew. The error is a reason in words.
-    pub(super) async fn begin_import(self: &Arc<Self>, host: String, port: u16) -> Result<(), String> {
+    /// Starts or restarts an import.
+    pub(super) async fn begin_import(self: &Arc<Self>, host: String, port: u16) -> Result<(), ImportError> {
         let mut running = self.import.running.lock().await;
         let before = self.import_status();
         match &before {
-            Some(status) if status.phase == Phase::Elsewhere => return Err(status.problem.clone()),
+            Some(status) if status.phase == Phase::Elsewhere => {
+                return Err(ImportError::Elsewhere(status.problem.clone()));
+            }
             Some(Status { phase: Phase::Stopped | Phase::Complete, .. }) => {}
             Some(status) if (&status.host, status.port) == (&host, port) => {
                 return Ok(());
@@ -76,7 +101,7 @@ impl Server {
             _ => {}
         }
         let source = Source { settings: Arc::clone(&self.settings), seeds: vec![Address { host: host.clone(), port }] };
-        source.masters().await.map_err(|fault| fault.to_string())?;
+        source.masters().await?;
         if before.is_none() {
             Sink::new(self).check_empty().await?;
         }
@@ -101,7 +126,7 @@ impl Server {
     }
 
     /// Switches over when every write is here that the source has taken before this call.
-    pub(super) async fn end_import(&self, is_forced: bool) -> Result<(), String> {
+    pub(super) async fn end_import(&self, is_forced: bool) -> Result<(), ImportError> {
         let mut running = self.import.running.lock().await;
         let Some(status) = self.import_status() else { return Ok(()) };
         if !is_forced {
@@ -111,7 +136,7 @@ impl Server {
             let Some(Status { phase, problem, .. }) = self.import_status() else { return Ok(()) };
             if phase != Phase::Complete {
                 let why = if problem.is_empty() { format!("its state is {}", phase.name()) } else { problem };
-                return Err(format!("the import may be incomplete: {why}; {OR_FORCE}"));
+                return Err(ImportError::Incomplete(why));
             }
         }
         if let Some(running) = running.take() {
@@ -141,18 +166,16 @@ impl Server {
     }
 
     /// Notes durably that an import holds the data, or that none does.
-    async fn hold_for_import(&self, source: Option<(&str, u16)>) -> Result<(), String> {
+    async fn hold_for_import(&self, source: Option<(&str, u16)>) -> Result<(), ImportError> {
         let since_ms = clock::now().0 - CLOCK_MARGIN_MS;
         if let Some(node) = self.cluster.as_ref() {
             let record =
                 |(host, port): (&str, u16)| ImportRecord { node: node.number, host: host.into(), port, since_ms };
-            return node.set_import(source.map(record)).await.map_err(|error| error.to_string());
+            return Ok(node.set_import(source.map(record)).await?);
         }
-        block_in_place(|| {
-            // A loss of power must not keep the end of the import and lose its last writes.
-            self.log.sync().map_err(|error| error.to_string())?;
-            self.data_dir.note_import(source.is_some()).map_err(|error| error.to_string())
-        })?;
+        // A power loss must not keep the end of the import and lose its last writes.
+        block_in_place(|| self.log.sync())?;
+        block_in_place(|| self.data_dir.note_import(source.is_some()))?;
         self.counters.import.set(source.map(|_| since_ms));
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::ImportError;
 use super::arguments::refusal;
 use super::fence::FencingToken;
 use super::source::{Chunk, Fault};
@@ -30,7 +31,6 @@ use crate::types::{Db, ReadPolicy, SlotSet};
 const ATTEMPTS_MAX: usize = 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
-const HAS_KEYS: &str = "this server has keys, which an import would replace; delete them with FLUSHALL first";
 const UNKNOWN: &str = "ERR outcome unknown";
 const NOT_REVOKED: &str = "a write is still in flight to a shard whose leader is not responding";
 const OPTIONS: ExecuteOptions =
@@ -77,8 +77,8 @@ impl<'s> Sink<'s> {
     }
 
     /// Fails if a database has a key.
-    pub(super) async fn check_empty(&self) -> Result<(), String> {
-        if self.server.count_all_keys().await? == 0 { Ok(()) } else { Err(HAS_KEYS.to_owned()) }
+    pub(super) async fn check_empty(&self) -> Result<(), ImportError> {
+        if self.server.count_all_keys().await? == 0 { Ok(()) } else { Err(ImportError::HasKeys) }
     }
 
     /// Deletes all keys.
@@ -141,7 +141,7 @@ impl<'s> Sink<'s> {
 
     /// Executes FUNCTION. Every master of a cluster sends the same change, so a repeated one is no error.
     async fn change_libraries(&self, args: &[&[u8]]) -> Result<(), Fault> {
-        let mut change = LibraryChange::parse(self.server, args).map_err(|error| refused(args, &error))?;
+        let mut change = LibraryChange::parse(self.server, args).map_err(|error| refused(args, &error.to_string()))?;
         if let LibraryChange::Load { replaces, .. } | LibraryChange::Restore { replaces, .. } = &mut change {
             *replaces = true;
         }
@@ -149,7 +149,7 @@ impl<'s> Sink<'s> {
             LibraryChange::Delete(name) if libraries.get(name).is_none() => Ok(()),
             _ => change.apply(libraries),
         });
-        changing.await.map_err(|error| refused(args, &error))
+        changing.await.map_err(|error| refused(args, &error.to_string()))
     }
 
     /// Executes the parts side by side, and empties them. Those that were not executed are divided anew: their slots may have

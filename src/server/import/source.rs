@@ -15,7 +15,7 @@ pub(super) const CLOCK_MARGIN_MS: i64 = 2_000;
 
 /// A reason why an import does not simply go on.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fault {
+pub(in crate::server) enum Fault {
     /// A master cannot be talked to now.
     #[error("{0}")]
     Link(String),
@@ -80,7 +80,7 @@ pub(super) struct Source {
 
 /// Sends a command that the import cannot do without.
 pub(super) async fn ask(remote: &mut Remote, args: &[&str]) -> Result<String, Fault> {
-    remote.call(args).await?.map_err(|error| refusal(args[0], &error))
+    remote.call(args).await?.map_err(|error| refusal(args[0], &error.0))
 }
 
 /// The fault that follows from an error of the source.

@@ -16,8 +16,12 @@ const MAX_BYTES: u64 = REMOTE_REPLY_MAX_BYTES as u64;
 /// No command that is sent here replies with an array.
 const LIMITS: ReplyLimits = ReplyLimits { line_max_bytes: MAX_BYTES, bulk_max_bytes: MAX_BYTES, depth_max: 0 };
 
-/// The text of a reply, or that of an error reply.
-pub(in crate::server) type Answer = Result<String, String>;
+/// An error reply of the other server.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::server) struct ErrorReply(pub(in crate::server) String);
+
+type Answer = Result<String, ErrorReply>;
 
 /// The connection.
 pub(in crate::server) struct Remote {
@@ -78,7 +82,7 @@ impl Remote {
             };
             match decoder.advance().map_err(io::Error::other)? {
                 None => {}
-                Some(Value::Error(message)) => return Ok(Err(message)),
+                Some(Value::Error(message)) => return Ok(Err(ErrorReply(message))),
                 Some(Value::Nil) => return Err(io::Error::other("unexpected nil reply")),
                 Some(reply) => return Ok(Ok(reply.text())),
             }

@@ -19,9 +19,12 @@ use crate::acl::{Channels, DEFAULT_USER, Users};
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::records::RestoreRecord;
 use crate::cluster::metadata::state::RESTORE;
+use crate::command::CommandError;
 use crate::runtime::block_in_place;
 use crate::server::Server;
+use crate::server::access::error::UsersError;
 use crate::server::connection::clients::Client;
+use crate::server::scripts::CommitError;
 use crate::settings::Setting;
 use crate::storage::EngineKind;
 
@@ -45,13 +48,13 @@ pub(in crate::server) enum RestoringError {
     NotOwner,
     /// A shard's error reply.
     #[error("{0}")]
-    Count(String),
+    Count(CommandError),
     #[error("cannot restore the users: {0}")]
-    Users(String),
+    Users(UsersError),
     #[error("cannot sync the log: {0}")]
     Sync(String),
     #[error("outcome unknown: {0}")]
-    OutcomeUnknown(String),
+    OutcomeUnknown(CommitError),
 }
 
 impl Server {
@@ -183,7 +186,7 @@ impl Server {
             && let Err(error) = node.current_epoch().await
         {
             if Instant::now() >= deadline {
-                return Err(RestoringError::OutcomeUnknown(error.to_string()));
+                return Err(RestoringError::OutcomeUnknown(error.into()));
             }
             tokio::time::sleep(RETRY).await;
         }
@@ -198,7 +201,7 @@ impl Server {
     ) -> Result<(), RestoringError> {
         let metadata = self.metadata().ok_or(RestoringError::NoCluster)?;
         let unknown = RestoringError::OutcomeUnknown;
-        let value = record.map(crate::codec::encode).transpose().map_err(|error| unknown(error.to_string()))?;
+        let value = record.map(crate::codec::encode).transpose().map_err(|error| unknown(error.into()))?;
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             self.current_restore_record().await?;
@@ -213,7 +216,7 @@ impl Server {
             let change = Transaction::new(Some(state.epoch), vec![(RESTORE.to_owned(), value.clone())]);
             self.commit_metadata(metadata, change, deadline).await.map_err(unknown)?;
         }
-        Err(unknown("timed out writing the metadata".to_owned()))
+        Err(unknown(CommitError::TimedOut))
     }
 
     /// Returns when every shard's acknowledged writes are on the disks of a majority of its replicas.

@@ -31,7 +31,7 @@ pub fn check(settings: Settings) -> anyhow::Result<String> {
     let renames = renames(&settings)?;
     crate::server::network::listeners::check(&settings)?;
     let access = Access::load(&settings)?;
-    users::read_configured(&settings).map_err(anyhow::Error::msg)?;
+    users::read_configured(&settings)?;
     Tls::open(&settings, &access)?;
     crate::cluster::backup::Configured::load(&settings)?;
     let mut warnings = warnings(&settings, &renames);

@@ -75,7 +75,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     crate::server::network::member_ports::check(&settings)?;
     let port = addresses.first().map_or(0, SocketAddr::port);
     let access = Access::load(&settings)?;
-    let users = crate::server::access::users::read_configured(&settings).map_err(anyhow::Error::msg)?;
+    let users = crate::server::access::users::read_configured(&settings)?;
     let tls = Tls::open(&settings, &access)?;
     let backups = Configured::load(&settings)?;
     tokio::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
@@ -118,7 +118,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let loading = load(settings, Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft });
     let (server, alone) = signals.unless_asked_to_end(loading).await?;
     server.start_scripts(alone.as_ref());
-    server.start_users(users).map_err(anyhow::Error::msg)?;
+    server.start_users(users)?;
     if let Some(configured) = backups {
         server.start_backups(configured, alone.clone());
     }

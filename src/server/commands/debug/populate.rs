@@ -49,13 +49,13 @@ pub(super) fn populate(call: &mut Call<'_>) -> Executed {
             if size > 0 {
                 value.resize(size, 0);
             }
-            if let Err(text) = writer.put(&key, &value).await {
-                return late_error(&server, protocol, &text);
+            if let Err(error) = writer.put(&key, &value).await {
+                return late_error(&server, protocol, &error.to_string());
             }
         }
         match writer.submit().await {
             Ok(()) => late_ok(),
-            Err(text) => late_error(&server, protocol, &text),
+            Err(error) => late_error(&server, protocol, &error.to_string()),
         }
     })))
 }
@@ -78,7 +78,7 @@ struct Writer<'s> {
 }
 
 impl Writer<'_> {
-    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), CommandError> {
         let routed = Routed { position: self.router.position_of_key(key), slot: None };
         self.batches.push(routed, self.spec, self.db, &[b"SETNX", key, value]);
         if self.batches.len() >= BATCH_COMMANDS_MAX || self.batches.bytes() >= BATCH_TARGET_BYTES {
@@ -87,14 +87,14 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Submits what was gathered and waits for it. The error is a reply's text.
-    async fn submit(&mut self) -> Result<(), String> {
+    /// Submits what was gathered and waits for it.
+    async fn submit(&mut self) -> Result<(), CommandError> {
         if self.batches.is_empty() {
             return Ok(());
         }
         for target in self.router.targets() {
             if let Some(refusal) = self.server.write_refusal(self.spec, Some(target)) {
-                return Err(refusal.to_string());
+                return Err(refusal);
             }
         }
         let mut replies = ReplyBuffer::default();
@@ -111,7 +111,7 @@ impl Writer<'_> {
         self.batches.execute(&how, &mut replies).await;
         let replies = replies.to_vec();
         match ReplyReader::new(&replies).find_map(|reply| ReplyReader::new(reply).error()) {
-            Some(error) => Err(String::from_utf8_lossy(error).into_owned()),
+            Some(error) => Err(CommandError::Text(String::from_utf8_lossy(error).into_owned())),
             None => Ok(()),
         }
     }

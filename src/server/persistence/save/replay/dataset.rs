@@ -36,11 +36,20 @@ const FAR_FUTURE: UnixMs = UnixMs((1 << 46) - 1);
 const STEP_KEYS: usize = 1024;
 
 /// Why a command had no effect, or only a part of it.
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// Redis fails alike when it loads the file, and goes on.
+    #[error("{0}")]
     AsInRedis(String),
     /// Redis may execute it.
+    #[error("{0}")]
     Lost(String),
+}
+
+impl Failure {
+    pub(super) fn lost(why: impl ToString) -> Self {
+        Self::Lost(why.to_string())
+    }
 }
 
 impl From<CommandError> for Failure {
@@ -84,28 +93,27 @@ impl Dataset {
     }
 
     /// Stores a key of an RDB file, even if it has expired.
-    pub(super) fn put(&mut self, entry: &Entry<'_>) -> Result<(), String> {
-        let db = self.admit(entry.db.0.into()).ok_or("the database number is too high")?;
-        let object = rdb::decode(entry.value).map_err(|error| error.to_string())?;
+    pub(super) fn put(&mut self, entry: &Entry<'_>) -> Result<(), Failure> {
+        let db = self.admit(entry.db.0.into()).ok_or_else(|| Failure::lost("the database number is too high"))?;
+        let object = rdb::decode(entry.value).map_err(Failure::lost)?;
         let stored = self.store.hash_engine_mut().put_object(Address::new(db, &entry.key), object, entry.expires_at);
-        stored.map_err(|error| error.to_string())
+        stored.map_err(Failure::lost)
     }
 
     /// Executes a command of a file.
     pub(super) fn apply(&mut self, args: &[&[u8]]) -> Result<(), Failure> {
-        let lost = |why: &str| Failure::Lost(why.to_owned());
         let unknown = "kvorum does not have this command; if Redis renamed it, pass --rename-command NAME NEW";
-        let spec = find(args[0]).ok_or_else(|| lost(unknown))?;
+        let spec = find(args[0]).ok_or_else(|| Failure::lost(unknown))?;
         if !spec.arity.accepts(args.len()) {
-            return Err(lost("wrong number of arguments"));
+            return Err(Failure::lost("wrong number of arguments"));
         }
         match (spec.name, spec.handler) {
             ("SELECT", _) => {
                 let db = parse_i64(args[1]).and_then(|number| self.admit(number));
-                self.db = db.ok_or_else(|| lost("invalid database number"))?;
+                self.db = db.ok_or_else(|| Failure::lost("invalid database number"))?;
                 Ok(())
             }
-            ("FUNCTION", _) => self.lua.function(&args[1..]).map_err(Failure::Lost),
+            ("FUNCTION", _) => self.lua.function(&args[1..]),
             ("SCRIPT", _) => {
                 args.get(2).inspect(|code| self.lua.remember(code));
                 Ok(())
@@ -113,7 +121,7 @@ impl Dataset {
             _ if spec.flags.has(Flags::SCRIPT) => self.run_script(spec, args),
             ("PFCOUNT", _) if args.len() == 2 => Ok(self.cache_count(spec, args)?),
             ("PING" | "PUBLISH" | "SPUBLISH" | "REPLCONF", _) | (_, Handler::Read(_)) => Ok(()),
-            (_, Handler::Server(_)) => Err(lost("kvorum cannot execute this command from a file")),
+            (_, Handler::Server(_)) => Err(Failure::lost("kvorum cannot execute this command from a file")),
             (_, Handler::Write(_)) => {
                 let executed = self.execute(spec, self.db, args, &mut Reply::new(&mut Vec::new(), Protocol::Resp2));
                 Ok(executed?)

@@ -28,21 +28,21 @@ pub(super) struct Lua {
 
 impl Lua {
     /// Executes FUNCTION with these arguments.
-    pub(super) fn function(&mut self, args: &[&[u8]]) -> Result<(), String> {
-        let load = |code: &[u8]| Library::load(code, &|| false);
+    pub(super) fn function(&mut self, args: &[&[u8]]) -> Result<(), Failure> {
+        let load = |code: &[u8]| Library::load(code, &|| false).map_err(Failure::Lost);
         let change = match (&args[0].to_ascii_uppercase()[..], &args[1..]) {
             (b"LOAD", [.., code]) => LibraryChange::Load { library: load(code)?, replaces: true },
             (b"DELETE", [name]) => LibraryChange::Delete(String::from_utf8_lossy(name).into_owned()),
             (b"FLUSH", _) => LibraryChange::Restore { libraries: Vec::new(), replaces: false, flushes: true },
             (b"RESTORE", [payload, policy @ ..]) => {
-                let codes = functions::restore(payload).map_err(|error| error.to_string())?;
+                let codes = functions::restore(payload).map_err(Failure::lost)?;
                 let libraries = codes.iter().map(|code| load(code)).collect::<Result<_, _>>()?;
                 let flushes = policy.iter().any(|word| word.eq_ignore_ascii_case(b"FLUSH"));
                 LibraryChange::Restore { libraries, replaces: true, flushes }
             }
-            _ => return Err("unknown subcommand or wrong number of arguments".to_owned()),
+            _ => return Err(Failure::lost("unknown subcommand or wrong number of arguments")),
         };
-        change.apply(&mut self.libraries)
+        change.apply(&mut self.libraries).map_err(Failure::lost)
     }
 
     /// Keeps a script for EVALSHA. One that does not compile is reported when it is called.
@@ -50,17 +50,17 @@ impl Lua {
         drop(self.compile(code));
     }
 
-    fn compile(&mut self, code: &[u8]) -> Result<Arc<Program>, String> {
+    fn compile(&mut self, code: &[u8]) -> Result<Arc<Program>, Failure> {
         if let Some(known) = self.by_text.get(code) {
             return Ok(Arc::clone(known));
         }
-        let program = Program::script(code, &|| false)?;
+        let program = Program::script(code, &|| false).map_err(Failure::Lost)?;
         self.scripts.insert(program.name.clone().into_bytes(), Arc::clone(&program));
         self.by_text.insert(code.to_vec(), Arc::clone(&program));
         Ok(program)
     }
 
-    fn program(&mut self, kind: Kind, name: &[u8]) -> Result<Arc<Program>, String> {
+    fn program(&mut self, kind: Kind, name: &[u8]) -> Result<Arc<Program>, Failure> {
         if kind.has_text() {
             return self.compile(name);
         }
@@ -69,7 +69,7 @@ impl Lua {
         } else {
             self.scripts.get(&name.to_ascii_lowercase())
         };
-        found.cloned().ok_or_else(|| "the files do not contain its code".to_owned())
+        found.cloned().ok_or_else(|| Failure::lost("the files do not contain its code"))
     }
 }
 
@@ -77,7 +77,7 @@ impl Dataset {
     /// Executes EVAL, EVALSHA or FCALL.
     pub(super) fn run_script(&mut self, spec: &CommandSpec, args: &[&[u8]]) -> Result<(), Failure> {
         let kind = Kind::of(spec);
-        let program = self.lua.program(kind, args[1]).map_err(Failure::Lost)?;
+        let program = self.lua.program(kind, args[1])?;
         let (source, function) = (program.source.id, program.function);
         let renames = renames::of_node().map(|renames| renames.encode());
         let invocation = Invocation {

@@ -1,0 +1,34 @@
+//! The errors of loading and changing users.
+
+use std::io;
+
+use crate::acl::AclError;
+use crate::cluster::shared::error::SharedError;
+
+/// Why users cannot be loaded, changed or stored.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::server) enum UsersError {
+    #[error("the settings 'users' and 'aclfile' are mutually exclusive")]
+    TwoSources,
+    #[error("{origin}: {cause}")]
+    Unreadable { origin: String, cause: io::Error },
+    #[error("{origin}, {cause}")]
+    Invalid { origin: String, cause: AclError },
+    /// `place` is a line of the configuration file.
+    #[error("{place}: {cause}")]
+    InvalidLine { place: String, cause: String },
+    #[error("{0}. No users were changed.")]
+    NotReloaded(Box<Self>),
+    #[error("cannot write the ACL file: {0}")]
+    NotSaved(io::Error),
+    #[error("a user's name or rule is not UTF-8; use an ACL file")]
+    NotUtf8,
+    #[error("this connection's user no longer has permission to run the command")]
+    NotPermitted,
+    #[error(transparent)]
+    Rules(#[from] AclError),
+    #[error(transparent)]
+    Shared(#[from] SharedError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
