@@ -18,6 +18,7 @@
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
 //! | 5 | see below |
+//! | 6 | reports name the bugs that `DEBUG PLANT` has planted |
 //!
 //! Level 5 brought:
 //!
@@ -55,10 +56,10 @@ pub struct Level(pub u8);
 /// A process is one server or one node.
 static IN_FORCE: AtomicU8 = AtomicU8::new(Level::FIRST.0);
 
-/// With this variable, tests make an older build of this one.
+/// With this variable, tests make this build act as an older one.
 static NEWEST: LazyLock<Level> = LazyLock::new(|| {
     let older = std::env::var("KVORUM_NEWEST_LEVEL").ok().and_then(|text| text.parse().ok()).map(Level);
-    older.map_or(Level::INTEGRITY, |older| older.clamp(Level::FIRST, Level::INTEGRITY))
+    older.map_or(Level::OF_BUILD, |older| older.clamp(Level::FIRST, Level::OF_BUILD))
 });
 
 impl Level {
@@ -82,8 +83,13 @@ impl Level {
     pub const BACKUP: Self = Self(5);
     /// New shards take their slots from as few shards as possible.
     pub const FEW_MIGRATIONS: Self = Self(5);
+    /// A node's report names its planted bugs.
+    pub const PLANTED_BUGS: Self = Self(6);
 
-    /// The newest that this build knows.
+    /// The newest level that is implemented. It is open to changes; all earlier ones are released.
+    pub const OF_BUILD: Self = Self(6);
+
+    /// The newest level that this process supports: [`Self::OF_BUILD`], unless `KVORUM_NEWEST_LEVEL` lowers it.
     pub fn newest() -> Self {
         *NEWEST
     }
@@ -149,6 +155,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build supports levels up to 5");
+        assert_eq!(why, "needs feature level 99, and this build supports levels up to 6");
     }
 }

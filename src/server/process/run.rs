@@ -103,6 +103,12 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         tokio::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
     }
     tracing::info!(dir = %settings.dir().display(), clean, "locked the data directory");
+    if Level::newest() < Level::OF_BUILD {
+        tracing::warn!(
+            "KVORUM_NEWEST_LEVEL limits this server to feature level {}; it is for tests only",
+            Level::newest()
+        );
+    }
 
     data_dir.check_cluster(clustered)?;
     if !clustered {

@@ -1,0 +1,79 @@
+//! The bugs that tests plant with `DEBUG PLANT`, to show that they would find them. INFO and `cluster status` list them.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $bug:ident = $name:literal,)*) => {
+        /// A deliberate bug.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Bug {
+            $($(#[$doc])* $bug,)*
+        }
+
+        const NAMES: &[(Bug, &str)] = &[$((Bug::$bug, $name),)*];
+    };
+}
+
+bugs! {
+    /// SET is acknowledged when it is queued.
+    AcknowledgeBeforeCommit = "ACKNOWLEDGE-BEFORE-COMMIT",
+    /// A leader reads without knowing that it still leads.
+    ReadWithoutLease = "READ-WITHOUT-LEASE",
+    /// Reads in a batch panic, such as those that other nodes forward.
+    PanicInReads = "PANIC-IN-READS",
+    /// The task that writes to the log panics.
+    ProposerPanics = "PROPOSER-PANICS",
+    /// Commands on one key panic before they change anything.
+    Panic = "PANIC",
+    /// Commands on one key panic after a change.
+    PanicHalfWay = "PANIC-HALF-WAY",
+    /// The expiry of one key panics.
+    PanicExpiry = "PANIC-EXPIRY",
+    /// Sweeps remove keys that a transaction with an earlier lock still sees.
+    SweepPastLock = "SWEEP-PAST-LOCK",
+    /// The guard of a conditional transaction lacks the slots of its watched keys.
+    GuardWithoutWatches = "GUARD-WITHOUT-WATCHES",
+    /// The validation of reads across shards ignores locks.
+    ValidateIgnoresLocks = "VALIDATE-IGNORES-LOCKS",
+    /// A commit does not wake blocked clients.
+    NoWakeAfterUnlock = "NO-WAKE-AFTER-UNLOCK",
+    /// The log is not synced for a `Prepare`.
+    UnsyncedPrepare = "UNSYNCED-PREPARE",
+    /// A run of a script counts although it read slots before they were locked.
+    FirstRunCounts = "FIRST-RUN-COUNTS",
+    /// A migration's target takes slots before the source has given them.
+    TakeEarly = "TAKE-EARLY",
+    /// The source takes slots back when the target does not answer in time.
+    TakeBackOnTimeout = "TAKE-BACK-ON-TIMEOUT",
+    /// The source takes slots back when the target has not confirmed that it took them.
+    TakeBackOnNo = "TAKE-BACK-ON-NO",
+}
+
+impl Bug {
+    /// The bug with this name, in any letter case.
+    pub fn named(name: &[u8]) -> Option<Self> {
+        NAMES.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(bug, _)| *bug)
+    }
+}
+
+/// The bugs that are planted in this process. Only a restart removes them.
+#[derive(Default)]
+pub struct PlantedBugs(AtomicU32);
+
+impl PlantedBugs {
+    /// Plants a bug.
+    pub fn plant(&self, bug: Bug) {
+        self.0.fetch_or(1 << bug as u32, Relaxed);
+    }
+
+    /// Whether a bug is planted.
+    #[inline]
+    pub fn has(&self, bug: Bug) -> bool {
+        self.0.load(Relaxed) & (1 << bug as u32) != 0
+    }
+
+    /// The names of the planted bugs, separated by commas.
+    pub fn names(&self) -> String {
+        NAMES.iter().filter(|(bug, _)| self.has(*bug)).map(|(_, name)| *name).collect::<Vec<_>>().join(",")
+    }
+}
