@@ -1,7 +1,6 @@
-//! Defects that tests plant to show that they would find them. Only `DEBUG PLANT` gets here.
+//! What planted bugs do to a shard. Only `DEBUG PLANT` gets here.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use super::log_entry::Encoder;
 use super::queue::Task;
@@ -9,43 +8,21 @@ use super::queue::command_batch::Op;
 use super::{CommandBatch, Mailbox, Refusal, Shard};
 use crate::command::{CommandOutcome, WriteContext};
 use crate::resp::{Protocol, ReplyBuffer};
+use crate::stats::planted::Bug;
 use crate::storage::{Address, Expiry};
-
-/// What a shard can be made to do wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Defect {
-    /// SET is acknowledged when it is queued.
-    AcknowledgesBeforeCommit,
-    /// A leader reads without knowing that it still leads.
-    ReadsWithoutLease,
-    /// Reads that are executed together with others panic, as those that other nodes send.
-    PanicsInReads,
-    /// The task that writes to the log panics.
-    ProposerPanics,
-    /// Sweeps remove keys that a transaction with an earlier lock still sees.
-    SweepsPastLocks,
-    /// The guard of a conditional transaction lacks the slots of its watched keys.
-    GuardsWithoutWatches,
-    /// The validation of reads across shards ignores locks.
-    ValidationIgnoresLocks,
-    /// Blocked clients are not woken by a commit.
-    NoWakeAfterUnlock,
-    /// An entry is not synced for its `Prepare`.
-    UnsyncedPrepare,
-}
 
 /// From now on what is done to a key panics, on every replica and at every replay: the entries say so.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlantedPanic {
+pub(super) struct PlantedPanic {
     /// What panics.
-    pub when: PanicWhen,
+    when: PanicWhen,
     /// The key, which is the first argument of the commands.
-    pub key: Vec<u8>,
+    key: Vec<u8>,
 }
 
 /// When a planted panic comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PanicWhen {
+enum PanicWhen {
     /// Before a command changes anything.
     First,
     /// After a command has changed something.
@@ -90,56 +67,24 @@ impl PlantedPanic {
     }
 }
 
-/// The defects that are planted in a shard.
-#[derive(Default)]
-pub(super) struct PlantedDefects {
-    acknowledges_early: AtomicBool,
-    panics_in_reads: AtomicBool,
-    /// The defects of locks, one bit each.
-    of_locks: AtomicU32,
-}
-
-impl PlantedDefects {
-    /// Whether a defect of locks is planted.
-    pub(super) fn has(&self, defect: Defect) -> bool {
-        self.of_locks.load(Ordering::Relaxed) & (1 << (defect as u32)) != 0
-    }
-
-    #[inline]
-    pub(super) fn acknowledges_early(&self) -> bool {
-        self.acknowledges_early.load(Ordering::Relaxed)
-    }
-
-    #[inline]
-    pub(super) fn panics_in_reads(&self) -> bool {
-        self.panics_in_reads.load(Ordering::Relaxed)
-    }
-}
-
 impl Shard {
-    /// Has commands of the entries to come panic; `None`: no more.
-    pub fn plant_panic(&self, panic: Option<PlantedPanic>) {
-        self.queue.change_settings(|settings| settings.planted = panic);
-    }
-
-    /// Makes the shard defective until it is opened again.
-    pub fn plant(&self, defect: Defect) {
-        match defect {
-            Defect::AcknowledgesBeforeCommit => self.defects.acknowledges_early.store(true, Ordering::Relaxed),
-            Defect::ReadsWithoutLease => self.group().plant_reads_without_lease(),
-            Defect::PanicsInReads => self.defects.panics_in_reads.store(true, Ordering::Relaxed),
-            Defect::SweepsPastLocks
-            | Defect::GuardsWithoutWatches
-            | Defect::ValidationIgnoresLocks
-            | Defect::NoWakeAfterUnlock
-            | Defect::UnsyncedPrepare => {
-                self.defects.of_locks.fetch_or(1 << (defect as u32), Ordering::Relaxed);
-            }
-            Defect::ProposerPanics => {
+    /// Applies a bug that changes the state of a replica. The others are looked up in the registry where they take effect.
+    /// `key` is for the panics of one key.
+    pub fn plant(&self, bug: Bug, key: Option<&[u8]>) {
+        let when = match bug {
+            Bug::Panic => PanicWhen::First,
+            Bug::PanicHalfWay => PanicWhen::HalfWay,
+            Bug::PanicExpiry => PanicWhen::Expiry,
+            Bug::ReadWithoutLease => return self.group().plant_reads_without_lease(),
+            Bug::ProposerPanics => {
                 let decide = Box::new(|_: &_, _, _: &mut Encoder<'_>| panic!("DEBUG PLANT: the proposer was to panic"));
                 self.queue.submit_task(Task { decide, done: Box::new(|_applied| ()) });
+                return;
             }
-        }
+            _ => return,
+        };
+        self.queue
+            .change_settings(|settings| settings.planted = key.map(|key| PlantedPanic { when, key: key.to_vec() }));
     }
 
     /// Submits a batch of SETs and acknowledges it at once; `None` for any other batch.

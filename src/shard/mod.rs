@@ -30,7 +30,7 @@
 //! | [`locks`] | `Locking` | the shard's part in transactions across shards |
 //! | `moving.rs` | `Keyspaces` | migration of keys between engines |
 //! | [`offline`], [`resolution`] | | replay outside of a server, and which shard's keys count in a restore |
-//! | `fault_injection.rs` | `PlantedDefects` | bugs that tests inject |
+//! | `fault_injection.rs` | | the effects of [planted bugs](crate::stats::planted) |
 //!
 //! # Invariants
 //! - Only the machine changes the store, and only while it applies a log entry or restores a
@@ -74,7 +74,6 @@ pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed
 pub use events::blocked_clients::{Blocked, CallOff, Unserved};
 pub use events::feed::Feed;
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
-pub use fault_injection::{Defect, PanicWhen, PlantedPanic};
 pub use moving::Progress;
 pub(crate) use queue::command_batch::Step;
 pub use queue::command_batch::{CommandBatch, Request, is_heavy};
@@ -170,7 +169,6 @@ pub struct Shard {
     recovery: recovery::Recovery,
     scripts: scripts::Scripts,
     reads: read::Reads,
-    defects: fault_injection::PlantedDefects,
     lifecycle: lifecycle::Lifecycle,
     /// What all shards of the process count together.
     pub counters: Arc<Counters>,

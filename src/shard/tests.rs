@@ -9,6 +9,7 @@ use crate::command::find;
 use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{LogOptions, StateMachine};
 use crate::resp::Protocol;
+use crate::stats::planted::Bug;
 use crate::storage::{EngineKind, KeyspaceRules};
 use crate::types::eviction::{Order, Policy};
 use crate::types::{Db, UnixMs};
@@ -62,7 +63,7 @@ async fn reply(mailbox: &Mailbox) -> String {
 async fn clients_are_answered_when_the_proposer_panics() {
     let dir = tempfile::tempdir().unwrap();
     let shard = open(dir.path(), EngineKind::Hash).await;
-    shard.plant(Defect::ProposerPanics);
+    shard.plant(Bug::ProposerPanics, None);
     for _ in 0..200 {
         match set(&shard) {
             Ok(mailbox) => {

@@ -9,6 +9,7 @@ use super::errors::ErrorStats;
 use super::import_hold::ImportHold;
 use super::load::LoadSampler;
 use super::migrations::MigrationStats;
+use super::planted::PlantedBugs;
 use super::slowlog::{Origin, SlowLog};
 use super::traffic::Traffic;
 use super::waits::{Wait, Waited};
@@ -91,6 +92,8 @@ pub struct Counters {
     pub migrations: MigrationStats,
     /// Transactions across shards.
     pub cross_shard: CrossShard,
+    /// What `DEBUG PLANT` has planted.
+    pub planted: PlantedBugs,
     /// The background scrub.
     pub scrub: super::scrub::ScrubStats,
     /// Whether durations are counted (`latency-tracking`).
@@ -168,6 +171,7 @@ impl Default for Counters {
             import: ImportHold::default(),
             migrations: MigrationStats::default(),
             cross_shard: CrossShard::default(),
+            planted: PlantedBugs::default(),
             scrub: Default::default(),
             track_latency: AtomicBool::new(true),
             budget: Budget::new(Vec::new()),

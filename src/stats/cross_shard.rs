@@ -1,7 +1,7 @@
 //! What this process has done for transactions across shards.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use crate::limits::CROSS_SHARD_MAX_MS_DEFAULT;
@@ -34,8 +34,6 @@ pub struct CrossShard {
     pub unknown_outcomes: AtomicU64,
     /// `cross-shard-max-ms`, for the shards.
     pub max_ms: AtomicU64,
-    /// A defect that `DEBUG PLANT` plants: a run counts although it has read slots before they were locked.
-    pub first_run_counts: AtomicBool,
 }
 
 impl Default for CrossShard {
@@ -54,7 +52,6 @@ impl Default for CrossShard {
             settled: AtomicU64::default(),
             unknown_outcomes: AtomicU64::default(),
             max_ms: AtomicU64::new(CROSS_SHARD_MAX_MS_DEFAULT),
-            first_run_counts: AtomicBool::default(),
         }
     }
 }

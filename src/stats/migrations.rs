@@ -2,19 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use parking_lot::Mutex;
-
-/// A mistake that tests plant to show that they would find it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mistake {
-    /// The target is told to take slots before the source has given them.
-    TakesEarly,
-    /// The source takes slots back when the target does not answer in time.
-    TakesBackOnTimeout,
-    /// The source takes slots back when the target has not said that it has taken them.
-    TakesBackOnNo,
-}
-
 /// The counters of migrations.
 #[derive(Default)]
 pub struct MigrationStats {
@@ -32,6 +19,4 @@ pub struct MigrationStats {
     pub digests_compared: AtomicU64,
     /// Those at which they differed, and which were called off.
     pub digests_differed: AtomicU64,
-    /// The mistake that `DEBUG PLANT` has planted.
-    pub planted: Mutex<Option<Mistake>>,
 }

@@ -15,6 +15,7 @@ pub mod latency;
 pub mod load;
 pub mod machine;
 pub mod migrations;
+pub mod planted;
 pub mod process;
 pub mod scripts;
 pub mod scrub;

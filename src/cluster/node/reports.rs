@@ -109,7 +109,10 @@ impl Report {
     }
 
     /// This report with only the fields of a feature level.
-    fn at_level(self, level: Level) -> Self {
+    fn at_level(mut self, level: Level) -> Self {
+        if level < Level::PLANTED_BUGS {
+            self.health.planted_bugs.clear();
+        }
         if level < Level::INTEGRITY { Self { health: Health::default(), ..self } } else { self }
     }
 }

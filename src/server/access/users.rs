@@ -39,9 +39,9 @@ pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, U
     let text = text.map_err(|cause| UsersError::Unreadable { origin: origin.clone(), cause })?;
     Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass)).map_err(|error| {
         match &error {
-            AclError::Line { number, why } => {
-                settings.user_place(*number).map(|place| UsersError::InvalidLine { place, cause: why.to_string() })
-            }
+            AclError::Line { number, why } => settings
+                .user_place(*number)
+                .map(|place| UsersError::InvalidLine { place: place.to_string(), cause: why.to_string() }),
             _ => None,
         }
         .unwrap_or(UsersError::Invalid { origin, cause: error })

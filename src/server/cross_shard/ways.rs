@@ -15,6 +15,7 @@ use crate::clock;
 use crate::fail_point::FailPoint;
 use crate::server::Server;
 use crate::shard::locks::Client;
+use crate::stats::planted::Bug;
 use crate::types::{ShardId, Slot, SlotSet};
 
 /// After so many runs that have left their locks, all slots are locked.
@@ -218,7 +219,7 @@ impl Transaction<'_> {
             let access = Access::locked(attempt, self.strayed_runs, has_script || batch.len() > 1);
             let watched = attempt.check_watches(batch, access.time()).await?;
             let locked = attempt.locked_slots();
-            let is_checked = self.strayed_runs > 0 || !server.counters.cross_shard.first_run_counts.load(Relaxed);
+            let is_checked = self.strayed_runs > 0 || !server.counters.planted.has(Bug::FirstRunCounts);
             let found = match trial::run(server, access, batch, &watched, is_checked.then_some(&locked)).await {
                 Ok(ran) if !is_checked => return lock_late(attempt, ran).await,
                 Err(Failure::Strayed(found)) if !locked.is_all() => found,

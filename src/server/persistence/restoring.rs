@@ -162,8 +162,7 @@ impl Server {
 
     /// A backup of a server without a password must not take the password off its target.
     fn users_to_restore(&self, text: &[u8]) -> Result<(Users, bool), RestoringError> {
-        let mut users =
-            Users::parse(text, Channels::None, "").map_err(|error| RestoringError::Users(error.to_string()))?;
+        let mut users = Users::parse(text, Channels::None, "").map_err(|error| RestoringError::Users(error.into()))?;
         let is_open = users.default_user().is_enabled() && users.default_user().is_nopass();
         let keeps_default = is_open && self.limits.password_required.load(Relaxed);
         if keeps_default {

@@ -15,11 +15,11 @@ use crate::level::Level;
 use crate::limits::BULK_MAX_BYTES_MAX;
 use crate::pubsub::TrackerId;
 use crate::resp::{Reply, ReplyBuffer};
-use crate::shard::Defect;
 use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, Work};
 use crate::shard::log_entry::{Header, Record};
 use crate::shard::queue::Settings;
 use crate::shard::recovery::panics::Part;
+use crate::stats::planted::Bug;
 use crate::storage::hash::IgnoredAccesses;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::UnixMs;
@@ -75,7 +75,7 @@ impl Execution<'_, '_> {
         result?;
         self.send_effects();
         self.shard.events.invalidations().report(client.tracker());
-        if self.shard.defects.has(Defect::NoWakeAfterUnlock) {
+        if self.shard.counters.planted.has(Bug::NoWakeAfterUnlock) {
             self.shard.events.blocked().take_changed();
         }
         Ok(())

@@ -13,7 +13,6 @@ use crate::shard::applied::Applied;
 use crate::shard::apply::Machine;
 use crate::shard::events::Events;
 use crate::shard::expiry::ActiveExpiry;
-use crate::shard::fault_injection::PlantedDefects;
 use crate::shard::locks::Locking;
 use crate::shard::moving::Keyspaces;
 use crate::shard::queue::Queue;
@@ -126,7 +125,6 @@ impl Shard {
             recovery: Recovery::new(history, Integrity::open(&options.dir, options.cluster.is_some()), panics),
             scripts: Scripts::new(slow_scripts),
             reads: Reads::default(),
-            defects: PlantedDefects::default(),
             counters: Arc::clone(&options.counters),
             pubsub: Arc::clone(&options.pubsub),
             stats: ShardStats::default(),

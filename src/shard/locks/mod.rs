@@ -50,9 +50,10 @@ pub(super) use pending::PendingSteps;
 pub use state::{Applied, Locks, Phase, Transaction};
 pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 
-use super::{Defect, Shard};
+use super::Shard;
 use crate::clock;
 use crate::level::Level;
+use crate::stats::planted::Bug;
 use crate::storage::store::Store;
 use crate::types::{ShardId, Slot, UnixMs};
 use line::Line;
@@ -210,7 +211,7 @@ impl Shard {
 
     /// Tells the store and the line which slots have changed.
     fn show_locks(&self, store: &mut Store, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
-        store.set_locked(taken, freed, oldest.filter(|_| !self.defects.has(Defect::SweepsPastLocks)));
+        store.set_locked(taken, freed, oldest.filter(|_| !self.counters.planted.has(Bug::SweepPastLock)));
         self.locks.line.set_locked(taken, freed, store.has_locks());
     }
 

@@ -12,7 +12,8 @@ use super::line::Mode;
 use crate::clock;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::shard::events::key_events::is_there;
-use crate::shard::{Defect, Shard, WatchId};
+use crate::shard::{Shard, WatchId};
+use crate::stats::planted::Bug;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, UnixMs};
 
@@ -133,7 +134,7 @@ impl Shard {
         }
         // A slot that was given away has marked the watch.
         let is_unlocked = !store.has_locks()
-            || self.defects.has(Defect::ValidationIgnoresLocks)
+            || self.counters.planted.has(Bug::ValidateIgnoresLocks)
             || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot));
         let time = self.read_time(asked_at).max(time);
         let is_valid =

@@ -17,7 +17,8 @@ use crate::fail_point::FailPoint;
 use crate::limits::{LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::runtime::block_in_place;
 use crate::shard::time::TICK;
-use crate::shard::{DISK_FULL, Defect, Shard};
+use crate::shard::{DISK_FULL, Shard};
+use crate::stats::planted::Bug;
 use crate::storage::Object;
 use crate::types::slot::slot_of;
 use crate::types::{SLOT_COUNT, Slot, SlotSet, UnixMs};
@@ -83,7 +84,7 @@ impl Shard {
             FailPoint::TransactionDecided.reach();
         }
         let must_sync = steps.iter().any(|step| match step {
-            Step::Prepare { .. } => !self.defects.has(Defect::UnsyncedPrepare),
+            Step::Prepare { .. } => !self.counters.planted.has(Bug::UnsyncedPrepare),
             other => matches!(other, Step::Commit { .. } | Step::Settle { .. }),
         });
         let points: Vec<Option<FailPoint>> = steps.iter().map(fail_point).collect();

@@ -14,6 +14,7 @@ use crate::resp::Protocol;
 use crate::shard::apply::Machine;
 use crate::shard::tests::{open_with_slots, run};
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Executed, Mailbox, Watched};
+use crate::stats::planted::Bug;
 use crate::storage::EngineKind;
 use crate::types::slot::slot_of;
 use crate::types::{Db, LogIndex, ReadPolicy, SlotSet};
@@ -221,7 +222,7 @@ async fn sweeps_stop_at_a_lock() {
         let dir = tempfile::tempdir().unwrap();
         let shard = open(dir.path(), EngineKind::Hash).await;
         if is_planted {
-            shard.plant(Defect::SweepsPastLocks);
+            shard.counters.planted.plant(Bug::SweepPastLock);
         }
         assert_eq!(run(&shard, &[b"SET", b"k", b"v", b"PX", b"3600000"]).await, "+OK\r\n");
         let time = lock(&shard, 1).await;

@@ -6,7 +6,8 @@ use std::time::Instant;
 use super::line::{Mode, Ticket};
 use crate::clock;
 use crate::raft::Role;
-use crate::shard::{CommandBatch, Defect, Shard, WatchId};
+use crate::shard::{CommandBatch, Shard, WatchId};
+use crate::stats::planted::Bug;
 use crate::types::Slot;
 
 impl Shard {
@@ -24,7 +25,7 @@ impl Shard {
 
     /// The slots that a conditional transaction needs for its watch.
     pub(in crate::shard) fn watched_slots(&self, watch: WatchId) -> Vec<Slot> {
-        if self.takes_lock_steps() && !self.defects.has(Defect::GuardsWithoutWatches) {
+        if self.takes_lock_steps() && !self.counters.planted.has(Bug::GuardWithoutWatches) {
             self.events.watches().slots(watch)
         } else {
             Vec::new()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::command::FullKeyspaces;
 use crate::limits::{BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT};
 use crate::script::Source;
-use crate::shard::PlantedPanic;
+use crate::shard::fault_injection::PlantedPanic;
 use crate::shard::log_entry::{
     BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, UNDOABLE, WAITERS,
     settings_of,

@@ -18,6 +18,7 @@ use crate::shard::apply::outcome::{LEFT_OUT, conclude, fail};
 use crate::shard::events::notifications::misses_of_read;
 use crate::shard::{Mailbox, Shard};
 use crate::stats::counters::Tally;
+use crate::stats::planted::Bug;
 use crate::storage::store::Store;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::rng::Rng;
@@ -134,7 +135,7 @@ impl Shard {
         }
         let start = reply.len();
         let result = catch_unwind(AssertUnwindSafe(|| {
-            assert!(!self.defects.panics_in_reads(), "DEBUG PLANT: this read was to panic");
+            assert!(!self.counters.planted.has(Bug::PanicInReads), "DEBUG PLANT: this read was to panic");
             if spec.flags.has(Flags::DANGEROUS) {
                 // It looks at all keys.
                 block_in_place(|| handler(context, args, reply))

@@ -11,6 +11,7 @@ use super::events::key_events::KeySubscriber;
 use super::{CommandBatch, Mailbox, Refusal, Shard, log_entry};
 use crate::level::Level;
 use crate::resp::Protocol;
+use crate::stats::planted::Bug;
 use crate::types::UnixMs;
 
 impl Shard {
@@ -31,7 +32,7 @@ impl Shard {
         if !self.admit_to_disk(batch) {
             return Err(Refusal::DiskFull);
         }
-        if self.defects.acknowledges_early()
+        if self.counters.planted.has(Bug::AcknowledgeBeforeCommit)
             && let Some(submitted) = self.acknowledge_early(batch, mailbox, protocol, touch)
         {
             return submitted;

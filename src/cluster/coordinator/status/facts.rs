@@ -228,6 +228,10 @@ impl Facts {
             if report.is_over_memory {
                 notes.push(format!("{address} is over maxmemory: it gets no new replicas"));
             }
+            if !report.health.planted_bugs.is_empty() {
+                let bugs = &report.health.planted_bugs;
+                notes.push(format!("{address} has bugs from DEBUG PLANT ({bugs}) and may lose data; restart it"));
+            }
             if report.clock_ahead_ms.abs() > clock::SKEW_MAX_MS {
                 let way = if report.clock_ahead_ms > 0 { "behind" } else { "ahead of" };
                 let by = human::duration(report.clock_ahead_ms.abs() as f64 / 1e3);

@@ -9,20 +9,21 @@ use crate::cluster::migration::messages::Reply;
 use crate::cluster::migration::reservation::Reservation;
 use crate::cluster::migration::settling;
 use crate::shard::slots::{Answer, Migration, Step};
-use crate::stats::migrations::Mistake;
+use crate::stats::planted::Bug;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
 /// How long a planted mistake lets things go wrong.
 const MISTAKE_LASTS: Duration = Duration::from_millis(300);
 
 /// The mistake that a test has planted, if any.
-pub(super) fn mistake(leader: &Leader) -> Option<Mistake> {
-    *leader.node.factory.counters.migrations.planted.lock()
+pub(super) fn mistake(leader: &Leader) -> Option<Bug> {
+    let planted = &leader.node.factory.counters.planted;
+    [Bug::TakeEarly, Bug::TakeBackOnTimeout, Bug::TakeBackOnNo].into_iter().find(|bug| planted.has(*bug))
 }
 
 /// [`super::migrate`] with a mistake.
 pub(super) async fn migrate(
-    mistake: Mistake,
+    mistake: Bug,
     leader: &Leader,
     target: ShardId,
     slots: SlotSet,
@@ -34,11 +35,11 @@ pub(super) async fn migrate(
         let mut attempt = Attempt::begin(leader, target, &migration, keyspaces, reservation)?;
         attempt.send_image().await?;
         attempt.catch_up().await?;
-        if mistake == Mistake::TakesEarly { take_early(&mut attempt).await } else { attempt.hand_over().await }
+        if mistake == Bug::TakeEarly { take_early(&mut attempt).await } else { attempt.hand_over().await }
     };
     let Err(failure) = attempt.await else { return Ok(finish(leader, target, &migration).await?) };
     let is_given = leader.shard.holdings().given().get(&target) == Some(&migration);
-    if is_given && mistake == Mistake::TakesBackOnNo {
+    if is_given && mistake == Bug::TakeBackOnNo {
         leader.take_step(Step::Close { target, id: migration.id, is_taken: false }).await?;
     } else {
         log_unsettled(leader, settle(mistake, leader, target, &migration).await);
@@ -57,12 +58,12 @@ async fn take_early(attempt: &mut Attempt<'_>) -> Result<(), Failure> {
 
 /// [`settling::settle`] with a mistake.
 pub(super) async fn settle(
-    mistake: Mistake,
+    mistake: Bug,
     leader: &Leader,
     target: ShardId,
     migration: &Migration,
 ) -> Result<(), MigrationError> {
-    if mistake != Mistake::TakesBackOnTimeout {
+    if mistake != Bug::TakeBackOnTimeout {
         return settling::settle(leader, target, migration).await;
     }
     let asking = async {

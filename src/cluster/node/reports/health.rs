@@ -28,6 +28,8 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) network: Findings,
     /// The slots of the shards that it leads.
     pub(in crate::cluster) slots: BTreeMap<ShardId, Slots>,
+    /// The names of its planted bugs, from level 6 on. Without any, it is encoded as no bytes.
+    pub(in crate::cluster) planted_bugs: String,
 }
 
 /// The slots of a shard, according to its log.
@@ -135,6 +137,7 @@ impl Health {
             reserved: node.capacity.reserved(&shards),
             network: node.reachability.lock().findings(is_known),
             slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(node, it))).collect(),
+            planted_bugs: node.factory.counters.planted.names(),
         }
     }
 }
@@ -187,8 +190,9 @@ impl Encode for Health {
         if *self == Self::default() {
             return Ok(());
         }
-        let Self { memory, disk, replicas, reserved, network, slots } = self;
-        (memory, disk, replicas, reserved, network, slots).encode(encoder)
+        let Self { memory, disk, replicas, reserved, network, slots, planted_bugs } = self;
+        (memory, disk, replicas, reserved, network, slots).encode(encoder)?;
+        if planted_bugs.is_empty() { Ok(()) } else { planted_bugs.encode(encoder) }
     }
 }
 
@@ -199,7 +203,11 @@ impl<Context> Decode<Context> for Health {
             memory => memory?,
         };
         let (disk, replicas, reserved, network, slots) = Decode::decode(decoder)?;
-        Ok(Self { memory, disk, replicas, reserved, network, slots })
+        let planted_bugs = match Decode::decode(decoder) {
+            Err(DecodeValueError::UnexpectedEnd { .. }) => String::new(),
+            names => names?,
+        };
+        Ok(Self { memory, disk, replicas, reserved, network, slots, planted_bugs })
     }
 }
 

@@ -48,3 +48,12 @@ fn at_level_5_a_report_carries_the_health() {
     assert_eq!(decode::<Level4Report>(&bytes).unwrap().clock_ahead_ms, -8);
     assert!(decode::<Report>(&bytes[..bytes.len() - 1]).is_err());
 }
+
+#[test]
+fn planted_bugs_are_reported_from_level_6_on() {
+    let mut planted = report();
+    planted.health.planted_bugs = "TAKE-EARLY".into();
+    let read = |level| decode::<Report>(&encode(&planted.clone().at_level(level)).unwrap()).unwrap().health;
+    assert_eq!(read(Level::PLANTED_BUGS), planted.health);
+    assert_eq!(read(Level::INTEGRITY), report().health);
+}

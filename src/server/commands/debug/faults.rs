@@ -1,6 +1,5 @@
 //! `DEBUG` subcommands for the tests that look for faults: clocks that are wrong, and defects on purpose.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -11,8 +10,7 @@ use crate::command::error::SYNTAX;
 use crate::fail_point;
 use crate::raft;
 use crate::server::commands::call::{Call, Executed};
-use crate::shard::{Defect, PanicWhen, PlantedPanic};
-use crate::stats::migrations::Mistake;
+use crate::stats::planted::Bug;
 
 /// `DEBUG CLOCK OFFSET ms`: the time of day is wrong by so much from now on. `DEBUG CLOCK SLEPT ms`: the machine has
 /// just slept for so long. `DEBUG CLOCK HELD ms`: it was held for so long, as a virtual machine, and did not notice.
@@ -64,58 +62,16 @@ pub(super) fn panic(call: &mut Call<'_>) -> Executed {
     panic!("panic requested by DEBUG PANIC");
 }
 
-/// `DEBUG PLANT defect`: from now on, and until it is started again, this node does what it must never do.
+/// `DEBUG PLANT bug [key]`: this node has the bug until it restarts.
 ///
-/// `DEBUG PLANT PANIC key` and `DEBUG PLANT PANIC-HALF-WAY key`: commands whose first argument is this key panic, the
-/// latter after a change. `DEBUG PLANT PANIC-EXPIRY key`: its removal does, when its time has come. The log says so, so they do on
-/// every replica and after a restart.
+/// The panics of a key are recorded in the log, so they also happen on every replica and in every replay.
 pub(super) fn plant(call: &mut Call<'_>) -> Executed {
-    let panics =
-        [("PANIC", PanicWhen::First), ("PANIC-HALF-WAY", PanicWhen::HalfWay), ("PANIC-EXPIRY", PanicWhen::Expiry)];
-    if let Some((_, when)) = panics.into_iter().find(|(word, _)| call.is_word(2, word)) {
-        let key = call.args.get(3).ok_or(SYNTAX)?.to_vec();
-        tracing::error!(?when, "DEBUG PLANT: injected a panic into operations on a key");
-        let planted = PlantedPanic { when, key };
-        call.server.router().shards().for_each(|shard| shard.plant_panic(Some(planted.clone())));
-        return call.ok();
-    }
-    let mistakes = [
-        ("TAKE-EARLY", Mistake::TakesEarly),
-        ("TAKE-BACK-ON-TIMEOUT", Mistake::TakesBackOnTimeout),
-        ("TAKE-BACK-ON-NO", Mistake::TakesBackOnNo),
-    ];
-    if let Some((_, mistake)) = mistakes.into_iter().find(|(word, _)| call.is_word(2, word)) {
-        tracing::error!(?mistake, "DEBUG PLANT: injected a bug into this node");
-        *call.server.counters.migrations.planted.lock() = Some(mistake);
-        return call.ok();
-    }
-    if call.is_word(2, "FIRST-RUN-COUNTS") {
-        tracing::error!("DEBUG PLANT: injected a bug into this node's transactions across shards");
-        call.server.counters.cross_shard.first_run_counts.store(true, Relaxed);
-        return call.ok();
-    }
-    let defect = if call.is_word(2, "ACKNOWLEDGE-BEFORE-COMMIT") {
-        Defect::AcknowledgesBeforeCommit
-    } else if call.is_word(2, "READ-WITHOUT-LEASE") {
-        Defect::ReadsWithoutLease
-    } else if call.is_word(2, "PANIC-IN-READS") {
-        Defect::PanicsInReads
-    } else if call.is_word(2, "PROPOSER-PANICS") {
-        Defect::ProposerPanics
-    } else if call.is_word(2, "SWEEP-PAST-LOCK") {
-        Defect::SweepsPastLocks
-    } else if call.is_word(2, "GUARD-WITHOUT-WATCHES") {
-        Defect::GuardsWithoutWatches
-    } else if call.is_word(2, "VALIDATE-IGNORES-LOCKS") {
-        Defect::ValidationIgnoresLocks
-    } else if call.is_word(2, "NO-WAKE-AFTER-UNLOCK") {
-        Defect::NoWakeAfterUnlock
-    } else if call.is_word(2, "UNSYNCED-PREPARE") {
-        Defect::UnsyncedPrepare
-    } else {
+    let (bug, key) = (Bug::named(call.args[2]).ok_or(SYNTAX)?, call.args.get(3).copied());
+    if key.is_none() && matches!(bug, Bug::Panic | Bug::PanicHalfWay | Bug::PanicExpiry) {
         return Err(SYNTAX);
-    };
-    tracing::error!(?defect, "DEBUG PLANT: injected a bug into this node");
-    call.server.router().shards().for_each(|shard| shard.plant(defect));
+    }
+    tracing::error!(?bug, "DEBUG PLANT: injected a bug into this node");
+    call.server.counters.planted.plant(bug);
+    call.server.router().shards().for_each(|shard| shard.plant(bug, key));
     call.ok()
 }
