@@ -9,9 +9,9 @@ use rustix::process::{Signal, getpid, kill_process};
 /// A step of a change of members, of a migration of slots, or of a transaction across shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailPoint {
-    /// A node has joined, and the metadata do not have it yet.
+    /// A node has joined, and the metadata does not have it yet.
     NodeInvited,
-    /// The metadata have a new move.
+    /// The metadata has a new move.
     ReplicasChanged,
     /// A shard has a new learner.
     LearnerAdded,
@@ -19,7 +19,7 @@ pub enum FailPoint {
     SnapshotHalf,
     /// A joint membership is committed.
     Joint,
-    /// A shard has its new voters, and the metadata do not know it yet.
+    /// A shard has its new voters, and the metadata does not know it yet.
     VotersChanged,
     /// A node has learnt that its replica is no member any more.
     LeaverAsked,
@@ -59,7 +59,7 @@ pub enum FailPoint {
     Settled,
     /// A shard is about to write its claims into the metadata.
     OwnerUnwritten,
-    /// The metadata have a shard's claims.
+    /// The metadata has a shard's claims.
     OwnerCommitted,
     /// A standalone server has its cluster's metadata and its new name, and is no node yet.
     ConversionPrepared,
@@ -140,7 +140,7 @@ const NAMES: &[(&str, FailPoint)] = &[
 /// The signal for each of [`NAMES`].
 static ARMED: Mutex<[Option<Signal>; NAMES.len()]> = Mutex::new([None; NAMES.len()]);
 
-/// Has the process send itself a signal when it next reaches the fail point of this name. Answers whether there is one.
+/// Makes the process signal itself when it next reaches the fail point of this name. Returns whether there is one.
 pub fn arm(name: &str, signal: Option<Signal>) -> bool {
     let index = NAMES.iter().position(|(known, _)| known.eq_ignore_ascii_case(name));
     index.inspect(|&index| ARMED.lock()[index] = signal).is_some()

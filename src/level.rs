@@ -1,7 +1,7 @@
 //! Feature levels: builds of different age work together, and nobody uses what one of them does not know.
 //!
-//! A level is a number that stands for everything that is written and sent. A build knows the levels up to its newest. The level *in
-//! force* is what a process may use now: for a server alone its newest, in a cluster the one in the metadata, which is raised when
+//! A level is a number that stands foreverything that is written and sent. A build knows the levels up to its newest. The level *in
+//! force* is what a process may use now: for a standalone server its newest, in a cluster the one in the metadata, which is raised when
 //! the builds of all nodes know a higher one (`cluster/shared/levels.rs`). It never falls.
 //!
 //! | where a level stands | what it says |

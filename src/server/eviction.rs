@@ -20,7 +20,7 @@ fn evictable_bytes(client: &Client) -> usize {
 }
 
 impl Server {
-    /// Obeys the settings of eviction that [`Self::sample_memory`] does not read.
+    /// Applies the eviction settings that [`Self::sample_memory`] does not read.
     pub(super) fn apply_eviction_settings(&self) {
         let settings = &*self.settings;
         let of_keyspaces = self.counters.budget.keyspaces().iter().filter_map(|keyspace| keyspace.limit.policy);

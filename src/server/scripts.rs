@@ -131,7 +131,7 @@ impl Server {
         self.scripts.alone.get().or_else(|| self.cluster.as_ref()?.metadata())
     }
 
-    /// The scripts and libraries, as this node's metadata have them.
+    /// The scripts and libraries, as this node's metadata has them.
     pub(super) fn known_scripts(&self) -> RwLockReadGuard<'_, Known> {
         let known = self.scripts.known.read();
         let Some(metadata) = self.metadata().filter(|metadata| metadata.epoch() != known.epoch) else { return known };
@@ -255,7 +255,7 @@ impl Server {
         })
     }
 
-    /// Answers false after a conflict. After an error the outcome is unknown.
+    /// Returns false after a conflict. After an error the outcome is unknown.
     pub(super) async fn commit_metadata(
         &self,
         metadata: &Metadata,

@@ -280,7 +280,7 @@ impl Server {
         client.authenticated.load(Ordering::Relaxed) || !self.limits.password_required.load(Ordering::Relaxed)
     }
 
-    /// Whether something may be written into the log about a client: about strangers it is once a minute. Answers how often it
+    /// Whether something may be written into the log about a client: about unauthenticated clients, once a minute. Returns how often it
     /// was not since the last time.
     pub fn may_say(&self, client: &Client) -> Option<u64> {
         if self.admits(client) { Some(0) } else { self.stats.strangers.say(clock::now().0) }

@@ -400,7 +400,7 @@ impl Budget {
         })
     }
 
-    /// Waits until eviction has made room. Answers false if no key was evicted for [`EVICTION_TIMEOUT`].
+    /// Waits until eviction has made room. Returns false if no key was evicted for [`EVICTION_TIMEOUT`].
     pub async fn room(&self) -> bool {
         let mut room = std::pin::pin!(self.room.notified());
         while self.holds_writers() {

@@ -43,7 +43,7 @@ pub enum LogKind {
     LargeReply,
 }
 
-/// An entry on its way to the client's node.
+/// An entry that is sent to the client's node.
 #[derive(Debug, Encode, Decode)]
 pub struct Relayed {
     /// Its log.

@@ -108,7 +108,7 @@ pub struct Counters {
     pub expired: AtomicU64,
     /// Fields of hashes that expired.
     pub expired_fields: AtomicU64,
-    /// Scripts under way.
+    /// Running scripts.
     pub scripts: super::scripts::RunningScripts,
     /// Slow commands.
     pub slowlog: SlowLog,
@@ -154,7 +154,7 @@ pub struct ShardStats {
     snapshot_bytes: AtomicU64,
     /// Snapshots taken since start.
     pub snapshots: AtomicU64,
-    /// When the snapshot under way began; 0 for none.
+    /// When the running snapshot began; 0 for none.
     snapshot_began_ms: AtomicI64,
     /// How long the last snapshot took; negative before the first.
     snapshot_took_ms: AtomicI64,

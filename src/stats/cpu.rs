@@ -1,6 +1,6 @@
-//! The processor time of the process and of its threads.
+//! The CPU time of the process and of its threads.
 
-/// Processor time in ticks of the kernel's accounting.
+/// CPU time in ticks of the kernel's accounting.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct CpuTimes {
     pub(crate) user: u64,

@@ -33,7 +33,7 @@ pub struct HotKeysOptions {
     pub slots: BTreeSet<u16>,
 }
 
-/// One tracking, under way or stopped.
+/// One tracking session, running or stopped.
 pub struct HotKeys {
     /// Its arguments.
     pub options: HotKeysOptions,

@@ -8,7 +8,7 @@ const NOT_HELD: i64 = i64::MAX;
 
 /// While it is held, clients cannot write, and the shards' time does not pass the moment that the import has reached.
 ///
-/// By the clock, a key could expire here while the command that lets it live on is still on its way.
+/// By the clock, a key could expire here while the command that extends its life is still in flight.
 pub struct ImportHold(AtomicI64);
 
 impl Default for ImportHold {

@@ -59,7 +59,7 @@ impl LatencyMonitor {
         self.events.lock().get(event).cloned()
     }
 
-    /// Forgets the events for which `chosen` holds; answers how many there were.
+    /// Forgets the events for which `chosen` holds; returns how many there were.
     pub fn reset(&self, chosen: impl Fn(&str) -> bool) -> usize {
         let mut events = self.events.lock();
         let before = events.len();

@@ -130,7 +130,7 @@ impl LoadSampler {
         }
     }
 
-    /// Opens a new window, and answers the results of the last.
+    /// Opens a new window, and returns the results of the last.
     pub fn turn(&self) -> Option<Samples> {
         let new = Window {
             opened: clock::instant(),

@@ -33,7 +33,7 @@ pub fn container_limit() -> Option<u64> {
 }
 
 /// The lowest limit of the groups that a process is in, by the text of its `/proc/<pid>/cgroup`, and of those around them.
-/// See cgroups(7): version 1 has a hierarchy for memory alone, version 2 one for everything.
+/// See cgroups(7): version 1 has a hierarchy for memory alone, version 2 one foreverything.
 fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (_, controllers_and_path) = line.split_once(':')?;

@@ -45,7 +45,7 @@ pub struct Stats {
     /// Largest `used_memory` seen, in bytes.
     pub peak_memory: AtomicU64,
     rates: Mutex<[Rate; 3]>,
-    /// What strangers have made the server say.
+    /// What the server has logged about unauthenticated clients.
     pub strangers: Seldom,
 }
 

@@ -38,7 +38,7 @@ impl Traffic {
         self.watchers.load(Relaxed) != 0
     }
 
-    /// Obeys `cluster-slot-stats-enabled` and the thresholds of the two logs.
+    /// Applies `cluster-slot-stats-enabled` and the thresholds of the two logs.
     pub fn configure(&self, counts_slots: bool) {
         self.switch(LARGE, self.large_requests.takes(u64::MAX) || self.large_replies.takes(u64::MAX));
         self.switch(SLOTS, counts_slots);

@@ -73,7 +73,7 @@ impl Server {
         Ok(())
     }
 
-    /// On a node, obeys the cluster's list of users from now on.
+    /// On a node, applies the cluster's list of users from now on.
     pub(in crate::server) fn share_users(self: &Arc<Self>) -> Result<(), UsersError> {
         if let Some(node) = self.cluster.as_ref() {
             let server = Arc::downgrade(self);
@@ -192,7 +192,7 @@ impl Server {
         Ok(())
     }
 
-    /// Authenticates a session that has proved otherwise who it is, as by a certificate. Answers false, and changes nothing, if
+    /// Authenticates a session that has proved otherwise who it is, as by a certificate. Returns false, and changes nothing, if
     /// the user is unknown or disabled.
     pub fn authenticate_as(&self, session: &mut Session, name: &[u8]) -> bool {
         self.authenticate_if(session, name, |_| true)

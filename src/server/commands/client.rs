@@ -60,7 +60,7 @@ fn is_plain(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// Refuses texts that are too long to be kept for every client, and copied wherever it is named.
+/// Refuses texts that are too long to be kept forevery client, and copied wherever it is named.
 fn check_length(text: &[u8]) -> Result<(), CommandError> {
     if text.len() <= CLIENT_LABEL_MAX_BYTES {
         return Ok(());

@@ -147,7 +147,7 @@ fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
     found.ok_or_else(|| CommandError::Text(format!("ERR Unknown node {name}")))
 }
 
-/// Visits keys of a slot, and answers how many. Every node with a replica has them, but a client that is redirected
+/// Visits keys of a slot, and returns how many. Every node with a replica has them, but a client that is redirected
 /// finds them only on the primary, unless it has sent READONLY.
 fn keys_in_slot(
     server: &Server,
@@ -301,7 +301,7 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     })))
 }
 
-/// Has a shard's leader hand over to this node. Answers whether this node leads in time.
+/// Has a shard's leader hand over to this node. Returns whether this node leads in time.
 async fn lead(node: &ClusterNode, id: ShardId, deadline: Instant) -> bool {
     loop {
         let shard = node.shard(id);

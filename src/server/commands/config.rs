@@ -1,4 +1,4 @@
-//! `CONFIG`, and making the server obey its settings.
+//! `CONFIG`, and applying the settings to the server.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -196,7 +196,7 @@ impl Server {
         })
     }
 
-    /// Makes the process obey its settings: called at the start and after every change. What must
+    /// Applies the settings to the process: called at the start and after every change. What must
     /// change on all replicas together (the thresholds of encodings) goes through the log instead.
     pub fn apply_settings(&self) {
         let settings = &*self.settings;

@@ -146,7 +146,7 @@ fn info(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// Settings that the engine obeys.
+/// Settings that the engine uses.
 fn settings_of(engine: EngineKind) -> &'static [Setting] {
     match engine {
         EngineKind::Hash => &[Setting::HashMaxListpackEntries, Setting::HashMaxListpackValue],

@@ -216,7 +216,7 @@ impl Migration {
         refusal.map_or(Ok(true), Err)
     }
 
-    /// Sends the keys as they are now. Answers the first refusal of one.
+    /// Sends the keys as they are now. Returns the first refusal of one.
     async fn send(&mut self, place: Place<'_>) -> Result<Option<CommandError>, CommandError> {
         let mut batch = CommandBatch::default();
         batch.push_transaction(2 * self.keys.len());

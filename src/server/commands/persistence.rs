@@ -57,7 +57,7 @@ pub(super) fn bgrewriteaof(call: &mut Call<'_>) -> Executed {
     )
 }
 
-/// Starts a snapshot, with an RDB file or without, and answers when it is under way, so that INFO shows it from then on.
+/// Starts a snapshot, with an RDB file or without, and replies once it is running, so that INFO shows it from then on.
 fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in_progress: &'static str) -> Executed {
     let is_under_way = if with_file { call.server.is_saving() } else { call.server.is_rewriting() };
     if is_under_way {

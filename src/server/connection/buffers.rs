@@ -20,7 +20,7 @@ pub(super) fn recycle(mut buffer: Vec<u8>) {
     }
     buffer.clear();
     BUFFERS.with_borrow_mut(|buffers| {
-        // The chunks of long replies come here without having been taken, and would fill the pool for good.
+        // The chunks of long replies come here without having been taken, and would fill the pool permanently.
         let is_grown = |buffer: &Vec<u8>| buffer.capacity() > READ_CHUNK_BYTES;
         let is_wanted =
             !is_grown(&buffer) || buffers.iter().filter(|it| is_grown(it)).count() < POOLED_GROWN_BUFFERS_MAX;

@@ -297,7 +297,7 @@ impl Clients {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Adds a connection, if there are fewer than `max` without the administrators'; answers whether it did.
+    /// Adds a connection, if there are fewer than `max` without the administrators'; returns whether it did.
     pub fn insert(&self, client: Arc<Client>, max: usize) -> bool {
         let mut by_id = self.by_id.lock();
         if by_id.len() >= max.saturating_add(self.administrators.lock().len()) {
@@ -307,8 +307,8 @@ impl Clients {
         true
     }
 
-    /// Adds a connection in the place of the oldest one that nobody has authenticated on, if there is one; answers whether it
-    /// did. Strangers who say nothing keep nobody out.
+    /// Adds a connection in the place of the oldest one that nobody has authenticated on, if there is one; returns whether it
+    /// did. So idle unauthenticated connections cannot lock clients out.
     pub fn insert_for_stranger(&self, client: Arc<Client>, is_admitted: impl Fn(&Client) -> bool) -> bool {
         let mut by_id = self.by_id.lock();
         let administrators = self.administrators.lock();

@@ -56,7 +56,7 @@ impl ReadAhead {
         self.ends.push(self.ranges.len());
     }
 
-    /// The same if `fill` answers true; otherwise it has appended nothing.
+    /// The same if `fill` returns true; otherwise it has appended nothing.
     #[inline(always)]
     pub(super) fn try_push(&mut self, fill: impl FnOnce(&mut Vec<Range<usize>>) -> bool) -> bool {
         let is_filled = fill(&mut self.ranges);

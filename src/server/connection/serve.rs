@@ -30,7 +30,7 @@ enum Step {
     Drained,
     /// The batches are to be submitted and waited for.
     Submit,
-    /// A command is under way.
+    /// A command is in progress.
     Wait(Pending),
     /// A transaction is to be executed.
     Exec(Box<Exec>),
@@ -307,7 +307,7 @@ impl Connection {
         })
     }
 
-    /// Parses the next few requests. Answers what to do instead if there is none.
+    /// Parses the next few requests. Returns what to do instead if there is none.
     fn look_ahead(&mut self, dispatcher: &mut Dispatcher<'_>) -> Option<Step> {
         let limits = ParseLimits {
             max_args: crate::limits::MULTIBULK_MAX_ARGS,
@@ -362,7 +362,7 @@ impl Connection {
 
     /// Submits the batches and waits for their replies.
     async fn finish_batches(&mut self) -> Result<(), End> {
-        // What is ready can go out while the batches are under way. OK and QUEUED are not worth a system call.
+        // What is ready can go out while the batches are in flight. OK and QUEUED are not worth a system call.
         let sends_early =
             !self.batches.begin_with_transaction() || self.socket.output.unsent() > HELD_REPLIES_MAX_BYTES;
         if sends_early && self.socket.output.unsent() > 0 {

@@ -1,4 +1,4 @@
-//! A client's socket: replies on their way out, how many of them may wait, and how a connection ends.
+//! A client's socket: unsent replies, how many of them may wait, and how a connection ends.
 
 use std::future::Future;
 use std::io::{self, IoSlice};

@@ -1,4 +1,4 @@
-//! One request of a client on its way through the driver: what it needs, and how it is answered and counted.
+//! One request of a client in the driver: what it needs, and how it is answered and counted.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -18,7 +18,7 @@
 //! | `settling.rs` | leaders finish what drivers have left |
 //!
 //! # Invariants
-//! - A request is tried again only if it is certain that nothing of it was written.
+//! - A request is retried only if it is certain that nothing of it was written.
 //! - `Abort` is sent only before any `Prepare`, or after the votes have ruled the commit out.
 //! - A transaction waits at a shard only while all its locks are on shards with lower numbers.
 

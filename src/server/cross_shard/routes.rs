@@ -102,7 +102,7 @@ impl Routes {
         shards
     }
 
-    /// Searches for the leaders of some shards for a while, and answers the shards that still have none.
+    /// Searches for the leaders of some shards for a while, and returns the shards that still have none.
     pub(super) async fn leaderless(&self, shards: BTreeSet<ShardId>, deadline: Instant) -> BTreeSet<ShardId> {
         // Only a leader that a majority follows answers this, and it changes nothing.
         let probe = |shard| (shard, Call::Holds { watches: Vec::new(), time: UnixMs::default() });

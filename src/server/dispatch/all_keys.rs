@@ -1,7 +1,7 @@
 //! Commands about all keys, where slots can migrate.
 //!
 //! Each part names its slots, its *scope*. A shard executes a part only if it owns the whole scope, and then only for the
-//! scope. The slots of a part that was not executed are divided anew. So every slot counts exactly once, each at a moment of
+//! scope. The slots of a part that was not executed are divided again. So every slot counts exactly once, each at a moment of
 //! its own.
 
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ impl Server {
             && (Level::SLOTS.is_in_force() || self.router().shards().any(|shard| shard.knows_migrations()))
     }
 
-    /// Runs `part` for the owners of some slots, side by side, and answers each scope with its result.
+    /// Runs `part` for the owners of some slots concurrently, and returns each scope with its result.
     ///
     /// `part` gets a shard and its scope. It answers `Moved` if the shard has done nothing. In the answer `None` stands for the
     /// slots that have found no owner in time.
@@ -90,7 +90,7 @@ impl Server {
     }
 }
 
-/// A command about all keys that is under way.
+/// A command about all keys that is in progress.
 pub(in crate::server) struct AllKeys {
     pub(super) server: Arc<Server>,
     mailbox: Arc<Mailbox>,

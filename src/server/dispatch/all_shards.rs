@@ -15,7 +15,7 @@ use crate::shard::{Moved, SentTo, Shard};
 use crate::storage::EngineKind;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
 
-/// How often a snapshot under way is looked after by who waits to take the next.
+/// How often a running snapshot is polled by a caller that waits to take the next.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
 /// For so long a snapshot waits for the replicas of a node that starts.
 const SNAPSHOT_WAITS_FOR_START: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ impl Server {
         }
     }
 
-    /// The settings that handlers of commands obey.
+    /// The settings that command handlers use.
     pub fn shared(&self) -> Shared {
         crate::cluster::node::shard_factory::shared(&self.settings)
     }

@@ -53,7 +53,7 @@ pub enum Outcome {
     Paused,
     /// It has begun, and is to go on when the replies so far were sent and others had a turn.
     Yield,
-    /// It is under way.
+    /// It is in progress.
     Wait(Pending),
     /// It is an EXEC, and its transaction is to be executed.
     Exec(Box<Exec>),
@@ -474,7 +474,7 @@ pub(super) struct Timed<'a> {
 }
 
 impl Timed<'_> {
-    /// The command is over; answers how many nanoseconds it took.
+    /// The command is over; returns how many nanoseconds it took.
     pub(super) fn over(&self, args: &[&[u8]], failed: bool) -> u64 {
         let nanos = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let counters = &self.server.counters;

@@ -26,7 +26,7 @@ const SCAN_COUNT_DEFAULT: i64 = 10;
 /// A command's arguments, kept.
 type Owned = Vec<Vec<u8>>;
 
-/// A read of several shards that is under way.
+/// A read of several shards that is in progress.
 pub(super) struct MultiShardRead {
     pub(super) server: Arc<Server>,
     pub(super) router: Arc<Router>,

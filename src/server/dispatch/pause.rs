@@ -42,7 +42,7 @@ pub(in crate::server) struct Pause {
 impl Pause {
     /// Pauses clients until a time, in ms since the Unix epoch.
     pub(in crate::server) fn begin(&self, until_ms: i64, mode: PauseMode, replicas: impl Fn() -> Vec<Arc<Shard>>) {
-        // A pause under way is never made shorter or weaker (as in Redis).
+        // An active pause is never shortened or weakened (as in Redis).
         let active = self.until_ms.load(Ordering::Relaxed) > clock::now().0;
         let all = mode == PauseMode::All || (active && self.all.load(Ordering::Relaxed));
         self.all.store(all, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The commands of a connection that are on their way to shards, and the order of their replies.
+//! The commands of a connection that are pending at shards, and the order of their replies.
 //!
 //! Each shard that the requests of one turn write to gets one `CommandBatch`. All are submitted together, and when all have
 //! answered the replies are put in the order of the requests. As long as there is one batch only, which with one
@@ -127,7 +127,7 @@ impl PendingBatches {
         self.parts.first().is_some_and(|part| part.batch.begins_with_transaction())
     }
 
-    /// Number of commands on their way to shards.
+    /// Number of pending commands.
     #[inline]
     pub fn len(&self) -> usize {
         self.commands
@@ -139,7 +139,7 @@ impl PendingBatches {
         self.heavy
     }
 
-    /// Notes that a command may add so many bytes beyond its own, and answers the sum of all.
+    /// Notes that a command may add so many bytes beyond its own, and returns the sum of all.
     pub fn add_growth(&mut self, bytes: u64) -> u64 {
         self.growth_bytes = self.growth_bytes.saturating_add(bytes);
         self.growth_bytes
@@ -157,7 +157,7 @@ impl PendingBatches {
         self.held.len()
     }
 
-    /// Whether commands are on their way to the shard at a position.
+    /// Whether commands are pending for the shard at a position.
     #[inline(always)]
     pub fn concern(&self, position: usize) -> bool {
         self.find(position).is_some()
@@ -356,7 +356,7 @@ impl PendingBatches {
             }
             return self.clear();
         }
-        // Those on other nodes are under way at the same time.
+        // Those on other nodes run concurrently.
         let finishing = parts.iter_mut().enumerate().map(|(index, part)| async move {
             let mailbox = if index == 0 { Some(how.mailbox) } else { part.mailbox.as_ref() };
             let mailbox = Arc::clone(mailbox.expect("it was made when the batch was submitted"));

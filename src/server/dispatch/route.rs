@@ -316,7 +316,7 @@ impl Dispatcher<'_> {
         full(request.batches)
     }
 
-    /// Counts the memory that a write may add, and answers whether the batches may add much beside `maxmemory`. They have
+    /// Counts the memory that a write may add, and returns whether the batches may add much beside `maxmemory`. They have
     /// to end then, because nothing in the log can be refused.
     #[cold]
     pub(super) fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {

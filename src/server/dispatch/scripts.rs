@@ -296,7 +296,7 @@ impl Server {
         all
     }
 
-    /// What the scripts that run long mean for a command. A server alone is held up as a whole, as Redis is. In a cluster, the
+    /// What the scripts that run long mean for a command. A standalone server is blocked as a whole, as Redis is. In a cluster, the
     /// other shards go on, and so does a node that only follows the script's shard.
     #[cold]
     fn busy(&self, router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<Busy> {

@@ -59,7 +59,7 @@ fn abort_because(error: &CommandError) -> CommandError {
 }
 
 impl Dispatcher<'_> {
-    /// Notes that a request is malformed or not allowed, and answers the error for its client. As in Redis, such an EXEC ends
+    /// Notes that a request is malformed or not allowed, and returns the error for its client. As in Redis, such an EXEC ends
     /// the transaction at once.
     #[cold]
     pub(super) fn spoil_transaction(&self, session: &mut Session, name: &[u8], error: CommandError) -> CommandError {

@@ -117,7 +117,7 @@ pub(in crate::server) struct WatchList {
     pub(in crate::server) lost: bool,
 }
 
-/// What a session watches, also for the commands of it that are under way.
+/// What a session watches, also for the commands of it that are in progress.
 pub(in crate::server) type Watches = Arc<Mutex<WatchList>>;
 
 impl WatchList {
@@ -162,7 +162,7 @@ impl Session {
         self.note_transaction();
     }
 
-    /// Ends a transaction; answers what was queued.
+    /// Ends a transaction; returns what was queued.
     pub(in crate::server) fn take_transaction(&mut self) -> Option<Box<Transaction>> {
         let transaction = self.transaction.take();
         self.note_transaction();

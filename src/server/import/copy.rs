@@ -17,7 +17,7 @@ use crate::server::network::remote::{Remote, within};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::types::{Db, text};
 
-/// Receives a copy and sends it on. Answers how many pieces of modules' data it has left out.
+/// Receives a copy and sends it on. Returns how many pieces of modules' data it has left out.
 pub(super) async fn receive(
     remote: &mut Remote,
     master: usize,

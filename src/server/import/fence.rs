@@ -34,7 +34,7 @@ impl<'t> FencingToken<'t> {
         let _ = self.server.ask_leader(self.target, &question).await;
     }
 
-    /// Gives it back, and answers whether the leader confirms that.
+    /// Gives it back, and returns whether the leader confirms that.
     pub(super) async fn revoke(&self) -> bool {
         self.release().await;
         let question = watch_nothing(self.target, Some((self.watch.origin, self.watch.number)));

@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! - **Every write of the source is executed once, or the import says that it is not level.** After an unknown outcome
-//!   the copy begins anew. After an error that would come again the import stops.
+//!   the full sync restarts. After an error that would come again the import stops.
 //! - **Only the import changes keys.** Clients cannot write, and the shards' time waits for the import
 //!   ([`ImportHold`](crate::stats::import_hold::ImportHold)).
 //! - **The hold outlives the process.** After a restart nobody takes half an import for a whole one.
@@ -232,7 +232,7 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
             () = chunks.closed() => Err(ended()),
         }
     };
-    // It is never cancelled: a write that is under way could overtake the next round's FLUSHALL.
+    // It is never cancelled: a write in flight could overtake the next round's FLUSHALL.
     let applying = async move {
         while let Some(chunk) = received.recv().await {
             sink.apply(&chunk).await?;

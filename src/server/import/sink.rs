@@ -116,7 +116,7 @@ impl<'s> Sink<'s> {
             if (budget.is_full() && spec.flags.has(Flags::DENYOOM)) || budget.refuses(spec, *db, &args) {
                 return Err(refused(&args, OUT_OF_MEMORY));
             }
-            // Writes with keys may be divided anew, and must not pass one about all keys then.
+            // Writes with keys may be divided again, and must not pass one about all keys then.
             let goes_alone =
                 server.spans_engines(spec, *db, &args) || (spec.keys.is_empty() && server.cluster.is_some());
             if goes_alone {
@@ -152,7 +152,7 @@ impl<'s> Sink<'s> {
         changing.await.map_err(|error| refused(args, &error.to_string()))
     }
 
-    /// Executes the parts side by side, and empties them. Those that were not executed are divided anew: their slots may have
+    /// Executes the parts concurrently, and empties them. Those that were not executed are divided again: their slots may have
     /// migrated.
     async fn submit(&self, router: &Arc<Router>, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
         let (mut router, mut parts) = (Arc::clone(router), parts.iter_mut().map(std::mem::take).collect::<Vec<_>>());

@@ -19,7 +19,7 @@ pub(in crate::server) enum Fault {
     /// A master cannot be talked to now.
     #[error("{0}")]
     Link(String),
-    /// The keys here may differ from the source's. A new copy mends that.
+    /// The keys here may differ from the source's. A full sync fixes that.
     #[error("{0}")]
     CopyAgain(String),
     /// Another attempt would end the same way.

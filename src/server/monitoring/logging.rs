@@ -142,7 +142,7 @@ pub fn print(text: &str) {
     let _ = output.write_all(lines(text).to_string().as_bytes()).and_then(|()| output.flush());
 }
 
-/// Opens the log file anew, because somebody has moved it away.
+/// Reopens the log file after a rotation.
 pub fn reopen() {
     let Some(log) = LOG_FILE.get() else { return };
     let opened = open(&log.path).and_then(|file| {
@@ -161,7 +161,7 @@ pub fn reopen() {
     }
 }
 
-/// Obeys a changed `loglevel`. Does nothing where [`start`] was not called.
+/// Applies a changed `loglevel`. Does nothing where [`start`] was not called.
 pub fn apply_level(settings: &Settings) {
     if let Some(handle) = FILTER.get() {
         // It fails only when the subscriber is gone, and then nothing logs.

@@ -65,7 +65,7 @@ impl Entrance {
     }
 
     /// Answers requests. The server gets the connection between two of them, unless a request was refused that the next
-    /// ones build on: then it ends, and the client begins anew.
+    /// ones build on: then it ends, and the client reconnects.
     async fn answer(mut self, mut stream: Stream) -> Option<(Arc<Server>, Stream)> {
         let mut input = Vec::new();
         let mut lacks_state = false;

@@ -19,7 +19,7 @@ const ROUND: Duration = Duration::from_millis(100);
 
 /// The master; `None` if this node is cut off from the majority of its group.
 ///
-/// During an election it is the last one, even if that is down, as with Sentinel. ioredis gives up for good if `+switch-master`
+/// During an election it is the last one, even if that is down, as with Sentinel. ioredis gives up permanently if `+switch-master`
 /// arrives while it is still looking for a sentinel that names a master.
 pub(in crate::server) fn master(server: &Server, node: &ClusterNode) -> Option<NodeId> {
     let state = node.state()?;

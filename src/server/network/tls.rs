@@ -205,7 +205,7 @@ fn file(settings: &Settings, setting: Setting) -> anyhow::Result<PathBuf> {
     let (name, text) = (setting.spec().name, settings.string(setting));
     ensure!(!text.is_empty(), "TLS requires {name} to be set");
     let path = settings.path(setting);
-    // A pipe or a device would be read for ever.
+    // A pipe or a device would be read forever.
     ensure!(
         path.metadata().with_context(|| format!("{name} {text}"))?.is_file(),
         "{name} {text} is not a regular file"

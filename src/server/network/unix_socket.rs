@@ -38,7 +38,7 @@ pub(in crate::server) fn path(settings: &Settings) -> Option<PathBuf> {
     (!name.is_empty()).then(|| settings.dir().join(&*name))
 }
 
-/// Checks the socket's settings without creating anything. Answers the id of its group, if one is set.
+/// Checks the socket's settings without creating anything. Returns the id of its group, if one is set.
 pub(in crate::server) fn check(settings: &Settings) -> Result<Option<u32>, SocketError> {
     if settings.string(Setting::Unixsocket).len() > PATH_MAX_BYTES {
         return Err(SocketError::TooLong);

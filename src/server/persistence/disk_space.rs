@@ -24,7 +24,7 @@ const REFRESH: Duration = Duration::from_millis(100);
 /// The least pause between two compactions, and the same as a multiple of what the last one took.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
-/// When a compaction is tried again although nothing was applied.
+/// When a compaction is retried although nothing was applied.
 const RETRY: Duration = Duration::from_secs(5);
 /// How often engines are asked for dead space while the disk has room.
 const DEAD_SPACE_PERIOD: Duration = Duration::from_secs(2);
@@ -170,7 +170,7 @@ async fn take_snapshots(server: &Server, alone: Option<&Arc<Metadata>>, shards: 
     }
 }
 
-/// Shrinks the files of row engines. Answers what each shard's snapshot costs, and the room that there is for them.
+/// Shrinks the files of row engines. Returns what each shard's snapshot costs, and the room that there is for them.
 fn prepare(server: &Server, shards: &[Arc<Shard>]) -> (Vec<Cost>, u64) {
     let reserve = server.log.reserve();
     let are_empty = shards.iter().all(|shard| shard.footprint().is_empty);

@@ -1,6 +1,6 @@
 //! Keeps a server or cluster closed while a backup is loaded into it. `kvorum restore` does the loading, as a client.
 //!
-//! The metadata have a [`RestoreRecord`] from `RESTORING BEGIN` to `RESTORING END`. It names the one connection that may
+//! The metadata has a [`RestoreRecord`] from `RESTORING BEGIN` to `RESTORING END`. It names the one connection that may
 //! reach the data; all others get LOADING.
 //!
 //! # Invariants
@@ -128,7 +128,7 @@ impl Server {
         self.sync_all_logs().await
     }
 
-    /// Puts the users of an ACL file in force, and opens the data. Answers whether the default user was kept instead.
+    /// Puts the users of an ACL file in force, and opens the data. Returns whether the default user was kept instead.
     pub(in crate::server) async fn end_restore(
         &self,
         client: &Client,

@@ -215,7 +215,7 @@ impl Server {
         futures_util::future::try_join_all(caught_up).await
     }
 
-    /// Takes an image of each replica, and answers the slots that these have. In a cluster no slot is in two images.
+    /// Takes an image of each replica, and returns the slots that these have. In a cluster no slot is in two images.
     async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> io::Result<(Vec<ShardImage>, SlotSet)> {
         let taking = move || shards.iter().map(|shard| shard.image(feed.as_ref())).collect::<Result<Vec<_>, _>>();
         let mut images = tokio::task::spawn_blocking(taking).await?.map_err(io::Error::other)?;
@@ -301,7 +301,7 @@ impl Server {
         Ok(())
     }
 
-    /// Writes what the replicas here have, complete or not: a node without a majority may have the only copy. Answers the name
+    /// Writes what the replicas here have, complete or not: a node without a majority may have the only copy. Returns the name
     /// of the file, which nobody takes for that of a backup.
     ///
     /// # Errors

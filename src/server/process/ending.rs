@@ -1,6 +1,6 @@
 //! The end of the process: who asks for it, and the last file, for which clients' writes are held up.
 //!
-//! Several ends can be under way at a time, each with a file of its own. Writes are held up as long as one of them needs it.
+//! Several shutdowns can be in progress, each with its own file. Writes are paused as long as one of them needs it.
 //! `SHUTDOWN ABORT` takes all of them back, unless the process is ending already.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::shard::Shard;
 
 /// How often is looked whether something that is in the way is over.
 const POLL: Duration = Duration::from_millis(10);
-/// How long the last file waits for writes that were under way when the end began.
+/// How long the last file waits for writes that were in flight when the shutdown began.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 
 /// How much an end depends on its last file.
@@ -42,7 +42,7 @@ pub(in crate::server) struct Shutdown {
     asked: Notify,
 }
 
-/// The ends that are under way.
+/// The shutdowns in progress.
 #[derive(Debug, Default)]
 struct Ends {
     /// How often they were taken back.
@@ -58,13 +58,13 @@ struct Ends {
 }
 
 impl Ends {
-    /// Begins the last file of an end; answers what [`end_file`](Self::end_file) needs.
+    /// Begins the final RDB file of a shutdown; returns what [`end_file`](Self::end_file) needs.
     fn begin_file(&mut self) -> u64 {
         self.saving += 1;
         self.aborts
     }
 
-    /// Notes what became of a last file; answers whether the process ends with it.
+    /// Notes what became of a last file; returns whether the process ends with it.
     fn end_file(&mut self, begun: u64, written: bool, force: bool) -> bool {
         if begun != self.aborts {
             return false;
@@ -75,7 +75,7 @@ impl Ends {
         written || force
     }
 
-    /// Takes back all ends; answers whether there were any that could be.
+    /// Cancels all shutdowns; returns whether any could be cancelled.
     fn abort(&mut self) -> bool {
         let could = !self.certain && (self.asked || self.saving > 0);
         if could {
@@ -112,7 +112,7 @@ impl<'a> LastFile<'a> {
         self.server.shutdown.ends.lock().aborts == self.begun
     }
 
-    /// Answers whether the process ends.
+    /// Returns whether the process ends.
     fn end(&mut self, written: bool, force: bool) -> bool {
         self.is_over = true;
         self.server.change_ends(|ends| ends.end_file(self.begun, written, force))
@@ -141,7 +141,7 @@ impl Server {
         self.shutdown.asked.notify_one();
     }
 
-    /// Takes back that the process should end; answers whether it was going to.
+    /// Cancels the shutdown; returns whether one was in progress.
     pub fn abort_shutdown(&self) -> bool {
         self.change_ends(Ends::abort)
     }
@@ -206,12 +206,12 @@ impl Server {
     }
 
     /// Waits until nothing is applied any more, after writes were held up: clients get answers only to what a copy has that is made now.
-    /// Answers whether it came to that.
+    /// Returns whether it came to that.
     pub(in crate::server) async fn settle(&self) -> bool {
         let settled = async {
             let mut before = None;
             loop {
-                // What was sent before the writes were held up may be on its way still.
+                // Writes that were sent before the pause may still be in flight.
                 let router = self.router();
                 join_all(router.shards().map(|shard| shard.apply_all())).await;
                 let waiting = self.sum(Shard::prefetching_writes) + self.waiting_bytes();

@@ -20,7 +20,7 @@ pub(in crate::server) struct Signals {
 }
 
 impl Signals {
-    /// Catches them from now on. SIGHUP has the log file opened anew.
+    /// Catches them from now on. SIGHUP reopens the log file.
     pub(in crate::server) fn catch() -> io::Result<Self> {
         let mut hangup = signal(SignalKind::hangup())?;
         tokio::spawn(async move {

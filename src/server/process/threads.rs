@@ -39,7 +39,7 @@ fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
     let raft = clustered.then(|| start_threads(RAFT_THREADS, settings.raft_threads())).transpose()?;
     let of_raft = raft.as_ref().unwrap_or(&workers).handle().clone();
     let ended = workers.block_on(run(Arc::new(settings), of_raft));
-    // A command that takes long may still be under way. Everything it has to wait for is on disk, or has failed.
+    // A slow command may still be running. Everything it has to wait for is on disk, or has failed.
     for runtime in [Some(workers), raft].into_iter().flatten() {
         runtime.shutdown_timeout(LAST_WAIT);
     }

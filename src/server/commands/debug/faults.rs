@@ -12,7 +12,7 @@ use crate::raft;
 use crate::server::commands::call::{Call, Executed};
 use crate::stats::planted::Bug;
 
-/// `DEBUG CLOCK OFFSET ms`: the time of day is wrong by so much from now on. `DEBUG CLOCK SLEPT ms`: the machine has
+/// `DEBUG CLOCK OFFSET ms`: the wall clock is wrong by so much from now on. `DEBUG CLOCK SLEPT ms`: the machine has
 /// just slept for so long. `DEBUG CLOCK HELD ms`: it was held for so long, as a virtual machine, and did not notice.
 pub(super) fn clock(call: &mut Call<'_>) -> Executed {
     let ms = call.integer_at(3)?;

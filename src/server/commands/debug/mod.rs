@@ -27,7 +27,7 @@ use crate::types::number::{parse_f64, parse_i64};
 
 /// Longest sleep that is accepted, in seconds.
 const SLEEP_MAX_SECONDS: f64 = 1e9;
-/// How often a snapshot under way is looked after by who waits to take the next.
+/// How often a running snapshot is polled by a caller that waits to take the next.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
 
 /// `DEBUG subcommand …`
@@ -134,7 +134,7 @@ fn reload(call: &mut Call<'_>, options: &[&str]) -> Executed {
     })))
 }
 
-/// Accepted, as lists are not there to obey it.
+/// Accepted without effect: lists here have no such threshold.
 fn quicklist_packed_threshold(call: &mut Call<'_>) -> Executed {
     let text = lossy(call.args[2]).to_ascii_lowercase();
     let digits = text.trim_end_matches(|unit: char| unit.is_ascii_alphabetic());

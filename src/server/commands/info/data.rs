@@ -127,7 +127,7 @@ pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     }
 }
 
-/// A line for every shard.
+/// A line forevery shard.
 pub(super) fn shards(out: &mut Writer, server: &Server) {
     out.title("Shards");
     let router = server.router();

@@ -47,7 +47,7 @@ struct Votes {
 }
 
 impl Attempt {
-    /// Makes a proposal take effect, and answers the replies that have arrived. Without operations it only confirms that the locks
+    /// Makes a proposal take effect, and returns the replies that have arrived. Without operations it only confirms that the locks
     /// were held.
     pub(in crate::server::cross_shard) async fn commit(
         &mut self,

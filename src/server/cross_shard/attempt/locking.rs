@@ -62,7 +62,7 @@ impl Attempt {
         if self.take_round(&round, &wanted).await?.is_some() { Err(Failure::Conflict) } else { Ok(()) }
     }
 
-    /// Answers the lowest shard that was busy.
+    /// Returns the lowest shard that was busy.
     async fn take_round(
         &mut self,
         round: &Round,

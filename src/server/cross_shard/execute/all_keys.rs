@@ -25,7 +25,7 @@ type Walked = (Vec<Vec<u8>>, Option<Position>);
 fn position_of(place: Place) -> Position {
     match place {
         Place::Position(position) => position,
-        // The order within a slot is the engine's own, so the slot begins anew.
+        // The order within a slot is the engine's own, so the slot starts over.
         Place::Hash(_) => position_of(Place::before(place.slot())),
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// Answers true before the first write of a key. Its stored kind must then be [told](Self::learn_stored).
+    /// Returns true before the first write of a key. Its stored kind must then be [told](Self::learn_stored).
     pub(super) fn is_first_write(&mut self, key: &Key) -> bool {
         let is_first = !self.written.contains_key(key);
         if is_first {

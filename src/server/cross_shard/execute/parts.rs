@@ -183,7 +183,7 @@ impl Scene {
         self.check_bytes(self.written_bytes)
     }
 
-    /// Sends the parts, each behind the noted writes of its keys. Answers the outcomes of the parts.
+    /// Sends the parts, each behind the noted writes of its keys. Returns the outcomes of the parts.
     async fn send(&mut self, parts: Vec<Part>) -> Result<Vec<Outcome>, Stop> {
         if parts.is_empty() {
             return Ok(Vec::new());

@@ -68,7 +68,7 @@ impl Scene {
         Ok(is_member)
     }
 
-    /// Runs a move with `stand_in` for each of its two keys that has that kind. Also answers the reply of `look`.
+    /// Runs a move with `stand_in` for each of its two keys that has that kind. Also returns the reply of `look`.
     async fn try_move(&mut self, command: Command<'_>, look: Part, stand_in: Object) -> Result<(Ran, Vec<u8>), Stop> {
         let (_, db, args) = command;
         let mut replies = self.probe(vec![Part::type_of(db, args[1]), Part::type_of(db, args[2]), look]).await?;

@@ -170,7 +170,7 @@ impl Blocking {
         Ok(survey)
     }
 
-    /// Waits until an attempt may start. Answers how the wait ends if none may.
+    /// Waits until an attempt may start. Returns how the wait ends if none may.
     async fn wait_until_allowed(&self, is_first: bool) -> Option<End> {
         if !is_first {
             // This lets the connection notice that its client has gone.

@@ -64,7 +64,7 @@ impl BlockingCommand {
         Probe { db: self.step.db, args: self.with_keys(&[position]).args, is_first, wait_ms: 0 }
     }
 
-    /// Sets the id after which XREAD waits at a stream that has nothing for it. Answers whether that has changed the command.
+    /// Sets the id after which XREAD waits at a stream that has nothing for it. Returns whether that has changed the command.
     pub(super) fn resolve(&mut self, position: usize, id: Vec<u8>) -> bool {
         // The stream is empty. Several entries may be added before the next attempt, and `+` would skip all but the last.
         let id = if id == b"+" { b"0-0".to_vec() } else { id };

@@ -4,7 +4,7 @@
 //! that has finished, and probes again. So elements go out in order of arrival, and one element wakes one client.
 //!
 //! A newcomer does not overtake those who wait. If there is enough for it too, it is *deferred*: it waits for them, and then runs
-//! together with the other deferred clients. Otherwise the workers of a full list would take turns for ever.
+//! together with the other deferred clients. Otherwise the workers of a full list would take turns forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -98,7 +98,7 @@ impl WaitQueues {
         is_needed
     }
 
-    /// Wakes those whose turn it is at a key with so many elements. Answers what the poller then waits for, if there is anybody.
+    /// Wakes those whose turn it is at a key with so many elements. Returns what the poller then waits for, if there is anybody.
     pub(super) fn wake(&self, topic: &Topic, elements: usize) -> Option<Arc<Notify>> {
         let (mut state, now) = (self.0.lock(), clock::instant());
         let State { members, queues, .. } = &mut *state;
@@ -152,7 +152,7 @@ impl Place<'_> {
         earlier.filter(|&order| !state.members[order].is_overdue(now)).take(most).count()
     }
 
-    /// Begins to wait. Answers the topics for which the caller has to start a poller.
+    /// Begins to wait. Returns the topics for which the caller has to start a poller.
     pub(super) fn rest(&self, is_deferred: bool) -> Vec<Arc<Topic>> {
         let mut state = self.queues.0.lock();
         let State { members, queues, .. } = &mut *state;

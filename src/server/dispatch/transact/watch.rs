@@ -97,7 +97,7 @@ impl Dispatcher<'_> {
 }
 
 impl Server {
-    /// Adds keys of any shards to a list of watches. Answers false if a leader could not be asked.
+    /// Adds keys of any shards to a list of watches. Returns false if a leader could not be asked.
     pub(in crate::server) async fn watch_keys(&self, db: Db, keys: &[&[u8]], watches: &Watches) -> bool {
         let shares: Vec<_> = by_shard(&self.router(), keys).values().map(|keys| owned(keys)).collect();
         self.watch_shares(db, &shares, watches).await
