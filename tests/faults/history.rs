@@ -1,22 +1,15 @@
 //! What clients did and saw: operations with the times of their requests and replies.
 //!
 //! All times are nanoseconds of one monotonic clock, so that "returned before the other was invoked"
-//! means what it says across clients. A history is kept as JSON lines, one operation each, so that a run that
-//! failed can be looked at and checked again.
+//! means what it says across clients.
 
 use std::fmt;
-use std::fs;
-use std::io;
-use std::path::Path;
-
-use serde::{Deserialize, Serialize};
 
 /// The field that the hash actions read and change.
 pub(crate) const FIELD: &str = "n";
 
 /// What a client asked of one key.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Action {
     Get,
     Set(String),
@@ -77,8 +70,7 @@ impl Action {
 }
 
 /// What the server answered.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Reply {
     Ok,
     Nil,
@@ -91,8 +83,7 @@ pub(crate) enum Reply {
 }
 
 /// How an operation ended, as far as its client knows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Replied(Reply),
     /// It may take effect at any time after its invocation, or never. Why that is.
@@ -102,7 +93,7 @@ pub(crate) enum Outcome {
 }
 
 /// One operation of one client on one key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Operation {
     pub(crate) client: u32,
     pub(crate) key: String,
@@ -111,7 +102,6 @@ pub(crate) struct Operation {
     /// Read after the reply was there, or when the client gave up.
     pub(crate) returned_ns: u64,
     /// The address that was asked; empty where there is none.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) node: String,
     pub(crate) action: Action,
     pub(crate) outcome: Outcome,
@@ -171,25 +161,6 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Writes JSON lines, in the order of the invocations.
-    pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
-        let mut sorted: Vec<_> = self.operations.iter().collect();
-        sorted.sort_by_key(|operation| operation.invoked_ns);
-        let mut text = String::new();
-        for operation in sorted {
-            text.push_str(&serde_json::to_string(operation)?);
-            text.push('\n');
-        }
-        fs::write(path, text)
-    }
-
-    /// Reads what [`History::save`] wrote.
-    pub(crate) fn load(path: &Path) -> io::Result<Self> {
-        let lines = fs::read_to_string(path)?;
-        let operations = lines.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-        Ok(Self { operations })
-    }
-
     /// Numbers of operations that have a reply, an unknown outcome, and that did nothing.
     pub(crate) fn counts(&self) -> Counts {
         let count = |wanted: fn(&Outcome) -> bool| self.operations.iter().filter(|op| wanted(&op.outcome)).count();
@@ -212,37 +183,6 @@ pub(crate) struct Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn history_survives_a_file() {
-        let operation = |action, outcome| Operation {
-            client: 7,
-            key: "k".to_owned(),
-            invoked_ns: 1_500_000,
-            returned_ns: 2_000_000,
-            node: "127.0.0.1:1".to_owned(),
-            action,
-            outcome,
-        };
-        let history = History {
-            operations: vec![
-                operation(Action::Get, Outcome::Replied(Reply::Nil)),
-                operation(Action::Set("a\"\n".to_owned()), Outcome::Unknown("timed out".to_owned())),
-                operation(Action::IncrBy(-3), Outcome::NotExecuted("MOVED 1 x".to_owned())),
-                operation(Action::HashIncrBy(2), Outcome::Replied(Reply::Number(2))),
-            ],
-        };
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("history.jsonl");
-        history.save(&path).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 4);
-        assert_eq!(History::load(&path).unwrap(), history);
-        assert_eq!(history.counts(), Counts { replied: 2, unknown: 1, not_executed: 1 });
-        fs::write(&path, "{\"client\":1}\n").unwrap();
-        assert_eq!(History::load(&path).unwrap_err().kind(), io::ErrorKind::InvalidData);
-        let text = history.operations[0].to_string();
-        assert!(text.contains("client 7") && text.contains("1.500") && text.contains("GET k -> nil"), "{text}");
-    }
 
     #[test]
     fn long_texts_lose_their_middle() {

@@ -22,8 +22,6 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 
-use smallvec::SmallVec;
-
 use super::explain::Violation;
 use super::history::{Action, History, Operation, Outcome, Reply};
 use super::model::State;
@@ -127,11 +125,11 @@ fn until(operations: &[&Operation], time_ns: u64) -> Vec<Operation> {
 
 /// A set of small numbers; sets that are compared have the same width.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Bits(SmallVec<[u64; 2]>);
+struct Bits(Vec<u64>);
 
 impl Bits {
     fn with_room_for(count: usize) -> Self {
-        Self(SmallVec::from_elem(0, count.div_ceil(64)))
+        Self(vec![0; count.div_ceil(64)])
     }
 
     fn contains(&self, bit: usize) -> bool {
@@ -151,7 +149,7 @@ impl Bits {
     }
 
     fn bytes(&self) -> usize {
-        size_of::<Self>() + if self.0.spilled() { self.0.len() * 8 } else { 0 }
+        size_of::<Self>() + self.0.len() * 8
     }
 }
 

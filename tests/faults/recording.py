@@ -1,5 +1,6 @@
 """Clients that record their requests and replies, a watch on the leaders, and the checks of both records."""
 
+import hashlib
 import json
 import os
 import random
@@ -10,7 +11,7 @@ import time
 from datetime import datetime, timezone
 from pathlib import Path
 
-from harness import ENGINES, HOST, ROOT, Client, Cluster, Disconnected, ReplyError, Violation, info, wait_until
+from harness import ENGINES, HOST, Client, Cluster, Disconnected, ReplyError, Violation, alone, cache_dir, info, wait_until
 from network import bus_number
 
 POLICIES = ("lease", "read-index", "follower")
@@ -77,6 +78,23 @@ class Recorder:
         """The keys that the checks look at."""
         once = [key for _, key, _ in self.acknowledged]
         return {"{move}", "other:{move}", *once, *(operation["key"] for operation in self.operations)}
+
+    def record(self, node, key, action, words, patience_s: float):
+        """Sends one command on a new connection and records it. Returns its error, if any."""
+        invoked, error = time.monotonic_ns(), None
+        try:
+            with Client(node.port, patience_s) as connection:
+                reply = connection.pipeline([[words[0], key, *words[1:]]])[0]
+            outcome, error = self._outcome(reply), reply if isinstance(reply, ReplyError) else None
+        except (Disconnected, OSError) as problem:
+            outcome, error = {"not_executed" if isinstance(problem, ConnectionRefusedError) else "unknown": str(problem)}, problem
+        operation = {
+            "client": self._client_id(), "key": key, "invoked_ns": invoked, "returned_ns": time.monotonic_ns(),
+            "node": node.address, "action": action, "outcome": outcome,
+        }  # fmt: skip
+        with self.lock:
+            self.operations.append(operation)
+        return error
 
     def _start_at(self, index):
         for target in (self._write_once, self._read, self._move):
@@ -255,10 +273,13 @@ class Terms(threading.Thread):
     def __init__(self, nodes):
         super().__init__(daemon=True)
         self.nodes, self.leaders, self.done = nodes, {}, threading.Event()
+        # By node number: when the last question began that the node has answered.
+        self.asked_at = {}
 
     def run(self):
         while not self.done.wait(0.1):
             for node in self.nodes:
+                began = time.monotonic()
                 try:
                     with Client(node.port, 0.5) as client:
                         # A node has a new number after its disk was wiped.
@@ -266,10 +287,12 @@ class Terms(threading.Thread):
                         shards = info(client, "shards")
                 except (OSError, Disconnected, ReplyError):
                     continue
+                elected_between = self.asked_at.get(number, 0), time.monotonic()
                 for name, fields in shards.items():
                     if "role=leader" in fields:
                         term = fields.rsplit("term=", 1)[1]
-                        self.leaders.setdefault((name, term), {}).setdefault(number, time.monotonic())
+                        self.leaders.setdefault((name, term), {}).setdefault(number, elected_between)
+                self.asked_at[number] = began
 
     def doubled(self) -> list:
         """Terms whose leaders came in an impossible order.
@@ -280,7 +303,7 @@ class Terms(threading.Thread):
         wrong = []
         for term, seen in list(self.leaders.items()):
             for one, other in ((a, b) for a in seen for b in seen):
-                if one < other and seen[one] > seen[other] + SIGHTINGS_S:
+                if one < other and seen[one][0] > seen[other][1] + SIGHTINGS_S:
                     wrong.append((term, seen))
         return wrong
 
@@ -311,6 +334,10 @@ def check_moved(cluster: Cluster):
 
 def check_all(cluster: Cluster, recorder: Recorder, terms: Terms, history: Path):
     """Writes the history for [check_histories], and makes all other checks of a cluster that has healed."""
+    outcomes = (operation["outcome"].get("replied") for operation in recorder.operations)
+    # The checker would call such a history wrong, although an error such as a timeout says nothing about the data.
+    if errors := [reply["other"] for reply in outcomes if isinstance(reply, dict) and "other" in reply]:
+        raise AssertionError(f"{len(errors)} unexpected error replies: {errors[:3]}")
     history.write_text("".join(json.dumps(operation) + "\n" for operation in recorder.operations))
     check_once(cluster, recorder.acknowledged)
     check_moved(cluster)
@@ -321,20 +348,44 @@ def check_all(cluster: Cluster, recorder: Recorder, terms: Terms, history: Path)
         raise Violation(f"terms with two leaders: {doubled}")
 
 
+def checker() -> str:
+    """The linearizability checker: `$KVORUM_FAULTS_CHECKER`, or a program that is compiled once for each version of its source."""
+    if named := os.environ.get("KVORUM_FAULTS_CHECKER"):
+        return named
+    here = Path(__file__).resolve().parent
+    digest = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(here.glob("*.rs")))).hexdigest()
+    program = cache_dir() / "checkers" / digest[:16]
+    with alone("checker"):
+        if not program.exists():
+            program.parent.mkdir(exist_ok=True)
+            unfinished = program.with_suffix(".new")
+            subprocess.run(["rustc", "--edition=2024", "-Copt-level=2", "-Cstrip=symbols", "-o", unfinished, here / "checker.rs"], check=True)
+            unfinished.rename(program)
+    return str(program)
+
+
+def checker_line(operation: dict) -> str:
+    """An operation in the format of `recorded.rs`."""
+
+    def name_and_text(value):
+        return (value, "") if isinstance(value, str) else next(iter(value.items()))
+
+    outcome = operation["outcome"].get("replied", operation["outcome"])
+    fields = [operation[name] for name in ("client", "key", "invoked_ns", "returned_ns", "node")]
+    return "\t".join(map(str, [*fields, *name_and_text(operation["action"]), *name_and_text(outcome)])) + "\n"
+
+
 def check_histories(directory: Path) -> int:
     """Runs the checker over all histories; returns how many are not linearizable. Ends the run if the checker fails."""
-    command = [str(ROOT / "scripts" / "cargo-tests"), "test", "--release", "--locked", "--quiet", "--test", "faults", "--"]
-    if checker := os.environ.get("KVORUM_FAULTS_CHECKER"):
-        # The test program itself, for whoever builds with other flags.
-        command = [checker]
-    command += ["--ignored", "--nocapture"]
-    environment = {**os.environ, "KVORUM_HISTORIES": str(directory)}
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
-    print("\n".join(f"  {line}" for line in done.stdout.splitlines() if ".jsonl" in line or "client" in line))
-    judged = re.findall(r"^\S+\.jsonl: \d+ replies", done.stdout, re.M)
-    wrong = set(re.findall(r"^(.+\.jsonl): key .* is not linearizable$", done.stdout, re.M))
-    if done.returncode != 0:
-        print(done.stdout + done.stderr)
-    if len(judged) != len(list(directory.glob("*.jsonl"))) or (done.returncode != 0) != bool(wrong):
-        raise SystemExit(f"the checker did not judge every history in {directory}")
-    return len(wrong)
+    histories, wrong = sorted(directory.glob("*.jsonl")), 0
+    if not histories:
+        raise SystemExit(f"there is no history in {directory}")
+    for history in histories:
+        lines = "".join(checker_line(json.loads(line)) for line in history.read_text().splitlines())
+        done = subprocess.run([checker()], input=lines, capture_output=True, text=True)
+        print(f"  {history.name}: {(done.stdout + done.stderr).rstrip()}", flush=True)
+        verdict = re.search(r"(\d+) keys wrong\n\Z", done.stdout)
+        if done.returncode != 0 or not verdict:
+            raise SystemExit(f"the checker did not judge {history}")
+        wrong += verdict[1] != "0"
+    return wrong
