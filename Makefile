@@ -31,6 +31,8 @@ SLOT_ROUNDS ?= 300
 COMMANDS ?= 10000000
 CLUSTER_COMMANDS ?= 200000
 TRANSACTION_ROUNDS ?= 300
+# More nodes than replicas, and a delay on the bus.
+WIDE := --nodes 6 --bus-delay-ms 0.5
 SIMULATIONS ?= 500
 PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
@@ -158,6 +160,7 @@ programs: setup build ## BullMQ, Celery, RQ, Sidekiq, Django and others on clust
 	tests/clients/programs --cluster $(ARGS)
 	tests/clients/programs --cluster --shards 4 $(ARGS)
 	tests/clients/programs --cluster --shards 4 --no-tag $(ARGS)
+	tests/clients/programs --cluster --shards 4 --no-tag $(WIDE) $(ARGS)
 
 .PHONY: crash
 crash: setup build ## the long crash loop (CRASH_ROUNDS=50), losses of power (POWER_ROUNDS=100, as root) and the full disk
@@ -181,6 +184,7 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 .PHONY: faults
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
 	tests/faults/run --rounds $(FAULT_ROUNDS) $(ARGS)
+	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 2) / 3)) $(WIDE) $(ARGS)
 	tests/scripts/replicas --long --rounds 3
 
 .PHONY: faults-members
@@ -291,9 +295,10 @@ differential: setup build ## ten million random commands, half against Redis 8 a
 	tests/differential/run --commands $(COMMANDS) $(ARGS)
 
 .PHONY: differential-cluster faults-transactions
-differential-cluster: setup build ## the same on three nodes with four shards and untagged keys (CLUSTER_COMMANDS=200000)
+differential-cluster: setup build ## the same on three and on six nodes, with four shards and untagged keys (CLUSTER_COMMANDS=200000)
 	scripts/cargo-tests build --release --locked --example differential
 	tests/differential/run --cluster --commands $(CLUSTER_COMMANDS) $(ARGS)
+	tests/differential/run --cluster $(WIDE) --commands $$(($(CLUSTER_COMMANDS) / 4)) $(ARGS)
 faults-transactions: setup build ## transactions across shards under faults (TRANSACTION_ROUNDS=300), and planted defects
 	KVORUM_ROUNDS=$(TRANSACTION_ROUNDS) $(PYTEST) tests/system/test_atomicity.py -s $(ARGS)
 

@@ -28,7 +28,7 @@ ENGINES = ("hash", "lsm", "btree")
 HOST = "127.0.0.1"
 # The exit code of `kvorum cluster status` for a cluster that is not healthy.
 NOT_HEALTHY = 3
-# The exit code of a test program that cannot run on this machine, as in Automake. `scripts/step` reports it as a skip.
+# The exit code of a test program that cannot run on this machine, as in Automake. pytest reports it as a skip.
 CANNOT_RUN = 77
 
 

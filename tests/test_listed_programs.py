@@ -113,15 +113,6 @@ PROGRAMS = [
     entry("tests/shards/run"),
     entry("tests/transactions/across_engines"),
     entry("tests/transactions/run"),
-    entry("tests/clients/programs"),
-    entry("tests/faults/members --rounds 8"),
-    entry("tests/faults/slots --rounds 6"),
-    entry("tests/faults/run --rounds 16"),
-    entry("tests/faults/run --planted acknowledge --rounds 60"),
-    entry("tests/faults/run --planted read --rounds 60"),
-    entry("tests/faults/clocks"),
-    entry("tests/faults/failover kill --rounds 3 --no-limits"),
-    entry("tests/faults/failover pause --rounds 5"),
 ]
 
 
@@ -129,7 +120,3 @@ PROGRAMS = [
 @pytest.mark.parametrize("command", PROGRAMS)
 def test_program(command):
     run_program(*command)
-
-
-def test_differential(rust_tests):
-    run_program("tests/differential/run", "--commands", 200_000, "--seed", 804910919119)

@@ -9,7 +9,7 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import ReplyError, info, wait_until
+from harness import ReplyError, info, leader_ports, wait_until
 from kinds import Faults
 
 NODE_TIMEOUT_S = 2.0
@@ -44,11 +44,30 @@ class Mishaps(Faults):
         super().__init__(cluster, network, chance, planted)
         self.outages, self.recorder = outages, recorder
 
-    def wait_served(self, for_s=0.0):
+    def wait_served(self, for_s=0.0, without=None):
         """Keeps the fault for at least so long, and until all clients are served in spite of it."""
         time.sleep(for_s)
         since = time.monotonic()
-        wait_until("clients are served in spite of the fault", lambda: self.outages.is_served_since(since), 30)
+        wait_until("clients are served in spite of the fault", lambda: self.outages.is_served_since(since, without))
+
+    def replace_leader(self, is_heard):
+        """A leader hears nobody until its successor has acknowledged writes. Then clients read through it."""
+        nodes = self.cluster.nodes
+        ports = wait_until("a shard has a leader", lambda: sorted({port for *_, port in leader_ports(nodes[0]) if port}))
+        index = [node.port for node in nodes].index(self.chance.choice(ports))
+        inward = [(other, index) for other in range(len(nodes)) if other != index]
+        self.network.cut(inward if is_heard else inward + [pair[::-1] for pair in inward])
+        self.wait_served(without=nodes[index])
+        self.outages.read_through(nodes[index])
+        self.network.heal()
+
+    def isolate(self):
+        self.replace_leader(is_heard=False)
+        super().isolate()
+
+    def one_way(self):
+        self.replace_leader(is_heard=True)
+        super().one_way()
 
     def back_up(self, node, as_volume):
         """Copies the directory of a stopped node, or of a frozen one as a snapshot of its volume does."""

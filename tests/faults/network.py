@@ -6,7 +6,7 @@ import struct
 import threading
 import time
 
-from harness import HOST, Cluster
+from harness import HOST, Cluster, info
 
 # What a stream waits before it sends again what was lost (RFC 6298's minimum, as Linux has it).
 RETRANSMIT_S = 0.2
@@ -35,8 +35,9 @@ def dialler(sent: bytes):
 class Network:
     """The bus between the nodes: a proxy before each, which knows who dials."""
 
-    def __init__(self, nodes):
+    def __init__(self, nodes, latency_s=0.0):
         self.nodes = list(nodes)
+        self.latency_s = latency_s  # in each direction, at all times
         self.names = {}  # node id of the bus -> index
         self.blocked = set()  # ordered pairs of indexes
         self.refused = set()  # (who dials, who is dialled)
@@ -104,8 +105,8 @@ class Network:
                     self.held_back = True
                     break
                 direction = (who[0], index) if forward else (index, who[0])
-                if self.delay_s:
-                    time.sleep(self.delay_s)
+                if delay_s := self.latency_s + self.delay_s:
+                    time.sleep(delay_s)
                 wait_s = RETRANSMIT_S
                 while random.random() < self.loss:
                     time.sleep(wait_s)
@@ -188,3 +189,23 @@ def make(cluster: Cluster, network: Network):
     """Makes one cluster of nodes that know each other by their proxies."""
     words = [word for node in cluster.nodes for word in network.introduce(node.start())]
     cluster.nodes[0].call("CLUSTER", "CREATE", cluster.shards, cluster.replicas, *words, timeout_s=60)
+
+
+def add_shape_options(parser):
+    """The options for a cluster that looks like a real one."""
+    parser.add_argument("--nodes", type=int, default=3, help="nodes of a cluster; each shard has three replicas")
+    parser.add_argument("--bus-delay-ms", type=float, default=0.0, help="delay on the bus, in each direction")
+
+
+def check_spread(cluster: Cluster):
+    """With more nodes than replicas, some node lacks a shard. Each node is asked for its own replicas."""
+    if len(cluster.nodes) > cluster.replicas:
+        held = [shards_held(node) for node in cluster.nodes]
+        assert any(shards != set().union(*held) for shards in held), f"every node has every shard: {held}"
+        print(f"  shards by node: {[sorted(shards) for shards in held]}", flush=True)
+
+
+def shards_held(node) -> set:
+    """The shards of which a node has a replica."""
+    with node.client() as client:
+        return {int(name.removeprefix("shard")) for name, fields in info(client, "shards").items() if "role=" in fields}

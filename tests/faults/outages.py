@@ -5,6 +5,7 @@ import itertools
 import json
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import Disconnected, ReplyError, raft_shards
 
@@ -29,10 +30,14 @@ def spans_of_failure(attempts):
 
 
 class Outages:
-    """Writes to every shard through every node, and asks every node for the status."""
+    """Writes to every shard through every node, and asks every node for the status.
 
-    def __init__(self, nodes):
-        self.done = threading.Event()
+    Each pair of a node and a shard has its own client, so a fault elsewhere does not hold it up. The writes are part of
+    the recorder's history, where they expose the stale reads of a leader that was replaced.
+    """
+
+    def __init__(self, nodes, recorder):
+        self.done, self.recorder, self.values = threading.Event(), recorder, itertools.count()
         # For each node and key: when a write began, and its error if it failed.
         self.attempts = {(node, key): [] for key in key_of_each_shard(nodes[0]) for node in nodes}
         # When a question began and ended that a node answered with `healthy`.
@@ -51,12 +56,9 @@ class Outages:
 
     def _write(self, node, key):
         while not self.done.wait(PAUSE_S):
-            began, error = time.monotonic(), None
-            try:
-                node.call("SET", key, 1, timeout_s=PATIENCE_S)
-            except (OSError, Disconnected, ReplyError) as problem:
-                error = repr(problem)
-            self.attempts[node, key].append((began, error))
+            began, value = time.monotonic(), f"v{next(self.values)}"
+            error = self.recorder.record(node, key, {"set": value}, ["SET", value], PATIENCE_S)
+            self.attempts[node, key].append((began, error and repr(error)))
 
     def _ask(self, node):
         while not self.done.wait(2 * PAUSE_S):
@@ -69,10 +71,16 @@ class Outages:
             if status.get("healthy"):
                 self.healthy.append((began, time.monotonic(), node))
 
-    def is_served_since(self, moment):
-        """Whether the last write to each shard through each running node began after this moment, and succeeded."""
-        last = [attempts[-1] if attempts else (0, None) for (node, _), attempts in self.attempts.items() if node.alive]
-        return all(began > moment and not error for began, error in last)
+    def read_through(self, node):
+        """Reads from every shard through one node, and returns when all reads have ended."""
+        keys = [key for asked, key in self.attempts if asked is node]
+        with ThreadPoolExecutor(len(keys)) as pool:
+            list(pool.map(lambda key: self.recorder.record(node, key, "get", ["GET"], 3 * PATIENCE_S), keys))
+
+    def is_served_since(self, moment, without=None):
+        """Whether a write to each shard through each running node began after this moment, and succeeded."""
+        asked = [attempts for (node, _), attempts in self.attempts.items() if node.alive and node is not without]
+        return all(any(began > moment and not error for began, error in attempts) for attempts in asked)
 
     def check(self, node_timeout_s):
         """No node said `healthy` during an outage that was older than `node-timeout`. Returns the longest outage."""

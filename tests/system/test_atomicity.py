@@ -1,64 +1,91 @@
 """Requests with keys on several shards are atomic and strictly serializable under faults.
 
-KVORUM_ROUNDS is the number of rounds, and KVORUM_SEED the seed of the first. With KVORUM_ROUNDS the time in which a dead
-driver's slots become free is asserted too, so that form needs a quiet machine. `-s` shows a line for each round.
+Each fault has one round, and KVORUM_SEED is added to its seed. KVORUM_ROUNDS adds the long form: so many rounds with
+consecutive seeds, of which a third run on six nodes. It also asserts the time in which a dead driver's slots become free, so
+it needs a quiet machine. `-s` shows a line for each round.
 """
 
 import os
 import time
+from dataclasses import replace
 
 import pytest
+from atomicity.appends import Appends
+from atomicity.bank import Bank
 from atomicity.load import Load
-from atomicity.registers import PlainRegisters
-from atomicity.rounds import Plan, Round, all_workloads, finish, plan
+from atomicity.queues import Sleepers
+from atomicity.registers import PlainRegisters, Registers
+from atomicity.rounds import FAULTS, Plan, Round, all_workloads, finish, plan
 from atomicity.stage import SETTINGS, SHARDS, Stage, check_no_panic, wait_unlocked
+from cases import SEED, WIDE_DELAY_MS, WIDE_NODES, seed_of
 from harness import ENGINES, Violation
 
-IS_LONG = "KVORUM_ROUNDS" in os.environ
-SEED = int(os.environ.get("KVORUM_SEED", 0))
-PLANS = [plan(SEED + number) for number in range(int(os.environ.get("KVORUM_ROUNDS", 6)))]
+LONG_PLANS = [plan(SEED + number) for number in range(int(os.environ.get("KVORUM_ROUNDS", 0)))]
 ROUNDS_OF_A_CLUSTER = 20
 FREE_WITHIN_S = 3.5
-# For each defect, the faults that may reveal it.
+# For each defect, the faults and the workloads that may reveal it.
 PLANTED = {
-    "sweep-past-lock": ("pause", "transfer"),
-    "validate-ignores-locks": ("transfer", "pause"),
-    "no-wake-after-unlock": ("transfer",),
-    "first-run-counts": ("transfer",),
+    "sweep-past-lock": (("pause", "transfer"), (Registers, Registers)),
+    "validate-ignores-locks": (("transfer", "pause"), (Registers, Bank, Appends)),
+    "no-wake-after-unlock": (("transfer",), (Sleepers,)),
+    "first-run-counts": (("transfer",), (Bank, Appends)),
 }
 ROUNDS_TO_FIND = 30
 
 
-def groups():
-    for engine in ENGINES:
-        plans = [it for it in PLANS if it.engine == engine]
-        for at in range(0, len(plans), ROUNDS_OF_A_CLUSTER):
-            yield pytest.param(plans[at : at + ROUNDS_OF_A_CLUSTER], id=f"{engine}-{plans[at].seed}")
+def long_groups():
+    for is_wide in (False, True):
+        for engine in ENGINES:
+            plans = [it for it in LONG_PLANS if it.engine == engine and (it.seed % 3 == 2) == is_wide]
+            for at in range(0, len(plans), ROUNDS_OF_A_CLUSTER):
+                name = f"{engine}-{plans[at].seed}{'-six_nodes' * is_wide}"
+                yield pytest.param(plans[at : at + ROUNDS_OF_A_CLUSTER], is_wide, id=name)
 
 
 @pytest.fixture
-def stage(tmp_path, servers):
-    def make(engine, planted=None):
-        made = Stage(tmp_path, engine, planted)
+def stage(tmp_path, servers, request):
+    def make(engine, planted=None, is_wide=False):
+        made = Stage(tmp_path, engine, planted, *((WIDE_NODES, WIDE_DELAY_MS) if is_wide else ()))
         servers.extend(made.nodes)
+        if made.network:
+            request.addfinalizer(made.network.close)
         made.open()
         return made
 
     return make
 
 
-@pytest.mark.parametrize("plans", list(groups()))
-def test_transactions_survive_faults(stage, plans, summary):
-    cluster, waits = stage(plans[0].engine), {}
-    for planned in plans:
-        print(f"to repeat: KVORUM_SEED={planned.seed} KVORUM_ROUNDS=1")
-        played = Round(cluster, planned)
-        print(played.play())
-        if played.freed_after_s is not None:
-            waits[planned.seed] = played.freed_after_s
-    if waits:
-        summary.append(f"atomicity: slots were free at most {max(waits.values()):.2f} s after {len(waits)} kills")
-        assert not IS_LONG or max(waits.values()) <= FREE_WITHIN_S, f"seconds until slots were free, by seed: {waits}"
+def play(stage, fault, is_wide):
+    planned = replace(plan(seed_of(f"transactions {fault} {is_wide}")), fault=fault)
+    print(planned)
+    print(Round(stage(planned.engine, is_wide=is_wide), planned).play())
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_transactions_survive(stage, fault):
+    play(stage, fault, is_wide=False)
+
+
+@pytest.mark.quiet
+@pytest.mark.parametrize("fault", ["driver-first-committed"])
+def test_transactions_survive_on_six_nodes(stage, fault):
+    play(stage, fault, is_wide=True)
+
+
+if LONG_PLANS:
+
+    @pytest.mark.parametrize(("plans", "is_wide"), list(long_groups()))
+    def test_transactions_survive_many_faults(stage, plans, is_wide, summary):
+        cluster, waits = stage(plans[0].engine, is_wide=is_wide), {}
+        for planned in plans:
+            print(f"to repeat: KVORUM_SEED={planned.seed} KVORUM_ROUNDS=1 and -k many_faults")
+            played = Round(cluster, planned)
+            print(played.play())
+            if played.freed_after_s is not None:
+                waits[planned.seed] = played.freed_after_s
+        if waits:
+            summary.append(f"atomicity: slots were free at most {max(waits.values()):.2f} s after {len(waits)} kills")
+            assert max(waits.values()) <= FREE_WITHIN_S, f"seconds until slots were free, by seed: {waits}"
 
 
 def test_standalone_transactions_survive_a_crash(server, tmp_path):
@@ -83,11 +110,13 @@ def test_split_commands_show_a_mixture(stage):
             load.wait_for_successes(10)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("defect", PLANTED)
 def test_planted_defect_is_found(stage, defect):
-    cluster, faults = stage("hash", defect), PLANTED[defect]
+    cluster, (faults, kinds) = stage("hash", defect), PLANTED[defect]
     with pytest.raises(Violation) as found:
         for number in range(ROUNDS_TO_FIND):
-            Round(cluster, Plan(SEED + number, faults[number % len(faults)], "hash", "lease")).play()
+            played = Round(cluster, Plan(SEED + number, faults[number % len(faults)], "hash", "lease"))
+            workloads = [kind(f"round-{number}-{index}") for index, kind in enumerate(kinds)]
+            played.load = Load(cluster.nodes, workloads, SEED + number)
+            print(played.play())
     print(found.value)

@@ -16,7 +16,7 @@ Operation = Callable[[Session], None]
 THINK_S = 0.01
 # The chance that a client goes to another node after an operation.
 ROAMING = 0.05
-PROGRESS_WITHIN_S = 30.0
+PROGRESS_WITHIN_S = 60.0
 
 
 class Workload(ABC):
@@ -39,6 +39,10 @@ class Workload(ABC):
     @abstractmethod
     def operations(self) -> Sequence[Operation]:
         """Each client performs these in random order, again and again."""
+
+    def has_evidence(self) -> bool:
+        """Whether the clients have seen enough for `check` to mean something."""
+        return True
 
     @abstractmethod
     def check(self, session: Session) -> None:
@@ -121,9 +125,14 @@ class Load:
             raise self.problems[0]
 
     def wait_for_successes(self, count: int, within_s: float = PROGRESS_WITHIN_S) -> None:
-        """Waits until every kind of operation has succeeded so many more times."""
+        """Waits until every kind of operation has succeeded so many more times, and every workload has evidence."""
         before, deadline = dict(self.successes), time.monotonic() + within_s
-        while lacking := [name for name in before if self.successes[name] < before[name] + count]:
+
+        def still_lacking() -> list[str]:
+            operations = [name for name in before if self.successes[name] < before[name] + count]
+            return operations + [workload.prefix for workload in self.workloads if not workload.has_evidence()]
+
+        while lacking := still_lacking():
             self.raise_problem()
             with self.lock:
                 assert time.monotonic() < deadline, f"too few successes of {lacking}: {self.failures.most_common(5)}"
@@ -132,8 +141,8 @@ class Load:
     def finish(self) -> None:
         """After the block: waits for the operations under way, and judges the workloads."""
         for thread in self.threads:
-            thread.join(2 * PATIENCE_S)
+            thread.join(5 * PATIENCE_S)
+            self.raise_problem()
             assert not thread.is_alive(), "a client does not end"
-        self.raise_problem()
         for workload in self.workloads:
             self.insist(workload.check)

@@ -15,8 +15,11 @@ from .session import Failed, Session, classify
 LISTS = 5
 TOKENS = 8
 BLOCK_S = 0.03
-# Below the five seconds after which a wait at another node ends by itself.
-WAKES_WITHIN_S = 4.0
+# A client counts as forgotten when so many later ones were served before it. A slow server delays those too.
+OVERTAKERS = 15
+# Until then a client may still wait at a node that was struck. Below the five seconds after which such a wait ends by itself.
+GRACE_S = 3.5
+ANSWERED_WITHIN_S = 60.0
 FILL = "if redis.call('SETNX', KEYS[1], 1) == 1 then redis.call('RPUSH', KEYS[2], unpack(ARGV)) end"
 
 
@@ -102,7 +105,9 @@ class Jobs(Moves):
         lost = [job for job, outcome in self.pushed.items() if outcome is Outcome.DONE and job not in found]
         if len(lost) > len(self.unknown_pops):
             raise Violation(f"lost jobs: {lost}, with {len(self.unknown_pops)} pops of unknown outcome")
-        assert self.delivered, "no job was delivered"
+
+    def has_evidence(self) -> bool:
+        return bool(self.delivered)
 
 
 class Sleepers(Workload):
@@ -136,9 +141,7 @@ class Sleepers(Workload):
             pushed_at = time.monotonic()
             # The client may look while this has the slot locked again.
             session.multi([["LLEN", key], ["INCR", other]])
-            while not select.select([client.socket], [], [], 0.1)[0]:
-                if self.healed_at and time.monotonic() > max(pushed_at, self.healed_at) + WAKES_WITHIN_S:
-                    raise Violation(f"asleep: {wait} has no reply, and {key} has {session.call('LLEN', key)} elements")
+            self.await_reply(session, client, wait, key, pushed_at)
             reply = client.read()
         except (OSError, Disconnected) as error:
             raise Failed(Outcome.UNKNOWN, error) from error
@@ -148,6 +151,38 @@ class Sleepers(Workload):
             raise Failed(classify(str(reply)), reply)
         if reply != expected:
             raise Violation(f"{wait} answered {reply!r} after a push to {key}")
+
+    def await_reply(self, session: Session, client: Client, wait: Sequence[object], key: str, pushed_at: float) -> None:
+        """Silence alone is no `Violation`. It is one if the element is there, and the node keeps serving later clients."""
+        node = next(node for node in session.nodes if node.port == client.socket.getpeername()[1])
+        overtakers = 0
+        while not select.select([client.socket], [], [], 0.1)[0]:
+            if not self.healed_at:
+                continue
+            waited_s = time.monotonic() - max(pushed_at, self.healed_at)
+            assert waited_s < ANSWERED_WITHIN_S, f"{wait} has no reply after {waited_s:.0f} s"
+            overtakers = overtakers + 1 if self.overtake(Session([node], session.chance), wait, key) else 0
+            if overtakers >= OVERTAKERS and waited_s > GRACE_S and session.call("LLEN", key):
+                if not select.select([client.socket], [], [], 0)[0]:
+                    raise Violation(f"asleep: {key} has an element, and {overtakers} later clients overtook {wait}")
+
+    def overtake(self, session: Session, wait: Sequence[object], key: str) -> bool:
+        """Whether the same wait is served for other keys of the same slots. A plain push ends it."""
+        number, pusher = next(self.numbers), Session(session.nodes, session.chance)
+
+        def twin(word: object) -> object:
+            return f"{{{word}}}:{number}" if str(word).startswith(self.prefix) else word
+
+        try:
+            client = session.connect()
+            client.send(Client.encode([*map(twin, wait)]))
+            pusher.call("RPUSH", twin(key), "element")
+            return not isinstance(client.read(), ReplyError)
+        except (Failed, OSError, Disconnected):
+            return False
+        finally:
+            session.close()
+            pusher.close()
 
     def check(self, session: Session) -> None:
         """Each operation has judged itself."""

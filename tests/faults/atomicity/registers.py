@@ -57,10 +57,12 @@ class PlainRegisters(Workload):
     def mget(self, session: Session) -> None:
         self.look(session, session.chance.choice(self.groups))
 
+    def has_evidence(self) -> bool:
+        return bool(self.seen)
+
     def check(self, session: Session) -> None:
         for keys in self.groups:
             self.look(session, keys)
-        assert self.seen, "no MGET has seen a value"
         if aborted := self.seen & self.refused:
             raise Violation(f"aborted write: the values {sorted(aborted)} were refused, and seen")
 

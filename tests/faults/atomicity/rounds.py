@@ -25,21 +25,17 @@ FAIL_POINTS = (
     "transaction-decided",
     "transaction-committed",
     "transaction-forgotten",
+    "transaction-tried",
+    "driver-locked",
+    "driver-tried",
+    "driver-first-prepared",
+    "driver-all-prepared",
+    "driver-first-committed",
+    "driver-all-committed",
 )
 # These are reached only after a driver was lost.
 SETTLING_POINTS = ("transaction-settling",)
-# The quick form plays the first six.
-FAULTS = (
-    *FAIL_POINTS[:1],
-    "pause",
-    "migrate",
-    "transfer",
-    "restart",
-    "kill",
-    "kill_all",
-    *FAIL_POINTS[1:],
-    *SETTLING_POINTS,
-)
+FAULTS = ("pause", "migrate", "transfer", "restart", "kill", "kill_all", *FAIL_POINTS, *SETTLING_POINTS)
 # Of each kind of operation, once the fault is over.
 SUCCESSES = 3
 REACHED_WITHIN_S = 60.0
@@ -54,10 +50,9 @@ class Plan:
 
 
 def plan(seed: int) -> Plan:
-    """Nine turns through the faults give each of them every engine with every policy."""
-    turn, index = divmod(seed, len(FAULTS))
-    policy = POLICIES[(turn // len(ENGINES) + index + index // len(ENGINES)) % len(POLICIES)]
-    return Plan(seed, FAULTS[index], ENGINES[(turn + index) % len(ENGINES)], policy)
+    """Consecutive seeds go through all faults."""
+    chance = Random(f"plan {seed}")
+    return Plan(seed, FAULTS[seed % len(FAULTS)], chance.choice(ENGINES), chance.choice(POLICIES))
 
 
 def all_workloads(seed: int) -> list[Workload]:

@@ -5,8 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from changing import ChangingCluster
-from harness import Server, Violation, info
+from harness import Server, info
 from kinds import revive
+from network import Network, check_spread, make
 from ownership import Owners
 
 # For every server of these tests.
@@ -23,8 +24,7 @@ def locked_slots(node: Server) -> int:
 def wait_unlocked(nodes: Sequence[Server]) -> None:
     deadline = time.monotonic() + UNLOCKED_WITHIN_S
     while any(counts := [locked_slots(node) for node in nodes]):
-        if time.monotonic() > deadline:
-            raise Violation(f"slots stay locked: the nodes have {counts} after {UNLOCKED_WITHIN_S:.0f} s")
+        assert time.monotonic() < deadline, f"slots stay locked: the nodes have {counts} after {UNLOCKED_WITHIN_S:.0f} s"
         time.sleep(0.02)
 
 
@@ -36,16 +36,24 @@ def check_no_panic(nodes: Sequence[Server]) -> None:
 
 
 class Stage:
-    """A cluster of three nodes that serves many rounds. Its user kills the nodes."""
+    """A cluster that serves many rounds. Its user kills the nodes, and closes `network` if there is one."""
 
-    def __init__(self, directory: Path, engine: str, planted: str | None = None) -> None:
+    def __init__(
+        self, directory: Path, engine: str, planted: str | None = None, nodes: int = 3, bus_delay_ms: float = 0
+    ) -> None:
         self.directory, self.planted = directory, planted
         # Only the rounds move slots.
-        self.cluster = ChangingCluster(directory, 3, SHARDS, 3, {**SETTINGS, "cluster-balance": "off"}, engine)
+        self.cluster = ChangingCluster(directory, nodes, SHARDS, 3, {**SETTINGS, "cluster-balance": "off"}, engine)
         self.nodes: list[Server] = self.cluster.nodes
+        self.network = Network(self.nodes, bus_delay_ms / 1000) if bus_delay_ms else None
 
     def open(self) -> None:
-        self.cluster.start().wait_healthy()
+        if self.network:
+            make(self.cluster, self.network)
+        else:
+            self.cluster.start()
+        self.cluster.wait_healthy()
+        check_spread(self.cluster)
         self.owners = Owners(self.cluster)
         self.plant(self.nodes)
 

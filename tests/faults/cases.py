@@ -1,0 +1,27 @@
+"""What the pytest cases of the fault rounds, the differential test and the programs share."""
+
+import os
+import runpy
+import sys
+import zlib
+from types import SimpleNamespace
+from unittest.mock import patch
+
+from harness import ROOT
+
+SEED = int(os.environ.get("KVORUM_SEED", 0))
+# More nodes than replicas, and a delay on the bus. Such a cluster loses leaders on a busy machine: mark its cases `quiet`.
+WIDE_NODES, WIDE_DELAY_MS = 6, 0.5
+WIDE = ("--nodes", WIDE_NODES, "--bus-delay-ms", WIDE_DELAY_MS)
+
+
+def seed_of(case: str) -> int:
+    """Each case has its own seed, which does not change when other cases are added."""
+    return SEED + zlib.crc32(case.encode()) % 100_000
+
+
+def tables_of(program: str) -> SimpleNamespace:
+    """The top-level names of a test program."""
+    path = ROOT / program
+    with patch.object(sys, "path", [str(path.parent), *sys.path]):
+        return SimpleNamespace(**runpy.run_path(str(path)))

@@ -1,0 +1,58 @@
+"""One round of `tests/faults/run` for each kind of fault, and the tests of clocks and failover.
+
+A round draws its engine and read policy from its seed. KVORUM_SEED is added to every seed.
+"""
+
+import pytest
+from cases import WIDE, seed_of, tables_of
+from programs import run_program
+
+RUN = "tests/faults/run"
+# These replace a leader that keeps running, so they test the lease.
+AGAINST_THE_LEASE = ("isolate", "one_way")
+
+
+def play(case, fault, *options):
+    run_program(RUN, "--faults", fault, "--seed", seed_of(f"{case} {fault}"), "--rounds", 1, "--think-ms", 25, *options)
+
+
+def play_with_lease(fault, *options):
+    play("lease", fault, "--policies", "lease", *options)
+
+
+@pytest.mark.parametrize("fault", tables_of(RUN).KINDS)
+def test_round(fault):
+    play("round", fault)
+
+
+@pytest.mark.parametrize("fault", AGAINST_THE_LEASE)
+def test_round_with_lease(fault):
+    play_with_lease(fault)
+
+
+@pytest.mark.quiet
+@pytest.mark.parametrize("fault", ["kill", "isolate"])
+def test_round_on_six_nodes(fault):
+    play("wide", fault, *WIDE)
+
+
+def test_ordinary_round_finds_reads_without_lease():
+    """With `--planted`, the program succeeds only if the round fails with lost or wrong data."""
+    play_with_lease("isolate", "--planted", "read")
+
+
+def test_ordinary_round_finds_early_acknowledgements():
+    play_with_lease("isolate", "--planted", "acknowledge")
+
+
+@pytest.mark.parametrize("where", ["server", "cluster"])
+def test_clock_jumps(where):
+    run_program("tests/faults/clocks", "--where", where)
+
+
+def test_killed_leader_loses_no_write():
+    run_program("tests/faults/failover", "kill", "--rounds", 3, "--no-limits")
+
+
+def test_paused_leader_serves_no_stale_read():
+    run_program("tests/faults/failover", "pause", "--rounds", 5)
