@@ -55,7 +55,7 @@ class Job(NamedTuple):
             0.0 if item.get_closest_marker("low_priority") else cpu_s / max(wall_s, 1.0),
             bool(item.get_closest_marker("quiet")),
             builds and builds.args[0],
-            (needs.args if needs else ("server",)) + (("rust_tests",) if uses_rust_tests else ()),
+            (needs.args if needs else ("server", "client_libraries")) + (("rust_tests",) if uses_rust_tests else ()),
         )
 
     def rank(self):

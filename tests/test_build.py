@@ -4,9 +4,15 @@ cargo locks its build directory, so the marks put its commands in a row: the ser
 """
 
 import re
+import sys
 
 import pytest
+from harness import ROOT, cache_dir
 from programs import run_program
+
+sys.path.append(str(ROOT / "tests" / "clients"))
+
+import libraries
 
 # At low priority, a command may get little of the CPU for most of a run.
 pytestmark = pytest.mark.timeout(5400)
@@ -18,7 +24,21 @@ def test_server_compiles():
     run_program("make", "build")
 
 
+@pytest.mark.builds("client_libraries")
+@pytest.mark.needs
+def test_client_libraries_install():
+    """Beside the build, so that no test spends its time limit on a download."""
+    clients, programs = cache_dir() / "clients", cache_dir() / "programs"
+    libraries.install_python(clients / "python")
+    libraries.install_python(clients / "glide", libraries.GLIDE_PACKAGES)
+    libraries.install_python(programs / "python", libraries.PYTHON_PROGRAMS)
+    libraries.install_python(programs / "arq", libraries.ARQ_PACKAGES)
+    assert (libraries.install_node(clients / "node") / "ioredis").is_dir()
+    assert (libraries.install_node(programs / "node", libraries.NODE_PROGRAMS) / "bullmq").is_dir()
+
+
 @pytest.mark.builds("rust_tests")
+@pytest.mark.needs("server")
 @pytest.mark.low_priority
 def test_rust_tests_compile(rust_test_binary):
     assert rust_test_binary("golden")

@@ -60,6 +60,7 @@ def test_libraries_in_use_are_logged_once(server):
         assert 0 < log_bytes_after_a_round() - first < 150_000
 
 
+@pytest.mark.quiet  # An election would end the waits.
 def test_thousands_of_clients_of_another_node_wait_without_polling(cluster):
     count, seconds = 4500, 2
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -168,6 +168,7 @@ def peak_growth_bytes(node, clients, requests):
     return node.resident_bytes("VmHWM") - before
 
 
+@pytest.mark.quiet  # The scripts keep every core busy, and an election would end them.
 @pytest.mark.parametrize("holder", HOLDERS)
 def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
     follower = not_the_leader(cluster())
