@@ -44,11 +44,11 @@ class Appends(Workload):
     def operations(self) -> Sequence[Operation]:
         return [self.multi, self.watch, self.declared, self.undeclared, self.read_only, self.push, self.read]
 
-    def draw(self, session: Session, count: int, writes: float = 0.6) -> list[Step]:
+    def draw(self, session: Session, count: int, writes: float = 0.6, ahead: int = 0) -> list[Step]:
         steps: list[Step] = []
         for _ in range(count):
             number = next(self.numbers)
-            key = f"{self.prefix}:{number // STEPS_FOR_A_KEY + session.chance.randrange(KEYS)}"
+            key = f"{self.prefix}:{number // STEPS_FOR_A_KEY + ahead + session.chance.randrange(KEYS)}"
             steps.append(Append(key, number) if session.chance.random() < writes else Read(key))
         return steps
 
@@ -73,7 +73,8 @@ class Appends(Workload):
 
     def watch(self, session: Session) -> None:
         """Reads of watched keys count as steps of the transaction."""
-        reads = self.draw(session, session.chance.randint(1, 2), writes=0)
+        # On a slow machine the keys in use change during nearly every attempt, so some attempts watch later ones.
+        reads = self.draw(session, session.chance.randint(1, 2), writes=0, ahead=session.chance.choice([0, 0, KEYS]))
         writes = self.draw(session, session.chance.randint(1, 2), writes=1)
 
         def send() -> list[Any]:
