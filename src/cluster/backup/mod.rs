@@ -34,7 +34,7 @@ mod progress;
 mod record;
 mod schedule;
 mod start;
-mod state;
+pub(super) mod state;
 mod status;
 mod storage;
 

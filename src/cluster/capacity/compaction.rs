@@ -3,9 +3,10 @@
 //! Left alone, both stay until clients have written as much again.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::resources::Resources;
+use super::state::Schedule;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::Purpose;
 use crate::raft::Group;
@@ -22,19 +23,6 @@ const GAIN_MIN_BYTES: u64 = 256 << 10;
 const PAUSE_FACTOR: u32 = 20;
 /// The log deletes its segments within this time after a purge.
 const PURGE_DELAY: Duration = Duration::from_millis(100);
-
-/// When the next compaction may begin.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Schedule {
-    #[default]
-    Now,
-    Running,
-    After(Instant),
-}
-
-pub(super) fn is_running(node: &ClusterNode) -> bool {
-    *node.capacity.compaction.lock() == Schedule::Running
-}
 
 /// Begins a compaction if that is worth its cost. Answers whether one runs.
 pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes: u64) -> bool {

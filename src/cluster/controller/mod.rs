@@ -23,11 +23,9 @@ pub(super) mod membership;
 pub(super) mod recovery;
 pub(super) mod removed;
 mod replicas;
-mod state;
+pub(super) mod state;
 pub(super) mod step_down;
 pub(super) mod surplus;
-
-pub(super) use state::ControllerState;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -13,11 +13,9 @@ pub mod orders;
 mod progress;
 mod resharding;
 mod scheduler;
-mod state;
+pub(super) mod state;
 pub mod status;
 mod survey;
-
-pub(super) use state::CoordinatorState;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

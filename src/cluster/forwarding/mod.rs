@@ -14,13 +14,12 @@ pub mod remote_probe;
 pub mod remote_wait;
 pub mod reroute;
 mod server;
-mod state;
+pub(super) mod state;
 mod wire;
 
 use std::sync::Arc;
 
 pub use client::{execute, execute_at, reroute};
-pub use state::ForwardingState;
 
 use super::node::ClusterNode;
 

@@ -23,7 +23,7 @@ mod pace;
 mod reservation;
 mod settling;
 mod source;
-mod state;
+pub(super) mod state;
 mod target;
 
 use std::sync::Arc;
@@ -31,7 +31,6 @@ use std::sync::Arc;
 pub(super) use delays::describe_delays;
 pub(super) use durable::sync_majority;
 pub use error::AssignError;
-pub(super) use state::MigrationState;
 
 use self::leader::Leader;
 use crate::cluster::metadata::Transaction;

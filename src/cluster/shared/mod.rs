@@ -8,7 +8,5 @@ pub mod error;
 pub(super) mod keyspaces;
 pub(super) mod levels;
 pub mod settings;
-mod state;
+pub(super) mod state;
 pub mod users;
-
-pub(super) use state::SharedState;

@@ -1,0 +1,43 @@
+//! A node's reservations and its compaction schedule. Neither is persisted.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use super::ledger::Ledger;
+use crate::clock;
+use crate::cluster::plan::Space;
+use crate::shard::Shard;
+
+/// When the next compaction may begin.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Schedule {
+    #[default]
+    Now,
+    Running,
+    After(Instant),
+}
+
+/// A node's capacity state.
+#[derive(Default)]
+pub(in crate::cluster) struct CapacityState {
+    pub(super) ledger: Mutex<Ledger>,
+    pub(super) compaction: Mutex<Schedule>,
+}
+
+impl CapacityState {
+    pub(super) fn is_compacting(&self) -> bool {
+        *self.compaction.lock() == Schedule::Running
+    }
+
+    /// The room that is promised to migrations into `shards`, the node's open replicas.
+    pub(in crate::cluster) fn reserved(&self, shards: &[Arc<Shard>]) -> Space {
+        let mut ledger = self.ledger.lock();
+        ledger.expire(clock::instant(), |source, target| {
+            let target = shards.iter().find(|shard| shard.id() == target);
+            target.is_some_and(|shard| shard.holdings().arrivals().any(|(from, ..)| from == source))
+        });
+        ledger.total()
+    }
+}
