@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::error::ServiceError;
-use crate::cluster::metadata::state::Map;
+use crate::cluster::metadata::records::Map;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
 use crate::types::NodeId;

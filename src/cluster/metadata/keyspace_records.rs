@@ -10,7 +10,7 @@
 
 use std::io;
 
-use super::state::Map;
+use super::records::Map;
 use crate::storage::{EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::Db;
 

@@ -30,7 +30,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use self::state::{ClusterState, Map};
+use self::records::Map;
+use self::state::ClusterState;
 use crate::codec::{Decode, Encode};
 use crate::raft::{Group, GroupError, GroupOptions, ProposeError, SharedLog, SnapshotJob, StateMachine};
 use crate::storage::KeyspaceRules;

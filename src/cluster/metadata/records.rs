@@ -9,6 +9,9 @@ use crate::types::{NodeId, ShardId};
 /// Digits of a node's name that are enough for people.
 const SHORT_NAME: usize = 8;
 
+/// Names and values, as the metadata group has them.
+pub type Map = BTreeMap<String, Vec<u8>>;
+
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NodeRecord {

@@ -37,7 +37,7 @@ use std::sync::{Arc, LazyLock};
 use super::keyspace_records;
 use super::owners::{Claims, Owners};
 use super::records::{
-    Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, RestoreRecord,
+    Endpoint, ImportRecord, Job, JobKind, JobState, Map, MoveRecord, NodeDetails, NodeRecord, Reason, RestoreRecord,
     ShardCount, ShardRecord, Sharding,
 };
 use super::ring::Ring;
@@ -48,8 +48,6 @@ use crate::limits::SHARDS_MAX;
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
 
-/// Names and values, as the metadata group has them.
-pub type Map = BTreeMap<String, Vec<u8>>;
 /// Values to set (`Some`) and names to remove (`None`).
 pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::ask::Reply;
+use super::questions::Reply;
 use crate::bus::BusError;
 use crate::cluster::metadata::MetadataError;
 pub use crate::command::error::OUT_OF_MEMORY;

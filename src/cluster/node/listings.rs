@@ -4,17 +4,12 @@
 //! even while the metadata have no leader.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::{ClusterNode, addresses};
 use crate::clock;
-use crate::cluster::metadata::state::ClusterState;
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
-use crate::settings::Setting;
 use crate::types::NodeId;
 
 /// For so long replies wait for the first listing of a node that runs. A client keeps what it is told.
@@ -82,39 +77,5 @@ impl Listings {
     /// To be called before the first connection is accepted.
     pub fn set_bound(&self, ports: MemberPorts) {
         *self.bound.write() = ports;
-    }
-}
-
-impl ClusterNode {
-    /// Whether this node is to listen on member ports.
-    pub fn wants_member_ports(&self, state: &ClusterState) -> bool {
-        match self.factory.settings.word(Setting::ClusterUseMemberPorts) {
-            "auto" => state.began_with_member_ports,
-            word => word == "yes" && state.level >= Level::REDIS_8,
-        }
-    }
-
-    /// Updates this node's listing. Answers the setting that is missing if clients may not reach a port that is `open`.
-    pub fn list_itself(&self, state: &ClusterState, open: MemberPorts) -> Option<Setting> {
-        let (settings, endpoint) = (&self.factory.settings, addresses::endpoint(self));
-        let record = state.record_at(self.number, &endpoint)?;
-        let is_behind_nat = record.host.parse().is_ok_and(|ip: IpAddr| {
-            UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
-        });
-        let mut missing = None;
-        let mut announced = |is_tls, own: Option<u16>, setting| {
-            let open = open.get(is_tls)?;
-            let is_mapped = is_behind_nat || endpoint.client_port(record.port, is_tls) != own;
-            let port = settings.port(setting).or((!is_mapped).then_some(open));
-            missing = missing.or(port.is_none().then_some(setting));
-            port
-        };
-        let member_ports = MemberPorts {
-            plain: announced(false, Some(endpoint.port), Setting::ClusterAnnounceMemberPort),
-            tls: announced(true, endpoint.tls_port, Setting::ClusterAnnounceMemberTlsPort),
-        };
-        let hostname = settings.string(Setting::ClusterAnnounceHostname).to_string();
-        self.listings.note(self.number, Listing { hostname, member_ports });
-        missing
     }
 }
