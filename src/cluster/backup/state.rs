@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::error::BackupError;
 use super::knowledge::{ExchangeState, StorageState};
-use super::marks::Marks;
+use super::marks::state::Marks;
 use super::options::Options;
 use super::progress::{ImageDone, Pending, Point, Progress};
 use super::record::{self, FullJob, Record};

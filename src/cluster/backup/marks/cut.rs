@@ -9,7 +9,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::agreement::{Backoff, Positions, Spoiled, agree};
+use super::agreement::{Positions, Spoiled, agree};
+use super::state::Cutter;
 use crate::backup::EntryId;
 use crate::cluster::backup::state::Backups;
 use crate::cluster::node::{ClusterNode, services};
@@ -99,19 +100,6 @@ async fn ask(
 pub(super) enum Cause {
     Periodic,
     Requested,
-}
-
-/// What one cut leaves for the next.
-#[derive(Default)]
-pub(super) struct Cutter {
-    pub(super) backoff: Backoff,
-    /// The answers of the last round.
-    seen: Positions,
-    next_requested_hold: Option<Instant>,
-    /// The caller waits for this one, so that the cutter is free meanwhile.
-    pub(super) next_periodic_hold: Option<Instant>,
-    /// How long the last hold took, as the coordinator saw it.
-    pub(super) pause: Duration,
 }
 
 impl Cutter {

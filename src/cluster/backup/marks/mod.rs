@@ -11,6 +11,7 @@
 //! | file | job |
 //! |---|---|
 //! | `agreement` | compares the answers; the back-off |
+//! | `state` | what a process keeps between marks |
 //! | `cut` | the rounds, on both sides |
 //! | `taking` | periodic and named marks |
 //! | `flushes` | marks before FLUSHALL, FLUSHDB and SWAPDB |
@@ -22,12 +23,12 @@ mod flushes;
 #[cfg(test)]
 mod model;
 mod outbox;
+pub(super) mod state;
 mod taking;
 mod upload;
 
 use std::sync::Arc;
 
-pub(super) use taking::Marks;
 pub(super) use taking::take;
 
 use super::state::Backups;

@@ -1,19 +1,17 @@
 //! Takes marks on the coordinator, one at a time.
 
 use std::io;
-use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::agreement::Spoiled;
-use super::cut::{Cause, Cutter};
-use super::outbox::{Outbox, Taken};
-use super::upload::{Uploader, upload};
+use super::cut::Cause;
+use super::outbox::Taken;
+use super::state::Describe;
+use super::upload::upload;
 use crate::backup::{ArchiveError, Label, Mark};
 use crate::clock;
 use crate::cluster::backup::state::Backups;
@@ -23,9 +21,6 @@ use crate::types::UnixMs;
 /// How long a named mark, or that of a full backup, is tried.
 const WANTED_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(20);
-
-/// Encodes the [`Meta`](crate::backup::Meta) in force. It returns the same allocation until something changes.
-type Describe = Box<dyn Fn() -> io::Result<Arc<Vec<u8>>> + Send + Sync>;
 
 /// Why a mark was not taken, or not uploaded.
 #[derive(Debug, thiserror::Error)]
@@ -48,24 +43,6 @@ pub(in crate::cluster::backup) enum MarkError {
     /// The storage has failed.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-}
-
-#[derive(Default)]
-struct Taker {
-    cutter: Cutter,
-    /// The last mark, and when its first round began.
-    last: Option<(Instant, Taken)>,
-}
-
-/// This process's part in marks.
-#[derive(Default)]
-pub(in crate::cluster::backup) struct Marks {
-    taker: tokio::sync::Mutex<Taker>,
-    describe: OnceLock<Describe>,
-    pause_us: AtomicU64,
-    pub(super) outbox: Mutex<Outbox>,
-    pub(super) labelled: Notify,
-    pub(super) uploader: tokio::sync::Mutex<Uploader>,
 }
 
 impl Backups {

@@ -6,24 +6,14 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::outbox::Taken;
-use crate::backup::{ArchiveError, ChainId, Mark, MetaId};
+use super::state::{Stored, Uploader};
+use crate::backup::{ArchiveError, ChainId, Mark};
 use crate::cluster::backup::state::Backups;
 
 /// Labelled marks that follow each other within this time share an object.
 const SPACING: Duration = Duration::from_millis(50);
 /// The pause after a failed upload of labelled marks.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// The last `meta` object that this process has uploaded.
-#[derive(Default)]
-pub(super) struct Uploader(Option<Stored>);
-
-struct Stored {
-    /// The chain, and the term of the metadata. Another coordinator may have deleted the object.
-    place: (ChainId, u64),
-    content: Arc<Vec<u8>>,
-    id: MetaId,
-}
 
 impl Uploader {
     async fn complete(&mut self, backups: &Backups, taken: &Taken) -> Result<Mark, ArchiveError> {
