@@ -91,7 +91,7 @@ impl ClusterNode {
         if ends_alone(&state) {
             // The voters may have changed although the metadata do not know yet.
             let voters = self.voters(shard, &state.holders(shard)).await;
-            return (!voters.is_empty() || self.accepts_losses()).then(|| voters == [self.number].into());
+            return (!voters.is_empty() || self.controller.accepts_losses()).then(|| voters == [self.number].into());
         }
         if !is_alone(&state) {
             return Some(false);
@@ -105,7 +105,7 @@ impl ClusterNode {
             Ok(ask::Reply::Promise { promise, voters }) => {
                 (promise.term == 0 || is_open).then(|| !voters.contains(&to.0))
             }
-            _ => (self.accepts_losses() && !self.is_connected(to)).then_some(true),
+            _ => (self.controller.accepts_losses() && !self.is_connected(to)).then_some(true),
         }
     }
 
@@ -121,11 +121,6 @@ impl ClusterNode {
             later_term,
         };
         self.log.group_when_free(shard).await?.accept_loss(Some(voter)).await
-    }
-
-    /// Whether an operator has accepted losses a short while ago.
-    pub(in crate::cluster) fn accepts_losses(&self) -> bool {
-        self.controller.losses_accepted_until.lock().is_some_and(|until| clock::instant() < until)
     }
 
     pub(in crate::cluster) async fn ask_all(
@@ -156,7 +151,7 @@ impl ClusterNode {
         }
         let voters = self.voters(group, replicas).await;
         let source = match self.wait_for_others(group, replicas, &voters).await {
-            Err(Lack::Leader) if self.accepts_losses() => {
+            Err(Lack::Leader) if self.controller.accepts_losses() => {
                 self.any_of_all_sound(group, &voters).await.ok_or(Lack::Leader)
             }
             Err(Lack::Leader) => self.other_of_two(group, &voters).await.ok_or(Lack::Leader),
@@ -301,7 +296,10 @@ impl ClusterNode {
                 term = greatest.term,
                 "recovered this node's lost votes from the other voters"
             );
-        } else if self.accepts_losses() && !told.is_empty() && !silent.iter().any(|node| self.is_connected(*node)) {
+        } else if self.controller.accepts_losses()
+            && !told.is_empty()
+            && !silent.iter().any(|node| self.is_connected(*node))
+        {
             tracing::warn!(group = group.0, "TAKEOVER: continuing without the lost votes");
             // Should those come back who know them, nobody follows what they began. The vote is its own: no other node knows of
             // that term.
@@ -372,7 +370,7 @@ pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
         };
         let trouble = match attempt.await {
             Ok(()) => {
-                if let Some(metadata) = node.metadata().filter(|_| node.accepts_losses()) {
+                if let Some(metadata) = node.metadata().filter(|_| node.controller.accepts_losses()) {
                     metadata.group().trust_log();
                 }
                 return node.controller.troubles.lock().clear();

@@ -227,7 +227,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
                 // The replicas are equal all the same: entries say how many databases there are.
                 tracing::error!(%error, "some data is inaccessible to this node's clients");
             }
-            if node.accepts_losses() {
+            if node.controller.accepts_losses() {
                 shard.trust_log();
             }
             node.shards.insert(id, shard);
@@ -244,7 +244,10 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
         );
     }
     // The damage may have been found after an operator had accepted it.
-    if node.accepts_losses() && node.log.damaged().contains(&id) && node.has_only_copy(id).await == Some(true) {
+    if node.controller.accepts_losses()
+        && node.log.damaged().contains(&id)
+        && node.has_only_copy(id).await == Some(true)
+    {
         match node.accept_damage(id).await {
             Ok(()) => node.closed.hurry(),
             Err(error) => tracing::error!(shard = id.0, %error, "cannot repair a shard's damaged log"),

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::clock;
 use crate::cluster::metadata::records::MoveRecord;
 use crate::types::{NodeId, ShardId};
 
@@ -28,6 +29,11 @@ pub(in crate::cluster) struct ControllerState {
 }
 
 impl ControllerState {
+    /// Whether an operator has recently accepted losses.
+    pub(in crate::cluster) fn accepts_losses(&self) -> bool {
+        self.losses_accepted_until.lock().is_some_and(|until| clock::instant() < until)
+    }
+
     /// The moves that this node has completed as a leader, and that the metadata still lists.
     pub(in crate::cluster) fn finished_moves(&self) -> Finished {
         self.finished.lock().clone()

@@ -28,21 +28,6 @@ const LEADERLESS: Duration = Duration::from_secs(3);
 /// Ranges of shards that a line names.
 const RANGES_MAX: usize = 8;
 
-impl ClusterNode {
-    /// Notes who leads each shard, by its term, and whether that node uses too much memory. Of a shard that nobody speaks
-    /// of, no leader is known to.
-    fn note_leaders(&self, led: &BTreeMap<ShardId, (u64, NodeId, bool)>) {
-        for (shard, heard) in &self.peers.leaders() {
-            let leader = led.get(shard);
-            heard.note_memory(leader.is_some_and(|&(.., is_over)| is_over));
-            if let Some(&(_, leader, _)) = leader {
-                heard.note(leader);
-            }
-            heard.note_term(leader.map_or(0, |&(term, ..)| term));
-        }
-    }
-}
-
 /// Answers those who ask for a sign of life with whether this node uses more memory than it may, u8, and the shards that it leads: for
 /// each its number, u32, and the term, u64, little endian. Older builds say nothing.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
@@ -112,7 +97,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
                 None => {}
             }
         }
-        node.note_leaders(&led);
+        node.peers.note_leaders(&led);
         let seen: Vec<_> = node.shards.by_id().iter().map(|(id, shard)| (*id, *shard.leadership().borrow())).collect();
         let seen = seen.into_iter().filter(|(_, now)| now.role != Role::Stopped).map(|(id, now)| (id, now.leader));
         leaders.0.retain(|id, _| !state.is_retired(*id));

@@ -70,6 +70,19 @@ impl Peers {
         self.leaders.lock().clone()
     }
 
+    /// Notes who leads each shard, by its term, and whether that node uses too much memory. Of a shard that nobody speaks
+    /// of, no leader is known to.
+    pub(in crate::cluster) fn note_leaders(&self, led: &BTreeMap<ShardId, (u64, NodeId, bool)>) {
+        for (shard, heard) in &self.leaders() {
+            let leader = led.get(shard);
+            heard.note_memory(leader.is_some_and(|&(.., is_over)| is_over));
+            if let Some(&(_, leader, _)) = leader {
+                heard.note(leader);
+            }
+            heard.note_term(leader.map_or(0, |&(term, ..)| term));
+        }
+    }
+
     /// Forgets the leaders of shards that are gone.
     pub(in crate::cluster) fn forget_leaders(&self, is_gone: impl Fn(ShardId) -> bool) {
         self.leaders.lock().retain(|shard, _| !is_gone(*shard));

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::cluster::metadata::METADATA_GROUP;
 use crate::command::Shared;
 use crate::command::events::EventFilter;
 use crate::limits::DATABASES_MAX;
@@ -96,6 +97,11 @@ impl ShardFactory {
     /// The directory of a shard.
     pub fn dir_of(&self, id: ShardId) -> PathBuf {
         self.dir.join(format!("shard-{}", id.0))
+    }
+
+    /// The directory of a shard or of the metadata.
+    pub(in crate::cluster) fn dir_of_group(&self, group: ShardId) -> PathBuf {
+        if group == METADATA_GROUP { self.dir.join("metadata") } else { self.dir_of(group) }
     }
 
     /// The shards that have a directory, be it half deleted.

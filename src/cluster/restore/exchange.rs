@@ -140,7 +140,7 @@ fn own_claim(node: &ClusterNode, peer: NodeId) -> Claim {
 }
 
 fn own_replica(node: &ClusterNode, group: ShardId) -> PeerReplica {
-    let is_marked = restored::is_marked(&node.dir_of_group(group)).unwrap_or(true);
+    let is_marked = restored::is_marked(&node.factory.dir_of_group(group)).unwrap_or(true);
     PeerReplica {
         log_end: restored::log_end(&node.log, group),
         is_untrusted: is_marked || node.log.view(group).is_untrusted() || !rebuild::is_known(&node.log, group),
@@ -183,7 +183,7 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
         return Ok(Reply::Replaced);
     }
     // The addresses in a restored directory may be incomplete or outdated.
-    let is_recovering = || restored::is_marked(&node.dir_of_group(METADATA_GROUP)).unwrap_or(false);
+    let is_recovering = || restored::is_marked(&node.factory.dir_of_group(METADATA_GROUP)).unwrap_or(false);
     if node.metadata().is_none()
         && (node.bus.address(peer).is_none() || (is_recovering() && !node.bus.dialled().contains_key(&peer)))
     {

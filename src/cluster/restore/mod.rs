@@ -32,7 +32,6 @@ mod recover;
 mod tasks;
 pub(super) mod verifier;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,7 +109,7 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
         // A full disk must not prevent the start. The task that saves retries, and logs the error.
         drop(tasks::save(node, false).await);
     }
-    Ok(restored::is_marked(&node.dir_of_group(METADATA_GROUP))?)
+    Ok(restored::is_marked(&node.factory.dir_of_group(METADATA_GROUP))?)
 }
 
 fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) -> anyhow::Result<()> {
@@ -118,7 +117,7 @@ fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) ->
         tracing::warn!("the data directory is a restored copy ({evidence}): its replicas wait for the other nodes");
     }
     let was_alone = node.peers.saved().len() == 1;
-    for dir in groups.iter().map(|group| node.dir_of_group(*group)) {
+    for dir in groups.iter().map(|group| node.factory.dir_of_group(*group)) {
         let noted = if was_alone { restored::note_was_alone(&dir) } else { Ok(()) };
         noted
             .and_then(|()| restored::mark(&dir))
@@ -140,10 +139,5 @@ impl ClusterNode {
     /// Why this process must not go on as this node, if that is so.
     pub fn must_stop(&self) -> Option<Stop> {
         self.verifier.stop_reason()
-    }
-
-    /// The directory of a shard or of the metadata.
-    pub(super) fn dir_of_group(&self, group: ShardId) -> PathBuf {
-        if group == METADATA_GROUP { self.factory.dir.join("metadata") } else { self.factory.dir_of(group) }
     }
 }

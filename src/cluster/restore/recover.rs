@@ -90,7 +90,7 @@ fn suffice(trusted: usize, voters: usize) -> bool {
 
 /// Makes this node's replica of a group ready to be opened, if it is marked as restored.
 pub(in crate::cluster) async fn recover_if_restored(node: &ClusterNode, group: ShardId) -> Result<(), RecoverError> {
-    if !restored::is_marked(&node.dir_of_group(group)).map_err(RecoverError::Unreadable)? {
+    if !restored::is_marked(&node.factory.dir_of_group(group)).map_err(RecoverError::Unreadable)? {
         return Ok(());
     }
     if group == METADATA_GROUP {
@@ -106,9 +106,9 @@ pub(in crate::cluster) async fn recover_if_restored(node: &ClusterNode, group: S
 
 /// `holders` are the nodes that have a replica now. `is_founded` is false for a group that may never have had a leader.
 async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_founded: bool) -> Result<(), RecoverError> {
-    let dir = node.dir_of_group(group);
+    let dir = node.factory.dir_of_group(group);
     if holders.iter().all(|holder| *holder == node.number) {
-        if group == METADATA_GROUP && !node.accepts_losses() {
+        if group == METADATA_GROUP && !node.controller.accepts_losses() {
             return Err(RecoverError::NoPeers);
         }
         tracing::warn!(group = group.0, "the only replica was restored from a copy: later writes are lost");
@@ -121,7 +121,7 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
     let others = answers.voters.iter().copied().filter(|voter| *voter != node.number);
     let (present, absent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|voter| answers.replicas.contains_key(voter));
     let trusted = present.iter().filter(|voter| !answers.replicas[*voter].is_untrusted).count();
-    let is_overruled = node.accepts_losses() && !absent.iter().any(|voter| node.is_connected(*voter));
+    let is_overruled = node.controller.accepts_losses() && !absent.iter().any(|voter| node.is_connected(*voter));
     // A majority of the others includes a voter of every leader that this replica has helped to elect.
     if is_founded && suffice(trusted, answers.voters.len()) {
         restored::raise_vote(&node.log, group, answers.greatest_vote).await?;

@@ -93,7 +93,7 @@ async fn restart_if_metadata_diverged(node: &ClusterNode) {
     let Some(status) = node.metadata().map(|metadata| metadata.group().status()) else { return };
     let was_restored = status.untrusted && !node.verifier.is_trusted();
     if status.contradicted && is_enabled(node) && (was_restored || !status.voters.contains(&node.number)) {
-        let dir = node.dir_of_group(METADATA_GROUP);
+        let dir = node.factory.dir_of_group(METADATA_GROUP);
         if let Ok(Ok(())) = tokio::task::spawn_blocking(move || restored::mark(&dir)).await {
             exchange::stop(node, Stop::RolledBack);
         }
