@@ -1,7 +1,8 @@
 //! Finds files that import each other in a circle.
 //!
 //! A path counts as an import of the file that defines its item, also where a `mod.rs` hands the name on. Imports between
-//! a module and its children do not count: a type's methods may be spread over them. Calls of methods are not seen.
+//! a module and its children do not count: a type's methods may be spread over them. In `cluster` they count, because
+//! `ClusterNode` would otherwise tie all folders together unnoticed. Calls of methods are not seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,6 +11,8 @@ use super::{code_only, files, open_groups};
 
 /// Most files of a circle.
 const CIRCLE_FILES_MAX: usize = 5;
+/// The same in `cluster`.
+const CLUSTER_CIRCLE_FILES_MAX: usize = 2;
 /// Most `use` declarations that a name is followed through.
 const REEXPORTS_MAX: usize = 8;
 
@@ -51,6 +54,11 @@ fn parent(module: &str) -> &str {
     module.rsplit_once("::").map_or("", |(parent, _)| parent)
 }
 
+/// Whether the stricter rules apply. They leave out the model of backup marks, which only tests compile.
+fn is_in_cluster(module: &str) -> bool {
+    module.starts_with("crate::cluster::") && !module.starts_with("crate::cluster::backup::marks::model")
+}
+
 /// The module that defines the item of a path. A path into another crate ends in the module that has it.
 fn resolve(modules: &BTreeMap<String, Module>, from: &str, path: &str, depth: usize) -> String {
     let mut here = from.to_owned();
@@ -75,7 +83,8 @@ fn circles(modules: &BTreeMap<String, Module>) -> BTreeSet<Vec<String>> {
     let mut imports: BTreeMap<&String, BTreeSet<String>> = BTreeMap::new();
     for (from, module) in modules {
         let targets = module.paths.iter().map(|path| resolve(modules, from, path, 0));
-        let counts = |to: &String| modules.contains_key(to) && to != from && parent(to) != from && parent(from) != to;
+        let is_exempt = |to: &String| !is_in_cluster(from) && (parent(to) == from || parent(from) == to);
+        let counts = |to: &String| modules.contains_key(to) && to != from && !is_exempt(to);
         imports.insert(from, targets.filter(counts).collect());
     }
     let mut reached: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
@@ -102,7 +111,9 @@ fn circles_have_a_handful_of_files_at_most() {
         }
     }
     let mut large = circles(&modules);
-    large.retain(|circle| circle.len() > CIRCLE_FILES_MAX);
+    large.retain(|circle| {
+        circle.len() > if is_in_cluster(&circle[0]) { CLUSTER_CIRCLE_FILES_MAX } else { CIRCLE_FILES_MAX }
+    });
     assert!(large.is_empty(), "move the items that these share to a file that imports none of them: {large:#?}");
 }
 
@@ -116,4 +127,11 @@ fn circles_are_found_through_reexports_but_not_through_parents() {
     ];
     let modules = sources.iter().map(|&(name, source)| (name.to_owned(), Module::parse(source))).collect();
     assert_eq!(Vec::from_iter(circles(&modules)), [["crate::a::b", "crate::d"]]);
+}
+
+#[test]
+fn circles_in_cluster_are_found_through_parents() {
+    let sources = [("crate::cluster::a", "use self::b::B;\npub struct A;"), ("crate::cluster::a::b", "use super::A;")];
+    let modules = sources.iter().map(|&(name, source)| (name.to_owned(), Module::parse(source))).collect();
+    assert_eq!(Vec::from_iter(circles(&modules)), [["crate::cluster::a", "crate::cluster::a::b"]]);
 }
