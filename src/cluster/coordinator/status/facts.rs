@@ -53,6 +53,8 @@ pub(super) struct Facts {
     pub(super) unowned: Option<Unowned>,
     /// By node, another node that answers at its address.
     pub(super) found_instead: BTreeMap<NodeId, NodeId>,
+    /// Whether a node may take the place of a silent one without an operator.
+    pub(super) replaces_wiped_nodes: bool,
 }
 
 impl Facts {
@@ -94,6 +96,7 @@ impl Facts {
             asked: node.number,
             unowned,
             found_instead: state.nodes.keys().filter_map(found_instead).collect(),
+            replaces_wiped_nodes: node.replaces_wiped_nodes(),
             survey,
             state,
         })

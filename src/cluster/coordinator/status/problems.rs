@@ -7,6 +7,7 @@ use super::network::{BrokenLinks, describe_identities};
 use super::sample::leaders_of;
 use crate::cluster::coordinator::progress::describe_shortfalls;
 use crate::cluster::metadata::METADATA_GROUP;
+use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::{Report, StuckLocks, WriteRefusal};
 use crate::cluster::plan::plan_voters;
 use crate::level::Level;
@@ -144,8 +145,8 @@ fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
     let (state, label) = (&facts.state, facts.state.label(node));
     match facts.found_instead.get(&node) {
         Some(other) if state.removed.contains(other) => Some(format!(
-            "node {label} does not answer: the process at its address is an earlier node that was removed or replaced; \
-             stop that process, empty its directory and start it again"
+            "node {label} does not answer: the process at its address is an earlier node that was removed or replaced; {}",
+            earlier_node_remedy(state, node, facts.replaces_wiped_nodes)
         )),
         Some(other) if !state.nodes.contains_key(other) && !state.is_leaving(node) => Some(format!(
             "node {label} does not answer: the process at its address has another or an empty data directory; \
@@ -159,6 +160,16 @@ fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
                 .then(|| format!("node {label} is considered failed while it is unreachable; {}", remedy(facts, node)))
         }
         _ => Some(format!("node {label} does not answer; {}", remedy(facts, node))),
+    }
+}
+
+/// The next step when a removed node runs at the address of `member`. It rejoins by itself under the conditions of
+/// `restore::exchange::has_displaced_successor`.
+fn earlier_node_remedy(state: &ClusterState, member: NodeId, replaces_wiped_nodes: bool) -> &'static str {
+    if replaces_wiped_nodes && state.level >= Level::INTEGRITY && !state.is_paused && !state.is_leaving(member) {
+        "it will delete its outdated replicas and rejoin as a new node; if it does not, see its log"
+    } else {
+        "stop that process, empty its directory and start it again"
     }
 }
 
@@ -271,5 +282,26 @@ fn names(groups: &[ShardId]) -> String {
     match groups.len().saturating_sub(GROUPS_NAMED_MAX) {
         0 => named.join(", "),
         more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::records::JobKind;
+
+    #[test]
+    fn a_directory_is_to_be_emptied_only_if_its_node_cannot_rejoin_by_itself() {
+        let (member, state) = (NodeId(7), ClusterState { level: Level::INTEGRITY, ..ClusterState::default() });
+        let remedy = earlier_node_remedy(&state, member, true);
+        assert!(remedy.contains("rejoin as a new node") && !remedy.contains("empty"), "{remedy}");
+
+        let paused = ClusterState { is_paused: true, ..state.clone() };
+        let older = ClusterState { level: Level::SLOTS, ..state.clone() };
+        let mut leaving = state.clone();
+        leaving.begin_job(JobKind::RemoveNode, Some(member));
+        for (state, replaces_wiped_nodes) in [(state, false), (paused, true), (older, true), (leaving, true)] {
+            assert!(earlier_node_remedy(&state, member, replaces_wiped_nodes).contains("empty its directory"));
+        }
     }
 }
