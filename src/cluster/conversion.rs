@@ -1,10 +1,10 @@
-//! A standalone server becomes a cluster of one node, while it serves. `docs/internals/conversion.md` tells the whole.
+//! Converts a running standalone server into a one-node cluster. See `docs/internals/conversion.md`.
 //!
-//! No data is copied and no group is opened anew. The server keeps its node number, its logs and its snapshots.
+//! No data is copied and no group is reopened. The server keeps its node number, its logs and its snapshots.
 //!
 //! | step | after a crash the server is |
 //! |---|---|
-//! | the metadata get the cluster's layout, and are synced | standalone: it reads none of these values |
+//! | the metadata gets the cluster's layout, and is synced | standalone: it reads none of these values |
 //! | `node-id` gets the node's number | standalone |
 //! | `cluster-id` is written | the only node of a complete cluster |
 //! | the groups get the bus | the same |
@@ -43,11 +43,11 @@ pub struct Standalone<'a> {
 }
 
 impl ClusterNode {
-    /// Makes the server's directory that of the only node of a new cluster, and answers the node. The shards go on as they
-    /// were until [`ClusterNode::adopt_shards`]. `record` says where others reach the node.
+    /// Converts the server's directory to that of a one-node cluster, and returns the node. The shards run unchanged until
+    /// [`ClusterNode::adopt_shards`]. `record` has the node's addresses.
     ///
     /// # Errors
-    /// The server goes on as a standalone one.
+    /// The server remains standalone.
     pub async fn convert(
         options: ClusterNodeOptions,
         server: Standalone<'_>,
@@ -92,7 +92,7 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// The metadata of the new cluster. They replace all that an interrupted attempt has left.
+    /// The metadata of the new cluster. It replaces whatever an interrupted attempt has left.
     fn first_values(
         &self,
         server: &Standalone<'_>,
@@ -126,7 +126,7 @@ impl ClusterNode {
     }
 
     /// Gives the metadata the shared settings that clients have changed during the conversion. To be called once CONFIG SET
-    /// knows this node, and before the node obeys the metadata.
+    /// knows this node, and before the node applies the metadata.
     ///
     /// # Errors
     /// When the metadata cannot be written.

@@ -50,7 +50,7 @@ pub enum Replica {
 pub struct Participants<'a> {
     /// `None` on a standalone server.
     pub node: Option<&'a ClusterNode>,
-    /// A recent table of routes.
+    /// A recent routing table.
     pub router: &'a Router,
 }
 

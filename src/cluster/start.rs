@@ -86,7 +86,7 @@ impl ClusterNode {
         Ok(Arc::new(Self::new(name, number, port, bus, factory)))
     }
 
-    /// Begins to answer other nodes, and to do what the metadata say; `server` hears of that.
+    /// Starts serving other nodes and following the metadata. `server` is notified of changes.
     pub fn serve(self: &Arc<Self>, server: Weak<dyn Subscriber>) {
         crate::cluster::restore::serve(self);
         join::serve(self);

@@ -34,7 +34,7 @@ pub enum OptionsError {
     /// There is no log to archive.
     #[error("backup-url requires 'appendonly yes'")]
     NotDurable,
-    /// A time of day without a schedule.
+    /// A start time is set, but no schedule.
     #[error("backup-full-at requires a backup-full-interval above 0")]
     NoSchedule,
     /// A value and a file for one key.

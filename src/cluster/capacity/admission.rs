@@ -13,7 +13,7 @@ use crate::cluster::plan::{Purpose, Space};
 use crate::codec::{Decode, Encode};
 use crate::types::ShardId;
 
-/// Memory of the parts that are on their way, and of the target's cached log entries.
+/// Memory for the parts in flight and for the target's cached log entries.
 const PARTS_MEMORY_BYTES: u64 = 1 << 20;
 /// A full cache counts this fraction of its memory as spare. Each migration reuses what was evicted for the one before.
 const CACHE_STEP_DIVISOR: u64 = 32;

@@ -17,14 +17,14 @@ use crate::{clock, disk};
 
 /// A compaction has to promise this fraction of the spare disk.
 const GAIN_DIVISOR: u64 = 4;
-/// And so much at least.
+/// The minimum gain of a compaction.
 const GAIN_MIN_BYTES: u64 = 256 << 10;
 /// After a compaction that has freed little, the next waits this many times as long as it took.
 const PAUSE_FACTOR: u32 = 20;
 /// The log deletes its segments within this time after a purge.
 const PURGE_DELAY: Duration = Duration::from_millis(100);
 
-/// Begins a compaction if that is worth its cost. Answers whether one runs.
+/// Starts a compaction if it is worth its cost. Returns whether one is running.
 pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes: u64) -> bool {
     let mut schedule = node.capacity.compaction.lock();
     match *schedule {

@@ -1,7 +1,7 @@
 //! Gives the raft groups of new shards their first members.
 //!
-//! A new shard's group is founded once, by the node with its first replica. The metadata remember that, so that a replica which has
-//! lost everything does not found the group a second time.
+//! A new shard's group is founded once, by the node with its first replica. The metadata remembers that, so that a replica which
+//! has lost everything does not found the group a second time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Ve
     troubles
 }
 
-/// Has the metadata remember that shards were founded which this node leads.
+/// Records in the metadata that the shards which this node leads were founded.
 pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
     let leads = |id: &ShardId| node.shard(*id).is_some_and(|shard| shard.leads());
     let new: BTreeSet<ShardId> =

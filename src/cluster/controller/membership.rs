@@ -1,4 +1,4 @@
-//! Gives the raft groups that this node leads the members that the metadata name.
+//! Gives the raft groups that this node leads the members that the metadata names.
 //!
 //! Before each step the leader confirms with a majority that it leads, and then reads the current metadata. So it never
 //! acts on a wish older than one that an earlier leader has acted on. It remembers nothing between two steps.
@@ -167,7 +167,7 @@ async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> 
 /// A leader's word on a node's place in its shard. A majority has confirmed the leader after the question was asked.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(super) struct Membership {
-    /// The node is a member, or the metadata want it to be one.
+    /// The node is a member, or the metadata wants it to be one.
     pub(super) is_needed: bool,
     /// Its vote may count.
     pub(super) may_vote: bool,

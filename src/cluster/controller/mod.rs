@@ -1,9 +1,8 @@
-//! Makes this node what the metadata say it is.
+//! Reconciles this node with the metadata.
 //!
-//! Whenever the metadata change, and twice a second besides, it looks at them and does what is missing. That is several
-//! tasks, none of which keeps another from its own:
+//! On every change of the metadata, and twice a second, the controller runs these independent steps:
 //!
-//! | task | what it sees to |
+//! | step | what it ensures |
 //! |---|---|
 //! | `levels` | the feature level in force is that of the metadata, which is raised when all nodes know a higher one |
 //! | addresses | the bus knows where the nodes are, and this node will know it without metadata |
@@ -14,7 +13,7 @@
 //! | routes | requests find their shard, whether or not this node has a replica of it |
 //! | `migration` | the shards that this node leads own the slots that the ring wants with them |
 //! | `leaders` | shards are led from where the layout has them |
-//! | `settings` | this node obeys the cluster's settings |
+//! | `settings` | this node applies the cluster's settings |
 
 mod error;
 mod founding;
@@ -43,7 +42,7 @@ use crate::types::{SLOT_COUNT, ShardId, Slot};
 /// How often the controller looks even if nothing has changed.
 const ROUND: Duration = Duration::from_millis(500);
 
-/// What the table of routes was made from: the epoch, and the replicas that are open.
+/// What the routing table was made from: the epoch, and the replicas that are open.
 type Routed = (u64, Vec<ShardId>);
 
 /// Follows the metadata until the server ends.
@@ -90,7 +89,7 @@ pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>)
     }
 }
 
-/// Notes what is wrong, and tells the log of what was not wrong before.
+/// Records the current problems, and logs the new ones.
 fn note(node: &ClusterNode, troubles: Vec<String>) {
     let mut known = node.controller.troubles.lock();
     for trouble in troubles.iter().filter(|trouble| !known.contains(trouble)) {
@@ -99,7 +98,7 @@ fn note(node: &ClusterNode, troubles: Vec<String>) {
     *known = troubles;
 }
 
-/// Does what is missing, and answers what could not be done.
+/// Does what is missing, and returns what could not be done.
 async fn round(
     server: &dyn Subscriber,
     node: &Arc<ClusterNode>,
@@ -137,7 +136,7 @@ async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), Node
     Ok(())
 }
 
-/// Tells all tables of routes, also those that connections still have, which replicas here are coming or going.
+/// Tells all routing tables, also those that connections still have, which replicas here are coming or going.
 fn note_transit(node: &ClusterNode, state: &ClusterState) {
     node.peers.forget_leaders(|id| state.is_retired(id));
     for id in state.shards.keys() {
@@ -146,7 +145,7 @@ fn note_transit(node: &ClusterNode, state: &ClusterState) {
     }
 }
 
-/// Puts a new table of routes in force when the metadata or the replicas of this node have changed.
+/// Puts a new routing table in force when the metadata or the replicas of this node have changed.
 fn set_routes(server: &dyn Subscriber, node: &ClusterNode, state: &ClusterState, routed: &mut Routed) {
     let now: Routed = (state.epoch, node.shards.all().iter().map(|shard| shard.id()).collect());
     if now != *routed
@@ -157,7 +156,7 @@ fn set_routes(server: &dyn Subscriber, node: &ClusterNode, state: &ClusterState,
     }
 }
 
-/// The table of routes; `None` while the metadata do not give every slot a shard.
+/// The routing table; `None` while the metadata does not give every slot a shard.
 fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router> {
     let owners: Option<Vec<ShardId>> = (0..SLOT_COUNT).map(|slot| state.owners.of(Slot(slot))).collect();
     let owners = owners?;

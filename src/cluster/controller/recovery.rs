@@ -1,11 +1,11 @@
-//! A replica that cannot be opened because of its own files costs a copy from the leader, and nobody's night.
+//! Repairs a replica whose files are unusable by copying it from the leader, without an operator.
 //!
-//! `raft::rebuild` has the reasoning. Here is what needs the other nodes: to find out whether one of them leads the
-//! group and have everything, so that what this node has may be given up, and to hear what it has promised when it has forgotten that.
-//! If a node that would have to tell that never comes back, an operator accepts the loss ([`ClusterNode::accept_losses`]).
+//! `raft::rebuild` explains why this is safe. This file has the steps that need other nodes: checking that they have a leader and
+//! all data before the local copy is discarded, and recovering the votes that this node has lost. If a node that is needed for this
+//! never returns, an operator accepts the loss ([`ClusterNode::accept_losses`]).
 //!
-//! A node whose directory was deleted but its identity finds the others by the addresses beside its cluster's number
-//! (`datadir`), and gets its metadata and shards as any replica does that has lost everything.
+//! A node that has lost everything but its identity finds its peers by the addresses stored with the cluster ID
+//! (`datadir`), and rebuilds its metadata and shards in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -37,13 +37,12 @@ const CATCH_UP_LOOK: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(1);
 /// For how long it counts that an operator has accepted losses.
 const LOSSES_ACCEPTED_FOR: Duration = Duration::from_secs(60);
-/// Pause between two looks at whether the metadata are open.
+/// Pause between two looks at whether the metadata is open.
 const LOOK: Duration = Duration::from_millis(20);
 
 impl ClusterNode {
-    /// Accepts for a while that acknowledged writes are lost: leaders are elected, and forgotten votes are done without, where the
-    /// nodes that are missing cannot be reached; damage to the log is put up with where no other node has a replica. Waits for the
-    /// metadata, which tell what is to be here.
+    /// Accepts the loss of acknowledged writes for a limited time. Elections and vote recovery proceed without unreachable nodes,
+    /// and log damage is tolerated in shards that have no other replica. Waits for the metadata, which lists this node's replicas.
     ///
     /// # Errors
     /// When there are none in time, or the log cannot be written.
@@ -64,7 +63,7 @@ impl ClusterNode {
             );
             tokio::time::sleep(LOOK).await;
         }
-        // The rest is accepted when their replicas are next tried.
+        // The remaining losses are accepted when their replicas are next opened.
         for id in self.log.damaged().into_iter().take_while(|_| clock::instant() < deadline) {
             if self.has_only_copy(id).await == Some(true) {
                 self.accept_damage(id).await?;
@@ -74,8 +73,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Whether no other node has a shard's data. The target of a move has them once it votes. `None` while the metadata or
-    /// that node cannot tell, unless the node is away and an operator accepts the loss.
+    /// Whether no other node has a shard's data. The target of a move has the data once it votes. `None` while the
+    /// metadata or the target cannot tell, unless the target is down and an operator accepts the loss.
     pub(super) async fn has_only_copy(&self, shard: ShardId) -> Option<bool> {
         let is_alone =
             |state: &ClusterState| state.shards.get(&shard).is_some_and(|record| record.replicas == [self.number]);
@@ -89,7 +88,7 @@ impl ClusterNode {
             state => state,
         };
         if ends_alone(&state) {
-            // The voters may have changed although the metadata do not know yet.
+            // The voters may have changed although the metadata does not know yet.
             let voters = self.voters(shard, &state.holders(shard)).await;
             return (!voters.is_empty() || self.controller.accepts_losses()).then(|| voters == [self.number].into());
         }
@@ -109,7 +108,7 @@ impl ClusterNode {
         }
     }
 
-    /// Puts up with what damage to the log has taken of a shard that no other node has.
+    /// Accepts the entries lost to log damage in a shard that has no other replica.
     pub(super) async fn accept_damage(&self, shard: ShardId) -> std::io::Result<()> {
         // The rows may hold entries of any term that there was. Few groups have a thousand elections in a millisecond.
         let later_term = u64::try_from(clock::now().0).unwrap_or(0) << 10;
@@ -211,7 +210,7 @@ impl ClusterNode {
         known.flatten().map(NodeId).collect()
     }
 
-    /// Waits until the others have everything that a group has committed so far, and answers who leads them.
+    /// Waits until the others have everything that a group has committed so far, and returns who leads them.
     async fn wait_for_others(
         &self,
         group: ShardId,
@@ -238,8 +237,8 @@ impl ClusterNode {
         }
     }
 
-    /// Does the rest where [`Self::empty_replica`] was cut off after the log had begun anew. Others had everything then; but
-    /// if none of them is there any more, the files that are left may be worth something.
+    /// Completes an [`Self::empty_replica`] that was interrupted after the log was reset. The other nodes had all data then,
+    /// but if none of them is left, the remaining files may still be valuable.
     pub(super) async fn finish_emptying(
         &self,
         group: ShardId,
@@ -343,7 +342,7 @@ fn have_everything(others: &Others<'_>, end: u64, voters: &BTreeSet<NodeId>, lef
     count * 2 > voters.len() || (voters.len() == 2 && count == 1)
 }
 
-/// Opens the metadata of a node that has lost them, as soon as the other nodes make it possible.
+/// Opens the metadata of a node that has lost it, as soon as the other nodes make it possible.
 pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
     let dir = node.factory.dir.join("metadata");
     let mut was_damaged = false;
@@ -392,7 +391,7 @@ mod tests {
 
     #[test]
     fn a_replica_is_given_up_only_when_a_majority_of_the_others_has_everything() {
-        // Node 1 leads and node 3 is to begin anew; of the others it is known how far they are.
+        // Node 1 leads and node 3 is to be rebuilt. `matched` has the log positions of the followers.
         let decide = |matched: &[(u64, u64)], away: u64, voters: u64| {
             let leader =
                 ask::ReplicaStatus { leads: true, matched: matched.iter().copied().collect(), ..Default::default() };

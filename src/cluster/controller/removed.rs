@@ -10,7 +10,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
 use crate::types::NodeId;
 
-/// How long a member holds a request back while the metadata do not change.
+/// How long a member holds a request back while the metadata does not change.
 const LONG_POLL: Duration = Duration::from_secs(2);
 /// The pause after a request has failed, and between two checks whether this node was removed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -21,7 +21,7 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     tokio::spawn(follow_forever(Arc::downgrade(node)));
 }
 
-/// The metadata as soon as they are newer than `epoch`; `None` if that does not happen in time.
+/// The metadata as soon as it is newer than `epoch`; `None` if that does not happen in time.
 async fn copy_if_newer(node: Arc<ClusterNode>, _: NodeId, epoch: u64) -> Result<Option<Map>, ServiceError> {
     let metadata = node.metadata().filter(|_| Level::INTEGRITY.is_in_force() && !node.is_removed());
     let metadata = metadata.ok_or(ServiceError::NoCopies)?;

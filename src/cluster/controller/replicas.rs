@@ -1,9 +1,9 @@
 //! Opens the replicas that this node is to keep, each by itself.
 //!
-//! A replica that cannot be opened holds up no other: it is remembered with the reason (`closed`), shown in `cluster status`,
-//! and tried again, less and less often. One that has stopped after an error of its own is closed and opened again in the
-//! same way. Where only a copy of another replica helps, it is made anew (`recovery`): when its files are damaged, or when it
-//! stops again soon after it was opened, as one does whose log contradicts the leader's.
+//! A replica that fails to open does not block the others. It is recorded with the reason (`closed`), shown in `cluster
+//! status`, and retried with backoff. One that stops with an error is closed and reopened in the same way. It is rebuilt from
+//! another replica (`recovery`) if its files are damaged, or if it stops again soon after opening, as it does when its log
+//! conflicts with the leader's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::shard::{Remedy, Shard, ShardError};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId, SlotSet};
 
-/// So much later than the replica before it one closes that is to be copied anew.
+/// The delay between two replicas of a shard that close to be rebuilt.
 const GIVE_UP_STEP: Duration = Duration::from_secs(1);
 /// A node that has just joined waits this long for the metadata's leader before it reports an error.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
@@ -73,13 +73,13 @@ fn is_arriving(node: &ClusterNode, state: &ClusterState, id: ShardId) -> bool {
     state.moves.get(&id).is_some_and(|record| record.planned.to == Some(node.number))
 }
 
-/// Whether the replica holds what the shard's leader does not have, so that it is to be copied anew.
+/// Whether the replica has diverged from the shard's leader and must be rebuilt.
 fn is_another_history(shard: &Shard) -> bool {
     shard.group().is_contradicted() || shard.wants_rebuild()
 }
 
-/// Closes a replica that is to be copied anew, once the others are a majority without it. Until then it stays open: it serves
-/// nobody, but its leader may live on its answers.
+/// Closes a replica that must be rebuilt, once the others form a majority without it. Until then it stays open: it serves no
+/// clients, but its leader may need its acknowledgements.
 async fn give_up(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId>) {
     let id = shard.id();
     // One at a time: those after the first find it closed.
@@ -96,7 +96,7 @@ async fn give_up(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId
 async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
     let id = shard.id();
     let is_foreign = is_another_history(&shard);
-    // Connections still have the table of routes in which it is.
+    // Connections still have the routing table in which it is.
     node.closed.changed.notify_one();
     shard.close().await;
     let why = if is_foreign {
@@ -135,7 +135,7 @@ impl Wanted {
         node.factory.open_replica(node.number, self.id, self.first.clone(), self.count, node.raft_options()).await
     }
 
-    /// Whether the shard has had a leader, by the metadata as they are *now*. A node that has lost its own is given them
+    /// Whether the shard has had a leader, by the metadata as it is *now*. A node that has lost its own is given them
     /// entry by entry. It would take an old shard for a new one and vote, or ask the replicas of long ago.
     async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, ReplicaError> {
         let deadline = clock::instant() + ELECTION_WAIT;
@@ -168,7 +168,7 @@ impl Wanted {
         (!membership.may_vote).then_some(membership.promise)
     }
 
-    /// Opens the replica; makes it anew if that is what helps and what may be done.
+    /// Opens the replica, and rebuilds it if that is necessary and safe.
     async fn open_or_rebuild(&mut self, node: &ClusterNode) -> Result<Arc<Shard>, ReplicaError> {
         let dir = node.factory.dir_of(self.id);
         rebuild::finish_removal(&node.log, self.id, &dir).await?;
@@ -224,7 +224,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
         Ok(Ok(shard)) if node.is_ending() => return shard.close().await,
         Ok(Ok(shard)) => {
             if let Err(error) = check_databases(&node.factory.settings, std::slice::from_ref(&shard)) {
-                // The replicas are equal all the same: entries say how many databases there are.
+                // The replicas are still equal: entries say how many databases there are.
                 tracing::error!(%error, "some data is inaccessible to this node's clients");
             }
             if node.controller.accepts_losses() {

@@ -48,7 +48,7 @@ struct Standing {
 type Standings = BTreeMap<ShardId, Standing>;
 
 impl Census {
-    /// Asks what the metadata make worth asking, which is most often nothing.
+    /// Asks what the metadata makes worth asking, which is most often nothing.
     pub(in crate::cluster) async fn take(node: &ClusterNode, state: &ClusterState) -> Self {
         if state.level < Level::SLOTS {
             return Self::default();
@@ -82,7 +82,7 @@ fn cores(node: &ClusterNode) -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).min(node.factory.settings.io_threads() + 1)
 }
 
-/// Retires the shards that are to go and have no slot left, and answers those that are done with.
+/// Retires the shards that are to go and have no slot left, and returns those that are done with.
 async fn retire_emptied(node: &ClusterNode, state: &ClusterState) -> BTreeSet<ShardId> {
     let mut emptied = state.sharding.going.clone();
     if !emptied.is_empty() {
@@ -138,7 +138,7 @@ async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standing
 }
 
 async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> Option<(ShardId, Standing)> {
-    // A loss of power must not undo it: the shard would take slots, and be deleted with them.
+    // The retirement must survive a power loss. Otherwise the shard could accept slots and then be deleted with them.
     let is_retired = is_to_retire
         && (shard.holdings().is_retired() || shard.retire().await)
         && !shard.group().archive_lacks(shard.applied_index())

@@ -72,13 +72,13 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         services::JOIN,
         node.frame_handler(|node, incoming| async move {
             let invitation: Invitation = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-            // Joining makes all connections anew, this one too: the answer goes out before.
+            // Joining resets all connections, including this one, so the reply is sent first.
             if node.bus.cluster() == invitation.cluster && node.metadata().is_some() {
                 return Answer::Ok(Vec::new().into());
             }
             node.check_invitation(&invitation).map_err(|error| error.to_string())?;
             if node.bus.cluster() == invitation.cluster {
-                // It has lost its metadata, and opens them when the others have told its votes.
+                // It has lost its metadata, and opens it when the others have told its votes.
                 return Err(COMING.to_owned());
             }
             tokio::spawn(async move {
@@ -241,14 +241,14 @@ impl ClusterNode {
         let payload = crate::codec::encode(&Invitation { cluster, name: record.name.clone() });
         let payload = payload?;
         let target = Target::Address(record.bus_address());
-        // What was wrong before may have been mended by who asks again.
+        // The caller may have fixed the earlier failure before retrying.
         self.bus.dial_again(&target);
         loop {
             let asked = self.bus.call(&target, Class::Forward, services::JOIN, 0, payload.clone(), CALL_TIMEOUT).await;
             let problem = match asked {
                 Ok(_) => return Ok(()),
                 Err(BusError::Refused(reason)) if reason != COMING => return Err(JoinError::Refused(reason)),
-                // No time makes a friend of it.
+                // Retrying cannot fix a failed handshake.
                 Err(error @ BusError::Stranger(_)) => {
                     return Err(JoinError::NotAdmitted(record.name.clone(), record.bus_address(), error));
                 }
@@ -273,8 +273,8 @@ impl ClusterNode {
         }
     }
 
-    /// Waits until every shard has a leader that serves, and the metadata know it, and what all nodes know may be used.
-    /// Slower replicas are waited for too, but the cluster exists without them.
+    /// Waits until every shard has a leader that serves, and the metadata knows it, and what all nodes know may be
+    /// used. Slower replicas are waited for too, but the cluster exists without them.
     async fn wait_for_leaders(&self) -> Result<Arc<ClusterState>, JoinError> {
         let deadline = Instant::now() + CREATE_TIMEOUT;
         loop {

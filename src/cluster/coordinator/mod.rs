@@ -42,7 +42,7 @@ use crate::level::Level;
 const ROUND: Duration = Duration::from_secs(1);
 /// The least time between two rounds.
 const ROUND_MIN: Duration = Duration::from_millis(100);
-/// Each node adds so much to that, up to [`ROUND`].
+/// Each node adds this much, up to [`ROUND`].
 const ROUND_PER_NODE: Duration = Duration::from_millis(10);
 
 /// Coordinates whenever this node leads the metadata, until the node ends.

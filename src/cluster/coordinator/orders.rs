@@ -20,7 +20,7 @@ use crate::level::Level;
 use crate::limits::SHARDS_MAX;
 use crate::types::NodeId;
 
-/// How long an order may take until the metadata have it.
+/// The timeout for committing an order to the metadata.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
@@ -64,7 +64,7 @@ impl Order {
         }
     }
 
-    /// Writes the wish into a copy of the metadata, and answers the numbers of its jobs.
+    /// Writes the wish into a copy of the metadata, and returns the numbers of its jobs.
     pub(in crate::cluster) fn apply(
         &self,
         state: &mut ClusterState,
@@ -247,10 +247,10 @@ fn cancel(state: &mut ClusterState, number: u64) -> Result<(), OrderError> {
 }
 
 impl ClusterNode {
-    /// Writes an order into the metadata, and answers the numbers of its jobs.
+    /// Writes an order into the metadata, and returns the numbers of its jobs.
     ///
     /// # Errors
-    /// When the order is refused. After [`OrderError::OutcomeUnknown`] it may have been written all the same.
+    /// When the order is refused. After [`OrderError::OutcomeUnknown`] it may still have been committed.
     pub async fn order(&self, order: &Order) -> Result<Vec<u64>, OrderError> {
         let deadline = Instant::now() + TIMEOUT;
         if let Order::Add(records) = order
@@ -313,8 +313,8 @@ impl ClusterNode {
         Ok(resharding + &progress::describe_plan(&state, &survey))
     }
 
-    /// Tells the bus where members are that it does not reach. Answers whether all of `records` are such members: the
-    /// metadata may have no leader until more of them are introduced.
+    /// Gives the bus the addresses of members that it cannot reach. Returns whether all of `records` are such members:
+    /// the metadata may have no leader until more of them are introduced.
     fn introduce(&self, records: &[NodeRecord]) -> bool {
         let (state, dialled) = (self.state(), self.bus.dialled());
         let moved = records.iter().filter_map(|record| {

@@ -30,7 +30,7 @@ pub(super) fn describe_move(state: &ClusterState, planned: &Move) -> String {
     format!("shard {}: {way} ({})", planned.shard.0, planned.reason.text())
 }
 
-/// The answer to `--dry-run`: all that would happen if these were the metadata.
+/// The output of `--dry-run`: everything that this metadata would cause.
 pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
     let mut view = survey.view(state);
     let plan = plan_moves(&view);

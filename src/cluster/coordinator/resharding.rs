@@ -49,7 +49,7 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
     }
 }
 
-/// Begins the job, and answers its number. The balancer's wishes are withdrawn: the job would have to wait for them.
+/// Begins the job, and returns its number. The balancer's wishes are withdrawn: the job would have to wait for them.
 pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
     let kept = |(slot, claim): (Slot, Claim)| match state.ring.owner(slot) {
         Some(wanted) if state.ring.weight(claim.owner).is_none() => wanted,

@@ -1,11 +1,11 @@
 //! Sends a batch to the leader of its shard, and retries where that is safe.
 //!
 //! # What is executed how often
-//! A batch that surely was not executed (the request was not sent, or its receiver does not lead) goes to whoever
-//! leads next, until the client has waited long enough. A batch of reads is asked again whatever happened, unless its
-//! work depends on what keys hold and it has taken long: it may be what cost the leader its office, and would cost the next its own.
-//! A batch whose shard does not own its slots was not executed either: [`reroute`] brings its commands to their owners.
-//! Writes whose answer was lost are never sent again: their clients learn that the outcome is unknown.
+//! A batch that was certainly not executed (the request was not sent, or its receiver is not the leader) is retried at the next
+//! leader until the client's timeout. A batch of reads is retried after any failure, unless its cost depends on the data and it has
+//! run for long: it may have caused the loss of leadership, and would do so again. A batch whose shard does not own its slots was
+//! not executed either: [`reroute`] sends its commands to their owners. Writes whose reply was lost are never retried: their
+//! clients are told that the outcome is unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Repli
 use crate::stats::command_log::{LogKind, Relayed};
 use crate::types::{NodeId, ShardId};
 
-/// How long the leader of before may be silent, once another is known, until its answer is given up.
+/// How long to wait for the former leader's reply once a new leader is known.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// The first pause before a batch is sent again. A hand-over takes a few of them.
 const FIRST_RETRY: Duration = Duration::from_millis(1);
 
-/// How long a batch of reads may have been under way and be sent again.
+/// A batch of reads that has been in flight for longer is not retried.
 const SHORT_READ: Duration = Duration::from_secs(1);
 
 /// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
@@ -105,7 +105,7 @@ pub async fn reroute(
 ///
 /// # Errors
 /// When nothing was executed because the shard does not own all slots of the batch. Also when the shard has no leader, and
-/// the metadata say that it is deleted or lacks one of them.
+/// the metadata says that it is deleted or lacks one of them.
 pub async fn execute_at(
     node: &ClusterNode,
     target: &Target,
@@ -121,9 +121,9 @@ pub async fn execute_at(
     let is_long_read = only_reads && !batch.is_short();
     let mut encoded: Option<Bytes> = None;
     let (mut avoid, mut pause) = (None, FIRST_RETRY);
-    // A replica that has come to this node after the table of routes was made.
+    // A replica that has come to this node after the routing table was made.
     let mut opened_since: Option<Arc<Shard>> = None;
-    // A replica that does not lead may refuse for long: it lacks what others have, or waits to be made anew.
+    // A follower may refuse for a long time, because it lags or is waiting to be rebuilt.
     let mut may_ask_replica = only_reads && target.may_read_here(options.policy);
     loop {
         let local = target.local().filter(|shard| shard.is_leader() || may_ask_replica);
@@ -226,7 +226,7 @@ fn log_here(node: &ClusterNode, entry: Relayed, mailbox: &Mailbox) {
     log.adopt(entry, mailbox.origin());
 }
 
-/// Whether the metadata have a shard no more, or give a slot of a batch to another.
+/// Whether the metadata no longer has a shard, or assigns a slot of a batch to another.
 fn is_outdated(node: &ClusterNode, shard: ShardId, batch: &CommandBatch) -> bool {
     let state = node.state().unwrap_or_default();
     let is_elsewhere = |slot| state.owners.of(slot).is_some_and(|owner| owner != shard);

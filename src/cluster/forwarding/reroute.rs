@@ -1,4 +1,4 @@
-//! Divides a batch anew whose shard does not own its slots. `client` sends the parts.
+//! Splits a batch again when its shard does not own its slots. `client` sends the parts.
 //!
 //! It goes in rounds. In each, all commands of a slot that have no reply yet go to one shard, in one batch and in their
 //! order. A shard executes all of a batch or nothing. So the commands of a slot take effect in their order, and none twice.
@@ -21,9 +21,9 @@ use crate::shard::{CommandBatch, Moved, Needs, Replies, Request, Step};
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// So many rounds follow each other at once: to the target, and to whom that has given the slot.
+/// The number of rounds without a pause: one for the target, and one for the shard to which it passed the slot.
 const ROUNDS_WITHOUT_PAUSE: u32 = 2;
-/// After so many rounds the metadata are believed once, whatever shards have said.
+/// After this many rounds, one round follows the metadata and ignores the shards' hints.
 const ROUNDS_BY_HINTS: u32 = 8;
 
 /// What shards have told one request of slots that they lack.
@@ -169,7 +169,7 @@ pub(in crate::cluster) struct Share {
     origins: Vec<(usize, Vec<usize>)>,
 }
 
-/// A batch on its way to the owners of its slots.
+/// A batch that is being routed to the owners of its slots.
 pub(super) struct Rerouting {
     requests: Vec<Routed>,
     /// The shard that was asked first.

@@ -196,7 +196,7 @@ pub(super) fn answer_with_work(executed: Executed, work_ns: u64, logged: &VecDeq
     head.into()
 }
 
-/// Puts an error in the place of each reply for which an answer of `max_bytes` has no room.
+/// Replaces with an error each reply that does not fit in an answer of `max_bytes`.
 fn fit(replies: ReplyBuffer, ends: Vec<usize>, max_bytes: usize) -> (ReplyBuffer, Vec<usize>) {
     let error_bytes = b"-\r\n".len() + REPLY_TOO_LONG.len();
     let mut room = max_bytes.saturating_sub(2 + VARINT_MAX_BYTES + ends.len() * (VARINT_MAX_BYTES + error_bytes));

@@ -74,7 +74,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
         let Some(node) = node.upgrade() else { return };
         let Some(state) = node.state() else { continue };
         let name = |number: NodeId| state.label(number);
-        // The bus also knows nodes of which this one's metadata have not heard.
+        // The bus also knows nodes that are not in this node's metadata yet.
         let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
         let asked = &node;
         let asking = others.map(|number| async move { (number, is_there(asked, number).await) });
@@ -151,7 +151,7 @@ struct Known {
 struct Leaders(BTreeMap<ShardId, Known>);
 
 impl Leaders {
-    /// Takes in who leads now; answers with what is to be said.
+    /// Records the current leaders, and returns the lines to log.
     fn note(
         &mut self,
         seen: impl Iterator<Item = (ShardId, Option<NodeId>)>,

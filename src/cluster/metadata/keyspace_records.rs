@@ -5,8 +5,8 @@
 //! | `keyspace/default`, `keyspace/dbN/PREFIX` | the engine's name, as text: the list with which every shard begins |
 //! | `keyspaces` | the list that shards carry out, as `storage::placement` draws it; else it is the first |
 //!
-//! The first list is noted once and never changes. What has become of it is part of each shard's own state, so a shard that is
-//! opened anew gets from the one to the other by its log.
+//! The first list is written once and never changes. Later changes are part of each shard's own state, so a reopened shard
+//! reaches the current list by replaying its log.
 
 use std::io;
 

@@ -95,7 +95,7 @@ impl Transaction {
     }
 }
 
-/// The metadata of the cluster, as this node has them.
+/// This node's replica of the cluster's metadata.
 pub struct Metadata {
     inner: Arc<Inner>,
     group: Group,
@@ -127,7 +127,7 @@ impl Inner {
         map.get(EPOCH).and_then(|bytes| bytes.as_slice().try_into().ok()).map_or(0, u64::from_le_bytes)
     }
 
-    /// Changes the map, if the transaction is for this epoch; answers whether it was.
+    /// Applies the transaction if it is for this epoch, and returns whether it did.
     fn commit(&self, transaction: &Transaction) -> bool {
         let mut map = self.map.write();
         let epoch = Self::epoch(&map);
@@ -309,7 +309,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Whether these metadata began as those of a standalone server with one shard.
+    /// Whether this metadata was created by a standalone server with one shard.
     pub fn began_as_one_shard(&self) -> bool {
         self.get(SHARDS).is_some_and(|count| count == b"1")
     }

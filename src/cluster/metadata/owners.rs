@@ -1,4 +1,4 @@
-//! The owners of the slots, as far as the metadata know them.
+//! The owners of the slots, according to the metadata.
 //!
 //! The shards' logs decide who owns a slot. Each shard's leader writes its claims into the metadata afterwards, and the newest claim to
 //! a slot wins. So shards never compete for a value, and a claim that comes late does no harm.

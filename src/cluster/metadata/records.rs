@@ -250,7 +250,7 @@ impl Move {
     }
 }
 
-/// A move under way. A shard has one at most.
+/// A move in progress. A shard has at most one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MoveRecord {
     /// The move.

@@ -26,7 +26,7 @@
 //! | `lua/…` | libraries and scripts, see `server/scripts.rs` |
 //! | `move/NNNN` | a shard's [`MoveRecord`]; NNNN as for `shard` |
 //! | `node/NNNN` | a [`NodeRecord`]; NNNN is the node's number in 16 hexadecimal digits |
-//! | `removed/NNNN` | nothing: the node has left for good; NNNN as for `node` |
+//! | `removed/NNNN` | nothing: the node was removed permanently; NNNN as for `node` |
 //! | `setting/NAME` | the value of a setting that all nodes share, as text |
 //! | `shard/NNNN` | a [`ShardRecord`]; NNNN is the shard's number in 8 hexadecimal digits |
 
@@ -87,11 +87,11 @@ pub struct ClusterState {
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The coordinator's knowledge of them; [`ClusterState::details`] has a default.
     pub details: BTreeMap<NodeId, NodeDetails>,
-    /// Nodes that have left for good.
+    /// Nodes that were removed permanently.
     pub removed: BTreeSet<NodeId>,
     /// Replicas that each shard should have, as far as there are nodes.
     pub replication_factor: usize,
-    /// The moves under way.
+    /// The moves in progress.
     pub moves: BTreeMap<ShardId, MoveRecord>,
     /// The jobs that run and the last that have ended, by number.
     pub jobs: BTreeMap<u64, Job>,
@@ -245,7 +245,7 @@ impl ClusterState {
         self.shards.len() - self.sharding.going.len()
     }
 
-    /// Whether a shard is gone for good. Old metadata may fail to say so, but never say so wrongly.
+    /// Whether a shard was deleted permanently. Stale metadata may miss a deletion, but never reports a false one.
     pub fn is_retired(&self, shard: ShardId) -> bool {
         (1..=self.sharding.last).contains(&shard.0) && !self.shards.contains_key(&shard)
     }
@@ -266,7 +266,7 @@ impl ClusterState {
         self.resharding_job().is_some()
     }
 
-    /// Whether a running job of some kind ends only with the resharding that is under way.
+    /// Whether a running job of the given kind cannot finish before the current resharding.
     pub fn waits_for_resharding(&self, kind: JobKind) -> bool {
         let follows_nodes = self.sharding.count == ShardCount::Automatic;
         self.is_resharding()
@@ -283,7 +283,7 @@ impl ClusterState {
         self.running_jobs().find(|(_, job)| job.node == node && is_kind(job.kind)).map(|(number, _)| number)
     }
 
-    /// Adds a job, and answers its number.
+    /// Adds a job, and returns its number.
     pub fn begin_job(&mut self, kind: JobKind, node: Option<NodeId>) -> u64 {
         let number = self.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
         let address = node.map(|node| self.address(node)).unwrap_or_default();

@@ -1,8 +1,8 @@
 //! Keeps a shard's holdings and the claims in the metadata in step.
 //!
-//! A shard claims a slot once its `Take` is on the disks of a majority. The source keeps the slot's keys until it sees that claim. So
-//! the metadata never know less than a shard that has lost its log needs: it adopts the slots that they give it, and lets go of those
-//! that another has claimed since.
+//! A shard claims a slot once its `Take` is on the disks of a majority. The source keeps the slot's keys until it sees that claim.
+//! So the metadata is always sufficient for a shard that has lost its log: the shard adopts the slots assigned to it, and releases
+//! those that another has claimed since.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(super) async fn claim_forever(leader: &Leader) {
 
 async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, MigrationError> {
     let Leader { node, shard, .. } = leader;
-    // Read after the metadata: every claim of this shard in them has come from older holdings.
+    // Read after the metadata, so that every claim of this shard in it comes from older holdings.
     let holdings = shard.holdings();
     let mut news: BTreeMap<Claim, SlotSet> = BTreeMap::new();
     for (slot, claim) in state.owners.iter().filter(|(slot, claim)| holdings.is_news(*slot, *claim)) {
@@ -66,11 +66,11 @@ async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, Migrat
         return Err(MigrationError::MetadataLeaderChanged);
     }
     FailPoint::OwnerCommitted.reach();
-    // It is done when this node's metadata show it.
+    // It is done when this node's metadata shows it.
     Ok(false)
 }
 
-/// Adds claims of a shard to the metadata, if this node leads them. Those of its claims go that newer ones have beaten.
+/// Adds a shard's claims to the metadata, if this node is its leader, and drops those that newer claims supersede.
 pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -> Result<Reply, MigrationError> {
     let metadata = node.metadata().ok_or(NodeError::NoMetadata)?;
     let recording = async {

@@ -13,7 +13,7 @@ use crate::limits::MIGRATION_CLEAR_STEP_KEYS;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{MigrationId, Step};
 
-/// An arrival is declined when no part of it has come for so long.
+/// An arrival is declined when no part of it has come for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The same where the ring does not want its slots here.
 const UNWANTED_SILENCE_MAX: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Has a majority of a shard's voters sync their logs.
 //!
-//! With `appendfsync everysec` a loss of power may cost a shard its last second. That second must not hold a step which another shard
-//! has acted on: a slot would have two owners, or none.
+//! With `appendfsync everysec`, a shard may lose its last second of writes in a power loss. That second must not contain a step
+//! which another shard has acted on: a slot would have two owners, or none.
 
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ impl Drop for Leader {
     }
 }
 
-/// The rounds of one kind of work. There is another whenever the holdings or the metadata have changed.
+/// The rounds of one kind of work. There is another whenever the holdings or the metadata change.
 pub(super) struct Rounds<'a> {
     leader: &'a Leader,
     what: &'static str,
@@ -55,7 +55,7 @@ impl<'a> Rounds<'a> {
         Self { leader, what, metadata, holdings: leader.shard.holdings_changed(), last_trouble: None }
     }
 
-    /// Begins a round, and answers the metadata for it.
+    /// Begins a round, and returns the metadata for it.
     pub(super) async fn begin(&mut self) -> Arc<ClusterState> {
         // With its lease a leader has applied all that its predecessors have written.
         while !self.leader.shard.leads() {

@@ -1,4 +1,4 @@
-//! Migrations: slots go from one shard to another while clients work. `docs/internals/migration.md` tells the whole.
+//! Migrates slots between shards while clients keep working. See `docs/internals/migration.md`.
 //!
 //! The leader of each shard does three things for as long as its term lasts. It remembers nothing that its successor would need.
 //!

@@ -24,7 +24,7 @@ use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
 /// The nodes are asked again when this fraction of the least spare room has been sent.
 const CHECK_DIVISOR: u64 = 8;
-/// Or so much, if that is less: clients use room too.
+/// Or after this many bytes, if that is less: clients use room too.
 const CHECK_MAX_BYTES: u64 = 16 << 20;
 /// How long a node is waited for that has missed its last sign of life.
 const AWAY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -86,7 +86,7 @@ fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> 
 }
 
 impl Reservation {
-    /// Reserves room for the first of `slots`, and answers those that fit. Until all nodes know reservations, all do.
+    /// Reserves room for a prefix of `slots`, and returns the slots that fit. Until all nodes support reservations, all slots fit.
     pub(super) async fn make(
         leader: &Leader,
         state: &ClusterState,
@@ -181,7 +181,7 @@ impl Drop for Reservation {
     }
 }
 
-/// Answers the granted room and the node's spare room; `None` if the node is down, which must not hold migrations up.
+/// Returns the granted room and the node's spare room; `None` if the node is down, which must not hold migrations up.
 async fn ask(
     node: &Arc<ClusterNode>,
     (holder, target): (NodeId, ShardId),

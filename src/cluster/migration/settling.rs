@@ -1,4 +1,4 @@
-//! Closes a migration at its source: the slots are gone for good, or the source owns them again.
+//! Closes a migration at its source: the slots are released permanently, or the source owns them again.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::level::Level;
 use crate::shard::slots::{Answer, Claim, Migration, Step};
 use crate::types::{ShardId, SlotSet};
 
-/// Has the target decide a migration for good, and closes it if it was given.
+/// Asks the target for its final decision on a migration, and closes the migration if the slots were given.
 pub(super) async fn settle(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     settle_with(leader, target, migration, ask_target(leader, target, migration)).await
 }
@@ -90,12 +90,12 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
     leader.take_step(step).await.map(drop)
 }
 
-/// Whether the metadata know that the slots were taken.
+/// Whether the metadata knows that the slots were taken.
 fn is_claimed(state: &ClusterState, migration: &Migration) -> bool {
     migration.slots.iter().all(|slot| state.owners.claim(slot).is_some_and(|it| it.generation >= migration.generation))
 }
 
-/// Closes a migration that was taken. Until the metadata know that, the target could lose its `Take` without a trace.
+/// Closes a migration that was taken. Until the metadata records that, the target could lose its `Take` unnoticed.
 pub(super) async fn close_when_claimed(
     leader: &Leader,
     target: ShardId,

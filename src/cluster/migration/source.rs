@@ -1,7 +1,7 @@
 //! The driver: the leader of a source migrates the slots that the ring wants elsewhere, some at a time.
 //!
-//! No part is sent twice. An answer that is lost before `Give` ends the attempt, and the next one begins anew. After `Give` only the
-//! target's answer to `Settle` brings the slots back, however long that takes.
+//! No part is sent twice. A reply that is lost before `Give` ends the attempt, and the next one starts from the beginning. After
+//! `Give` only the target's reply to `Settle` brings the slots back, however long that takes.
 
 mod planted;
 
@@ -52,7 +52,7 @@ struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// Closes what is open and migrates some slots. Answers whether nothing is left to do.
+    /// Closes open migrations and migrates some slots. Returns whether no work is left.
     async fn work(&mut self, state: &ClusterState) -> Result<bool, RoundError> {
         let Leader { node, shard, .. } = self.leader;
         let mut settled = Ok(());

@@ -24,7 +24,7 @@ use crate::types::{ShardId, UnixMs};
 
 /// How long a shard's leader is looked for.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// By so much the source's time may be ahead when a hand-over begins. Clients wait until the target's time has caught up.
+/// How far the source's time may be ahead when a hand-over begins. Clients wait until the target's time has caught up.
 const TIME_AHEAD_MAX_MS: i64 = 100;
 
 /// Answers the other nodes.

@@ -31,7 +31,7 @@ impl Access {
         Ok(access)
     }
 
-    /// Reads the secrets anew, for a standalone server that becomes a node. `tls` is what it has loaded at its start.
+    /// Reloads the secrets for a standalone server that becomes a node. `tls` is the configuration that it loaded at startup.
     ///
     /// # Errors
     /// When a file cannot be used, or when the bus would be open to other machines or a way around the clients' passwords.

@@ -1,6 +1,6 @@
 //! Nodes find each other again after their addresses have changed.
 //!
-//! The coordinator writes a new address into the metadata. But the metadata have no leader while a majority cannot be
+//! The coordinator writes a new address into the metadata. But the metadata has no leader while a majority cannot be
 //! dialled. So a node also announces its endpoint to the others, and they answer with the addresses at which they reach
 //! everybody else. A wrong address does no harm: the bus checks who answers there.
 
@@ -76,8 +76,8 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::ANNOUNCE, node.try_handler(answer));
 }
 
-/// Announces this node to every other once, and to one in each round. As long as the metadata have another address of
-/// it, it announces itself to all in each round.
+/// Announces this node to every peer once, and then to one in each round. While the metadata has an outdated address
+/// for it, it announces itself to all peers in each round.
 pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
     let mut told = BTreeSet::new();
     for round in 0.. {
@@ -100,7 +100,7 @@ pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
     }
 }
 
-/// Announces this node to a peer, and answers the peer if it has heard.
+/// Announces this node to a peer, and returns the peer if it has heard.
 async fn announce(node: &ClusterNode, peer: NodeId, own: &Endpoint) -> Option<NodeId> {
     let asked = tokio::time::timeout(ROUND, node.call(peer, services::ANNOUNCE, own));
     let Directory { is_removed, addresses } = asked.await.ok()?.ok()?;

@@ -141,8 +141,8 @@ impl ClusterNode {
         })
     }
 
-    /// Commits a transaction, wherever the leader of the metadata is. A transaction for an epoch is safe to
-    /// repeat: it is accepted once. Answers `false` if the epoch is over; an earlier attempt may have ended it.
+    /// Commits a transaction, wherever the leader of the metadata is. A transaction for an epoch is safe to repeat: it
+    /// is accepted once. Returns `false` if the epoch is over; an earlier attempt may have ended it.
     pub(in crate::cluster) async fn commit(
         &self,
         transaction: Transaction,

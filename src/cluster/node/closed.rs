@@ -1,4 +1,4 @@
-//! The replicas that are to be here and are not open: why, and when each is tried again.
+//! The replicas that this node should have but has not opened, each with the reason and its next retry.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::clock;
 use crate::shard::Remedy;
 use crate::types::ShardId;
 
-/// How long after the first failure a replica is tried again; twice as long after each further one.
+/// The delay before the first retry. It doubles with each failure.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The longest time between two attempts.
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ struct Attempts {
     stops: u32,
     /// The attempt before has found damage.
     was_damaged: bool,
-    /// When it is tried again, or was opened.
+    /// The time of the next retry, or the time when it was opened.
     at: Instant,
     why: Option<String>,
 }
@@ -66,7 +66,7 @@ impl Default for Closed {
 }
 
 impl Closed {
-    /// Whether it is time to open, close or delete a replica; answers so once.
+    /// Whether a replica is due to be opened, closed or deleted. Returns true once for each attempt.
     pub(in crate::cluster) fn begin(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         let attempts = replicas.entry(id).or_default();
@@ -124,13 +124,14 @@ impl Closed {
         }
     }
 
-    /// Notes that a replica's files seem damaged. Answers whether they did at the last attempt too: a disk may fail once.
+    /// Records that a replica's files seem damaged. Returns whether they did at the last attempt too, since a disk error
+    /// may be transient.
     pub(in crate::cluster) fn is_damaged_again(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         replicas.get_mut(&id).is_some_and(|attempts| std::mem::replace(&mut attempts.was_damaged, true))
     }
 
-    /// Whether a replica stops again and again; answers so once for each time.
+    /// Whether a replica keeps stopping. Returns true once for each series of stops.
     pub(in crate::cluster) fn is_spoilt(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         let Some(attempts) = replicas.get_mut(&id).filter(|attempts| attempts.stops >= STOPS_MAX) else { return false };
@@ -138,7 +139,7 @@ impl Closed {
         true
     }
 
-    /// Notes why a replica is closed, and when it is tried again. Answers whether that is news.
+    /// Records why a replica is closed, and schedules a retry. Returns whether the reason is new.
     pub(in crate::cluster) fn failed(&self, id: ShardId, why: &str) -> bool {
         let mut replicas = self.replicas.lock();
         let Some(attempts) = replicas.get_mut(&id) else { return false };

@@ -15,10 +15,10 @@ use crate::storage::StorageError;
 /// Why this node cannot read or change the metadata, or gets no answer to a question.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The metadata are not open yet.
+    /// The metadata is not open yet.
     #[error("this node has no metadata yet")]
     NoMetadataYet,
-    /// No leader has confirmed that the metadata are current.
+    /// No leader has confirmed that the metadata is current.
     #[error("this node cannot reach the metadata leader; a majority of the metadata voters must be running")]
     MetadataUnreachable,
     /// This build does not know the cluster's feature level.
@@ -80,7 +80,7 @@ pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader w
 /// The answer to reads that panicked at the leader. Another would panic as well.
 pub(in crate::cluster) const PANICKED: &str =
     "ERR the command failed with an internal error; see the log of the shard's leader";
-/// The answer in the place of a reply that no frame can hold.
+/// The error that replaces a reply too large for a frame.
 pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
     to the node that you are connected to; ask for less, or ask the leader";
 /// The answer to a transaction, to a read of several shards, and to commands of which another node leads the shard, when their

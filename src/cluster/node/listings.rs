@@ -1,7 +1,7 @@
 //! What each node wants its clients to be told about it, beyond its record in the metadata. Since feature level 5.
 //!
 //! Listings travel with the probes, not through the metadata: a port may differ after each start, and clients must learn it
-//! even while the metadata have no leader.
+//! even while the metadata has no leader.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::types::NodeId;
 
-/// For so long replies wait for the first listing of a node that runs. A client keeps what it is told.
+/// How long replies wait for the first listing of a running node. Clients cache what they are told.
 const AWAITED_MAX: Duration = Duration::from_secs(3);
 
 /// A node's ports on which it behaves as a member of a Redis Cluster.

@@ -53,7 +53,7 @@ impl Merge {
 /// A shard, by whatever number, and its reply.
 pub type Part<'a> = (u16, &'a [u8]);
 
-/// Appends the whole reply; answers whether it is an error. `routes` says by key which part has it.
+/// Appends the merged reply, and returns whether it is an error. `routes` maps each key to its part.
 pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol, out: &mut Vec<u8>) -> bool {
     let mut reply = Reply::new(out, protocol);
     let mut errors = parts.iter().filter_map(|(_, reply)| ReplyReader::new(reply).error());

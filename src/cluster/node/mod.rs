@@ -183,7 +183,7 @@ impl ClusterNode {
         ClusterOptions::new(Arc::clone(&self.bus))
     }
 
-    /// Answers on the threads that execute commands: what takes long there is none of the bus's business.
+    /// Computes an answer on the worker threads, so that slow work does not block the bus.
     pub(super) async fn on_workers(&self, answering: impl Future<Output = Answer> + Send + 'static) -> Answer {
         match self.workers.spawn(answering).await {
             Ok(answer) => answer,
@@ -238,7 +238,7 @@ impl ClusterNode {
         Target::replicated(shard, self.shard(shard), state.holders(shard), self.heard_of(shard))
     }
 
-    /// A shard as the newest metadata have it, whether or not it is in a table of routes. `None` if they have no such shard.
+    /// A shard according to the newest metadata, even if it is in no routing table yet. `None` if there is no such shard.
     pub fn newest_target(&self, id: ShardId) -> Option<Target> {
         let state = self.state().filter(|state| state.shards.contains_key(&id))?;
         Some(self.target(&state, id))

@@ -17,7 +17,7 @@ impl ClusterNode {
         }
     }
 
-    /// Updates this node's listing. Answers the setting that is missing if clients may not reach a port that is `open`.
+    /// Updates this node's listing. Returns the setting that is missing if clients may not reach a port that is `open`.
     pub fn list_itself(&self, state: &ClusterState, open: MemberPorts) -> Option<Setting> {
         let (settings, endpoint) = (&self.factory.settings, addresses::endpoint(self));
         let record = state.record_at(self.number, &endpoint)?;

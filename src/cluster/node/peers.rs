@@ -70,8 +70,8 @@ impl Peers {
         self.leaders.lock().clone()
     }
 
-    /// Notes who leads each shard, by its term, and whether that node uses too much memory. Of a shard that nobody speaks
-    /// of, no leader is known to.
+    /// Records each shard's leader and term, and whether the leader is over its memory limit. A shard that no node
+    /// reports has no known leader.
     pub(in crate::cluster) fn note_leaders(&self, led: &BTreeMap<ShardId, (u64, NodeId, bool)>) {
         for (shard, heard) in &self.leaders() {
             let leader = led.get(shard);

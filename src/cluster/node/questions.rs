@@ -37,7 +37,7 @@ pub enum Question {
         /// Its value.
         value: String,
     },
-    /// Change the metadata. To their leader.
+    /// Change the metadata. To its leader.
     Transact(Transaction),
     /// Watch keys for a client of this node. To the shard's leader.
     Watch {
@@ -64,7 +64,7 @@ pub enum Question {
         /// To whom.
         to: u64,
     },
-    /// What does your machine's clock say, and what do you go by?
+    /// What is your wall-clock time, and your estimate of the cluster's time?
     TimeOfDay,
     /// Which keyspaces are you configured with, and how far are your replicas with carrying out those of the cluster?
     Keyspaces,
@@ -112,9 +112,9 @@ pub enum Reply {
     Done,
     /// Ask the leader, which is this node if it is known (0 if not). Nothing was done.
     NotLeader(u64),
-    /// The metadata were changed by somebody else before. Nothing was done.
+    /// Another change of the metadata came first. Nothing was done.
     Conflict,
-    /// Microseconds since 1970 by the machine's clock, and by what the node goes by, if it knows.
+    /// The wall-clock time and, if known, the cluster's time, in microseconds since the Unix epoch.
     TimeOfDay(i64, Option<i64>),
     /// The node's own list of keyspaces.
     Keyspaces(KeyspaceStatus),
@@ -138,7 +138,7 @@ pub struct KeyspaceStatus {
     pub configured: Vec<u8>,
     /// How much of the cluster's list the shards that it leads have carried out, in thousandths, if not all.
     pub moving: BTreeMap<u32, u16>,
-    /// Why one of them does not go on.
+    /// Why one of them is stalled.
     pub trouble: Option<String>,
 }
 

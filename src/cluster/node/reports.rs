@@ -52,7 +52,7 @@ pub(in crate::cluster) struct Report {
     pub(in crate::cluster) is_over_memory: bool,
     /// Its log cannot grow, so none of its replicas confirms an entry.
     pub(in crate::cluster) is_disk_full: bool,
-    /// By so much the cluster's time is ahead of its machine's time of day.
+    /// How far the cluster's time is ahead of the node's wall clock.
     pub(in crate::cluster) clock_ahead_ms: i64,
     pub(in crate::cluster) troubles: Vec<String>,
     /// Since level 5. It must stay the last field.
@@ -68,7 +68,7 @@ pub(in crate::cluster) struct LedGroup {
     pub(in crate::cluster) unheard: BTreeSet<NodeId>,
     /// A counter of the replica's work. Only coordinators of older builds read it.
     pub(in crate::cluster) operations: u64,
-    /// The snapshots that are on their way, by receiver.
+    /// The snapshots in flight, by receiver.
     pub(in crate::cluster) copies: BTreeMap<NodeId, CopyProgress>,
 }
 
@@ -216,7 +216,7 @@ impl Reports {
         self.bytes.get(&shard).copied().unwrap_or(0)
     }
 
-    /// The snapshot that is on its way to a replica.
+    /// The snapshot that is being sent to a replica.
     pub(in crate::cluster) fn copy(&self, group: ShardId, node: NodeId) -> Option<CopyProgress> {
         self.led(group)?.copies.get(&node).copied()
     }

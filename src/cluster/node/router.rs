@@ -62,7 +62,7 @@ impl Heard {
         self.is_over_memory.store(is_over, Ordering::Relaxed);
     }
 
-    /// The metadata say whether the replica in this process is coming or going.
+    /// The metadata says whether the replica in this process is coming or going.
     pub fn note_transit(&self, is_in_transit: bool) {
         self.is_in_transit.store(is_in_transit, Ordering::Relaxed);
     }

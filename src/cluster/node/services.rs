@@ -34,7 +34,7 @@ pub(in crate::cluster) const REVOKE_SLOT_LEASE: u8 = SERVICE_FIRST_FREE + 22;
 pub(in crate::cluster) const INVALIDATIONS: u8 = SERVICE_FIRST_FREE + 11;
 /// End a script that runs long; see `scripts`.
 pub(in crate::cluster) const KILL_SCRIPT: u8 = SERVICE_FIRST_FREE + 12;
-/// Obey the newest users; see `users`.
+/// Apply the newest users; see `users`.
 pub(in crate::cluster) const USERS: u8 = SERVICE_FIRST_FREE + 13;
 /// Offer keys, or evict them; see `evictor`.
 pub(in crate::cluster) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;

@@ -1,4 +1,4 @@
-//! How the metadata's news reach the server of this node.
+//! Notifies this node's server of changes in the metadata.
 
 use std::sync::Arc;
 
@@ -6,19 +6,19 @@ use super::router::Router;
 use crate::settings::SettingError;
 use crate::storage::KeyspaceRules;
 
-/// Obeys what the metadata say. The controller calls it, from one task.
+/// Applies the metadata to the server. The controller calls it from a single task.
 pub trait Subscriber: Send + Sync + 'static {
-    /// The table of routes in force.
+    /// The routing table in force.
     fn router(&self) -> Arc<Router>;
-    /// Puts another table of routes in force.
+    /// Puts another routing table in force.
     fn set_router(&self, router: Router);
     /// Takes note of lists of keyspaces, before any key moves from one to the other.
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);
-    /// Closes the data to clients if the metadata have a restore.
+    /// Closes the data to clients if the metadata has a restore.
     fn obey_restore(&self);
-    /// Obeys a setting of the cluster.
+    /// Applies a cluster-wide setting.
     ///
     /// # Errors
-    /// When this node does not know the setting, or cannot obey it.
+    /// When this node does not know the setting, or cannot apply it.
     fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError>;
 }

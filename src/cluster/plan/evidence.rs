@@ -22,7 +22,7 @@ pub(in crate::cluster) struct LoadReport {
     pub(in crate::cluster) sizes: BTreeMap<ShardId, Vec<(u16, u64, u64)>>,
     /// The processor time of its process since the start.
     pub(in crate::cluster) cpu_ms: u64,
-    /// By so much it is below its `maxmemory`.
+    /// Its free memory below `maxmemory`.
     pub(in crate::cluster) free_bytes: u64,
 }
 

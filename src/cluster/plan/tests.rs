@@ -27,7 +27,7 @@ fn cluster(nodes: u64, shards: u32, zones: u64) -> View {
     view
 }
 
-/// Carries out so many moves of each plan, until a plan is empty. Answers the moves.
+/// Executes this many moves of each plan, until a plan is empty. Returns the moves.
 fn settle(view: &mut View, at_a_time: usize) -> Vec<Move> {
     let mut done = Vec::new();
     for _ in 0..1000 {

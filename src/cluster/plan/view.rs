@@ -41,9 +41,9 @@ pub struct NodeView {
 /// A shard.
 #[derive(Clone, Debug, Default)]
 pub struct ShardView {
-    /// Its replicas, with the move under way counted as done. The first should lead.
+    /// Its replicas, counting a move in progress as done. The first should lead.
     pub replicas: Vec<NodeId>,
-    /// A move is under way.
+    /// A move is in progress.
     pub is_moving: bool,
     /// Replicas that have been broken for too long.
     pub broken: Vec<NodeId>,

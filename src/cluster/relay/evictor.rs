@@ -138,7 +138,7 @@ impl Evictor {
         }
     }
 
-    /// Evicts some keys, and answers their bytes.
+    /// Evicts some keys, and returns their bytes.
     async fn round(&self, router: &Router, demand: &Demand) -> u64 {
         let Some((inquiry, round_max_bytes)) = self.plan(demand) else { return 0 };
         let replicas: Vec<_> = router.targets().iter().filter_map(|it| Some((it, &**it.local()?))).collect();
@@ -182,7 +182,7 @@ impl Evictor {
         join_all(evicting).await.into_iter().sum()
     }
 
-    /// The bytes of the replicas that are not in the table of routes. Their keys are arriving or left over, and cannot be evicted.
+    /// The bytes of the replicas that are not in the routing table. Their keys are arriving or left over, and cannot be evicted.
     fn bytes_without_slots(&self, router: &Router, demand: &Demand) -> u64 {
         let Some(node) = self.cluster.as_ref() else { return 0 };
         let mut replicas = node.shards.by_id();

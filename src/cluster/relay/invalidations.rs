@@ -161,7 +161,7 @@ impl Listener {
         }
     }
 
-    /// Is true if the leaders of all shards were heard lately.
+    /// Returns true if the leaders of all shards were heard lately.
     fn hears_all(&self) -> bool {
         let (sources, now) = (self.sources.lock(), clock::instant());
         let is_heard = |shard: &ShardId| {

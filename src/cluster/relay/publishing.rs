@@ -1,7 +1,7 @@
 //! Carries published messages to the other nodes.
 //!
-//! Each peer has its own queue and task, so a slow peer holds up nobody else. The task has one chunk under way at a time,
-//! and the next gathers meanwhile. It repeats a chunk whose answer was lost. The peer knows a repetition by its number.
+//! Each peer has its own queue and task, so a slow peer blocks no other. The task keeps one chunk in flight while the
+//! next accumulates. It resends a chunk whose reply was lost, and the peer detects the duplicate by its number.
 //!
 //! ```text
 //! request  the sender's process u64 | number of the chunk u64 | records, see `pubsub::channels`

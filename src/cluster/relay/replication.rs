@@ -25,7 +25,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Encode, Decode)]
 enum Request {
-    /// Obey the newest metadata, and let the time of an import go on to this Unix time in ms.
+    /// Apply the newest metadata, and let the time of an import go on to this Unix time in ms.
     ImportTime(i64),
     /// Tell how your replicas are, and have that much on disk.
     Sync,
@@ -62,7 +62,7 @@ impl ClusterNode {
     pub async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), ImportError> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let value = record.as_ref().map(crate::codec::encode).transpose()?;
-        // A loss of power must not keep the end of the import and lose its last writes.
+        // After a power loss, the import must not appear finished while its last writes are missing.
         self.replicas_of_all(Some(Request::Sync), Duration::MAX).await;
         loop {
             let state = self.current_state().await?;
@@ -139,7 +139,7 @@ async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, NodeEr
     }
 }
 
-/// Holds this node's shards while the metadata have an import.
+/// Holds this node's shards while the metadata has an import.
 pub(in crate::cluster) fn follow(node: &ClusterNode) {
     /// The caller who sets the hold last has read the metadata last.
     static IN_TURN: Mutex<()> = Mutex::new(());

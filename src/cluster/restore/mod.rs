@@ -59,7 +59,7 @@ const ALONE_WAIT: Duration = Duration::from_secs(2);
 const ALONE_WAIT_OF_COPY: Duration = Duration::from_secs(5);
 const ALONE_POLL: Duration = Duration::from_millis(20);
 
-/// Checks the directory of a cluster member before any replica is opened. Returns whether the metadata have to be recovered.
+/// Checks the directory of a cluster member before any replica is opened. Returns whether the metadata has to be recovered.
 pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bool> {
     let dir = &node.factory.dir;
     let found = Record::load(dir).with_context(|| format!("cannot read {}", dir.join(datadir::HISTORY).display()))?;

@@ -87,8 +87,8 @@ pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<
     saved.map(drop)
 }
 
-/// When the voters of the metadata are restored, another node may have newer metadata than they do. It has to restart to
-/// rebuild them, because they cannot be closed while the process runs. An intact voter never gives its metadata up.
+/// When the voters of the metadata are restored, another node may have newer metadata than they do. It must restart to
+/// rebuild its replica, which cannot be closed while the process runs. An intact voter never discards its metadata.
 async fn restart_if_metadata_diverged(node: &ClusterNode) {
     let Some(status) = node.metadata().map(|metadata| metadata.group().status()) else { return };
     let was_restored = status.untrusted && !node.verifier.is_trusted();

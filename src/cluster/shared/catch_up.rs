@@ -20,7 +20,7 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Answers when this node has all that was committed, and obeys the feature level and the settings in it.
+/// Answers when this node has all that was committed, and applies the feature level and the settings in it.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let weak = Arc::downgrade(node);
     let handler: Handler = Arc::new(move |_| {
@@ -48,7 +48,7 @@ impl ClusterNode {
         Ok(self.current_state().await?.epoch)
     }
 
-    /// Commits a transaction, and waits until the nodes that answer have it. Answers false after a conflict.
+    /// Commits a transaction, and waits until the nodes that answer have it. Returns false after a conflict.
     ///
     /// # Errors
     /// When the deadline passes; the outcome is unknown then.

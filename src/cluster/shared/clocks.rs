@@ -1,4 +1,4 @@
-//! What time it is: the nodes of a cluster ask each other, so that one wrong clock does no harm.
+//! The cluster's time. Nodes compare their clocks, so that one wrong clock does no harm.
 //!
 //! Every node asks the voters of the metadata now and then. [`clock`](crate::clock) decides what to make of the
 //! answers.
@@ -11,7 +11,8 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::ask::{Question, Reply};
 use crate::types::NodeId;
 
-/// How often the others are asked. A machine that was held is wrong for so long, and should not lead again before.
+/// The interval between two comparisons. A machine that was paused has the wrong time for up to this long, and should
+/// not lead until then.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How often as long as they have not agreed.
 const HURRY: Duration = Duration::from_millis(200);
@@ -89,7 +90,7 @@ async fn ask(node: &Arc<ClusterNode>) -> Verdict {
     }
 }
 
-/// By how much a node's time of day is ahead of this machine's steady clock, in microseconds, and what it goes by.
+/// The offsets of a node's wall clock and of its cluster time from this machine's monotonic clock, in microseconds.
 async fn ask_one(node: &ClusterNode, other: NodeId) -> Option<(i64, Option<i64>)> {
     let asked_us = clock::steady_us();
     match tokio::time::timeout(TIMEOUT, node.ask(other, &Question::TimeOfDay)).await {

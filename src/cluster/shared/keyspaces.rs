@@ -1,9 +1,9 @@
 //! One list of keyspaces for the whole cluster.
 //!
-//! The metadata have the list, and every shard carries it out (`shard::moving`), whatever the nodes are configured with. To
-//! change it, nodes are restarted with the new list, one after the other. When all nodes of the cluster have the same list in
-//! their configurations, and it is another than the metadata's, the leader of the metadata puts it there. So one node with
-//! another list, or one that was forgotten, changes nothing; `kvorum cluster status` names it.
+//! The metadata holds the list, and every shard applies it (`shard::moving`), regardless of the nodes' configuration. To
+//! change it, restart the nodes one by one with the new list. Once all nodes are configured with the same new list, the
+//! leader of the metadata commits it. So a single node with a different list changes nothing; `kvorum cluster status` names
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<Clust
     let (name, list) = wanted_value(configured);
     match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(list))])).await {
         Ok(()) => tracing::info!("applying the new list of keyspaces that is configured on all nodes"),
-        // It is looked at again in the next round.
+        // The next round retries.
         Err(error) => tracing::debug!(%error, "cannot change the list of keyspaces"),
     }
 }
@@ -80,7 +80,7 @@ pub(in crate::cluster) struct Summary {
     pub(in crate::cluster) differing: Vec<NodeId>,
     /// How much of a changed list the slowest shard has carried out, in thousandths; `None` when all have.
     pub(in crate::cluster) moved: Option<u16>,
-    /// Why it does not go on.
+    /// Why the change is stalled.
     pub(in crate::cluster) trouble: Option<String>,
 }
 

@@ -1,8 +1,8 @@
-//! Settings that a cluster has as one: kept in the metadata, obeyed by every node.
+//! Cluster-wide settings: stored in the metadata and applied by every node.
 //!
-//! `CONFIG SET` of such a setting changes the metadata. The nodes that answer obey before the client gets its reply. The
-//! controller of any other node obeys when that is back. Until somebody has set it so, a node has what its configuration
-//! file and command line say.
+//! `CONFIG SET` of such a setting changes the metadata. Reachable nodes apply it before the client gets its reply, and
+//! the others when they return. Until a setting is changed in this way, each node uses its configuration file and
+//! command line.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Release;
@@ -60,7 +60,7 @@ impl ClusterNode {
         self.shared.configured.lock().entry(setting.spec().name).or_insert_with(|| self.factory.settings.get(setting));
     }
 
-    /// Changes settings on all nodes of the cluster, and returns when those that answer obey. The server has the new
+    /// Changes settings on all nodes, and returns when the reachable ones have applied them. The server has the new
     /// values already. It gets the configured ones back if the cluster has none.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl ClusterNode {
         {
             let (mut obeyed, configured) = (self.shared.applied.lock(), self.shared.configured.lock());
             for name in values.iter().map(|(setting, _)| setting.spec().name) {
-                // The cluster may still or again have the value that was obeyed before.
+                // The cluster may still or again have the value that was applied before.
                 obeyed.remove(name);
                 let is_unset = self.state().is_none_or(|state| !state.settings.contains_key(name));
                 if let Some(value) = configured.get(name).filter(|_| is_unset) {

@@ -3,11 +3,11 @@
 //! The list is one value of the metadata. It exists from the first change of users on; until then each node has those of its
 //! configuration. A change is a transaction for one epoch, so two nodes that change users at once lose nothing.
 //!
-//! The metadata of a node that starts or joins are old at first. Two things keep it from admitting clients by them:
+//! A node that starts or joins has stale metadata at first. Two things keep it from authenticating clients against that:
 //!
-//! - The node keeps a copy of the list in its data directory, and obeys it before it serves a client.
-//! - Commands wait until the metadata's leader has confirmed that the list is current. They do not wait where no leader can be
-//!   had, because an operator must get in to mend that. A node that joins serves no data until then.
+//! - The node keeps a copy of the list in its data directory, and applies it before it serves a client.
+//! - Commands wait until the metadata's leader has confirmed that the list is current. They do not wait if no leader can be
+//!   elected, because an operator must be able to connect and fix that. A joining node serves no data until then.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +34,7 @@ const USERS: &str = "acl/users";
 const COPY: &str = "cluster-users";
 /// How long a change may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a change waits for the other nodes to obey it.
+/// How long a change waits for the other nodes to apply it.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long commands wait for the metadata's leader to confirm the list.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ pub struct SharedUsers {
 }
 
 impl SharedUsers {
-    /// Obeys the copy in the data directory, and from now on the metadata.
+    /// Applies the copy in the data directory, and from now on the metadata.
     ///
     /// # Errors
     /// When there is a copy that cannot be read.
@@ -171,7 +171,7 @@ impl SharedUsers {
         tokio::join!(confirming, following);
     }
 
-    /// Obeys every change that was committed before the call. Answers an epoch that has them all.
+    /// Applies every change that was committed before the call. Returns an epoch that has them all.
     async fn catch_up(&self) -> Result<u64, SharedError> {
         let epoch = self.node.current_state().await?.epoch;
         self.follow(true).await?;
@@ -185,7 +185,7 @@ impl SharedUsers {
         value.map(|value| codec::decode(&value)).transpose().map_err(SharedError::UndecodableUsers)
     }
 
-    /// Obeys this node's metadata. Those that are not current are obeyed only if they are ahead of the copy.
+    /// Applies the list in this node's metadata. If that may be stale, it is applied only if it is newer than the copy.
     async fn follow(&self, is_current: bool) -> Result<(), SharedError> {
         let mut obeyed = self.obeyed.lock().await;
         let is_new = |list: &List| list.version > obeyed.version || (is_current && *list != *obeyed);
@@ -204,8 +204,8 @@ impl SharedUsers {
         Ok(())
     }
 
-    /// Changes the users of all nodes, and returns when those that answer obey. `edit` may be called several times. It gets
-    /// `own` if the cluster has no list yet.
+    /// Changes the users of all nodes, and returns when the reachable ones have applied the change. `edit` may be called
+    /// several times. It gets `own` if the cluster has no list yet.
     ///
     /// # Errors
     /// The inner error is that of `edit`. Nothing has changed, except perhaps after [`SharedError::OutcomeUnknown`].
@@ -271,7 +271,7 @@ impl SharedUsers {
         let Some(state) = node.state() else { return };
         let others = state.nodes.keys().copied().filter(|&other| other != node.number && node.is_connected(other));
         let asking = others.map(|other| async move {
-            // A node that does not answer obeys when its metadata have the change.
+            // A node that does not answer obeys when its metadata has the change.
             let _ = node
                 .bus
                 .call(&Target::from(other), Class::Forward, services::USERS, 0, Vec::new(), SPREAD_TIMEOUT)

@@ -57,7 +57,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Answers the size of the object.
+    /// Returns the size of the object.
     async fn transfer(&self, frozen: Frozen) -> Result<u64, Setback> {
         let Origin { id, first_slots, one_shard, in_cluster, databases } = frozen.origin.clone();
         let header =

@@ -37,7 +37,7 @@ enum Answer {
 }
 
 impl Archiver {
-    /// Has another replica upload a segment, and answers the new end.
+    /// Has another replica upload a segment, and returns the new end.
     pub(super) async fn ask_peers(&self, end: EntryId, last: LogIndex) -> Result<EntryId, Setback> {
         let request = Request { chain: self.chain, shard: self.shard.id(), end, last };
         let is_patient = self.segments_failure.lock().as_ref().is_none_or(|it| it.since.elapsed() < SILENCE_MAX);

@@ -89,7 +89,7 @@ impl Archiver {
 }
 
 /// Uploads one segment of the entries after `end`, up to `last` at most, which this replica has applied and a majority has on disk.
-/// Answers the new end, or `None` if this replica's log lacks the next entry.
+/// Returns the new end, or `None` if this replica's log lacks the next entry.
 pub(super) async fn upload(
     backups: &Arc<Backups>,
     shard: &Arc<Shard>,

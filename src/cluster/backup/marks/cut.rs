@@ -20,7 +20,7 @@ use crate::types::{NodeId, ShardId};
 
 /// How long a round waits for answers while no shard is held for it.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(250);
-/// After a hold, writes run for so many times its length, however many clients ask for marks.
+/// After a hold, writes run for this multiple of its length, however many clients ask for marks.
 const RUN_PER_HOLD: u32 = 4;
 
 /// What the coordinator asks of a node. The answer has the positions of the shards that it leads.

@@ -177,7 +177,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
 
 /// Has the balancer look whether its last plan was withdrawn.
 fn note_withdrawal(node: &ClusterNode, policy: &Policy) {
-    // The metadata are read under the lock: older ones may be of the time before that plan.
+    // The metadata is read under the lock, because an older copy may predate that plan.
     let mut evidence = node.coordinator.evidence.lock();
     if let Some((evidence, state)) = evidence.as_mut().zip(node.state()) {
         evidence.balancer.note_withdrawal(&wanted_owners(&state), policy);

@@ -120,7 +120,7 @@ pub(super) fn stage(node: &ClusterNode) -> Stage {
     let cluster = node.bus.cluster();
     match node.metadata() {
         _ if cluster == 0 => Stage::Empty,
-        // A member has no state while it replays its log, and no metadata while it recovers them.
+        // A member has no state while it replays its log, and no metadata while it recovers it.
         Some(metadata) if node.state().is_none() && node.peers.saved().is_empty() => {
             let has_voters = !metadata.group().status().voters.is_empty();
             if has_voters { Stage::Voting(cluster) } else { Stage::Invited(cluster) }

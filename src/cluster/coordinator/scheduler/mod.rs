@@ -62,7 +62,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
             let is_needless = under_way.reason <= Reason::Broken
                 && under_way.from.is_some_and(is_back)
                 && !survey.reports.is_healthy(under_way.shard, to);
-            // Deleting the copy lets the node take writes again. Without its figures the move would only begin anew.
+            // Deleting the copy lets the node accept writes again. Without the node's figures, the move would only be restarted.
             let is_full = survey
                 .reports
                 .nodes

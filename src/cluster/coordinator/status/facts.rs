@@ -24,7 +24,7 @@ use crate::level::Level;
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId, human};
 
-/// How long current metadata are waited for. Without them the node shows those that it has.
+/// The timeout for reading current metadata. After it, the node shows its local copy.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 /// The most migrations of which the notes say why they are held up.
 const DELAYS_SHOWN_MAX: usize = 8;

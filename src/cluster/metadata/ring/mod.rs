@@ -20,7 +20,7 @@
 //! The weight of a shard says how large a share it should have beside the others: twice the weight, twice
 //! the slots. Its virtual nodes say in how many pieces it takes them, and so from how many shards.
 //!
-//! A ring says who should own a slot. It moves no data and knows of no slot under way.
+//! A ring says which shard should own a slot. It moves no data and does not track migrations.
 
 mod dissolve;
 mod format;

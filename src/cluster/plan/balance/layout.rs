@@ -163,7 +163,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Is true if one of some nodes has notably less load here than in another layout.
+    /// Returns true if one of some nodes has notably less load here than in another layout.
     pub(super) fn relieves(&self, nodes: &BTreeSet<NodeId>, other: &Self) -> bool {
         let mut pairs = self.nodes.iter().zip(&other.nodes);
         pairs.any(|(now, before)| nodes.contains(&now.id) && now.load <= (1.0 - RELIEF_MIN) * before.load)

@@ -103,7 +103,7 @@ impl Balancer {
     }
 
     /// Takes in the loads of the slots in an interval; `None` stands for one that was not measured. `owners` has the
-    /// shard of each slot. Answers the weight of the interval in the averages.
+    /// shard of each slot. Returns the weight of the interval in the averages.
     pub fn observe(
         &mut self,
         (view, owners): (&View, &[ShardId]),
@@ -128,7 +128,7 @@ impl Balancer {
         weight
     }
 
-    /// Is true if [`Self::plan_due`] has a reason to decide anything.
+    /// Returns true if [`Self::plan_due`] has a reason to decide anything.
     pub fn is_due(&self, (view, owners): (&View, &[ShardId]), policy: &Policy) -> bool {
         self.overloaded_ms().is_some_and(|ms| ms >= LEADERS_AGE * policy.half_life_ms)
             || Layout::new(view, owners, (&self.loads, &self.sizes), policy).has_oversized_shard()
@@ -227,8 +227,8 @@ impl Balancer {
     }
 }
 
-/// Is true if the other planners want nothing that comes before the balance. Exchanges for size may go on for hours in
-/// a large cluster, so they go on beside it.
+/// Returns true if the other planners want nothing that comes before the balance. Exchanges for size may go on for
+/// hours in a large cluster, so they go on beside it.
 pub fn is_settled(view: &View) -> bool {
     plan_moves(view).iter().all(|planned| planned.reason == Reason::Size) && plan_leaders(view).is_empty()
 }

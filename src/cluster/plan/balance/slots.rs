@@ -107,7 +107,7 @@ impl Layout<'_> {
         ((self.mean_bytes as f64 * multiple) as u64).max(self.mean_bytes + slack_bytes)
     }
 
-    /// Is true if a shard has room for a piece. One without slots is being added or retired.
+    /// Returns true if a shard has room for a piece. One without slots is being added or retired.
     fn has_room(&self, target: usize, piece: &Piece) -> bool {
         let shard = &self.shards[target];
         let takes =
@@ -119,7 +119,7 @@ impl Layout<'_> {
             && shard.replicas.iter().all(takes)
     }
 
-    /// Is true if a piece takes no node of a shard above a load.
+    /// Returns true if a piece takes no node of a shard above a load.
     fn stays_below(&self, target: usize, piece: &Piece, ceiling: f64) -> bool {
         self.shards[target].replicas.iter().all(|&node| {
             let change = self.change(piece, target, node);
