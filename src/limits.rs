@@ -44,8 +44,6 @@ pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Default of `cross-shard-max-ms`.
 pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 1000;
-/// Default of `cross-shard-max-bytes`.
-pub const CROSS_SHARD_MAX_BYTES_DEFAULT: u64 = 32 * 1024 * 1024;
 /// Bytes of a transaction's steps for one shard. They share a log entry with other commands.
 pub const LOCK_STEPS_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES / 2;
 /// Bytes of commands that may wait for the next log entry of a shard; connections wait above it.

@@ -55,11 +55,6 @@ impl<'p> Path<'p> {
         self.segments().is_some_and(<[_]>::is_empty)
     }
 
-    /// Whether the path computes values. It then has no locations.
-    pub fn is_projection(&self) -> bool {
-        self.segments().is_none()
-    }
-
     /// Whether the path consists of single names and indexes, and so has at most one match.
     pub fn is_static(&self) -> bool {
         self.segments().is_some_and(walk::is_static)
