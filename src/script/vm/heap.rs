@@ -12,7 +12,6 @@ use std::io;
 use std::ptr::null_mut;
 
 use super::region::{Region, UNIT_BYTES};
-use super::written_pages::WrittenPages;
 use crate::limits::SCRIPT_MEMORY_MAX_BYTES;
 use crate::script::host::{Abort, Fault};
 
@@ -33,11 +32,7 @@ const _: () = assert!(SCRIPT_MEMORY_MAX_BYTES < i32::MAX as usize);
 pub(super) type Admit<'a> = &'a dyn Fn(usize) -> Result<(), Abort>;
 
 pub(super) struct Heap {
-    /// Before `region`, so that it is dropped first.
-    written: WrittenPages,
     region: Region,
-    /// How often the heap was saved.
-    saves: Cell<u64>,
     /// Nothing from this offset on is in use.
     top: Cell<usize>,
     limit: Cell<usize>,
@@ -60,7 +55,6 @@ pub(super) struct Heap {
 /// The contents of a heap. They hold addresses, so they fit only that heap.
 pub(super) struct Saved {
     base: *mut u8,
-    number: u64,
     pub(super) bytes: Box<[u8]>,
     free: [u32; CLASSES],
     stocked: u128,
@@ -93,9 +87,7 @@ impl Heap {
         let (region, free) = (Region::new()?, [0; CLASSES].into());
         let resident_bytes = UNIT_BYTES.into();
         Ok(Self {
-            written: WrittenPages::new(region.base()),
             region,
-            saves: 0.into(),
             top,
             limit,
             usable_bytes,
@@ -128,9 +120,8 @@ impl Heap {
         assert_eq!(saved.base, self.region.base(), "an image belongs to one heap");
         self.make_usable(saved.bytes.len(), admit)?;
         self.resident_bytes.update(|bytes| bytes.max(self.usable_bytes.get()).min(RESIDENT_MAX_BYTES));
-        let kept_bytes = self.resident_bytes.get().min(self.region.reserved_bytes());
-        // SAFETY: the bytes came from this place, which is mapped. `release` keeps the resident bytes, which never get fewer.
-        unsafe { self.written.restore(saved.number, &saved.bytes, kept_bytes) };
+        // SAFETY: `make_usable` has mapped the range, and the saved bytes are outside the region.
+        unsafe { saved.base.copy_from_nonoverlapping(saved.bytes.as_ptr(), saved.bytes.len()) };
         self.free.set(saved.free);
         self.stocked.set(saved.stocked);
         self.free_bytes.set(saved.free_bytes);
@@ -150,15 +141,7 @@ impl Heap {
         let base = self.region.base();
         // SAFETY: mapped memory is initialised, and `top` is inside it.
         let bytes = unsafe { std::slice::from_raw_parts(base, self.top.get()) }.into();
-        self.saves.update(|saves| saves + 1);
-        Saved {
-            base,
-            number: self.saves.get(),
-            bytes,
-            free: self.free.get(),
-            stocked: self.stocked.get(),
-            free_bytes: self.free_bytes.get(),
-        }
+        Saved { base, bytes, free: self.free.get(), stocked: self.stocked.get(), free_bytes: self.free_bytes.get() }
     }
 
     /// Ends a call, and returns the pages of a large state to the system.

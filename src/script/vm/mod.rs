@@ -15,7 +15,6 @@ mod layout;
 mod region;
 mod stack;
 mod strings;
-mod written_pages;
 
 use std::cell::Cell;
 use std::ffi::c_void;

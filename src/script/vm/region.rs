@@ -15,9 +15,9 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::limits::SCRIPT_MEMORY_MAX_BYTES;
 
-pub(super) const ALIGNMENT: usize = 1 << 32;
+const ALIGNMENT: usize = 1 << 32;
 /// The multiples of [`ALIGNMENT`] to try: above the executable and its heap if those are low, and within 47 bits.
-pub(super) const SLOTS: std::ops::Range<usize> = 16..1 << 15;
+const SLOTS: std::ops::Range<usize> = 16..1 << 15;
 /// A region grows in these units, and keeps at least the first one between calls.
 pub(super) const UNIT_BYTES: usize = 1 << 20;
 
@@ -70,11 +70,6 @@ impl Region {
     #[inline]
     pub(super) fn base(&self) -> *mut u8 {
         self.base
-    }
-
-    /// Bytes that stay mapped for as long as the region exists.
-    pub(super) fn reserved_bytes(&self) -> usize {
-        self.reserved_bytes
     }
 
     /// Makes the first `bytes` usable, a multiple of [`UNIT_BYTES`].
