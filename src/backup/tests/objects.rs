@@ -100,4 +100,5 @@ fn times_are_shown_in_utc() {
     assert_eq!(utc(UnixMs(-1)), "1969-12-31T23:59:59.999Z");
     assert_eq!(utc(UnixMs(951_782_400_000)), "2000-02-29T00:00:00.000Z");
     assert_eq!(utc(UnixMs(4_107_542_400_001)), "2100-03-01T00:00:00.001Z");
+    assert_eq!(utc(UnixMs(i64::MAX)), "292278994-08-17T07:12:55.807Z");
 }

@@ -1,6 +1,6 @@
 //! Instants as people write them. A time without a zone is refused: a guess could be hours off.
 
-use x509_cert::der::DateTime;
+use chrono::NaiveDate;
 
 use crate::types::UnixMs;
 
@@ -80,8 +80,9 @@ fn local_ms(date: &str, clock: &str) -> Option<i64> {
         [hour, minute, seconds] => (hour, minute, milliseconds(seconds).filter(|&ms| ms < 60_000)?),
         _ => return None,
     };
-    let date = DateTime::new(number(year)?, number(month)?, number(day)?, number(hour)?, number(minute)?, 0).ok()?;
-    Some(i64::try_from(date.unix_duration().as_millis()).ok()? + ms)
+    let year = number(year).filter(|year| (1970..=9999).contains(year))?;
+    let date = NaiveDate::from_ymd_opt(year, number(month)?, number(day)?)?;
+    Some(date.and_hms_opt(number(hour)?, number(minute)?, 0)?.and_utc().timestamp_millis() + ms)
 }
 
 fn offset_ms(zone: &str) -> Option<i64> {
@@ -138,6 +139,7 @@ mod tests {
             "1773480413",
             "2026-03-14",
             "2026-02-30 09:26 UTC",
+            "1969-12-31 09:26 UTC",
             "2026-03-14 24:00 UTC",
             "2026-03-14 09:26:61 UTC",
             "2026-03-14 09:26 CET",
