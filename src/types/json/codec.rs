@@ -19,6 +19,7 @@
 use super::limits::{check_depth, check_size};
 use super::value::{CONTAINER_BYTES, VALUE_BYTES};
 use super::{Array, Object, Precision, Text, Value};
+use crate::codec::{push_sized, push_varint, read_varint};
 use crate::types::extension::Malformed;
 
 const VERSION: u8 = 1;
@@ -53,7 +54,7 @@ fn put_value(value: &Value, out: &mut Vec<u8>) {
         }
         Value::String(text) => {
             out.push(STRING);
-            put_text(text, out);
+            push_sized(out, text.as_bytes());
         }
         Value::Array(array) => {
             let tag = match array.precision() {
@@ -68,7 +69,7 @@ fn put_value(value: &Value, out: &mut Vec<u8>) {
         Value::Object(object) => {
             put_tagged(OBJECT, object.len() as u64, out);
             for (name, value) in object.iter() {
-                put_text(name, out);
+                push_sized(out, name.as_bytes());
                 put_value(value, out);
             }
         }
@@ -77,21 +78,7 @@ fn put_value(value: &Value, out: &mut Vec<u8>) {
 
 fn put_tagged(tag: u8, number: u64, out: &mut Vec<u8>) {
     out.push(tag);
-    put_varint(number, out);
-}
-
-fn put_text(text: &Text, out: &mut Vec<u8>) {
-    let bytes = text.as_bytes();
-    put_varint(bytes.len() as u64, out);
-    out.extend_from_slice(bytes);
-}
-
-fn put_varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+    push_varint(out, number);
 }
 
 /// Returns the root and its [`Value::size_bytes`].
@@ -171,14 +158,9 @@ impl Decoder<'_> {
 
     #[inline]
     fn varint(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = *self.rest.split_off_first()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return (shift == 0 || (byte != 0 && (shift < 63 || byte == 1))).then_some(number);
-            }
-        }
-        None
+        let (number, len) = read_varint(self.rest)?;
+        // A trailing zero byte means that a shorter form exists.
+        let bytes = self.rest.split_off(..len)?;
+        (!matches!(bytes, [_, .., 0])).then_some(number)
     }
 }
