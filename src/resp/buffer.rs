@@ -13,16 +13,6 @@ use crate::limits::OUTPUT_CHUNK_BYTES;
 /// client that takes its replies as they come has the open chunk only, and for it this is a vector. A reply's large string has a
 /// chunk of its own, as long as it.
 ///
-/// ```
-/// use kvorum::resp::{Protocol, ReplyBuffer};
-///
-/// let mut buffer = ReplyBuffer::default();
-/// buffer.reply(Protocol::Resp2).ok();
-/// buffer.advance(1, drop);
-/// assert_eq!(buffer.unsent(), 4);
-/// assert_eq!(buffer.first(), b"OK\r\n");
-/// ```
-///
 /// A buffer can have a [limit](Self::limit). What would exceed it is not taken, nor anything after that: the buffer is
 /// *cut*, and its replies are not to be sent.
 #[derive(Debug, Default)]

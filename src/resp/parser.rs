@@ -102,24 +102,6 @@ struct ArgRange {
 }
 
 /// Finds requests in a buffer that the caller fills at its end and empties at its front.
-///
-/// ```
-/// use kvorum::resp::{ParseLimits, Parsed, RequestParser};
-///
-/// let limits = ParseLimits { max_args: 1024 * 1024, max_bulk_bytes: 512 << 20, authenticated: true };
-/// let mut buffer = b"*2\r\n$3\r\nGET\r\n$3\r\nfoo\r\nPING\r\n*1\r\n".to_vec();
-/// let mut parser = RequestParser::new();
-/// assert_eq!(parser.parse(&buffer, &limits), Ok(Parsed::Request));
-/// assert!(parser.args(&buffer).eq([b"GET", b"foo"]));
-/// assert_eq!(parser.parse(&buffer, &limits), Ok(Parsed::Request));
-/// assert!(parser.args(&buffer).eq([b"PING"]));
-/// assert_eq!(parser.parse(&buffer, &limits), Ok(Parsed::Incomplete));
-///
-/// let consumed = parser.consumed();
-/// buffer.drain(..consumed);
-/// parser.discard(consumed);
-/// assert_eq!(buffer, b"*1\r\n");
-/// ```
 #[derive(Debug, Default)]
 pub struct RequestParser {
     /// Where the last complete request ends; where the next one, complete or not, begins.

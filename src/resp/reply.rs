@@ -23,17 +23,6 @@ pub enum Protocol {
 /// A reply is written as one value, or as the header of an aggregate and then its elements, as many as were
 /// announced. What RESP2 has no type for becomes what Redis makes of it. Nothing is allocated but the
 /// buffer's growth.
-///
-/// ```
-/// use kvorum::resp::{Protocol, Reply};
-///
-/// let mut out = Vec::new();
-/// let mut reply = Reply::new(&mut out, Protocol::Resp2);
-/// reply.map(1);
-/// reply.bulk(b"proto");
-/// reply.integer(2);
-/// assert_eq!(out, b"*2\r\n$5\r\nproto\r\n:2\r\n");
-/// ```
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     /// Where `out` goes when it is full, if it is the open chunk of a [`ReplyBuffer`].

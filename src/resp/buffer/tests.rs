@@ -182,3 +182,12 @@ fn replies_without_strings_have_the_limit_where_it_is_looked_at() {
     reply.null();
     assert!(reply.check_limit() && reply.is_cut() && buffer.is_cut());
 }
+
+#[test]
+fn advancing_skips_the_sent_bytes() {
+    let mut buffer = ReplyBuffer::default();
+    buffer.reply(Protocol::Resp2).ok();
+    buffer.advance(1, drop);
+    assert_eq!(buffer.unsent(), 4);
+    assert_eq!(buffer.first(), b"OK\r\n");
+}

@@ -341,3 +341,20 @@ proptest! {
         prop_assert_eq!(drive(&input, &pieces, &LIMITS), (requests, None));
     }
 }
+
+#[test]
+fn complete_requests_are_consumed_and_the_rest_is_kept() {
+    let limits = ParseLimits { max_args: 1024 * 1024, max_bulk_bytes: 512 << 20, authenticated: true };
+    let mut buffer = b"*2\r\n$3\r\nGET\r\n$3\r\nfoo\r\nPING\r\n*1\r\n".to_vec();
+    let mut parser = RequestParser::new();
+    assert_eq!(parser.parse(&buffer, &limits), Ok(Parsed::Request));
+    assert!(parser.args(&buffer).eq([b"GET", b"foo"]));
+    assert_eq!(parser.parse(&buffer, &limits), Ok(Parsed::Request));
+    assert!(parser.args(&buffer).eq([b"PING"]));
+    assert_eq!(parser.parse(&buffer, &limits), Ok(Parsed::Incomplete));
+
+    let consumed = parser.consumed();
+    buffer.drain(..consumed);
+    parser.discard(consumed);
+    assert_eq!(buffer, b"*1\r\n");
+}

@@ -230,3 +230,13 @@ proptest! {
         prop_assert_eq!(decoded, Some((in_resp3(&value), out.len())));
     }
 }
+
+#[test]
+fn a_map_is_a_flat_array_in_resp2() {
+    let mut out = Vec::new();
+    let mut reply = Reply::new(&mut out, Protocol::Resp2);
+    reply.map(1);
+    reply.bulk(b"proto");
+    reply.integer(2);
+    assert_eq!(out, b"*2\r\n$5\r\nproto\r\n:2\r\n");
+}
