@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::ValueParser;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::arguments::Invocation;
@@ -12,7 +13,7 @@ use crate::storage::rdb::Dialect;
 const IMPORT_AFTER: &str = "\
 Examples:
   kvorum import dump.rdb                              into 127.0.0.1:6379
-  kvorum import dump.rdb --port 7001 --replace        into a cluster, through any node
+  kvorum import dump.rdb --node db1:7001 --replace    into a cluster, through any node
   kvorum import /var/lib/redis/appendonlydir          append-only files
   redis-cli -h other --rdb - | kvorum import -        from standard input
 
@@ -25,14 +26,14 @@ Exit codes: 0 if every key was imported, 1 if not or if the file is only one of 
 const EXPORT_AFTER: &str = "\
 Examples:
   kvorum export dump.rdb                              all databases of 127.0.0.1:6379
-  kvorum export zero.rdb --port 7001 --db 0           one database of a cluster
+  kvorum export zero.rdb --node db1:7001 --db 0       one database of a cluster
   kvorum export - --format valkey | gzip > dump.gz    to standard output, for Valkey
 
 The file gets the oldest RDB version that holds its values; the command says so if Redis 7.0 or Valkey cannot load it.
 Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
 The active times of stream consumers are kept only in the formats redis-7.2, valkey and kvorum.
 Only the format kvorum holds Bloom filters. With the others, each filter is listed as skipped and the exit code is 1.
-Each key is read atomically, but the file is not a point-in-time snapshot. For that, use SAVE or BGSAVE.";
+Each key is read atomically, but the file is not a point-in-time snapshot. For that, use 'kvorum restore --rdb'.";
 
 const FORMATS: [(&str, Dialect); 4] = [
     ("redis", Dialect::Redis70),
@@ -43,6 +44,11 @@ const FORMATS: [(&str, Dialect); 4] = [
 
 fn common(command: Command, file_help: &'static str) -> Command {
     let file = Arg::new("file").value_name("FILE").required(true).value_parser(ValueParser::path_buf()).help(file_help);
+    let node = Arg::new("node")
+        .long("node")
+        .value_name("HOST:PORT")
+        .env("KVORUM_NODE")
+        .help("The server, or any node of the cluster; ignored if --host or --port is given");
     let host = Arg::new("host")
         .long("host")
         .value_name("HOST")
@@ -56,7 +62,7 @@ fn common(command: Command, file_help: &'static str) -> Command {
         .help("Client port");
     let db =
         Arg::new("db").long("db").value_name("N").value_parser(clap::value_parser!(u16)).help("Only this database");
-    command.arg(file).args([host, port, db]).args(Credentials::arguments())
+    command.arg(file).args([node, host, port, db]).args(Credentials::arguments())
 }
 
 /// `kvorum import`
@@ -100,7 +106,12 @@ fn file(matches: &ArgMatches) -> PathBuf {
 fn node(matches: &ArgMatches) -> Node {
     let host = matches.get_one::<String>("host").expect("it has a default");
     let port = matches.get_one::<u16>("port").expect("it has a default");
-    let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let is_given = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
+    let address = match matches.get_one::<String>("node") {
+        Some(node) if !is_given("host") && !is_given("port") => node.clone(),
+        _ if host.contains(':') => format!("[{host}]:{port}"),
+        _ => format!("{host}:{port}"),
+    };
     Node { address, credentials: Credentials::of(matches) }
 }
 
@@ -144,7 +155,16 @@ mod tests {
         };
         assert_eq!((options.node.address.as_str(), options.db, options.replace), ("[::1]:7000", Some(3), true));
         let Invocation::Export(options) = parse("kvorum export out.rdb") else { panic!("an export") };
-        assert_eq!((options.node.address.as_str(), options.db, options.force), ("127.0.0.1:6379", None, false));
+        let default = std::env::var("KVORUM_NODE").unwrap_or_else(|_| "127.0.0.1:6379".to_owned());
+        assert_eq!((options.node.address, options.db, options.force), (default, None, false));
+        for (flags, address) in
+            [("--node a:1", "a:1"), ("--node a:1 --port 2", "127.0.0.1:2"), ("--node a:1 --host b", "b:6379")]
+        {
+            let Invocation::Export(options) = parse(&format!("kvorum export out.rdb {flags}")) else {
+                panic!("an export")
+            };
+            assert_eq!(options.node.address, address);
+        }
         assert!(Invocation::parse(["kvorum", "import"]).is_err(), "no file");
     }
 }
