@@ -89,10 +89,8 @@ fn values(spec: &SettingSpec) -> String {
 }
 
 fn ignored_name(spec: &SettingSpec) -> String {
-    match spec.setting {
-        Setting::Replicaof => format!("`{}` (only `no one`)", spec.name),
-        _ => format!("`{}`", spec.name),
-    }
+    let note = if spec.setting == Setting::Replicaof { " (only `no one`)" } else { "" };
+    format!("`{}`{note}", spec.names().collect::<Vec<_>>().join("` or `"))
 }
 
 #[cfg(test)]
@@ -103,7 +101,7 @@ mod tests {
     fn every_visible_setting_is_listed() {
         let page = settings_page();
         for spec in SETTINGS.iter().filter(|spec| !spec.hidden) {
-            assert!(page.contains(&format!("`{}`", spec.name)), "{}", spec.name);
+            assert!(spec.names().all(|name| page.contains(&format!("`{name}`"))), "{}", spec.name);
             assert_eq!(page.contains(&format!("\n| `{}` |", spec.name)), !spec.compat, "{}", spec.name);
             assert!(!spec.doc.contains('|'), "a bar would end the table cell of {}", spec.name);
         }

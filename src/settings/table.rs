@@ -303,7 +303,7 @@ with_ignored_settings! {
         BackupContinuous: "backup-continuous", Kind::Bool, "yes", START;
         /// Interval between full backups, in seconds. With 0, there is no schedule.
         BackupFullInterval: "backup-full-interval", SMALL_COUNT, "86400", START;
-        /// Time of day in UTC to which the schedule of full backups is aligned. If empty, the interval counts from the
+        /// UTC time to which the schedule of full backups is aligned. If empty, the interval counts from the
         /// start of the last full backup.
         BackupFullAt: "backup-full-at", one(special::time_of_day, "a time of day such as 03:30"), "", START;
         /// Interval between marks, in milliseconds. It is the precision of a restore to a point in time.
