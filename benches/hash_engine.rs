@@ -1,4 +1,4 @@
-//! What one operation of the hash engine costs, with a thousand keys (in the processor's caches)
+//! What one operation of the hash engine costs, with a thousand keys (in the CPU caches)
 //! and with a million (mostly not).
 
 use std::hint::black_box;

@@ -24,7 +24,7 @@
 //!
 //! The clean marker answers one question at the start: may the tail of the files be trusted? It may
 //! if the marker is there (everything was synced before it was written) or if the machine has
-//! not been started anew since (the operating system has written what the process gave it).
+//! not rebooted since (the operating system has written what the process gave it).
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -428,7 +428,7 @@ fn forget_replaced_node(directory: &Path) -> Result<(), DataDirError> {
     sync_directory(directory)
 }
 
-/// Creates an empty file durably. Several tasks may do so at once.
+/// Creates an empty file durably. Several tasks may do so concurrently.
 fn write_marker(directory: &Path, name: &str) -> Result<(), DataDirError> {
     let path = directory.join(name);
     File::create(&path).and_then(|file| file.sync_all()).map_err(failed("write", &path))?;
@@ -504,7 +504,7 @@ fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
     }
 }
 
-/// Keeps builds that do not know a feature level from opening a data directory, from now on. To be called before anything is
+/// Keeps builds that do not know a feature level from opening a data directory, from now on. Must be called before anything is
 /// written there that they could not read. Blocking.
 ///
 /// # Errors

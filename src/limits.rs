@@ -48,8 +48,8 @@ pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 1000;
 pub const LOCK_STEPS_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES / 2;
 /// Bytes of commands that may wait for the next log entry of a shard; connections wait above it.
 pub const PROPOSAL_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Log entries of one shard that may be on their way through raft at a time. A small number lets
-/// commands gather while an entry is under way, which is what makes the log cheap.
+/// Log entries of one shard that may be in flight in Raft. A small number lets
+/// commands accumulate while an entry is in flight, which is what makes the log cheap.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
 /// Bytes of commands, with what keeping them costs, that a client may queue between MULTI and EXEC.
 pub const TRANSACTION_MAX_BYTES: usize = 512 * 1024 * 1024;
@@ -81,12 +81,12 @@ pub const EVICTION_HOLD: Duration = Duration::from_millis(100);
 pub const CLIENTS_MEMORY_MIN_BYTES: u64 = 128 * 1024;
 /// Bytes of each client that `maxmemory-clients` does not count, so that an administrator's short commands always get through.
 pub const CLIENT_UNCOUNTED_BYTES: usize = 1024;
-/// Commands that are looked at together, so that the memory their keys are in is read for all at once.
+/// Commands that are looked at together, so that the memory their keys are in is prefetched in one pass.
 pub const LOOK_AHEAD_COMMANDS_MAX: usize = 16;
 /// Rows of dead values that are removed under one hold of the store's lock.
 pub const GARBAGE_STEP_ROWS: usize = 512;
 /// Bytes by which the rows that an engine holds in memory may grow while its files cannot, before its replica stops. A leader
-/// refuses writes at once; a follower whose disk alone is full does not choose what it is given.
+/// refuses writes immediately; a follower whose disk alone is full does not choose what it is given.
 pub const UNWRITTEN_ROWS_MAX_BYTES: usize = 1 << 30;
 /// Entries that may still come when a leader begins to refuse writes: what it has proposed, and what waits for that.
 pub const ENTRIES_UNDER_WAY_MAX: u64 = (PROPOSALS_IN_FLIGHT_MAX + PROPOSAL_QUEUE_MAX_BYTES / ENTRY_TARGET_BYTES) as u64;
@@ -197,7 +197,7 @@ pub const LOG_BUFFER_KEEP_BYTES: usize = 1024 * 1024;
 pub const LOG_CACHE_MAX_BYTES: usize = 1024 * 1024;
 /// Distance in a segment between two points of a group's index, in bytes.
 pub const LOG_INDEX_STRIDE_BYTES: u64 = 16 * 1024;
-/// Bytes that a look-up in a segment reads at a time.
+/// Bytes that a lookup in a segment reads at a time.
 pub const LOG_READ_CHUNK_BYTES: usize = 64 * 1024;
 /// Unsynced bytes at which `appendfsync everysec` does not wait for the second to end.
 pub const LOG_UNSYNCED_MAX_BYTES: u64 = 8 * 1024 * 1024;
@@ -261,7 +261,7 @@ pub const BUS_SHORT_FRAME_BYTES: usize = 64 * 1024;
 pub const BUS_REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 /// Clients of other nodes that may wait at the shards that a node leads; more have to ask again and again.
 pub const REMOTE_WAITS_MAX: usize = 1 << 17;
-/// Different strangers that are named in the log within an hour, each once.
+/// Distinct refused peers that are logged per hour, once each.
 pub const BUS_STRANGERS_LOGGED_MAX: usize = 256;
 /// How long a leader waits for another entry before it tells a follower of a commit in a message of its own.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
@@ -277,7 +277,7 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
 /// Bytes that the batches of one connection may add by offsets and copies before they end, where `maxmemory` may apply.
 pub const BATCH_GROWTH_MAX_BYTES: u64 = 128 * 1024 * 1024;
-/// TLS handshakes of clients under way. One more ends the oldest of the address that has most.
+/// Concurrent TLS handshakes of clients. One more evicts the oldest of the address that has the most.
 pub const TLS_HANDSHAKES_MAX: u64 = 1024;
 /// The time that a client has for its TLS handshake.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -311,13 +311,13 @@ pub const SAMPLED_KEYS_REPORTED_MAX: usize = 16;
 pub const HOT_KEYS_SHOWN_MAX: usize = 16;
 /// Bytes of a key that HOTKEYS and the balance keep.
 pub const HOT_KEY_MAX_BYTES: usize = 1024;
-/// Appends of a group whose moments the log remembers: more than can be under way.
+/// Appends per group whose timestamps the log keeps: more than can be in flight.
 pub const FLUSH_TIMES_KEPT: usize = 2 * PROPOSALS_IN_FLIGHT_MAX;
 /// Moves of replicas that one node sends at a time, and that it receives at a time.
 pub const NODE_MOVES_MAX: usize = 2;
 /// Shards that a cluster can have, besides those that are being retired.
 pub const SHARDS_MAX: usize = 1024;
-/// Bytes of a live import that are read at once, and about those that are executed together.
+/// Bytes of a live import that are read at a time, and about those that are executed together.
 pub const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks that wait between two steps of a live import.
 pub const IMPORT_CHUNKS_MAX: usize = 4;
@@ -351,7 +351,7 @@ pub const SCRIPT_MEMORY_MAX_BYTES: usize = 1 << 30;
 pub const SCRIPT_LOAD_MAX_STEPS: u64 = 50_000_000;
 /// Memory for the same.
 pub const SCRIPT_LOAD_MAX_BYTES: usize = 32 << 20;
-/// Processor time for the same, for all texts of one request.
+/// CPU time for the same, for all texts of one request.
 pub const SCRIPT_LOAD_MAX_MS: u64 = 2000;
 /// The stack of a thread that may run scripts: 200 nested callbacks with 1000 levels of JSON in the last, in any build.
 pub const THREAD_STACK_BYTES: usize = 8 << 20;
@@ -377,7 +377,7 @@ pub const IMAGES_MAX_BYTES: usize = 16 << 20;
 pub const LIBRARY_IMAGES_MAX_BYTES: usize = 4 * LIBRARIES_MAX_BYTES;
 /// Interpreters that are kept between calls.
 pub const IDLE_INTERPRETERS_MAX: usize = 16;
-/// Batches of reads with scripts that a process executes at once.
+/// Batches of reads with scripts that a process executes concurrently.
 pub const READING_SCRIPTS_MAX: usize = 16;
 /// Memory that a running script has without asking.
 pub const SCRIPT_ALLOWANCE_BYTES: usize = 2 << 20;
@@ -400,7 +400,7 @@ pub const MIGRATION_SMALL_PART_ARGS: usize = 1 << 10;
 pub const MIGRATION_TAIL_MAX_BYTES: usize = 64 << 20;
 /// The same for a migration of one slot.
 pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
-/// Captured writes that the target may lack when a hand-over begins at once, or after a first stall of the catch-up.
+/// Captured writes that the target may lack when a hand-over begins immediately, or after a first stall of the catch-up.
 pub const HANDOVER_LAG_BYTES: usize = 256 << 10;
 /// The same after many stalls.
 pub const HANDOVER_LAG_MAX_BYTES: usize = 8 << 20;

@@ -249,7 +249,7 @@ fn check_ranges(fixture: &Fixture, engine: &dyn Engine, model: &Model, generator
     }
 }
 
-/// Random entries, compared as they go, with the directory reopened now and then as after a crash.
+/// Random entries, compared as they go, with the directory reopened periodically, as after a crash.
 fn random_history(fixture: &Fixture, seed: u64, entries: u64) {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = fixture.open(dir.path());
@@ -509,7 +509,7 @@ fn an_expired_key_is_absent_before_its_sweep() {
         assert!(scan_all(engine, DB, 10, after).is_empty());
         assert_eq!(engine.random_key(DB, after, &mut Rng::new(1)).unwrap(), None);
 
-        // Writes begin anew: nothing of the old value or its expiry is left.
+        // Writes start from scratch: nothing of the old value or its expiry remains.
         assert_eq!(engine.hash_set(at(b"h"), &[(b"g", b"w")], after).unwrap(), 1);
         let (object, expires_at) = engine.object(at(b"h"), after).unwrap().unwrap();
         assert_eq!((object, expires_at), (Object::Hash(vec![(b"g".to_vec(), b"w".to_vec())]), None));

@@ -49,7 +49,7 @@ async fn append(log: &mut GroupLog, entries: Vec<Entry>) -> io::Result<()> {
     receiver.await.map_err(|_| io::Error::other("the log dropped the callback"))?
 }
 
-/// Appends entries one by one, from an index on, until one is not done soon; answers that one, and its index.
+/// Appends entries one by one, from an index on, until one is not done soon; returns that one, and its index.
 async fn append_until_it_waits(
     group: &GroupLog,
     first: u64,
@@ -379,7 +379,7 @@ async fn agrees_with_a_model() {
     }
 }
 
-/// Many groups append at once under every policy, which changes meanwhile: no callback is left behind.
+/// Many groups append concurrently under every policy, which changes meanwhile: no callback is left behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_append_is_left_behind() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -652,7 +652,7 @@ fn spare_files(dir: &Path) -> usize {
     names.filter(|name| name.to_string_lossy().ends_with(".spare.tmp")).count()
 }
 
-/// Appends and purges until segments lie in files of earlier ones; answers the next index.
+/// Appends and purges until segments lie in files of earlier ones; returns the next index.
 async fn fill_and_purge(log: &Arc<SharedLog>, group: &mut GroupLog, reused: u64, mut next: u64) -> u64 {
     while log.stats().reused < reused {
         append(group, (next..next + 4).map(|index| entry(1, index, payload(index, 350))).collect())
@@ -875,7 +875,7 @@ async fn fixtures_of_all_versions_are_readable() {
         assert_eq!(group.read_vote().await.expect("readable"), Some(vote));
         assert_eq!(group.read_committed().await.expect("readable"), Some(id(2, 2)));
         assert_eq!(all(&mut group).await, expected);
-        assert_eq!(log.view(ShardId(8)).is_untrusted(), version == 3, "this group has begun anew");
+        assert_eq!(log.view(ShardId(8)).is_untrusted(), version == 3, "this group was reset");
         assert_eq!(all(&mut owned(&log, ShardId(8))).await, []);
         // It goes on in segments of the version now written.
         for index in 5..60 {

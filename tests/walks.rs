@@ -25,7 +25,7 @@ fn bulks(reply: &[u8]) -> Vec<String> {
     lines.windows(2).filter_map(bulk).collect()
 }
 
-/// Walks to the end; answers all elements, and checks that no step is far larger than asked for.
+/// Walks to the end; returns all elements, and checks that no step is far larger than asked for.
 fn walk(client: &mut Client, step: impl Fn(&str) -> String, most: usize) -> Vec<String> {
     let mut elements = Vec::new();
     let mut cursor = "0".to_owned();
@@ -42,7 +42,7 @@ fn walk(client: &mut Client, step: impl Fn(&str) -> String, most: usize) -> Vec<
     panic!("the walk does not end");
 }
 
-/// Walks to the end with something done between two steps, which is told how many there were; answers what was met.
+/// Walks to the end with something done between two steps, which is told how many there were; returns what was met.
 fn walk_during(
     client: &mut Client,
     step: impl Fn(&str) -> String,
@@ -108,7 +108,7 @@ fn scan_visits_every_key() {
     }
 }
 
-/// What is there from the beginning of a walk to its end is met, though the whole value is written anew meanwhile.
+/// What is there from the beginning of a walk to its end is met, though the whole value is rewritten meanwhile.
 #[test]
 fn values_may_be_replaced_under_a_walk() {
     for mut client in clients() {
@@ -261,7 +261,7 @@ fn values_that_are_not_asked_for_take_no_room() {
     }
 }
 
-/// Writes keys; answers some ranges of slots, and the keys in them and outside.
+/// Writes keys; returns some ranges of slots, and the keys in them and outside.
 fn keys_around_a_scope(client: &mut Client) -> (SlotSet, Vec<String>, Vec<String>) {
     let mut keys: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
     keys.sort();

@@ -72,7 +72,7 @@ struct Cluster {
     /// By slot, its true load on the leader.
     loads: Vec<f64>,
     balancer: Balancer,
-    /// Actions under way, each with its end.
+    /// Running actions, each with its end time.
     pending: Vec<(u64, Action)>,
     now_ms: u64,
     rng: Rng,
@@ -343,7 +343,7 @@ pub(crate) fn simulate(nodes: u64, scenario: Scenario, minutes: u64, step_ms: u6
     outcome
 }
 
-/// The processor time of this thread. Other processes do not change it.
+/// The CPU time of this thread, which other processes do not affect.
 fn thread_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)

@@ -133,7 +133,7 @@ impl Template {
         let name = if values.chance(50) { self.name.to_ascii_lowercase() } else { self.name.clone() };
         let mut args = vec![name.into_bytes()];
         self.pattern.produce(values, &mut args);
-        // Now and then too few or too many.
+        // Occasionally too few or too many.
         if self.strict {
         } else if values.chance(200) && args.len() > 1 {
             args.pop();

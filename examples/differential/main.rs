@@ -85,7 +85,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Names what the peer documents and the grammar or kvorum's own COMMAND DOCS lack; answers whether there is nothing.
+/// Names what the peer documents and the grammar or kvorum's own COMMAND DOCS lack; returns whether there is nothing.
 fn is_covered(grammar: &Grammar, servers: &mut [Server]) -> bool {
     let [theirs, ours] = [0, 1].map(|index| coverage::documented(&servers[index].commands.call(&["COMMAND", "DOCS"])));
     assert!(theirs.contains_key("SET"), "the peer's COMMAND DOCS cannot be read");

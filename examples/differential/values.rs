@@ -1,9 +1,9 @@
-//! Random values: few different ones, so that they meet, and now and then one that is wrong.
+//! Random values, drawn from small sets so that they collide, with an occasional invalid one.
 
 use kvorum::types::rng::Rng;
 
 /// Kinds of keys by the first letter of their names: strings, hashes, lists, sets, sorted sets, streams,
-/// bitmaps. Commands for one kind are now and then given a key of another.
+/// bitmaps. Commands for one kind occasionally get a key of another.
 const KINDS: &[u8] = b"shltzxb";
 /// Lists, sorted sets whose scores are all equal, places, HyperLogLogs, damaged ones, scores with many digits, hashes whose fields
 /// expire, and streams with busy groups, that only commands get that ask for one.

@@ -115,7 +115,7 @@ impl Users {
         self.set(DEFAULT_USER, [b"resetpass", rule.as_bytes()], Channels::None).expect("any password is a rule");
     }
 
-    /// Deletes users, and answers how many of them there were.
+    /// Deletes users, and returns how many of them there were.
     ///
     /// # Errors
     /// When the default user is named. Nothing has changed then.

@@ -41,7 +41,7 @@ impl Archive {
         Ok(Self { store: Arc::new(Store::open(url, access, Retries::Few)?), trail: Arc::default() })
     }
 
-    /// Opens an archive for a reader that would have to start over after an error. A wrong address or key fails at once, and
+    /// Opens an archive for a reader that would have to start over after an error. A wrong address or key fails immediately, and
     /// later requests outlast a short outage.
     pub async fn connect(url: &str, access: &Access) -> Result<Self> {
         if let Err(error @ ArchiveError::Storage { .. }) = Self::open(url, access)?.id().await {

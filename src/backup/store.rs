@@ -34,7 +34,7 @@ pub(super) struct Store {
     secrets: Vec<String>,
 }
 
-/// Starts `work` at once, on a thread where it delays no other task.
+/// Starts `work` immediately, on a thread where it delays no other task.
 pub(super) fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = T> {
     let task = tokio::task::spawn_blocking(work);
     async move {

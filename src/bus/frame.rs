@@ -108,7 +108,7 @@ impl Header {
     }
 }
 
-/// A frame on its way out: its header and the pieces of its payload.
+/// An outgoing frame: its header and the pieces of its payload.
 #[derive(Debug)]
 pub(super) struct OutFrame {
     pub(super) head: [u8; HEADER_BYTES],

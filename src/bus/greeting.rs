@@ -17,8 +17,8 @@
 //! **Proofs.** A proof is an HMAC-SHA-256 with a secret of the cluster over: the side that makes it, what its TLS session alone
 //! has, both openings, for the fourth frame also the third, and the introduction itself behind the proofs. So it is good for
 //! this connection, this side and this introduction only: it can neither be replayed nor sent back, and nobody in between
-//! can change what was said. The side that dialled proves a secret first; a stranger that dials gets nothing that
-//! he could try secrets on. It sends a proof for each secret that it knows, the other answers with the one in common.
+//! can change what was said. The side that dialled proves a secret first; an unauthenticated caller gets nothing that
+//! it could test guessed secrets against. It sends a proof for each secret that it knows, the other answers with the one in common.
 //!
 //! **Which node.** A node is the one that it says it is: whoever has the secret or a certificate could ruin the cluster in
 //! any case, because raft has no defence against members that lie. A second node of one's own id, from a copied data
@@ -297,7 +297,7 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), kind: Kind, payload: Vec<u
     write_frames(writer, &[frame].into(), || {}).await.map(|_bytes| ())
 }
 
-/// The next payload of the greeting, for either side. Only who is dialled refuses: a stranger who dials has nothing to say.
+/// Reads the next handshake payload, on either side. Only the listener may send a refusal: the caller is not trusted yet.
 async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, own: Side) -> Result<Bytes, GreetingError> {
     match reader.next(|_| {}, |_| true).await {
         Ok(Some((Header { kind: Kind::Hello, .. }, Some(payload)))) => Ok(payload),

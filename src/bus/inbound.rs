@@ -120,7 +120,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
 
 /// Greets, and serves a connection that is let in until it ends.
 async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address: SocketAddr) {
-    // From before the greeting: whom it let in may be a stranger after a change.
+    // Taken before the handshake: a change may revoke the peer that it admitted.
     let changes = shared.changes();
     let from = address.ip();
     let place = doors.greetings.enter(from);

@@ -1,7 +1,7 @@
 //! The dialling side: one connection to a peer, made when something is to be sent.
 //!
 //! A link is idle until the first call, then dials. When the connection breaks, everything that is
-//! unanswered fails, and calls fail at once until it is time to dial again; the first call after that
+//! unanswered fails, and calls fail immediately until it is time to dial again; the first call after that
 //! dials. A connection on which an answer is due but nothing arrives, not even the answer to a ping, is
 //! given up: TCP alone takes minutes to notice that the other side is gone.
 
@@ -83,7 +83,7 @@ struct State {
 }
 
 impl State {
-    /// Something has come from the peer. What is unanswered is waited for anew.
+    /// Data has arrived from the peer. Restarts the timeout of pending requests.
     fn note_sign_of_life(&mut self) {
         self.silent_since = (!self.pending.is_empty()).then(Instant::now);
     }
@@ -180,7 +180,7 @@ impl Link {
         self.outbox.poll_room(context)
     }
 
-    /// Ends the connection, and lets the next call dial at once.
+    /// Ends the connection, and lets the next call dial immediately.
     pub(super) fn reset(&self) {
         let mut state = self.state.lock();
         state.retry_at = None;
@@ -192,7 +192,7 @@ impl Link {
         }
     }
 
-    /// The peer shows signs of life: the next call dials at once.
+    /// The peer shows signs of life: the next call dials immediately.
     pub(super) fn retry_now(&self) {
         let mut state = self.state.lock();
         state.retry_at = None;
@@ -241,7 +241,7 @@ impl Link {
         }
     }
 
-    /// Answers why the connection ended.
+    /// Returns why the connection ended.
     async fn connect_and_serve(self: &Arc<Self>, shared: &Arc<Shared>) -> BusError {
         let unreachable = |error: io::Error| BusError::Unreachable(format!("{}: {error}", self.target));
         let greeted = match tokio::time::timeout(DIAL_TIMEOUT, self.dial(shared)).await {
@@ -318,7 +318,7 @@ impl Link {
         Ok((reader, writer, peer))
     }
 
-    /// Answers why there is nothing more to read.
+    /// Returns why there is nothing more to read.
     async fn read(&self, mut reader: FrameReader<tokio::io::ReadHalf<BusStream>>) -> io::Error {
         loop {
             let heard = |count: usize| {

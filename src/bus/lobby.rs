@@ -1,7 +1,7 @@
 //! Places for connections of whom nobody knows yet where they are from: they are few, and nobody keeps one for long.
 //!
-//! Whoever comes is let in, so that no crowd of strangers keeps a node out: when all places are taken, one who is there has
-//! to go. That is the one who has been there for longest, of those who come from the address that has most places.
+//! Every connection is admitted, so a flood of unauthenticated peers cannot lock a node out. When the lobby is full, it evicts
+//! the oldest connection of the address that has the most.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -97,6 +97,6 @@ mod tests {
         drop(places);
         assert_eq!(lobby.visitors.lock().len(), 1);
         tokio::time::sleep(Duration::from_secs(10)).await;
-        assert!(is_lost(&node), "nobody stays for ever");
+        assert!(is_lost(&node), "no connection stays forever");
     }
 }

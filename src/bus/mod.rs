@@ -9,24 +9,24 @@
 //! | `frame` | the bytes of frames |
 //! | `greeting` | how two nodes find out whether they may talk |
 //! | `secret` | what they prove to each other |
-//! | `lobby` | places for strangers |
+//! | `lobby` | a bounded set of unauthenticated connections |
 //! | `stream` | frames out of a stream, with TLS or without |
 //! | `socket` | where connections come from |
 //! | `tls` | who may connect, by certificate |
-//! | `outbox` | the bounded queue before a connection's writer, which writes all there is at once |
+//! | `outbox` | the bounded queue before a connection's writer, which writes everything queued in one batch |
 //! | `link` | the side that dials |
 //! | `inbound` | the side that is dialled |
 //! | `error` | why a call has no answer |
-//! | `status`, `strangers` | what is told of connections, and of those that were refused |
+//! | `status`, `strangers` | connection status, and the log of refused connections |
 //!
 //! # Who may talk
 //! Nodes that have a secret in common, and with TLS a certificate of the cluster's authority. Where there is neither, whoever reaches the
 //! port: the server wants the loopback interface for that. Nodes of different clusters refuse each other. Where one of two is in
 //! no cluster yet, the connection is a *guest's*: it reaches only services that were registered with
 //! [`Bus::serve_guests`], which is how nodes join. When a node joins a cluster ([`Bus::set_identity`]),
-//! all its connections are made anew.
+//! all its connections are re-established.
 //!
-//! # What strangers can do
+//! # What unauthenticated peers can do
 //! Take one of a few hundred places for some seconds, and lose it to the next who comes; so they do not keep nodes out. Guests have still fewer places.
 //! What either sends and leaves unread is bounded by a few kilobytes. A member's frame may have
 //! [`BUS_FRAME_MAX_BYTES`](crate::limits::BUS_FRAME_MAX_BYTES); memory is taken for what has arrived, and only when a service wants it.
@@ -188,7 +188,7 @@ pub struct Incoming {
     pub has_ended: Arc<watch::Sender<bool>>,
 }
 
-/// What a service answers: bytes, or why not.
+/// What a service returns: bytes, or why not.
 pub type Answer = Result<Body, String>;
 /// A future in a box, as services return it.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -284,7 +284,7 @@ impl Shared {
         self.inbound.lock().push(Arc::clone(inbound));
     }
 
-    /// The next call to a peer dials at once, and does not repeat why the last one failed.
+    /// The next call to a peer dials immediately, and does not repeat why the last one failed.
     fn dial_again(&self, target: &Target) {
         for (_, link) in self.links.read().iter().filter(|((other, _), _)| other == target) {
             link.retry_now();
@@ -374,7 +374,7 @@ impl Bus {
         self.shared.identity.read().cluster
     }
 
-    /// The node has joined a cluster, or left it (0). All connections are made anew; what was unanswered
+    /// The node has joined a cluster, or left it (0). All connections are re-established; what was unanswered
     /// on them fails.
     pub fn set_identity(&self, cluster: u128, node: NodeId) {
         *self.shared.identity.write() = Identity { cluster, node };
@@ -397,7 +397,7 @@ impl Bus {
         }
     }
 
-    /// The next call to a peer dials at once, and does not repeat why the last one failed.
+    /// The next call to a peer dials immediately, and does not repeat why the last one failed.
     pub fn dial_again(&self, target: &Target) {
         self.shared.dial_again(target);
     }
@@ -457,7 +457,7 @@ impl Bus {
         self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: true, takes_place: true });
     }
 
-    /// Registers a service whose answers can wait a little, to travel with others.
+    /// Registers a service whose responses may be delayed briefly, to be batched with others.
     pub(crate) fn serve_gathering(&self, service: u8, handler: Handler) {
         self.register(service, Service { handler, urgency: Urgency::Gather, is_for_guests: false, takes_place: true });
     }
@@ -495,7 +495,7 @@ impl Bus {
         tokio::time::timeout(timeout, asking).await.unwrap_or(Err(BusError::Timeout))
     }
 
-    /// Asks without waiting: many calls can be under way, and each future yields its own answer. It has no
+    /// Sends a request without waiting: many calls can be in flight, and each future yields its own answer. It has no
     /// time-out, but fails when the connection breaks. The queue's bound is not enforced here: see
     /// [`Bus::poll_room`].
     ///

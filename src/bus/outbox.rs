@@ -36,7 +36,7 @@ struct Inner {
     waiting: Vec<Waker>,
 }
 
-/// Frames on their way out, in order.
+/// Outgoing frames, in order.
 pub(super) struct Outbox {
     /// Bytes up to which there is room.
     max_bytes: usize,
@@ -55,7 +55,7 @@ impl Outbox {
         Self { max_bytes, inner: Mutex::default(), work: Notify::new() }
     }
 
-    /// Queues a frame, above the bound too: who can wait asks for room first. Answers whether
+    /// Queues a frame, above the bound too: who can wait asks for room first. Returns whether
     /// the outbox takes frames.
     pub(super) fn push(&self, frame: OutFrame, urgency: Urgency) -> bool {
         let mut inner = self.inner.lock();

@@ -1,4 +1,4 @@
-//! The log of refused connections, which strangers cannot flood.
+//! The log of refused connections, rate-limited so that unauthenticated peers cannot flood it.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl Shared {
     pub(super) fn log_stranger(&self, address: &str, why: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         const WHY_MAX_CHARS: usize = 400;
-        // Some of it may be the stranger's words: they make no lines, and other numbers are no other reason.
+        // The peer may control part of the text: it must not add log lines, and reasons that differ only in numbers count as one.
         let why: String =
             why.chars().take(WHY_MAX_CHARS).map(|char| if char.is_control() { ' ' } else { char }).collect();
         let reason = why.replace(|char: char| char.is_ascii_digit(), "");

@@ -76,7 +76,7 @@ impl BusStream {
     }
 }
 
-/// Small frames leave at once, and a peer that vanished is noticed even when nothing is asked of it.
+/// Small frames leave immediately, and a peer that vanished is noticed even when nothing is asked of it.
 fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = socket2::TcpKeepalive::new()
@@ -188,7 +188,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 }
                 wanted = HEADER_BYTES + payload;
                 if self.buffer.len() >= HEADER_BYTES {
-                    // Told before the payload is waited for: a stranger's frame is not buffered.
+                    // Checked before the payload is read, so that an unauthenticated peer's frame is not buffered.
                     let header = Header::decode(&self.buffer[LENGTH_BYTES..HEADER_BYTES]);
                     let header = header.map_err(|error| bad(error.to_string()))?;
                     if self.buffer.len() >= wanted {

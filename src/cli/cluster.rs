@@ -70,7 +70,7 @@ pub(super) enum Mode {
 }
 
 impl ClusterOptions {
-    /// Does what is asked for; answers what to print, and the exit code.
+    /// Does what is asked for; returns what to print, and the exit code.
     ///
     /// # Errors
     /// When a node cannot be reached or refuses.
@@ -116,7 +116,7 @@ impl ClusterOptions {
             .map_err(|error| AdminError::Strange { address: self.node.clone(), message: error.to_string() })
     }
 
-    /// Shows something anew until nobody reads it. The node may be rebooted meanwhile.
+    /// Refreshes the output until its reader goes away. The node may reboot in the meantime.
     fn watch(&self, subcommand: &str, json: bool) -> Result<(String, u8), AdminError> {
         let mut out = std::io::stdout();
         let (before, after) = match (json, out.is_terminal()) {
@@ -175,7 +175,7 @@ impl ClusterOptions {
         Ok((text, code))
     }
 
-    /// Waits until none of some jobs runs, and answers their last lines.
+    /// Waits until none of some jobs runs, and returns their last lines.
     fn follow(&self, numbers: &[u64], mode: Mode) -> Result<(String, u8), AdminError> {
         let mut member: Option<String> = None;
         let (mut shown, mut next_at) = (String::new(), clock::instant());

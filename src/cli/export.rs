@@ -65,7 +65,7 @@ struct Export<W: Write> {
     modules: BTreeSet<&'static str>,
 }
 
-/// Exports to a file; answers what to print, and whether no key was skipped.
+/// Exports to a file; returns what to print, and whether no key was skipped.
 ///
 /// # Errors
 /// When the server or the file fails. Then there is no file, or the one that was there before.
@@ -308,7 +308,7 @@ impl<W: Write + Seek> Export<W> {
         self.node.push(&[b"PEXPIRETIME", key]);
     }
 
-    /// Reads the answers to [`ask`](Self::ask) and writes the key; answers whether it was left alone meanwhile.
+    /// Reads the returns to [`ask`](Self::ask) and writes the key; returns whether it was left alone meanwhile.
     fn receive(&mut self, key: &[u8]) -> Result<bool, AdminError> {
         let before = self.node.reply()?;
         let value = self.node.reply()?;

@@ -1,4 +1,4 @@
-//! A connection on which many requests are under way, with arguments and replies of any bytes.
+//! A pipelined connection with binary-safe arguments and replies.
 
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Sends a request and waits for its reply; an error is an error. No other may be under way.
+    /// Sends a request and waits for its reply; an error reply becomes `Err`. No other request may be in flight.
     pub(super) fn call(&mut self, args: &[&[u8]]) -> Result<Value, AdminError> {
         self.push(args);
         self.send()?;

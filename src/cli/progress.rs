@@ -64,7 +64,7 @@ impl Progress {
     }
 }
 
-/// Shows what a long step is doing: on a terminal in one line that is redrawn, and elsewhere in a line now and then.
+/// Shows the progress of a long step: as one redrawn line on a terminal, and as periodic lines elsewhere.
 pub(super) struct StatusLine {
     is_terminal: bool,
     /// When it was last drawn or begun.

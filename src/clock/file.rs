@@ -1,7 +1,7 @@
-//! What expiry's clock goes by, for the next process on the same boot of the machine.
+//! Saves the offset of the expiry clock for the next process on the same boot.
 //!
-//! While the clock follows a correction of the time of day, keys carry its times. A process that began with the
-//! time of day would find them expired early, by all that is left of the correction.
+//! While the clock slews after a wall clock correction, expiry times are relative to it. A process that started from the
+//! wall clock would expire keys early, by the remainder of the correction.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Smaller changes are not worth a write.
 const CHANGE_MIN_US: i64 = 100_000;
 
-/// The file in a data directory. It is never synced: after a loss of power it counts for nothing.
+/// The file in a data directory. It is never synced, because it is obsolete after a power loss.
 pub struct ClockFile {
     path: PathBuf,
     boot_id: String,
@@ -23,7 +23,7 @@ pub struct ClockFile {
 }
 
 impl ClockFile {
-    /// Goes on with the clock that the file tells of, if it was written on this boot of the machine.
+    /// Resumes the clock from the file, if that was written during this boot.
     pub fn resume(directory: &Path, boot_id: String) -> Self {
         let path = directory.join(NAME);
         let text = fs::read_to_string(&path).unwrap_or_default();
@@ -35,8 +35,8 @@ impl ClockFile {
         Self { path, boot_id, written_us }
     }
 
-    /// Writes it if the clock has moved. Not soon after the machine's start, when the time of day that it goes by may be wrong: the
-    /// next process is to begin with what it is then.
+    /// Writes the file if the clock has moved, except soon after boot, when the wall clock may be wrong: the
+    /// next process should start from the wall clock of its own time.
     pub fn update(&mut self) {
         if !clock::is_settled() {
             return;
@@ -53,7 +53,7 @@ impl ClockFile {
         }
     }
 
-    /// Does so now and then, for ever.
+    /// Does so periodically, and never returns.
     pub async fn follow(mut self) {
         let mut is_off = false;
         loop {

@@ -1,43 +1,40 @@
-//! The time that expiry goes by, and the one place that asks the machine for the time of day.
+//! The expiry clock, and the only place that reads the wall clock.
 //!
-//! # Why not the time of day
-//! It jumps: an operator sets it, NTP corrects it, a virtual machine is moved. Keys would expire early, all at once, or not
-//! at all, and since log entries carry their time, on every replica and after every restart.
+//! # Why not the wall clock
+//! It jumps when an operator sets it, NTP corrects it, or a virtual machine is moved. Keys would expire early, all together, or
+//! never. Log entries carry their time, so the error would repeat on every replica and after every restart.
 //!
 //! # What [`now`] is
-//! A clock that goes on with the machine's steady one, which counts from its start and also while it sleeps. It begins with
-//! the time of day, and is then pulled towards it: by [`LEAP_MAX_MS`] at once at the most, and beyond that by a tenth of
-//! the time that passes. So a lifetime is right within a second and a tenth of it, whatever the time of day does, and a
-//! correction of some milliseconds is followed at once. After a correction by an hour, instants (EXAT) are right ten hours
-//! later. The next process on the same boot of the machine goes on with the same clock (`clock_file`): keys carry its times.
-//! Two things are followed at once:
-//! - a time of day that is set in the first minutes after the machine's start (`SETTLES_WITHIN`): machines without a
-//!   battery begin with a wrong one, and NTP corrects it then;
-//! - what passed while the process was down.
+//! It advances with the monotonic clock, which counts from boot and includes suspension. It starts at the wall clock and is
+//! then slewed towards it: by a step of at most [`LEAP_MAX_MS`], and beyond that by a tenth of the elapsed time. A TTL is
+//! therefore accurate to one second plus 10 %, whatever the wall clock does, and a correction of a few milliseconds applies
+//! immediately. After a correction of one hour, absolute times (EXAT) are accurate again ten hours later. The next process on
+//! the same boot resumes the clock (`file`), because expiry times are relative to it. Two changes apply immediately:
+//! - a wall clock that is set in the first minutes after boot (`SETTLES_WITHIN`): machines without a battery boot with a wrong
+//!   time, which NTP then corrects;
+//! - the time that passed while the process was down.
 //!
-//! After a start of the machine it begins with the time of day again. So does a process that finds it wrong by more than
-//! [`RESUME_MAX_MS`], which no pull would mend soon.
+//! After a reboot the clock starts from the wall clock again. It also does if a new process finds it off by more than
+//! [`RESUME_MAX_MS`], which slewing would take too long to correct.
 //!
 //! # In a cluster
-//! the nodes ask each other for the time of day (`cluster::shared::clocks`), and each goes by what a majority of them
-//! agrees on, within [`SKEW_MAX_MS`], instead of its own. Until that is known, which takes a round at the start, a shard's time
-//! goes on from its last entry at the pace of the steady clock, and new leaders wait a little before they write. If nobody answers, each
-//! node goes by its own clock after all. Where the times of day of no majority agree, what a majority has
-//! gone by so far counts. So of two nodes the one whose time of day jumps is not followed. If the two differ from the start of
-//! their machines on, nobody can know which is right: shards go on from their last entries, so that lifetimes are right, and the
-//! log asks for somebody to set the wrong clock.
+//! Nodes poll each other's wall clocks (`cluster::shared::clocks`), and each follows the time on which a majority agrees within
+//! [`SKEW_MAX_MS`]. Until the first round completes, a shard's time continues from its last entry at the rate of the monotonic
+//! clock, and new leaders wait briefly before they write. If no peer replies, a node falls back to its own clock. If no majority
+//! of wall clocks agrees, the time that a majority has followed so far applies. So in a cluster of two, a node whose wall clock
+//! jumps is not followed. If the two have differed since boot, neither is known to be right: shards continue from their last
+//! entries, which keeps TTLs accurate, and the log asks the operator to fix the wrong clock.
 //!
-//! They also tell each other what they go by. A node whose clock differs from that of a majority by more than [`SKEW_MAX_MS`]
-//! takes theirs at once: it was held, as virtual machines are, and the steady clock with it. So a change of leader
-//! moves no lifetime by more than that, once the nodes have asked each other again.
+//! Nodes also exchange their expiry clocks. A node that differs from a majority by more than [`SKEW_MAX_MS`] adopts their time
+//! immediately: its machine was paused, as virtual machines can be, and its monotonic clock with it. After the next poll, a
+//! change of leader therefore shifts no TTL by more than that.
 //!
-//! # Where entries come from the future
-//! The time of a shard never goes back by itself: it stands still where the last entry is ahead of [`now`], and a new leader
-//! writes nothing before it has applied what earlier ones wrote (`proposer`). That is over
-//! soon, unless an entry was written with a wrong clock before this one could know, at the start of a machine for instance.
-//! If it is ahead by more than [`SKEW_MAX_MS`], and the other nodes say so too, the leader lets it go back, by an entry that first removes all
-//! keys whose time had come, so that nothing returns that was gone (`proposer`). What was given a lifetime meanwhile lives
-//! longer by the difference, as in Redis.
+//! # Entries from the future
+//! A shard's time never goes back by itself. It pauses while the last entry is ahead of [`now`], and a new leader writes
+//! nothing until it has applied the entries of earlier leaders (`proposer`). The pause is short, unless an entry was written
+//! before a wrong clock could be detected, for example at boot. If the entry is ahead by more than [`SKEW_MAX_MS`] and the other
+//! nodes confirm that, the leader rewinds the time with an entry that first removes all expired keys, so that none reappears
+//! (`proposer`). Keys that were given a TTL in the meantime live longer by the difference, as in Redis.
 
 pub mod file;
 #[allow(unsafe_code, reason = "reads the time-stamp counter; see the module")]
@@ -52,17 +49,17 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::types::UnixMs;
 pub use tick::Tick;
 
-/// The most by which a jump of the time of day moves the clock at once, in milliseconds.
+/// The largest step by which the clock follows a wall clock jump, in milliseconds.
 pub const LEAP_MAX_MS: i64 = 1_000;
-/// Beyond that, the clock is pulled by one in so many of the time that passes.
+/// Beyond that, the clock slews by the elapsed time divided by this.
 pub const PULL_DIVISOR: i64 = 10;
 /// Clocks that differ by no more than this agree, in milliseconds.
 pub const SKEW_MAX_MS: i64 = 2_000;
-/// A process goes on with the clock of the one before if that differs from the time of day by no more than this.
+/// A process resumes its predecessor's clock if that is within this distance of the wall clock.
 pub const RESUME_MAX_MS: i64 = 24 * 3_600_000;
-/// Until so long after the machine's start its time of day may be wrong.
+/// The wall clock may be wrong for this long after boot.
 const SETTLES_WITHIN: Duration = Duration::from_secs(600);
-/// Shorter periods are not worth a look.
+/// Shorter intervals are skipped.
 const PULL_PERIOD_US: i64 = 10_000;
 
 /// There is nothing yet.
@@ -70,34 +67,34 @@ const UNSET: i64 = i64::MIN;
 /// The nodes of the cluster have not agreed yet.
 const DISPUTED: i64 = i64::MIN + 1;
 
-/// What is added to the steady clock, in microseconds.
+/// The offset from the monotonic clock, in microseconds.
 static OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
-/// The clock does not go back behind this, in microseconds, after it was pulled back a little: it stands still until it has
-/// caught up, so that nobody finds a key that somebody has found expired.
+/// The lowest time to report, in microseconds. After a small backward correction the clock pauses until it has
+/// caught up, so that a key that was seen as expired never reappears.
 static FLOOR_US: AtomicI64 = AtomicI64::new(i64::MIN);
-/// What the nodes of the cluster agree that it should be.
+/// The target offset that the cluster has agreed on.
 static AGREED_US: AtomicI64 = AtomicI64::new(UNSET);
-/// The offset is that of the process before.
+/// The offset was inherited from the previous process.
 static IS_RESUMED: AtomicBool = AtomicBool::new(false);
 /// No other node has answered for a while.
 static IS_ALONE: AtomicBool = AtomicBool::new(false);
-/// When the nodes were asked that agreed last, on the steady clock.
+/// When the last poll that reached agreement was sent, on the monotonic clock.
 static CONFIRMED_US: AtomicI64 = AtomicI64::new(i64::MIN);
-/// For how long the machine is said to have been held, in microseconds.
+/// The injected pause of the machine, in microseconds.
 static HELD_US: AtomicI64 = AtomicI64::new(0);
 static PULL: Mutex<Pull> = Mutex::new(Pull { last_us: 0, credit_us: LEAP_MAX_MS * 1_000 });
-/// How wrong the machine's time of day is said to be, in milliseconds.
+/// The injected error of the wall clock, in milliseconds.
 static PRETENDED_MS: AtomicI64 = AtomicI64::new(0);
-/// The machine's clocks have been set for long: tests say so when they begin to make them wrong.
+/// Treats the wall clock as settled. Tests set this when they start injecting errors.
 static IS_SETTLED: AtomicBool = AtomicBool::new(false);
 
-/// From now on the machine's time of day is so much ahead of what it would be, or behind: a fault for tests.
+/// Shifts the wall clock forward or backward: a fault for tests.
 pub fn set_offset_ms(offset_ms: i64) {
     IS_SETTLED.store(true, Ordering::Relaxed);
     PRETENDED_MS.store(offset_ms, Ordering::Relaxed);
 }
 
-/// From now on it is as if the machine had been held for so long, and had not noticed: a fault for tests.
+/// Simulates a pause of the machine that it did not notice: a fault for tests.
 pub fn pretend_hold(ms: i64) {
     let mut pull = PULL.lock();
     pull.last_us -= ms * 1_000;
@@ -114,7 +111,7 @@ pub fn begin_anew() {
     IS_ALONE.store(false, Ordering::Relaxed);
 }
 
-/// The time that expiry goes by, in milliseconds.
+/// The expiry clock, in milliseconds.
 #[inline]
 pub fn now() -> UnixMs {
     let offset = OFFSET_US.load(Ordering::Relaxed);
@@ -132,17 +129,17 @@ fn begin() -> i64 {
     }
 }
 
-/// What is added to the steady clock, in microseconds: for the next process on the same boot of the machine.
+/// The offset from the monotonic clock, in microseconds, for the next process on the same boot.
 pub fn offset_us() -> Option<i64> {
     Some(OFFSET_US.load(Ordering::Relaxed)).filter(|&offset| offset != UNSET)
 }
 
-/// What should be added to it, as the nodes of the cluster agree.
+/// The target offset that the cluster has agreed on.
 pub fn agreed_us() -> Option<i64> {
     Some(AGREED_US.load(Ordering::Relaxed)).filter(|&agreed| agreed != UNSET && agreed != DISPUTED)
 }
 
-/// Goes on with the clock of the process before. To be called before anybody asks for the time.
+/// Resumes the clock of the previous process. Call it before the time is first read.
 pub fn resume(offset_us: i64) {
     let gap_us = (time_of_day_us() - steady_us()).saturating_sub(offset_us);
     if gap_us.saturating_abs() <= RESUME_MAX_MS * 1_000 {
@@ -151,19 +148,19 @@ pub fn resume(offset_us: i64) {
     }
 }
 
-/// The time that this node of a cluster goes by, in microseconds, if that is more than what its machine says.
+/// This cluster node's expiry clock, in microseconds, if it rests on more than the local wall clock.
 pub fn cluster_time_us() -> Option<i64> {
     let has_agreed = !matches!(AGREED_US.load(Ordering::Relaxed), UNSET | DISPUTED);
     let offset = offset_us().filter(|_| has_agreed || IS_RESUMED.load(Ordering::Relaxed))?;
     Some(steady_us() + offset)
 }
 
-/// How far the time that expiry goes by is ahead of the machine's time of day, in milliseconds.
+/// How far the expiry clock is ahead of the wall clock, in milliseconds.
 pub fn ahead_ms() -> i64 {
     now().0 - time_of_day_us().div_euclid(1_000)
 }
 
-/// Pulls the clock to where it should be. To be called some times a second, by whom does not matter.
+/// Slews the clock towards its target. Call it several times a second, from any thread.
 pub fn pull() {
     let Some(mut pull) = PULL.try_lock() else { return };
     let steady = steady_us();
@@ -181,12 +178,12 @@ pub fn pull() {
     }
 }
 
-/// Whether the machine has run for so long that its time of day has been set.
+/// Whether the machine has been up long enough for its wall clock to have been set.
 pub fn is_settled() -> bool {
     IS_SETTLED.load(Ordering::Relaxed) || steady_us() > SETTLES_WITHIN.as_micros() as i64
 }
 
-/// What should be added to the steady clock; `None` while that is not known.
+/// The target offset from the monotonic clock; `None` while it is unknown.
 fn target_us(steady_us: i64) -> Option<i64> {
     match AGREED_US.load(Ordering::Relaxed) {
         UNSET => Some(time_of_day_us() - steady_us),
@@ -202,12 +199,12 @@ pub fn settles_in_s() -> i64 {
     (gap_us.saturating_abs() / 1_000 - LEAP_MAX_MS).max(0) * PULL_DIVISOR / 1_000
 }
 
-/// Whether the machine goes by its own time of day: there are no others to ask.
+/// Whether this machine follows its own wall clock, because it has no peers to ask.
 pub fn is_own() -> bool {
     AGREED_US.load(Ordering::Relaxed) == UNSET
 }
 
-/// Whose time of day this machine goes by, in a word for INFO.
+/// The name of the time source, for INFO.
 pub fn source() -> &'static str {
     match AGREED_US.load(Ordering::Relaxed) {
         UNSET => "machine",
@@ -216,11 +213,11 @@ pub fn source() -> &'static str {
     }
 }
 
-/// What a clock may be moved by.
+/// The allowance for moving a clock.
 struct Pull {
-    /// When it was last looked at, on the steady clock.
+    /// When it was last updated, on the monotonic clock.
     last_us: i64,
-    /// What it may be moved by at once.
+    /// The largest step that is currently allowed.
     credit_us: i64,
 }
 
@@ -241,7 +238,7 @@ impl Pull {
     }
 }
 
-/// The machine is one of a cluster: from now on its own time of day counts no more than that of any other node.
+/// Switches to cluster mode, in which the local wall clock has no more weight than any other node's.
 pub fn ask_others() {
     let _ = AGREED_US.compare_exchange(UNSET, DISPUTED, Ordering::Relaxed, Ordering::Relaxed);
 }
@@ -252,14 +249,14 @@ pub fn is_known() -> bool {
     AGREED_US.load(Ordering::Relaxed) != DISPUTED
 }
 
-/// Whether nobody answers, and has not for a while. Then this machine's clock counts after all: a shard whose time went on from its
-/// last entry would leave out how long the process was down, and everything that is written meanwhile would expire by as much too
-/// early.
+/// Whether no peer has replied for a while. The local clock is then used: a shard whose time continued from its
+/// last entry would omit the downtime, and every key written in the meantime would expire too early by that
+/// amount.
 pub fn set_alone(is_alone: bool) {
     IS_ALONE.store(is_alone, Ordering::Relaxed);
 }
 
-/// Whether new entries may have their time: it is known, or nobody will say more soon.
+/// Whether new entries can be timestamped: the time is known, or no peer is expected to reply soon.
 pub fn is_settled_on() -> bool {
     is_known() || IS_ALONE.load(Ordering::Relaxed)
 }
@@ -279,17 +276,17 @@ pub fn go_on(applied: UnixMs, passed_ms: i64, now: UnixMs) -> UnixMs {
     }
 }
 
-/// Whether the time is still held for right after that point of the steady clock: there are no others to ask, or they were
+/// Whether the time was confirmed after this point of the monotonic clock: there are no peers, or they were
 /// asked since.
 pub fn is_confirmed_since(steady_us: i64) -> bool {
     AGREED_US.load(Ordering::Relaxed) == UNSET || CONFIRMED_US.load(Ordering::Relaxed) > steady_us
 }
 
-/// Takes what the nodes of the cluster say: for each that answered, by how much its time of day is ahead of this machine's
-/// steady clock, in microseconds, and the same for the time that it goes by, if it knows. `nodes` is how many were asked,
-/// and `asked_us` when. Answers whether a majority agrees.
+/// Records a poll of the cluster: for each node that replied, how far its wall clock is ahead of this machine's
+/// monotonic clock, in microseconds, and the same for its expiry clock, if known. `nodes` is how many were asked,
+/// and `asked_us` when. Returns whether a majority agrees.
 pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -> bool {
-    // Nobody pulls meanwhile.
+    // Prevents concurrent slewing.
     let _pull = PULL.lock();
     let clock = agree(clocks, nodes);
     let Some(agreed) = agree(days, nodes).or(clock) else { return false };
@@ -317,18 +314,18 @@ fn agree(answers: &[i64], nodes: usize) -> Option<i64> {
     (spread <= SKEW_MAX_MS * 1_000).then(|| closest[closest.len() / 2])
 }
 
-/// Microseconds since the machine was started, those in which it slept included.
+/// Microseconds since boot, including time spent suspended.
 pub fn steady_us() -> i64 {
     let time = clock_gettime(ClockId::Boottime);
     time.tv_sec * 1_000_000 + time.tv_nsec / 1_000 - HELD_US.load(Ordering::Relaxed)
 }
 
-/// The machine's time of day in microseconds, as wrong as tests may have made it.
+/// The wall clock in microseconds, including any error injected by tests.
 pub fn time_of_day_us() -> i64 {
     now_micros().saturating_add(PRETENDED_MS.load(Ordering::Relaxed).saturating_mul(1_000))
 }
 
-/// The machine's time of day in microseconds.
+/// The wall clock in microseconds.
 #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the clock")]
 pub fn now_micros() -> i64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -340,7 +337,7 @@ pub fn instant() -> std::time::Instant {
     std::time::Instant::now()
 }
 
-/// The time for which this thread has used a processor.
+/// The CPU time of this thread.
 pub fn processor_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
@@ -361,7 +358,7 @@ mod tests {
     const SECOND: i64 = 1_000_000;
     const HOUR: i64 = 3_600 * SECOND;
 
-    /// By how much a clock is moved in some seconds, a look every 50 ms, while it should be moved by `gap`.
+    /// How far a clock that is off by `gap` moves in some seconds, with an update every 50 ms.
     fn moved(gap: i64, seconds: i64) -> i64 {
         let mut pull = Pull { last_us: 0, credit_us: LEAP_MAX_MS * 1_000 };
         let mut moved = 0;
@@ -373,7 +370,7 @@ mod tests {
 
     #[test]
     fn a_jump_moves_the_clock_by_a_second_and_a_tenth_of_the_time() {
-        // The credit is full when the clock jumps, so the first look adds nothing to it.
+        // The credit is full when the clock jumps, so the first update adds nothing to it.
         let first_look = SECOND / 20 / PULL_DIVISOR;
         for gap in [HOUR, -HOUR] {
             assert_eq!(moved(gap, 10).abs(), 2 * SECOND - first_look);

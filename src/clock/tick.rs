@@ -5,7 +5,7 @@
 //! machines whose kernel keeps its own time by it: the kernel has checked that it runs at one rate on all cores. Elsewhere it
 //! is the monotonic clock.
 //!
-//! Only statistics and the length of turns go by it. No lease, timeout or expiry does.
+//! Only statistics and the length of turns use it. No lease, timeout or expiry does.
 
 use std::ops::Sub;
 use std::sync::LazyLock;

@@ -150,7 +150,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// For how long, in milliseconds; `None` is for ever.
+    /// For how long, in milliseconds; `None` is forever.
     pub timeout_ms: Option<u64>,
     /// Values of this kind can answer it.
     pub kind: Kind,
@@ -178,7 +178,7 @@ impl Waiting {
     }
 }
 
-/// A time-out in seconds, as milliseconds; `None` is for ever.
+/// A time-out in seconds, as milliseconds; `None` is forever.
 fn timeout(arg: &[u8]) -> Result<Option<u64>, CommandError> {
     let seconds = parse_f64(arg).filter(|seconds| !seconds.is_nan()).ok_or(NOT_FLOAT)?;
     let millis = (seconds * 1000.0).ceil();
@@ -211,7 +211,7 @@ enum Pop {
     Zset(zsets::End),
 }
 
-/// Pops from the first key that has a value, and answers the key before the element.
+/// Pops from the first key that has a value, and returns the key before the element.
 fn pop_first(pop: Pop, ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (timeout_arg, keys) = args[1..].split_last().expect("the number of arguments was checked");
     check_timeout(ctx, timeout_arg)?;

@@ -48,7 +48,7 @@ pub struct ReadContext<'a> {
     pub hits: Cell<u64>,
     /// Keys that were looked up and not found.
     pub misses: Cell<u64>,
-    /// Whether look-ups leave a trace for OBJECT IDLETIME (`CLIENT NO-TOUCH` turns it off).
+    /// Whether lookups leave a trace for OBJECT IDLETIME (`CLIENT NO-TOUCH` turns it off).
     pub touch: bool,
     /// A command that may wait has found nothing to read.
     pub found_nothing: Cell<bool>,

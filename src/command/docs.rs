@@ -1,4 +1,4 @@
-//! What `COMMAND` answers: everything in the table, told to clients.
+//! What `COMMAND` returns: everything in the table, told to clients.
 //!
 //! The server runs `COMMAND` by calling [`command`]; nothing here needs a session or a store. The
 //! replies have Redis 7.2's shape: flags and sets in RESP3 are sets, key specifications are maps of

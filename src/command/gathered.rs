@@ -32,7 +32,7 @@ impl Gathered {
         self.position(hash_of(member), member).is_some()
     }
 
-    /// Adds a member; answers whether it is new.
+    /// Adds a member; returns whether it is new.
     pub(super) fn add(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         if self.position(hash, member).is_some() {

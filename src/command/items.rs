@@ -14,11 +14,11 @@ pub(super) enum Companion<'c> {
     Value(&'c [u8]),
     /// The score of a member.
     Score(f64),
-    /// The score of a member of a small sorted set in a step of ZSCAN, which answers the text that Redis has in its listpack.
+    /// The score of a member of a small sorted set in a step of ZSCAN, which returns the text that Redis has in its listpack.
     Packed(f64),
 }
 
-/// Called with an item; answers whether to go on.
+/// Called with an item; returns whether to continue.
 pub(super) type VisitItem<'v> = dyn FnMut(&[u8], Companion<'_>) -> bool + 'v;
 
 /// A collection whose items have names, each another one.

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - Handlers are synchronous and touch neither clock nor network nor ambient randomness.
-//! - A handler parses, then checks, then changes: a command that answers an error has changed
+//! - A handler parses, then checks, then changes: a command that returns an error has changed
 //!   nothing.
 //! - Reads cannot change the store: [`ReadContext`] has no mutators.
 

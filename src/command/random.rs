@@ -165,7 +165,7 @@ impl Drawn {
         start..self.texts.len()
     }
 
-    /// Visits what each draw gave; answers whether all were visited.
+    /// Visits what each draw gave; returns whether all were visited.
     fn each(&self, visit: &mut VisitItem<'_>) -> bool {
         self.draws.iter().all(|&index| {
             let DrawnItem { name, value, score } = &self.items[index as usize];

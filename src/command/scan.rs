@@ -99,7 +99,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Whether SCAN answers a key.
+    /// Whether SCAN returns a key.
     pub(super) fn passes(&self, key: &[u8], kind: Kind) -> bool {
         self.matches(key) && self.kind.is_none_or(|name| name.eq_ignore_ascii_case(kind.name().as_bytes()))
     }

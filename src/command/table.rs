@@ -143,7 +143,7 @@ fn is_named(spec: &CommandSpec, name: &[u8]) -> bool {
 
 /// The likely positions of a request's key, and of its field or member. For reading ahead: a wrong guess costs a vain look.
 ///
-/// It compares names itself: asking the table would cost every pipelined GET and SET a second look-up.
+/// It compares names itself: asking the table would cost every pipelined GET and SET a second lookup.
 #[inline]
 pub fn looked_up_arguments(name: &[u8]) -> (usize, usize) {
     const LOWER: u32 = 0x2020_2020;

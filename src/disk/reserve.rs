@@ -58,7 +58,7 @@ pub struct Reserve {
     path: PathBuf,
     /// 0 once it is closed.
     max_bytes: AtomicU64,
-    /// Open for good: a full disk may have no room for a new name.
+    /// Kept open: a full disk may have no room for a new directory entry.
     file: Mutex<Option<File>>,
     /// The size that the file should have; 0 without a reserve.
     size_bytes: AtomicU64,
@@ -132,7 +132,7 @@ impl Reserve {
         !self.is_low() || self.held_bytes() >= self.peak_bytes.load(Relaxed) / 4
     }
 
-    /// Counts an ordinary write against the free space; answers whether it fits. Refusing it here keeps a burst of large writes from
+    /// Counts an ordinary write against the free space; returns whether it fits. Refusing it here keeps a burst of large writes from
     /// using up the reserve before the next refresh.
     #[inline]
     pub fn admit(&self, bytes: usize) -> bool {
@@ -151,7 +151,7 @@ impl Reserve {
         false
     }
 
-    /// Releases space after a write of so many bytes has found the disk full. Answers whether there was any to release. Blocking.
+    /// Releases space after a write of so many bytes has found the disk full. Returns whether there was any to release. Blocking.
     pub fn draw(&self, bytes: u64, purpose: Purpose) -> bool {
         let mut file = self.file.lock();
         self.set_low(self.size_bytes() > 0);
@@ -163,7 +163,7 @@ impl Reserve {
         self.held_bytes() < held
     }
 
-    /// Releases all that a purpose may take, until the next refresh. Answers the free space. Blocking.
+    /// Releases all that a purpose may take, until the next refresh. Returns the free space. Blocking.
     pub fn lend(&self, purpose: Purpose) -> u64 {
         let mut file = self.file.lock();
         let kept = self.kept_bytes(purpose);

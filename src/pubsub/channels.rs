@@ -76,7 +76,7 @@ struct Topic {
 }
 
 impl PubSub {
-    /// Publishes a message on all nodes. Answers how many subscriptions of this node got it.
+    /// Publishes a message on all nodes. Returns how many subscriptions of this node got it.
     pub fn publish(&self, channel: &[u8], message: &[u8]) -> usize {
         self.state.lock().publish(false, channel, message)
     }

@@ -1,4 +1,4 @@
-//! Records on their way to another node.
+//! Records queued for another node.
 
 use std::collections::VecDeque;
 

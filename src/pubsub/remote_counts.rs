@@ -16,7 +16,7 @@ impl RemoteCounts {
         self.0.lock().get(channel).filter(|(_, end)| now < *end).map(|(count, _)| *count)
     }
 
-    /// Notes a count. Zero is not kept, so that a channel's first subscriber is counted at once.
+    /// Notes a count. Zero is not kept, so that a channel's first subscriber is counted immediately.
     pub fn note(&self, channel: Vec<u8>, count: usize, now: Instant) {
         if count == 0 || channel.len() > REMOTE_COUNT_CHANNEL_MAX_BYTES {
             return;

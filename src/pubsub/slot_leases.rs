@@ -129,7 +129,7 @@ impl HeldLease {
         }
     }
 
-    /// Gives the lease up, also one that is on its way.
+    /// Releases the lease, including one that is still in flight.
     pub fn revoke(&self) {
         self.0.lock().is_revoked = true;
     }

@@ -107,7 +107,7 @@ impl Tracker {
         self.untracked.lock().extend(keys.map(<[u8]>::to_vec));
     }
 
-    /// Invalidates those keys. To be called when the reply is made.
+    /// Invalidates those keys. Must be called when the reply is made.
     pub fn invalidate_untracked(&self) {
         let keys = std::mem::take(&mut *self.untracked.lock());
         keys.iter().for_each(|key| self.invalidate(Some(&[key])));

@@ -160,7 +160,7 @@ impl Tracking {
         self.invalidate_all_here();
     }
 
-    /// The same for the trackers of this node alone.
+    /// The same for local trackers only.
     pub fn invalidate_all_here(&self) {
         let mut state = self.state.lock();
         let _freed_without_the_lock = std::mem::take(&mut state.keys);

@@ -59,7 +59,7 @@ impl Acknowledged {
 
     /// The latest instant for which it holds that a quorum has acknowledged something that was sent then or later.
     /// While the voters change, that is a quorum of those before and one of those after. `own` acknowledges
-    /// everything at once, if it is a voter. `None`: there was no such instant in this term.
+    /// everything immediately, if it is a voter. `None`: there was no such instant in this term.
     pub(super) fn by_quorum(&self, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> Option<u64> {
         let now = boottime_ns();
         let account = self.account.lock();

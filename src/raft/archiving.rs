@@ -77,7 +77,7 @@ impl Group {
         }
     }
 
-    /// Runs `look` on the state machine's task, between two entries. Answers also the last applied entry.
+    /// Runs `look` on the state machine's task, between two entries. Also returns the last applied entry.
     ///
     /// # Errors
     /// When the group has ended.

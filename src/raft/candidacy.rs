@@ -2,7 +2,7 @@
 //!
 //! A replica that lost its log, or was restored from an older copy, may have forgotten memberships. Its leader gives it the log from the beginning,
 //! or an old snapshot. On the way it may pass a membership in which it was the only voter. openraft elects an only
-//! voter at once and asks nobody, so `tally` cannot prevent this second leader.
+//! voter immediately and asks nobody, so `tally` cannot prevent this second leader.
 //!
 //! So the replica switches its elections off before openraft sees such a membership. It switches them on again when
 //! it has a later membership, in which it needs the votes of others, or has caught up with a leader. An operator who accepts

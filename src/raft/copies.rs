@@ -1,6 +1,6 @@
 //! Replicas that this node sends a copy of the state, as the leader, and what each needs of the log after it.
 //!
-//! Writes go on while a copy is on its way. If the log that follows it went with the next snapshot, the replica would need another copy
+//! Writes continue while a copy is in flight. If the log after it were purged with the next snapshot, the replica would need another copy
 //! as soon as it had this one, and would never catch up.
 
 use std::collections::BTreeMap;
@@ -122,7 +122,7 @@ mod tests {
         let copies = Arc::new(Copies::default());
         let silent = |_| None;
         let (second, third) = (copies.send(2, 100), copies.send(3, 150));
-        assert_eq!(copies.first_needed(500, 510, silent), Some(101), "on its way, nothing is confirmed");
+        assert_eq!(copies.first_needed(500, 510, silent), Some(101), "in flight, nothing is confirmed");
         drop(second);
         assert_eq!(copies.first_needed(500, 510, silent), Some(151), "the other was not installed");
         third.installed();

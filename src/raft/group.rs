@@ -89,7 +89,7 @@ impl GroupError {
             GroupError::Log(error) => error.is_damage(),
             GroupError::Snapshot(error) => error.is_damage(),
             GroupError::Machine { source, .. } => is_damage(source),
-            // openraft ends at once when log and snapshot do not fit together.
+            // openraft ends immediately when log and snapshot do not fit together.
             GroupError::MissingSnapshot { .. } | GroupError::HalfEmpty { .. } | GroupError::Stopped { .. } => true,
         }
     }
@@ -167,7 +167,7 @@ pub struct GroupStatus {
     /// This voter may have lost entries and has not caught up: its vote does not count like others.
     pub untrusted: bool,
     /// This replica has applied entries that its leader does not have, since somebody accepted their loss. It takes no
-    /// more, and has to be made anew.
+    /// more, and must be rebuilt.
     pub contradicted: bool,
 }
 
@@ -307,7 +307,7 @@ impl Group {
         Ok(group)
     }
 
-    /// Without a cluster, makes a new group's first entry, or has an old one elect a leader at once: the only
+    /// Without a cluster, makes a new group's first entry, or has an old one elect a leader immediately: the only
     /// voter has nobody to wait for. In a cluster, lets the others in.
     async fn begin(&self, node: NodeId, log: GroupLog) -> Result<(), GroupError> {
         let may_lack_entries = self.log.may_lack_entries();
@@ -386,7 +386,7 @@ impl Group {
         self.leadership.clone()
     }
 
-    /// Waits until a leader is known and answers who it is.
+    /// Waits until a leader is known and returns who it is.
     ///
     /// # Errors
     /// When the group ends first.
@@ -555,7 +555,7 @@ impl Group {
     }
 
     /// Writes a snapshot of the state as of the last applied entry, and purges the log up to a
-    /// small tail. Answers which entry the snapshot contains up to; at once if there already is
+    /// small tail. Returns which entry the snapshot contains up to; immediately if there already is
     /// one of this state.
     ///
     /// The state is frozen between two entries; the writing goes on beside the applying.
@@ -614,7 +614,7 @@ impl Group {
 
     /// Purges the log up to the snapshot, but for what replicas may lack that are a little behind: a number of entries, as
     /// far as they lie near the end of the node's log. What one group keeps holds up the deletion of segments for all, so
-    /// a group that is hardly written to has to be asked now and then.
+    /// the caller must poll a group that is rarely written to.
     ///
     /// A replica that is sent a copy of the state has the log held for it until it has caught up, and the archive of backups
     /// until it has the entries, while there is room.
@@ -637,7 +637,7 @@ impl Group {
             Some(upto) if self.log.purged().is_none_or(|purged| purged.index < upto) => {
                 self.raft.trigger().purge_log(upto).await.map_err(|_| SnapshotError::Stopped)?;
                 if self.member().is_none() {
-                    // Nobody is being sent these entries, so they go at once.
+                    // Nobody is being sent these entries, so they go immediately.
                     let wait = self.raft.wait(Some(self.timing.election_max()));
                     drop(wait.metrics(|now| now.purged.is_some_and(|id| id.index >= upto), "the log is purged").await);
                 }

@@ -33,7 +33,7 @@ impl Hold {
         self.ended.notify_waiters();
     }
 
-    /// Waits for the end of the current hold only. So holds that follow each other cannot stop the machine for good.
+    /// Waits for the end of the current hold only. So holds that follow each other cannot block the state machine forever.
     pub(super) async fn wait(&self) {
         let ended = self.ended.notified();
         let until_ns = self.until_ns.load(SeqCst);

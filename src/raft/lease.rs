@@ -184,7 +184,7 @@ impl Gate {
         self.applied_next.load(Acquire).checked_sub(1).map(LogIndex)
     }
 
-    /// Notes an applied entry. Answers whether its term is new.
+    /// Notes an applied entry. Returns whether its term is new.
     pub(super) fn note_applied_id(&self, id: LogId) -> bool {
         *self.applied_id.lock() = Some(id);
         self.note_applied(id.leader_id.term, id.index)

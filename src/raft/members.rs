@@ -159,7 +159,7 @@ impl Group {
         self.member().is_some_and(|member| member.copies.are_held())
     }
 
-    /// Makes the first members of a new group: voters, with the addresses of their buses. To be called on one
+    /// Makes the first members of a new group: voters, with the addresses of their buses. Must be called on one
     /// of them, or on several with the same members. When it returns, they are on disk.
     ///
     /// # Errors

@@ -54,7 +54,7 @@ type RpcError = RPCError<TypeConfig>;
 
 fn rpc_error(error: &BusError) -> RpcError {
     match error {
-        // It answered, or it may: at once again is fine.
+        // It replied, or still may: an immediate retry is fine.
         BusError::Timeout | BusError::TooLarge => NetworkError::from_string(error).into(),
         BusError::Unreachable(_)
         | BusError::NoAddress(_)
@@ -142,7 +142,7 @@ impl Peer {
         self.screen.check(NodeId(self.node))
     }
 
-    /// Sends a request. Answers its length, what its answer is to be booked on, and what waits for the answer.
+    /// Sends a request. Returns its length, what its answer is to be booked on, and what waits for the answer.
     fn start_append(&self, mut request: wire::Append) -> Result<(usize, Sent, PendingCall), BusError> {
         self.check_screen()?;
         request.leader_commit = told_commit(&request, self.gate.applied_id());
@@ -368,7 +368,7 @@ struct UnderWay {
     call: PendingCall,
 }
 
-/// Append requests on their way, and their answers in the order of the requests.
+/// Append requests in flight, and their responses in request order.
 struct Appends<'a, S> {
     peer: &'a Peer,
     /// `None`: there is nothing more to send.
@@ -411,7 +411,7 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
                 }
                 Poll::Pending => return,
             };
-            // By its own connection it could arrive before those under way.
+            // On its own connection it could overtake the requests in flight.
             let (bus, target) = (&self.peer.bus, &self.peer.target);
             let mut has_way = || self.under_way.is_empty() && bus.poll_room(target, Class::Bulk, context).is_ready();
             if is_long(&request) && !has_way() {

@@ -52,7 +52,7 @@ pub struct ClusterOptions {
     /// show in a test why it is needed.
     pub quiet_after_start: bool,
     /// Entries that this node has confirmed may be missing although its log does not know of them: somebody deleted it.
-    /// Its vote counts only with others until it has caught up with a leader. After a loss of power the log knows by itself.
+    /// Its vote counts only with others until it has caught up with a leader. After a power loss the log knows by itself.
     pub may_have_lost: bool,
     /// Entries that stay in the log behind a snapshot, for replicas that are a little behind.
     pub log_tail_entries: u64,

@@ -91,7 +91,7 @@ impl Member {
 
     /// Whether this replica has applied an entry in whose place its leader has another. Raft rules that out, unless
     /// somebody accepted the loss of entries: then a leader may be elected that lacks what this replica has applied.
-    /// openraft compares nothing below the commit index, and would go on from there.
+    /// openraft compares nothing below the commit index, and would continue from there.
     async fn contradicts(&self, request: &wire::Append) -> bool {
         let Some(applied) = self.gate.last_applied() else { return false };
         let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
@@ -235,7 +235,7 @@ impl Member {
 
     async fn transfer_leader(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_transfer(&incoming.payload).map_err(text)?;
-        // It would stand for election at once.
+        // It would stand for election immediately.
         if *request.to_node_id() == self.node.0
             && let Some(why) = self.votes.refusal()
         {

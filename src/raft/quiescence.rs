@@ -6,7 +6,7 @@
 //! A follower accepts only if its written vote is for that leader, and no vote is in progress that could change it.
 //!
 //! **The election timer.** A follower's clock runs again when an election is due, counted from the last coalesced heartbeat.
-//! openraft then stands for election at once, unless it has had ordinary heartbeats since.
+//! openraft then stands for election immediately, unless it has had ordinary heartbeats since.
 //!
 //! **The leader** quiesces while every follower accepts. Otherwise its clock runs, and ordinary heartbeats find out what is wrong.
 //! openraft refuses entries when its own lease has lapsed, so the first proposal waits for a round of ordinary heartbeats.
@@ -66,7 +66,7 @@ impl Quiescence {
         Some(Voting(self))
     }
 
-    /// Quiesces as a follower, and answers whether it did. No vote begins or ends while `follows` is asked.
+    /// Quiesces as a follower, and returns whether it did. No vote begins or ends while `follows` is asked.
     pub(super) fn follow(&self, leader: LeaderId, until: Instant, follows: impl FnOnce() -> bool) -> bool {
         let mut state = self.state.lock();
         let accepts = state.votes_in_progress == 0 && follows();
@@ -84,7 +84,7 @@ impl Quiescence {
         now - since
     }
 
-    /// Quiesces as the leader, unless it was woken since `last` was found idle. Answers whether it did.
+    /// Quiesces as the leader, unless it was woken since `last` was found idle. Returns whether it did.
     pub(super) fn lead(&self, last: LogId, until: Instant) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.idle.is_some_and(|(id, _)| id == last);

@@ -1,9 +1,9 @@
 //! Reads that do not rest on the lease: an index that has to be applied first.
 //!
-//! A leader asks a quorum whether it still leads and answers its commit index: who has applied that sees
-//! everything that was acknowledged before the question. A follower asks the leader, which answers at once while
+//! A leader asks a quorum whether it still leads and returns its commit index: who has applied that sees
+//! everything that was acknowledged before the question. A follower asks the leader, which answers immediately while
 //! its lease lasts, with the last entry that its machine was given. Either way one round serves everybody who asked before
-//! it began, and only one is under way at a time. The heartbeats of such a round are not held back for others.
+//! it began, and only one is in flight at a time. The heartbeats of such a round are not held back for others.
 //!
 //! What a state shows may depend on the time: keys expire. So the leader's answer says what time it is for its state, and those
 //! who asked for it read with that, whatever the follower's clock says.
@@ -77,7 +77,7 @@ struct Waiting {
 }
 
 impl Rounds {
-    /// Joins the next round; starts it when none is under way.
+    /// Joins the next round, and starts it if none is running.
     async fn join<F>(&self, member: &Arc<Member>, rounds: fn(&Member) -> &Rounds, ask: fn(Arc<Member>) -> F) -> Outcome
     where
         F: Future<Output = Outcome> + Send + 'static,
@@ -118,7 +118,7 @@ impl Rounds {
 pub(super) struct ReadIndex {
     own: Rounds,
     remote: Rounds,
-    /// Questions to the quorum that are under way: the network sends heartbeats at once.
+    /// Quorum checks in flight. While there are any, the network sends heartbeats immediately.
     pub(super) urgent: Arc<AtomicUsize>,
     /// Tells the time of the state here, in ms.
     pub(super) time: OnceLock<StateTime>,
@@ -216,7 +216,7 @@ impl Member {
 }
 
 impl Group {
-    /// Confirms with a quorum, now, that this node leads, and answers the index that has to be applied before
+    /// Confirms with a quorum, now, that this node leads, and returns the index that has to be applied before
     /// a read is linearizable ([`Group::wait_applied`]). Calls at the same time share a round.
     ///
     /// # Errors

@@ -1,9 +1,9 @@
-//! What helps a replica whose files or log are damaged or gone: it begins anew, empty, and its leader fills it.
+//! Recovery of a replica whose files or log are damaged or missing: it is reset to empty, and its leader refills it.
 //!
 //! # Lost entries
 //! The log forgets the group's entries and keeps its vote, and the replica does not vote until a leader has caught it up
-//! (`votes`). What it had is given up for good, so the caller has made sure that another node leads the group: whom
-//! others have elected has everything that was ever committed.
+//! (`votes`). Its data is discarded permanently, so the caller must have checked that another node leads the group: a leader
+//! elected by the others has every committed entry.
 //!
 //! # Lost votes
 //! When the log itself was deleted, the votes are gone too. The replica may have voted for a candidate, and would now
@@ -137,7 +137,7 @@ pub async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io
     log.group_when_free(id).await?.begin_anew().await?;
     let delete = move || {
         fs::remove_dir_all(&aside)?;
-        // Should it come back after a loss of power, it would cost a later replica its log.
+        // If it reappeared after a power loss, a later replica would lose its log.
         aside.parent().map_or(Ok(()), sync_dir)
     };
     blocking(delete).await?

@@ -47,7 +47,7 @@ pub fn mark(dir: &Path) -> io::Result<()> {
 }
 
 /// Notes that the replica in `dir` was the only one when it was copied. It may have elected itself since, so its log proves
-/// nothing, however long it is. To be called before [`mark`]. Blocking.
+/// nothing, however long it is. Must be called before [`mark`]. Blocking.
 ///
 /// # Errors
 /// When the directory cannot be written.

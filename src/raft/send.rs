@@ -44,7 +44,7 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends the file and has it installed. Answers the vote of the receiver.
+    /// Sends the file and has it installed. Returns the vote of the receiver.
     pub(super) async fn send(&self, vote: Vote, snapshot: &SnapshotFile) -> Result<Vote, SendError> {
         let file = Arc::clone(&snapshot.file);
         let announced = read(move || snapshot::announce(&file)).await?;
@@ -69,7 +69,7 @@ impl Sender<'_> {
                 under_way.push_back((offset, self.start(&call)?));
                 continue;
             }
-            let (expected, call) = under_way.pop_front().expect("something is under way");
+            let (expected, call) = under_way.pop_front().expect("a request is in flight");
             let answer = tokio::time::timeout(STEP_TIMEOUT, call).await.map_err(|_| BusError::Timeout)??;
             match decode(&answer)? {
                 SnapshotAnswer::GoOn { offset, .. } if offset == expected => {

@@ -183,7 +183,7 @@ impl Drop for Unnamed {
 }
 
 impl Unnamed {
-    /// Gives the file its name; [`sync_dir`] makes that durable. To be called by the state machine, which knows that
+    /// Gives the file its name; [`sync_dir`] makes that durable. Must be called by the state machine, which knows that
     /// nothing newer is there. Blocking.
     pub(super) fn name(self, dir: &Path) -> io::Result<SnapshotFile> {
         let path = path(dir, self.index);

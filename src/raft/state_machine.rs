@@ -33,7 +33,7 @@ type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 struct Current(Arc<Mutex<Option<Snapshot>>>);
 
 impl Current {
-    /// Takes a file that was written here, unless a newer snapshot is there. Answers what is the newest then.
+    /// Takes a file that was written here, unless a newer snapshot is there. Returns what is the newest then.
     async fn take(self, dir: PathBuf, meta: SnapshotMeta, file: Unnamed) -> io::Result<Snapshot> {
         let is_newer = |current: &Snapshot| current.meta.last_log_id > meta.last_log_id;
         let newer = self.0.lock().clone().filter(is_newer);
@@ -99,7 +99,7 @@ impl Adapter {
         }
     }
 
-    /// Keeps an error, and answers one that reads the same.
+    /// Keeps an error, and returns one that reads the same.
     fn failed(&self, error: io::Error) -> io::Error {
         let words = io::Error::new(error.kind(), error.to_string());
         self.failure.lock().get_or_insert(error);
@@ -133,7 +133,7 @@ impl Adapter {
         Ok(begun.map(|job| (meta, job)))
     }
 
-    /// Takes a snapshot that was written, for openraft to find, unless a newer one was installed meanwhile. Answers up
+    /// Takes a snapshot that was written, for openraft to find, unless a newer one was installed meanwhile. Returns up
     /// to which entry the group's snapshot is then.
     pub(super) fn offer_snapshot(
         &mut self,

@@ -29,7 +29,7 @@ pub(super) enum Standing {
     Whole = 0,
     /// Its end may be missing, as the policy for syncs allows when the machine goes down.
     Cut = 1,
-    /// More may be missing: the log was deleted or damaged, or the replica began anew.
+    /// More may be missing: the log was deleted or damaged, or the replica was reset.
     Unknown = 2,
 }
 
@@ -107,7 +107,7 @@ impl Tally {
         may_lose && round.as_mut().is_some_and(|round| !std::mem::replace(&mut round.is_told, true))
     }
 
-    /// Whether the votes that the candidate gets make a leader; known at the deadline at the latest. `is_there` answers whether
+    /// Whether the votes that the candidate gets make a leader; known at the deadline at the latest. `is_there` returns whether
     /// a node that says nothing can be reached.
     pub(super) async fn elects(&self, election: &Election, deadline: Instant, is_there: impl Fn(u64) -> bool) -> bool {
         let enough = async {

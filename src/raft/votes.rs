@@ -16,7 +16,7 @@
 //! If the log was deleted, more may be missing than the policy for syncs allows. A file in the group's directory says so until
 //! the voter is trusted again: such a loss is never accepted without an operator.
 //!
-//! The same holds for a replica that began anew. It has forgotten memberships too, and the voters of an old membership
+//! The same holds for a replica that was reset. It has forgotten memberships too, and the voters of an old membership
 //! must not take themselves for all voters (`tally`, `candidacy`).
 
 use std::fs;
@@ -154,7 +154,7 @@ impl Votes {
                 continue;
             }
             fs::remove_file(self.dir.join(name))?;
-            // If a loss of power brought the file back, the group might wait for an operator. That is safe, so nobody
+            // If a power loss brought the file back, the group might wait for an operator. That is safe, so nobody
             // waits for the sync.
             let dir = self.dir.clone();
             tokio::spawn(blocking(move || {

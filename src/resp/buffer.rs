@@ -1,4 +1,4 @@
-//! Replies on their way to a socket: bytes in chunks.
+//! Outgoing replies, buffered in chunks.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -48,7 +48,7 @@ impl Closed {
         self.is_cut
     }
 
-    /// Cuts the buffer if it is beyond its limit; answers whether it is cut.
+    /// Cuts the buffer if it is beyond its limit; returns whether it is cut.
     pub(super) fn check_limit(&mut self, open: &[u8]) -> bool {
         self.is_cut |= self.is_beyond(open.len());
         self.is_cut
@@ -61,7 +61,7 @@ impl Closed {
         }
     }
 
-    /// Makes `open` ready for a string: in a new chunk, unless there is little in the open one. Answers false if the
+    /// Makes `open` ready for a string: in a new chunk, unless there is little in the open one. Returns false if the
     /// string is not to be written, because the buffer is cut.
     #[cold]
     pub(super) fn make_room(&mut self, open: &mut Vec<u8>, bytes: usize) -> bool {
@@ -221,7 +221,7 @@ impl ReplyBuffer {
     /// Moves everything behind other chunks.
     #[inline]
     pub(super) fn move_behind(&mut self, closed: &mut Closed, open: &mut Vec<u8>) {
-        debug_assert_eq!(self.sent, 0, "these are bytes on their way to the buffer that is sent");
+        debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         if self.closed.chunks.is_empty() && !self.is_cut() && fits(open, &self.open) {
             open.append(&mut self.open);
         } else if self.is_cut() || closed.is_cut || closed.is_beyond(open.len() + self.len()) {
@@ -245,7 +245,7 @@ impl ReplyBuffer {
 
     /// Gives away all bytes, of which nothing was sent, chunk by chunk.
     pub fn into_chunks(mut self, mut take: impl FnMut(Vec<u8>)) {
-        debug_assert_eq!(self.sent, 0, "these are bytes on their way elsewhere");
+        debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         while let Some(chunk) = self.closed.pop() {
             take(chunk);
         }
@@ -257,7 +257,7 @@ impl ReplyBuffer {
     /// All bytes, of which nothing was sent, in one vector. Each chunk is let go when it was copied, and a single one is not
     /// copied.
     pub fn into_vec(mut self) -> Vec<u8> {
-        debug_assert_eq!(self.sent, 0, "these are bytes on their way elsewhere");
+        debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         if self.closed.chunks.is_empty() {
             return self.open;
         }
@@ -270,7 +270,7 @@ impl ReplyBuffer {
         bytes
     }
 
-    /// Closes the open chunk if it is large. To be called when what it holds has to stay: it will not be copied to grow.
+    /// Closes the open chunk if it is large. Must be called when what it holds has to stay: it will not be copied to grow.
     #[inline]
     pub fn close_large(&mut self) {
         if self.open.len() >= OUTPUT_CHUNK_BYTES {
@@ -290,7 +290,7 @@ impl ReplyBuffer {
         self.closed.chunks.is_empty()
     }
 
-    /// The bytes to be sent, as many of the chunks as there is room for in `slices`; answers how many.
+    /// The bytes to be sent, as many of the chunks as there is room for in `slices`; returns how many.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let chunks = self.closed.chunks.iter().chain([&self.open]).filter(|chunk| !chunk.is_empty());
         let mut count = 0;

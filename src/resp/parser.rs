@@ -51,7 +51,7 @@ pub enum Parsed {
     Incomplete,
 }
 
-/// Bytes that are no request. The connection cannot be understood any further: Redis answers `-ERR Protocol
+/// Bytes that are no request. The connection cannot be understood any further: Redis replies with `-ERR Protocol
 /// error: ` and this error's text, and closes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
@@ -170,7 +170,7 @@ impl RequestParser {
     }
 
     /// Takes the next request if it is the usual kind: a complete array of short arguments within the limits. Appends where
-    /// they are in the buffer to `out`; the parser does not keep them. If it answers false nothing has changed, and
+    /// they are in the buffer to `out`; the parser does not keep them. If it returns false nothing has changed, and
     /// [`parse`](Self::parse) says what there is.
     #[inline]
     pub fn parse_usual(&mut self, buffer: &[u8], limits: &ParseLimits, out: &mut Vec<Range<usize>>) -> bool {
@@ -300,7 +300,7 @@ impl RequestParser {
         }
     }
 
-    /// Parses the header of an array. Answers false if it is incomplete.
+    /// Parses the header of an array. Returns false if it is incomplete.
     fn parse_count(&mut self, buffer: &[u8], limits: &ParseLimits) -> Result<bool, ProtocolError> {
         let (count, after) = match short_number(buffer, self.consumed) {
             Some((count, after)) => (count as i64, after),
@@ -361,7 +361,7 @@ impl RequestParser {
         Ok(Parsed::Request)
     }
 
-    /// Parses the header of a bulk string at `at`. Answers its length and where its bytes begin, or
+    /// Parses the header of a bulk string at `at`. Returns its length and where its bytes begin, or
     /// nothing if the header is incomplete.
     fn parse_length(
         &mut self,
@@ -419,7 +419,7 @@ impl RequestParser {
         }
     }
 
-    /// Parses a line of words. Answers false if it is incomplete.
+    /// Parses a line of words. Returns false if it is incomplete.
     fn parse_inline(&mut self, buffer: &[u8]) -> Result<bool, ProtocolError> {
         let Some(end) = self.line_end(buffer, self.consumed, b'\n', ProtocolError::InlineTooBig)? else {
             return Ok(false);
@@ -447,7 +447,7 @@ impl RequestParser {
 const SHORT_MAX: i64 = 999;
 
 /// Reads a header of up to three digits that has arrived with its line end: nearly all headers.
-/// Answers the number and where the next line begins. Everything else, right or wrong, is left to
+/// Returns the number and where the next line begins. Everything else, right or wrong, is left to
 /// the longer way.
 #[inline(always)]
 fn short_number(buffer: &[u8], at: usize) -> Option<(usize, usize)> {

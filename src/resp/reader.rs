@@ -38,7 +38,7 @@ impl<'a> ReplyReader<'a> {
         self.header().expect("the reply is an integer")
     }
 
-    /// Takes the header of an array and answers the number of elements, which come next.
+    /// Takes the header of an array and returns the number of elements, which come next.
     pub fn array(&mut self) -> usize {
         self.header().and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
     }
@@ -56,7 +56,7 @@ impl<'a> ReplyReader<'a> {
         reply
     }
 
-    /// Takes a line and answers its number.
+    /// Takes a line and returns its number.
     fn header(&mut self) -> Option<i64> {
         let (line, rest) = self.rest.split_at(line_end(self.rest));
         self.rest = &rest[LINE_END.len()..];

@@ -84,7 +84,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Answers false if the buffer takes no more.
+    /// Returns false if the buffer takes no more.
     #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {
         self.out.capacity() - self.out.len() >= bytes || self.make_room(bytes)
@@ -336,7 +336,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     fn length_line(&mut self, marker: u8, length: usize) {
-        // Below a hundred the division is by a constant, and the line is appended at once.
+        // Below a hundred the division is by a constant, and the line is appended in one piece.
         match u8::try_from(length) {
             Ok(digit @ 0..=9) => self.raw(&[marker, b'0' + digit, b'\r', b'\n']),
             Ok(two @ 10..=99) => self.raw(&[marker, b'0' + two / 10, b'0' + two % 10, b'\r', b'\n']),

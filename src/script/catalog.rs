@@ -161,7 +161,7 @@ impl Libraries {
         Ok(())
     }
 
-    /// Removes a library. Answers whether it was there.
+    /// Removes a library. Returns whether it was there.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
         for function in &library.functions {

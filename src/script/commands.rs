@@ -137,7 +137,7 @@ impl<'c> Commands<'c> {
         300 + of_command + prepared.map_or(0, <[u8]>::len) + args.iter().map(|arg| 32 + arg.len()).sum::<usize>()
     }
 
-    /// Executes a command, or refuses it. Answers the reply.
+    /// Executes a command, or refuses it. Returns the reply.
     pub(super) fn call(
         &mut self,
         spec: Option<&'static CommandSpec>,

@@ -57,7 +57,7 @@ impl From<Fault> for StorageError {
     }
 }
 
-/// Answers true when a client's text has taken too long to load. A text that was accepted once must never be late.
+/// Returns true when a client's text has taken too long to load. A text that was accepted once must never be late.
 pub type IsLate<'l> = &'l dyn Fn() -> bool;
 
 /// The circumstances of a call.

@@ -77,7 +77,7 @@ fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandE
     result
 }
 
-/// Checks a text. Answers the functions of a library.
+/// Checks a text. Returns the functions of a library.
 pub(super) fn compile(
     source: &Source,
     (is_library, level): (bool, Level),
@@ -129,7 +129,7 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
         });
         let mut commands = context.commands.expect("it was given above").into_inner();
         let has_left = commands.has_left || matches!(result, Err(Abort::Left));
-        // A call that stays but exceeds a limit of transactions would otherwise go to the driver, and fail there, for ever.
+        // A call that stays but exceeds a limit of transactions would otherwise go to the driver, and fail there, forever.
         if invocation.is_undoable && !keys.is_empty() && (has_left || is_driven || result.is_ok()) {
             HabitKey::new(&invocation, keys).note(has_left);
         }

@@ -35,7 +35,7 @@ pub struct Descriptors {
     pub limit: u64,
     /// For the files of all LSM engines together.
     lsm: u64,
-    /// For TLS handshakes under way.
+    /// For TLS handshakes in progress.
     pub handshakes: usize,
     /// What is left for clients.
     clients: u64,
@@ -82,7 +82,7 @@ fn limit() -> u64 {
     *LIMIT.get_or_init(raise)
 }
 
-/// Raises the soft limit to the hard one; answers what is in force then.
+/// Raises the soft limit to the hard one; returns what is in force then.
 fn raise() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum

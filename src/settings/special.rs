@@ -128,7 +128,7 @@ pub(super) fn parse_save(canonical: &str) -> Vec<SavePoint> {
 /// When a client is disconnected because it does not read its replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimit {
-    /// At once beyond this many bytes; 0 is no limit.
+    /// Immediately beyond this many bytes; 0 is no limit.
     pub hard_bytes: u64,
     /// Beyond this many bytes for [`soft_seconds`](Self::soft_seconds); 0 is no limit.
     pub soft_bytes: u64,

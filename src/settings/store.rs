@@ -189,7 +189,7 @@ impl Settings {
         some.into_iter().filter(is_ignored).map(|setting| setting.spec().name).collect()
     }
 
-    /// What the configuration names in vain. In Redis's format that is every ignored line, even one with the default value.
+    /// Configured settings that have no effect. In Redis's format that is every ignored line, even one with the default value.
     pub fn ignored_at_start(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.ignored.iter().map(String::as_str).collect();
         if !self.is_redis_format {

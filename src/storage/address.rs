@@ -11,12 +11,12 @@ pub struct Address<'a> {
     pub slot: Slot,
     /// The key itself.
     pub key: &'a [u8],
-    /// A look-up leaves a trace for OBJECT IDLETIME.
+    /// A lookup leaves a trace for OBJECT IDLETIME.
     pub touch: bool,
 }
 
 impl<'a> Address<'a> {
-    /// The same address, for a look-up that leaves a trace or does not.
+    /// The same address, for a lookup that leaves a trace or does not.
     #[must_use]
     pub fn touching(self, touch: bool) -> Self {
         Self { touch, ..self }

@@ -24,7 +24,7 @@ pub type FieldRemoved<'r> = dyn FnMut(Db, &[u8], &[u8]) + 'r;
 pub trait FieldExpiryEngine {
     /// Sets fields as [`hash_set`](super::Engine::hash_set) does, but lets those that are there keep their expiries.
     fn hash_update(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize>;
-    /// Sets or clears the expiry of a field; answers whether the field is there.
+    /// Sets or clears the expiry of a field; returns whether the field is there.
     fn set_field_expiry(
         &mut self,
         at: Address<'_>,

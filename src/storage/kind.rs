@@ -42,7 +42,7 @@ impl Kind {
         }
     }
 
-    /// The name that `TYPE` answers.
+    /// The name that `TYPE` returns.
     pub fn name(self) -> &'static str {
         match self {
             Self::String => "string",

@@ -59,7 +59,7 @@ pub use crate::types::keyed_hash;
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// Called with a key and its kind; answers whether to go on.
+/// Called with a key and its kind; returns whether to continue.
 pub type VisitKey<'v> = dyn FnMut(&[u8], Kind) -> bool + 'v;
 
 /// One storage engine's half of a shard: every typed operation a command can ask for.
@@ -89,7 +89,7 @@ pub trait Engine:
     fn idle_seconds(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<u64>>;
     /// Records an access of the key for `OBJECT IDLETIME`; may be a no-op. Never changes the digest.
     fn touch(&self, at: Address<'_>, now: UnixMs);
-    /// Brings what these look-ups will read into the processor's caches. Only a hint.
+    /// Brings what these lookups will read into the CPU caches. Only a hint.
     fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         let _ = look_ups;
     }
@@ -137,14 +137,14 @@ pub trait Engine:
 
     // ---- keys: writing ----
 
-    /// Removes a key; answers whether a live one was there.
+    /// Removes a key; returns whether a live one was there.
     fn remove(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<bool>;
-    /// Sets or clears the expiry of a live key; answers whether the key is there.
+    /// Sets or clears the expiry of a live key; returns whether the key is there.
     fn set_expiry(&mut self, at: Address<'_>, expires_at: Option<UnixMs>, now: UnixMs) -> StorageResult<bool>;
     /// Creates or replaces a key with the whole value.
     fn put_object(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()>;
     /// Puts a live value, with its expiry and its encoding, also at another key of this engine, in the place of what is
-    /// there; with `take` it leaves its own. Answers whether there was a value.
+    /// there; with `take` it leaves its own. Returns whether there was a value.
     fn transfer(&mut self, from: Address<'_>, to: Address<'_>, take: bool, now: UnixMs) -> StorageResult<bool>;
     /// Removes up to `limit` keys whose expiry is before `now`, oldest first, and reports each.
     /// Deterministic. Returns how many were removed.
@@ -166,7 +166,7 @@ pub trait Engine:
     fn set_string(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()>;
     /// The same, but the string stays text where it is the decimal form of a number.
     fn set_text(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()>;
-    /// Adds to a string with the encoding `int`, or to 0 for an absent key, in one look-up; keeps the expiry and answers the sum.
+    /// Adds to a string with the encoding `int`, or to 0 for an absent key, in one lookup; keeps the expiry and returns the sum.
     /// `None` when nothing was done: for any other value, on overflow, and in an engine without this shortcut.
     fn increment(&mut self, at: Address<'_>, increment: i64, now: UnixMs) -> Option<i64> {
         let _ = (at, increment, now);
@@ -193,11 +193,11 @@ pub trait Engine:
 
     /// A read view of the hash at a key; `WrongType` when it holds another kind.
     fn hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<HashRead<'_>>>;
-    /// Sets fields, creating the hash, and clears their expiries; answers how many fields are new. Later duplicates win.
+    /// Sets fields, creating the hash, and clears their expiries; returns how many fields are new. Later duplicates win.
     fn hash_set(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize>;
     /// Gives the live hash at a key the encoding `hashtable`, however small it is.
     fn hash_make_table(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<()>;
-    /// Removes fields, and the key with the last one; answers how many were there.
+    /// Removes fields, and the key with the last one; returns how many were there.
     fn hash_remove(&mut self, at: Address<'_>, fields: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
 
     // ---- durability (all of them no-ops in memory-only engines) ----
@@ -208,7 +208,7 @@ pub trait Engine:
     /// The last index that the files of the engine hold, readable after a process crash;
     /// `None` for engines without files. On opening, writes of entries up to it must be skipped.
     fn applied(&self) -> Option<u64>;
-    /// Prepares to make everything committed so far durable against loss of power. The job does the
+    /// Prepares to make everything committed so far durable against power loss. The job does the
     /// slow part and needs no lock; once it has run, the log up to the last committed index is no
     /// longer needed by this engine. `None` for engines without files.
     fn prepare_sync(&mut self) -> StorageResult<Option<SyncJob>>;

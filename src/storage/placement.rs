@@ -101,14 +101,14 @@ impl Placement {
         self.change.as_ref().map(|change| (&change.to, change.reached))
     }
 
-    /// Begins to carry out another list; a change under way is completed first.
+    /// Starts applying another list, after completing any change in progress.
     pub(super) fn begin(&mut self, to: Arc<KeyspaceRules>) {
         if self.change.is_none() {
             self.change = Some(Box::new(Change { to, reached: 0 }));
         }
     }
 
-    /// All keys below a position have moved. Behind the last one the old list goes; answers whether it did.
+    /// All keys below a position have moved. Behind the last one the old list goes; returns whether it did.
     pub(super) fn reach(&mut self, position: Position) -> bool {
         let Some(change) = self.change.as_mut() else { return false };
         change.reached = change.reached.max(position);

@@ -14,7 +14,7 @@ use crate::types::{Db, ReadPolicy, SLOT_COUNT, Slot};
 /// The three storage engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum EngineKind {
-    /// In memory, fastest look-ups.
+    /// In memory, fastest lookups.
     Hash = 0,
     /// RocksDB: larger than memory, write-heavy.
     Lsm = 1,

@@ -3,7 +3,7 @@
 use super::EncodingSettings;
 use crate::types::number::parse_i64;
 
-/// Called with a member; answers whether to go on.
+/// Called with a member; returns whether to continue.
 pub type VisitMember<'v> = dyn FnMut(&[u8]) -> bool + 'v;
 
 /// How a set is kept, under Redis's names. Sets move downwards in this list and never back.
@@ -18,7 +18,7 @@ pub enum SetEncoding {
 }
 
 impl SetEncoding {
-    /// The name that `OBJECT ENCODING` answers.
+    /// The name that `OBJECT ENCODING` returns.
     pub fn name(self) -> &'static str {
         match self {
             Self::Intset => "intset",

@@ -56,7 +56,7 @@ impl EncodingSettings {
         stream_idmp_max_size: 100,
     };
 
-    /// Sets one by its name; answers whether it is one of these.
+    /// Sets one by its name; returns whether it is one of these.
     pub fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
         let Some(number) = std::str::from_utf8(value).ok().and_then(|value| value.parse::<i64>().ok()) else {
             return false;

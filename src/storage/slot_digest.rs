@@ -7,14 +7,14 @@ use super::store::{Store, WithStore};
 use super::{Address, EncodingSettings, Engine, EngineKind, KeyMeta, Kind, Object, StorageResult};
 use crate::types::{SlotSet, UnixMs};
 
-/// What a key costs to digest besides its bytes: it takes several look-ups.
+/// What a key costs to digest besides its bytes: it takes several lookups.
 const KEY_COST_BYTES: usize = 256;
 /// The same for a field, a member or an element.
 const ELEMENT_COST_BYTES: usize = 32;
 /// Larger collections are compared by kind, length and expiry only. A value is read whole, and these may not fit in memory.
 const ELEMENTS_MAX: u64 = 1 << 16;
 
-/// Told the cost of what was read in bytes, and whether it should return at once. An error cancels the digest.
+/// Told the cost of what was read in bytes, and whether it should return immediately. An error cancels the digest.
 pub type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
 
 /// The keys of some slots as of one moment.
@@ -29,7 +29,7 @@ pub struct SlotDigest {
 }
 
 impl SlotDigest {
-    /// Holds on to the keys that are live at `now` in those of `slots` that the store owns. It copies nothing. To be called
+    /// Holds on to the keys that are live at `now` in those of `slots` that the store owns. It copies nothing. Must be called
     /// between entries.
     ///
     /// # Errors

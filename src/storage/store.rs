@@ -136,7 +136,7 @@ impl Store {
     /// whose files already hold the entry are left alone: the store shows an empty engine in their
     /// place. This is sound because no command in the log reads one engine to change another.
     ///
-    /// Answers whether the files of an engine contradict the log: they hold an entry of another term with this index, or the
+    /// Returns whether the files of an engine contradict the log: they hold an entry of another term with this index, or the
     /// log has a later term before the last entry that they hold.
     pub fn begin_entry(&mut self, index: u64, term: u64) -> bool {
         self.term = term;
@@ -258,7 +258,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_garbage)
     }
 
-    /// Removes up to `limit` rows of values that are gone already, in each engine. To be called between
+    /// Removes up to `limit` rows of values that are gone already, in each engine. Must be called between
     /// entries.
     ///
     /// # Errors
@@ -282,7 +282,7 @@ impl Store {
         Ok(frozen)
     }
 
-    /// The row engines as of the last entry, to be read only. To be called between entries.
+    /// The row engines as of the last entry, to be read only. Must be called between entries.
     ///
     /// # Errors
     /// When an engine's files cannot be written or read.
@@ -340,7 +340,7 @@ impl Store {
         self.engine_of_kind_mut(kind).expect("rules name only open engines")
     }
 
-    /// Brings what these look-ups will read into the processor's caches. Only a hint.
+    /// Brings what these lookups will read into the CPU caches. Only a hint.
     #[inline]
     pub fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         if let Some(lsm) = &self.lsm {

@@ -137,15 +137,15 @@ impl IdRange {
 /// The fields of an entry with their values.
 pub type Fields<'a> = [(&'a [u8], &'a [u8])];
 
-/// Called with an entry; answers whether to go on.
+/// Called with an entry; returns whether to continue.
 pub type VisitEntry<'v> = dyn FnMut(StreamId, &Fields<'_>) -> bool + 'v;
-/// Called with a group; answers whether to go on.
+/// Called with a group; returns whether to continue.
 pub type VisitGroup<'v> = dyn FnMut(&[u8], GroupId, &GroupHead) -> bool + 'v;
-/// Called with a consumer; answers whether to go on.
+/// Called with a consumer; returns whether to continue.
 pub type VisitConsumer<'v> = dyn FnMut(&[u8], ConsumerId, &ConsumerHead) -> bool + 'v;
-/// Called with a pending entry; answers whether to go on.
+/// Called with a pending entry; returns whether to continue.
 pub type VisitPending<'v> = dyn FnMut(StreamId, &Pending) -> bool + 'v;
-/// Called with a key of the producers' table; answers whether to go on.
+/// Called with a key of the producers' table; returns whether to continue.
 pub type VisitKey<'v> = dyn FnMut(&[u8]) -> StorageResult<bool> + 'v;
 
 /// One stream, to read it.
@@ -194,9 +194,9 @@ pub trait StreamEdit: StreamView {
     fn reopen_last_node(&mut self) -> StorageResult<()> {
         Ok(())
     }
-    /// Removes an entry on behalf of XDEL; answers whether it was there.
+    /// Removes an entry on behalf of XDEL; returns whether it was there.
     fn remove(&mut self, id: StreamId) -> StorageResult<bool>;
-    /// Removes entries at the front; answers how many.
+    /// Removes entries at the front; returns how many.
     fn trim(&mut self, trim: &Trim) -> StorageResult<u64>;
     /// Sets the last id and the counters; a length or a first id that they contradict stays.
     fn set_counters(&mut self, last: StreamId, added: u64, max_deleted: StreamId) -> StorageResult<()>;
@@ -216,11 +216,11 @@ pub trait StreamEdit: StreamView {
         seen_at: Option<UnixMs>,
         active_at: Option<UnixMs>,
     ) -> StorageResult<()>;
-    /// Removes a consumer with its pending entries; answers how many they were.
+    /// Removes a consumer with its pending entries; returns how many they were.
     fn remove_consumer(&mut self, group: GroupId, consumer: ConsumerId, name: &[u8]) -> StorageResult<u64>;
     /// Adds a pending entry, or changes the one of this id, which may have been another consumer's.
     fn put_pending(&mut self, group: GroupId, id: StreamId, pending: Pending) -> StorageResult<()>;
-    /// Removes a pending entry; answers whether it was there.
+    /// Removes a pending entry; returns whether it was there.
     fn remove_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<bool>;
     /// Keeps an index for [`StreamView::pending_by_rank`] from now on; needs feature level 5. It changes no result, and a copy
     /// of the stream may lack it.
@@ -232,7 +232,7 @@ pub trait StreamEdit: StreamView {
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>);
 }
 
-/// What [`StreamEngine::edit_stream`] does with a stream; answers whether it changed anything. An edit that answers
+/// What [`StreamEngine::edit_stream`] does with a stream; returns whether it changed anything. An edit that returns
 /// false or fails has called nothing that changes the stream.
 pub type EditStream<'e> = dyn FnMut(&mut dyn StreamEdit) -> StorageResult<bool> + 'e;
 
@@ -241,7 +241,7 @@ pub trait StreamEngine {
     /// A read view of the stream at a key; `WrongType` when it holds another kind.
     fn stream(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Box<dyn StreamView + '_>>>;
     /// Edits the stream at a key, once. If there is none, `create` says whether to begin with an empty one, which
-    /// stays if the edit answers true. Answers whether the edit was called. `WrongType` when the key holds another kind.
+    /// stays if the edit returns true. Returns whether the edit was called. `WrongType` when the key holds another kind.
     fn edit_stream(
         &mut self,
         at: Address<'_>,
@@ -253,7 +253,7 @@ pub trait StreamEngine {
     fn put_stream(&mut self, at: Address<'_>, object: &StreamObject, expires_at: Option<UnixMs>) -> StorageResult<()>;
 }
 
-/// Implements [`StreamView`] for a type by what one of its methods answers.
+/// Implements [`StreamView`] for a type by what one of its methods returns.
 macro_rules! delegate_view {
     ($type:ty, $view:ident) => {
         impl $crate::storage::streams::StreamView for $type {

@@ -80,7 +80,7 @@ impl std::iter::Sum for SlotUsage {
     }
 }
 
-/// Called with a field and its value; answers whether to go on.
+/// Called with a field and its value; returns whether to continue.
 pub type VisitField<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
 
 /// The slow part of making an engine durable; see [`super::Engine::prepare_sync`].

@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-/// Called with a member and its score; answers whether to go on.
+/// Called with a member and its score; returns whether to continue.
 pub type VisitMember<'v> = dyn FnMut(&[u8], f64) -> bool + 'v;
 
 /// The order of a sorted set. The two zeros are equal, and no score is a NaN.
@@ -130,7 +130,7 @@ pub struct ZaddOutcome {
 }
 
 impl ZaddOutcome {
-    /// Notes the verdict on a member that has the score `old`. Answers the score to set, if that changes anything.
+    /// Notes the verdict on a member that has the score `old`. Returns the score to set, if that changes anything.
     pub(super) fn note(&mut self, old: Option<f64>, verdict: Verdict) -> Option<f64> {
         self.score = None;
         match (verdict, old) {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// What Linux answers when a sector cannot be read.
+/// What Linux returns when a sector cannot be read.
 const EIO: i32 = 5;
 
 /// Whether an error of a file says that its content is damaged or gone, so that trying again is of no use. A lack of

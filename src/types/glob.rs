@@ -111,7 +111,7 @@ impl Pattern {
         matches!(pattern[part..], [] | [b'*'])
     }
 
-    /// Matches one byte with the part at `part`, which is no star. Answers where the next part begins, or nothing if they
+    /// Matches one byte with the part at `part`, which is no star. Returns where the next part begins, or nothing if they
     /// do not match or the pattern has ended.
     fn match_one(&self, part: usize, byte: u8) -> Option<usize> {
         let (literal, next) = match &self.parts[part..] {
@@ -199,7 +199,7 @@ impl LongClass {
     fn new(class: &[u8], next: usize, nocase: bool) -> Self {
         let (negated, mut rest) = members(class);
         let mut takes = [negated; 256];
-        // Each member is looked at once, however often it stands there.
+        // Each member is examined once, however often it occurs.
         let mut known = BTreeSet::new();
         while let Some(member) = next_member(&mut rest) {
             if known.insert(member) {

@@ -98,7 +98,7 @@ pub fn would_change_dense(bytes: &[u8], (index, value): (usize, u8)) -> bool {
     dense::get(&bytes[HEADER_BYTES..], index) < value
 }
 
-/// Raises a register to a value; answers whether it was below. What is sparse becomes dense when it outgrows
+/// Raises a register to a value; returns whether it was below. What is sparse becomes dense when it outgrows
 /// `sparse_max_bytes`, header included, or the value is too large for it.
 ///
 /// # Errors
@@ -117,7 +117,7 @@ pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes:
     }
 }
 
-/// Turns what is sparse into what is dense; answers whether it was sparse.
+/// Turns what is sparse into what is dense; returns whether it was sparse.
 ///
 /// # Errors
 /// [`Corrupt`] when the runs are not those of all registers; nothing is changed then.

@@ -28,7 +28,7 @@ pub fn split_words(
     }
 }
 
-/// Unescapes the word that `text` begins with; answers what follows it.
+/// Unescapes the word that `text` begins with; returns what follows it.
 fn take_word<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         text = match text {

@@ -30,7 +30,7 @@ pub(crate) enum Op {
     SwapDb(Db, Db),
 }
 
-/// What a change answers.
+/// What a change returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Done,

@@ -1,4 +1,4 @@
-//! Random changes of streams, on all engines at once and against a simple model.
+//! Random changes of streams, on all engines in lockstep and against a simple model.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,7 @@ fn group_of(stream: &dyn StreamEdit, name: &[u8]) -> StorageResult<GroupId> {
     Ok(stream.group(name)?.expect("the model has it").0)
 }
 
-/// Does an operation to a stream; answers the number it answers, if it does.
+/// Does an operation to a stream; returns the number it returns, if it does.
 fn apply(stream: &mut dyn StreamEdit, op: &Op) -> StorageResult<u64> {
     let mut count = 0;
     match op {
@@ -516,7 +516,7 @@ fn run(seed: u64) {
     }
 }
 
-/// What an edit sees of itself is what it has done: every group and consumer can be found while it is under way.
+/// An edit sees its own changes: every group and consumer can be found while it runs.
 fn model_of_edit(stream: &dyn StreamEdit, batch: &[Op]) {
     for op in batch {
         if let Op::PutPending(name, ids, ..) = op {

@@ -169,7 +169,7 @@ fn check(engine: &dyn Engine, key: &[u8], model: &Sorted, generator: &mut Genera
     assert_eq!(Object::decode(&bytes).unwrap(), object);
 }
 
-/// One random change of both; what the engine answers is compared.
+/// One random change of both; what the engine returns is compared.
 fn change(engine: &mut dyn Engine, key: &[u8], model: &mut Sorted, generator: &mut Generator) {
     match generator.rng.below(20) {
         0..12 => {
@@ -238,7 +238,7 @@ fn change(engine: &mut dyn Engine, key: &[u8], model: &mut Sorted, generator: &m
 
 #[test]
 fn sorted_sets_match_a_sorted_list() {
-    // Few members stay compact now and then, many make trees of several levels.
+    // With few members the set sometimes stays compact; with many it becomes a tree of several levels.
     for (seed, members, entries) in [(1, 8, 400), (2, 40, 400), (3, 3000, 400)] {
         let mut digests = Vec::new();
         for fixture in fixtures() {

@@ -1,4 +1,4 @@
-//! Groups that begin anew, and the one owner that each has.
+//! Groups that are reset, and the single owner of each.
 
 use super::*;
 

@@ -85,7 +85,7 @@ fn is_unknown(log: &Arc<SharedLog>, shard: ShardId) -> bool {
     view.is_blank() && view.vote().is_none() && !view.may_lack_entries()
 }
 
-/// Damages a log in one way, and looks at what is left. Answers how many groups may lack something.
+/// Damages a log in one way, and looks at what is left. Returns how many groups may lack something.
 async fn check(sound: &Path, scratch: &Path, histories: &[History; 3], what: &str, damage: impl Fn(&Path)) -> usize {
     drop(fs::remove_dir_all(scratch));
     copy_dir(sound, scratch);
@@ -95,7 +95,7 @@ async fn check(sound: &Path, scratch: &Path, histories: &[History; 3], what: &st
     };
     match SharedLog::open(scratch, quick(false)) {
         Ok(log) => {
-            assert!(is_whole(&found(&log).await), "{what}: a server alone goes on without entries");
+            assert!(is_whole(&found(&log).await), "{what}: a standalone server runs without entries");
             return 0;
         }
         Err(LogError::TooNew { .. }) => panic!("{what}: it is taken for a newer format"),
@@ -233,7 +233,7 @@ async fn an_oldest_segment_that_is_gone_is_missed() {
     assert!(paths.len() > 2, "{}", paths.len());
     fs::remove_file(&paths[0]).expect("removed");
     for _ in 0..2 {
-        assert!(SharedLog::open(dir.path(), quick(false)).is_err(), "a server alone goes on without entries");
+        assert!(SharedLog::open(dir.path(), quick(false)).is_err(), "a standalone server runs without entries");
     }
     let log = open(dir.path(), quick(true));
     assert_eq!([IDLE, BUSY].map(|shard| log.view(shard).may_lack_entries()), [true, false]);
@@ -252,7 +252,7 @@ async fn entries_that_went_with_the_oldest_segment_can_be_given_up() {
     log.close().expect("closes");
     drop(log);
     fs::remove_file(&segments(dir.path())[0]).expect("removed");
-    assert!(SharedLog::open(dir.path(), quick(false)).is_err(), "a server alone goes on without entries");
+    assert!(SharedLog::open(dir.path(), quick(false)).is_err(), "a standalone server runs without entries");
     let snapshots = Arc::new(|_| Some(id(1, 60)));
     drop(open(dir.path(), LogOptions { snapshots, ..quick(false) }));
     let log = open(dir.path(), quick(true));

@@ -1,4 +1,4 @@
-//! Losses of power, on a disk that has what was synced and nothing else.
+//! Power loss, on a disk that keeps only what was synced.
 
 use super::*;
 
@@ -21,7 +21,7 @@ impl Content {
     }
 }
 
-/// Files whose names are durable at once, and whose content is when it is synced.
+/// Files whose names are durable immediately, and whose content is when it is synced.
 #[derive(Clone, Default)]
 struct Platter {
     files: Arc<Mutex<BTreeMap<PathBuf, Arc<Mutex<Content>>>>>,
@@ -99,7 +99,7 @@ impl LogFiles for Platter {
 }
 
 impl Platter {
-    /// What is left in a directory after a loss of power now.
+    /// What a directory would contain after a power loss at this point.
     fn leave(&self, dir: &Path) {
         drop(fs::remove_dir_all(dir));
         fs::create_dir_all(dir).expect("a directory");
@@ -147,7 +147,7 @@ async fn entries_may_be_missing_if_they_counted_before_they_were_on_disk() {
         for today in [Always, EverySec] {
             platter.leave(&left);
             let what = format!("{at_start:?}, then {changed_to:?}, opened with {today:?}");
-            // A start that ends early, and another, which knows of no loss of power.
+            // A start that ends early, then another that is unaware of the power loss.
             let log = open_after(&left, today);
             let found = indexes(&all(&mut owned(&log, GROUP)).await);
             assert!(may_lack || found.len() == 20, "{what}: {found:?}");
@@ -155,7 +155,7 @@ async fn entries_may_be_missing_if_they_counted_before_they_were_on_disk() {
             drop(log);
             let log = open(&left, options(today));
             assert_eq!(is_untrusted(&log), may_lack, "{what}, again");
-            // Others may have lost more, and go on from an earlier entry.
+            // Peers may have lost more, and resume from an earlier entry.
             let committed = owned(&log, GROUP).read_committed().await.expect("readable");
             assert_eq!(committed, (!may_lack).then_some(id(1, 0)), "{what}");
             log.view(GROUP).trust().expect("trusts");

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicUsize;
 
 use super::*;
 
-/// A disk on which one sync is slow and fails, and all others succeed at once.
+/// A disk on which one sync is slow and fails, and all others succeed immediately.
 #[derive(Clone, Default)]
 struct FailsOnce(Arc<Syncs>);
 

@@ -77,7 +77,7 @@ async fn what_is_proven_is_bound_to_the_tls_session() {
     assert_eq!((dialled.is_err(), was_dialled.is_err()), (true, true));
 }
 
-/// One payload after the other, whatever the other side says. Answers what it said, up to a refusal.
+/// One payload after the other, whatever the other side says. Returns what it said, up to a refusal.
 async fn recite(payloads: &[Vec<u8>], is_dialled: &Own<'_>) -> (Vec<Bytes>, Result<Peer, GreetingError>) {
     let (a, b) = duplex(GREETING_MAX_BYTES);
     let (mut a, mut b) = (ends(a), ends(b));

@@ -33,7 +33,7 @@ enum BackupCommand {
 }
 
 impl BackupOptions {
-    /// Does what is asked for; answers what to print, and the exit code.
+    /// Does what is asked for; returns what to print, and the exit code.
     ///
     /// # Errors
     /// When a node or the storage fails or refuses, or the archive is damaged.

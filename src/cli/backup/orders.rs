@@ -55,7 +55,7 @@ fn open(node: &Node) -> Result<Connection, AdminError> {
     Connection::open(&node.address, &node.credentials, ANSWER_TIMEOUT)
 }
 
-/// Sends a subcommand that answers a time.
+/// Sends a subcommand that returns a time.
 fn order(connection: &mut Connection, args: &[&str]) -> Result<u64, AdminError> {
     let reply = connection.call(&[&["BACKUP"], args].concat())?;
     reply.text().parse().map_err(|_| connection.strange("the reply to BACKUP is not a time"))

@@ -86,7 +86,7 @@ pub(super) fn check(node: &Node, replaces: bool) -> anyhow::Result<()> {
     connect(node, replaces).map(drop)
 }
 
-/// Closes the target, loads the backup and opens the target. Answers the lines to print.
+/// Closes the target, loads the backup and opens the target. Returns the lines to print.
 pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::Result<Vec<String>> {
     let (mut connection, status) = connect(node, replaces)?;
     ensure!(

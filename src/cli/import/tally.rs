@@ -1,4 +1,4 @@
-//! What became of a file's keys. Each key that is left out is listed at once, so that there may be any number of them.
+//! What became of a file's keys. Each key that is left out is listed immediately, so that there may be any number of them.
 
 use std::time::Instant;
 

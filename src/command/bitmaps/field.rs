@@ -73,7 +73,7 @@ impl Operation {
         usize::try_from(end).expect("offsets are below the longest string")
     }
 
-    /// Does it to a string that reaches as far as all fields to write; answers what to reply, and whether a value changed.
+    /// Does it to a string that reaches as far as all fields to write; returns what to reply, and whether a value changed.
     fn execute(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
         let old = self.field.get(bytes, self.offset);
         let (new, answer) = match self.action {

@@ -3,7 +3,7 @@
 use crate::command::spec::{Arg, ArgKind};
 use crate::resp::Reply;
 
-/// Answers the usage and purpose of each subcommand of a container, in Redis's form: an array of
+/// Replies with the usage and purpose of each subcommand of a container, in Redis's form: an array of
 /// simple strings.
 ///
 /// # Panics

@@ -1,4 +1,4 @@
-//! `HGETDEL`, `HGETEX` and `HSETEX`: values and their expiries at once.
+//! `HGETDEL`, `HGETEX` and `HSETEX`: values and their expiries in one command.
 
 use super::field_args::{FieldExpiry, ValueArgs};
 use super::field_expiry::{NOT_POSITIVE, field_expiry, notify_expiry, parse_fields, set_or_remove};
@@ -9,7 +9,7 @@ use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 
-/// The value of a field, as a reply; answers whether the field is there.
+/// The value of a field, as a reply; returns whether the field is there.
 fn reply_value(ctx: &mut WriteContext<'_>, key: &[u8], field: &[u8], reply: &mut Reply<'_>) -> StorageResult<bool> {
     if reply.check_limit() {
         // Nobody will read it, and a command may name one long value a million times.

@@ -24,7 +24,7 @@ struct Met {
     kind: Kind,
 }
 
-/// Visits at least `count` keys of a span of positions, where there are as many; answers the position to go on at, if
+/// Visits at least `count` keys of a span of positions, where there are as many; returns the position to resume from, if
 /// there is more.
 pub(super) fn step(
     ctx: &ReadContext<'_>,
@@ -53,7 +53,7 @@ pub(super) fn step(
     Ok(until)
 }
 
-/// Gathers at least `count` keys of an engine; answers the position up to which it has all, if there is more.
+/// Gathers at least `count` keys of an engine; returns the position up to which it has all, if there is more.
 fn gather(
     ctx: &ReadContext<'_>,
     kind: EngineKind,

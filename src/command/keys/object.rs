@@ -13,7 +13,7 @@ use crate::storage::{Kind, ListRead, StorageResult, StringValue};
 
 /// Integers below this are one shared object in Redis 7.0.
 const SHARED_INTEGERS: i64 = 10_000;
-/// What Redis answers as the reference count of a shared object.
+/// What Redis returns as the reference count of a shared object.
 const SHARED_REFERENCES: i64 = i32::MAX as i64;
 /// Redis 8 embeds a string if it has at most so many bytes together with its key.
 const EMBEDDED_MAX_BYTES: usize = 41;

@@ -1,4 +1,4 @@
-//! Cursors of a SCAN over shards that have different slots of a database, for ever. Where slots can migrate, `slot_walk`
+//! Cursors of a SCAN over shards that have different slots of a database, forever. Where slots can migrate, `slot_walk`
 //! takes its place.
 //!
 //! The shards are walked one after the other, in the order of their first slots. Every engine's cursor holds a
@@ -39,7 +39,7 @@ pub fn enter(cursor: u64, first: Slot) -> u64 {
     }
 }
 
-/// A cursor that the shard whose first slot is `first` answers, as the client gets it. It is not to be used
+/// A cursor that the shard whose first slot is `first` returns, as the client gets it. It is not to be used
 /// for 0, with which the walk of the shard ends.
 pub fn leave(cursor: u64, first: Slot) -> u64 {
     match split(cursor) {

@@ -4,7 +4,7 @@
 //! which belongs to the key alone. Where the hash engine has all keys it is that engine's own, which costs less. A migration
 //! keeps both: the target loads a slot in the source's order, and then redoes the same changes.
 //!
-//! A shard that cannot use a cursor's kind of place begins the slot anew.
+//! A shard that cannot use a cursor's kind of place restarts the slot.
 
 use super::merged;
 use super::walk::{ENGINE_CURSOR_BITS, POSITIONS};
@@ -74,7 +74,7 @@ fn beginning_of(slot: Slot) -> Position {
     Position::from(slot.0) * SLOT_POSITIONS
 }
 
-/// Visits the keys of a scope from a cursor on, about `count` of them. Answers the place to go on at, if the scope has more.
+/// Visits the keys of a scope from a cursor on, about `count` of them. Returns the place to resume from, if the scope has more.
 pub(super) fn step(
     ctx: &ReadContext<'_>,
     scope: &SlotSet,
@@ -110,12 +110,12 @@ pub struct Step {
     pub from: Option<Place>,
     /// About how many keys it visits.
     pub count: usize,
-    /// It is the first step, and its pattern has a prefix. An engine that is ordered by key may answer the whole walk at once.
+    /// It is the first step, and its pattern has a prefix. An engine that is ordered by key may answer the whole walk in one step.
     pub may_use_prefix: bool,
 }
 
 impl Step {
-    /// Reads the arguments of SCAN. A cursor of one engine, from a time when slots could not migrate, begins anew.
+    /// Reads the arguments of SCAN. A cursor of one engine, from a time when slots could not migrate, restarts the scan.
     ///
     /// # Errors
     /// Those that a shard would answer.

@@ -37,7 +37,7 @@ fn is_hash_table(ctx: &WriteContext<'_>, at: Address<'_>) -> StorageResult<bool>
         && engine.encoding(at, ctx.now)? == Some("hashtable"))
 }
 
-/// Puts the value at `from` also at `to`, or with `take` there instead; answers whether there was a value.
+/// Puts the value at `from` also at `to`, or with `take` there instead; returns whether there was a value.
 fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take: bool) -> StorageResult<bool> {
     let now = ctx.now;
     if ctx.store.in_one_engine(from, to) {
@@ -85,7 +85,7 @@ pub(super) fn renamenx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     Ok(())
 }
 
-/// Moves a value to another key of the database; answers whether it was moved.
+/// Moves a value to another key of the database; returns whether it was moved.
 fn move_value(ctx: &mut WriteContext<'_>, from: &[u8], to: &[u8], replace: bool) -> Result<bool, CommandError> {
     let (from, to) = (ctx.at(from), ctx.at(to));
     if from.key == to.key {

@@ -2,7 +2,7 @@
 //!
 //! A cursor of SCAN has 46 bits of its own, and says in two more what they are: a cursor of one of the engines, by its
 //! number in [`EngineKind::ALL`], or a position (`merged`), by which all engines are walked where a database has keys in
-//! several. A cursor of 0 begins and ends. One of an engine that does not have all keys of the database any more begins anew.
+//! several. A cursor of 0 begins and ends. One of an engine that does not have all keys of the database any more restarts the scan.
 //! A step that names its slots has the cursors of `slot_walk`.
 
 use super::merged;
@@ -131,7 +131,7 @@ fn step(
     })
 }
 
-/// Answers a whole walk over several engines at once, if [`by_prefix`] does for each that may have keys with the
+/// Answers a whole walk over several engines in one step, if [`by_prefix`] does for each that may have keys with the
 /// pattern's prefix. Otherwise adds nothing.
 fn all_by_prefix(ctx: &ReadContext<'_>, options: &Options<'_>, found: &mut Found) -> StorageResult<bool> {
     let prefix = options.prefix.clone();
@@ -147,7 +147,7 @@ fn all_by_prefix(ctx: &ReadContext<'_>, options: &Options<'_>, found: &mut Found
     Ok(true)
 }
 
-/// Answers the whole walk over an ordered engine at once, if a pattern's literal prefix leaves few keys.
+/// Answers the whole walk over an ordered engine in one step, if a pattern's literal prefix leaves few keys.
 /// Otherwise adds nothing.
 fn by_prefix(
     ctx: &ReadContext<'_>,

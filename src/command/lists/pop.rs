@@ -57,7 +57,7 @@ pub(super) fn pop_event(end: ListEnd) -> &'static str {
     if end == ListEnd::Head { "lpop" } else { "rpop" }
 }
 
-/// Takes up to `count` elements from an end of a list, passing each to `popped`, and counts the changes; answers how many
+/// Takes up to `count` elements from an end of a list, passing each to `popped`, and counts the changes; returns how many
 /// there were: none if there is no list.
 fn pop(
     ctx: &mut WriteContext<'_>,
@@ -108,7 +108,7 @@ pub(in crate::command) fn parse_lmpop<'a>(
     MultiPop::parse(args, numkeys_at, end_of)
 }
 
-/// Takes elements from the first list that is there and replies with its key and them; answers whether there was one.
+/// Takes elements from the first list that is there and replies with its key and them; returns whether there was one.
 fn multi_pop(
     ctx: &mut WriteContext<'_>,
     keys: &[&[u8]],

@@ -46,7 +46,7 @@ fn move_and_reply(
 }
 
 /// Moves an element from an end of a list to an end of another, which may be the same and is created if it is not there;
-/// answers the element, `None` if there is no source.
+/// returns the element, `None` if there is no source.
 fn move_element(
     ctx: &mut WriteContext<'_>,
     (source, from): (&[u8], ListEnd),

@@ -124,7 +124,7 @@ pub(super) fn xdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// Answers a number of changes, and counts them with their event.
+/// Replies with a number of changes, and counts them with their event.
 pub(super) fn reply_count(
     ctx: &mut WriteContext<'_>,
     count: u64,

@@ -70,7 +70,7 @@ pub(super) fn id_time(now: UnixMs) -> u64 {
     u64::try_from(now.0).unwrap_or(0)
 }
 
-/// Edits the stream at a key. The edit answers a result and whether it changed anything; if it fails, it must not have.
+/// Edits the stream at a key. The edit returns a result and whether it changed anything; if it fails, it must not have.
 /// `None` when there is no stream and none is to be created.
 pub(super) fn edit<T>(
     ctx: &mut WriteContext<'_>,
@@ -207,19 +207,19 @@ pub(super) fn count_option(cursor: &mut Cursor<'_>) -> Result<u64, CommandError>
 
 // ---- replies ----
 
-/// Answers an id.
+/// Replies with an id.
 pub(super) fn reply_id(id: StreamId, reply: &mut Reply<'_>) {
     reply.bulk_display(id);
 }
 
-/// Answers an entry: its id, and its fields with their values.
+/// Replies with an entry: its id, and its fields with their values.
 pub(super) fn reply_entry(id: StreamId, fields: &Fields<'_>, reply: &mut Reply<'_>) {
     reply.array(2);
     reply_id(id, reply);
     reply_fields(fields, reply);
 }
 
-/// Answers fields with their values.
+/// Replies with fields and their values.
 pub(super) fn reply_fields(fields: &Fields<'_>, reply: &mut Reply<'_>) {
     reply.array(fields.len() * 2);
     for (field, value) in fields {
@@ -228,7 +228,7 @@ pub(super) fn reply_fields(fields: &Fields<'_>, reply: &mut Reply<'_>) {
     }
 }
 
-/// Answers all entries.
+/// Replies with all entries.
 pub(in crate::command) fn reply_whole(view: &dyn StreamView, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     reply.array(usize::try_from(view.head().len).expect("counts fit the address space"));
     view.entries(IdRange::ALL, false, &mut |id, fields| {
@@ -238,7 +238,7 @@ pub(in crate::command) fn reply_whole(view: &dyn StreamView, reply: &mut Reply<'
     Ok(())
 }
 
-/// Answers the entry of an id, if there is one; answers whether there is.
+/// Replies with the entry of an id, if there is one; returns whether there is.
 pub(super) fn reply_one(view: &dyn StreamView, id: StreamId, reply: &mut Reply<'_>) -> Result<bool, CommandError> {
     if reply.check_limit() {
         // Nobody will read it, and a command may name one long entry thousands of times.
@@ -284,13 +284,13 @@ impl Gathered {
         self.buffer.is_cut()
     }
 
-    /// Answers them as an array.
+    /// Replies with them as an array.
     pub(super) fn finish(mut self, reply: &mut Reply<'_>) {
         reply.array(self.count);
         reply.append(&mut self.buffer);
     }
 
-    /// Answers them without a header.
+    /// Replies with them without a header.
     pub(super) fn finish_bare(mut self, reply: &mut Reply<'_>) {
         reply.append(&mut self.buffer);
     }

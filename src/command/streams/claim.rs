@@ -100,7 +100,7 @@ impl Claim {
         request(&all)
     }
 
-    /// Claims one entry. Answers whether it was claimed, and whether anything changed.
+    /// Claims one entry. Returns whether it was claimed, and whether anything changed.
     fn one(
         &self,
         stream: &mut dyn StreamEdit,
@@ -280,7 +280,7 @@ struct Auto {
 }
 
 impl Auto {
-    /// Looks at some pending entries; answers whether to go on.
+    /// Looks at some pending entries; returns whether to continue.
     fn step(
         &mut self,
         stream: &mut dyn StreamEdit,

@@ -17,7 +17,7 @@ use crate::types::{StreamId, UnixMs};
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...]
 /// id [id ...]`
 ///
-/// With nothing to read it answers as when the time has run out; waiting is not its affair.
+/// With nothing to read it replies as when the time has run out; waiting is not its affair.
 pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (now, level) = (ctx.now, ctx.level);
     let read = ReadArgs::parse(args, now, level)?;
@@ -72,7 +72,7 @@ pub(super) fn note_new_consumer(ctx: &mut WriteContext<'_>, key: &[u8], group: &
     ctx.effect(|| request(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]));
 }
 
-/// A consumer that asks for something, made if it is not there; answers whether it was made.
+/// A consumer that asks for something, made if it is not there; returns whether it was made.
 pub(super) fn consumer_of(
     stream: &mut dyn StreamEdit,
     group: GroupId,
@@ -88,7 +88,7 @@ pub(super) fn consumer_of(
     }
 }
 
-/// Answers an entry as `CLAIM` has it: with its idle time and the number of its earlier deliveries.
+/// Replies with an entry as `CLAIM` has it: with its idle time and the number of its earlier deliveries.
 fn reply_with_history(id: StreamId, fields: &Fields<'_>, (idle_ms, deliveries): (i64, u64), reply: &mut Reply<'_>) {
     reply.array(4);
     reply_id(id, reply);

@@ -31,7 +31,7 @@ impl<'a> Origin<'a> {
         }
     }
 
-    /// Refuses empty names. Answers how many words follow the option's first.
+    /// Refuses empty names. Returns how many words follow the option's first.
     pub(super) fn check(self) -> Result<usize, CommandError> {
         let problem = match (self.producer, self.key) {
             ([], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",

@@ -27,7 +27,7 @@ pub(super) enum From {
 #[derive(Default)]
 pub(super) struct ReadArgs<'a> {
     level: Level,
-    /// `BLOCK`, in milliseconds; 0 is for ever.
+    /// `BLOCK`, in milliseconds; 0 is forever.
     pub(super) block_ms: Option<u64>,
     /// Most entries of each stream; 0 is no limit.
     count: u64,
@@ -133,7 +133,7 @@ impl<'a> ReadArgs<'a> {
     }
 }
 
-/// How long an XREAD or XREADGROUP is to wait, in milliseconds, 0 for ever; `None` when it does not wait, or is refused.
+/// How long an XREAD or XREADGROUP is to wait, in milliseconds, 0 forever; `None` when it does not wait, or is refused.
 pub(in crate::command) fn block_ms(args: &[&[u8]]) -> Option<u64> {
     // What the time or the level refuses is found when the request is executed.
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.block_ms
@@ -199,7 +199,7 @@ impl Streams {
         entries.finish(&mut reply);
     }
 
-    /// Replies with them; answers how many there are.
+    /// Replies with them; returns how many there are.
     pub(super) fn finish(self, reply: &mut Reply<'_>) -> usize {
         let count = self.gathered.count();
         match (count, reply.protocol()) {
@@ -216,7 +216,7 @@ impl Streams {
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
 ///
-/// With nothing to read it answers as when the time has run out; waiting is not its affair.
+/// With nothing to read it replies as when the time has run out; waiting is not its affair.
 pub(super) fn xread(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let read = ReadArgs::parse(args, ctx.now, ctx.level)?;
     let mut streams = Streams::new();

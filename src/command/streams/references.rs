@@ -57,7 +57,7 @@ impl Remover {
         Ok(Self { references, groups, last_removable, removed: 0, released: 0 })
     }
 
-    /// Removes an entry and answers whether it was there; `None` if a group still needs it.
+    /// Removes an entry and returns whether it was there; `None` if a group still needs it.
     pub(super) fn remove(&mut self, stream: &mut dyn StreamEdit, id: StreamId) -> StorageResult<Option<bool>> {
         if id > self.last_removable {
             return Ok(None);

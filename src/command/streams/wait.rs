@@ -24,8 +24,8 @@ enum Look {
     ForWork,
 }
 
-/// Whether a read of streams is to wait, and how. `None` when it is to be executed at once: because there is something
-/// to read, because it does not want to wait, or because executing it answers an error. Counts no hit and no miss.
+/// Whether a read of streams is to wait, and how. `None` when it is to be executed without blocking: because there is something
+/// to read, because it does not want to wait, or because executing it returns an error. Counts no hit and no miss.
 ///
 /// # Errors
 /// When an engine cannot be read.

@@ -84,7 +84,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// Answers the value afterwards and the increment that was applied.
+    /// Returns the value afterwards and the increment that was applied.
     fn add_integer(&self, ctx: &mut WriteContext<'_>, key: &[u8], by: i64) -> Result<[i64; 2], CommandError> {
         const OVERFLOW: CommandError = CommandError::Static("ERR applied increment would overflow");
         let lower = self.lower.map_or(Ok(i64::MIN), |text| integer("LBOUND", text))?;
@@ -103,7 +103,7 @@ impl<'a> Options<'a> {
         Ok([new, applied])
     }
 
-    /// Answers the value afterwards and the increment that was applied.
+    /// Returns the value afterwards and the increment that was applied.
     fn add_float(
         &self,
         ctx: &mut WriteContext<'_>,

@@ -263,7 +263,7 @@ pub(super) fn getex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// Replies with the string at a key, or null; answers whether there is one.
+/// Replies with the string at a key, or null; returns whether there is one.
 fn reply_old(ctx: &mut WriteContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> Result<bool, CommandError> {
     let old = ctx.string(key)?;
     match &old {

@@ -160,7 +160,7 @@ fn check_keys(name: &str, specs: &[KeySpec], arity: usize) {
     }
 }
 
-/// Checks arguments and answers how many of them are keys.
+/// Checks arguments and returns how many of them are keys.
 fn check_args(name: &str, args: &[Arg], key_specs: usize) -> usize {
     let mut keys = 0;
     for arg in args {

@@ -25,7 +25,7 @@ pub(in crate::command) struct AddOptions {
 }
 
 impl AddOptions {
-    /// Takes one more option; answers whether it was one.
+    /// Takes one more option; returns whether it was one.
     fn accept(&mut self, cursor: &mut Cursor<'_>) -> bool {
         let rule = &mut self.rule;
         for (word, option) in [

@@ -1,4 +1,4 @@
-//! The commands about several sorted sets at once.
+//! Commands on multiple sorted sets.
 
 use super::algebra::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
 use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};

@@ -81,7 +81,7 @@ pub(in crate::command) fn parse_zmpop<'a>(
     })
 }
 
-/// Pops up to `count` members from the first of several sorted sets that is there, and replies with them. Answers
+/// Pops up to `count` members from the first of several sorted sets that is there, and replies with them. Returns
 /// whether there was one; if not, nothing was replied.
 fn pop_first(
     ctx: &mut WriteContext<'_>,

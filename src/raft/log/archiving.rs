@@ -10,7 +10,7 @@ use super::storage::read_run;
 use super::{GroupView, SharedLog};
 use crate::types::{LogIndex, ShardId};
 
-/// Answers the first entry of a group that the archive lacks, or `None` if it wants none of the group's entries.
+/// Returns the first entry of a group that the archive lacks, or `None` if it wants none of the group's entries.
 pub type ArchiveHold = Arc<dyn Fn(ShardId) -> Option<LogIndex> + Send + Sync>;
 
 impl SharedLog {
@@ -41,7 +41,7 @@ impl GroupView {
         Ok(read.or_else(|| self.purged().filter(|purged| purged.index == index.0)))
     }
 
-    /// Reads applied entries from `first` on, up to `last` or about `bytes_max`. Answers none if `first` is not in the log. Blocking.
+    /// Reads applied entries from `first` on, up to `last` or about `bytes_max`. Returns none if `first` is not in the log. Blocking.
     ///
     /// # Errors
     /// When the log cannot be read.

@@ -1,6 +1,6 @@
 //! Parts of the log that cannot be read, and what each group may have lost with them.
 //!
-//! A *hole* is a bad record that is no torn end, a page that the disk does not give back, or a segment that is gone. Whose
+//! A *hole* is a bad record that is not a torn tail, an unreadable page, or a missing segment. Whose
 //! records it held nobody can tell: any group may lack entries, truncations and votes. What stands behind the hole
 //! tells more.
 //! - **Votes.** The next vote of a group is at least as great as any before it, and each segment begins with the votes of all
@@ -85,7 +85,7 @@ impl GroupInner {
         true
     }
 
-    /// Whether a record behind a hole is to be passed over, since entries may be missing before it. `contained` answers the
+    /// Whether a record behind a hole is to be passed over, since entries may be missing before it. `contained` returns the
     /// last entry that the group's snapshot has.
     pub(super) fn is_cut_off_from(&mut self, body: &Body<'_>, contained: impl FnOnce() -> Option<LogId>) -> bool {
         if !self.doubt.entries {
@@ -107,7 +107,7 @@ impl GroupInner {
     }
 }
 
-/// Reads a whole segment. What the disk does not give back is zeros, which are no records; answers also where the last such part ends.
+/// Reads a whole segment. What the disk does not give back is zeros, which are no records; also returns where the last such part ends.
 pub(super) fn read(files: &dyn LogFiles, path: &Path) -> io::Result<(Vec<u8>, u64)> {
     let file = files.open(path)?;
     let length = usize::try_from(std::fs::metadata(path)?.len()).map_err(io::Error::other)?;
@@ -327,5 +327,5 @@ impl OnlyVoter {
     }
 }
 
-/// Answers the last entry that a group's snapshot contains, if the group has a sound one.
+/// Returns the last entry that a group's snapshot contains, if the group has a sound one.
 pub type Snapshots = Arc<dyn Fn(ShardId) -> Option<LogId> + Send + Sync>;

@@ -89,9 +89,9 @@ pub(super) struct GroupInner {
     point_forced: bool,
     /// In the order in which the writer has them.
     unplaced: VecDeque<Unplaced>,
-    /// Counts how often the group has begun anew.
+    /// How many times the group has been reset.
     pub(super) life: u64,
-    /// It has begun anew, and nothing is known of what it was given since.
+    /// It was reset, and what it has received since is unknown.
     pub(super) is_anew: bool,
     /// What damage to the log may have taken.
     pub(super) doubt: Doubt,
@@ -152,8 +152,8 @@ impl GroupInner {
         }
     }
 
-    /// Entries may be missing here and at others, who may go on from an earlier one: what was committed before may be no
-    /// more, except for what a snapshot has.
+    /// Entries may be missing here and on peers, which may resume from an earlier one: committed entries may be
+    /// lost, unless a snapshot has them.
     pub(super) fn doubt_committed(&mut self) {
         self.committed = self.purged;
         self.committed_moved = false;
@@ -185,7 +185,7 @@ impl GroupInner {
         index < self.written
     }
 
-    /// Whether the group has begun anew and has nothing yet.
+    /// Whether the group was reset and is still empty.
     pub(super) fn has_begun_anew(&self) -> bool {
         self.is_anew && self.last().is_none()
     }
@@ -280,8 +280,8 @@ impl GroupInner {
         unreadable.map(|index| index + 1).or(has_gap.then_some(self.first))
     }
 
-    /// Gives the writer what it has not been given yet: `put` writes an entry, and answers where that begins in the
-    /// batch. Answers the beginnings of the parts that get a place of their own, for [`GroupInner::place_next`].
+    /// Gives the writer what it has not been given yet: `put` writes an entry, and returns where that begins in the
+    /// batch. Returns the beginnings of the parts that get a place of their own, for [`GroupInner::place_next`].
     pub(super) fn queue_entries(&mut self, mut put: impl FnMut(&Entry) -> u64, mut part: impl FnMut(u64)) {
         let skip = self.queued.saturating_sub(self.cache_first()) as usize;
         let mut begun = None;
@@ -301,7 +301,7 @@ impl GroupInner {
         self.queued = self.next;
     }
 
-    /// Notes that the next part that the writer was given lies in a segment. Answers the last of its entries that
+    /// Notes that the next part that the writer was given lies in a segment. Returns the last of its entries that
     /// there still is.
     pub(super) fn place_next(&mut self, at: Position) -> Option<u64> {
         let Unplaced { range, bytes_before, is_cut } = self.unplaced.pop_front().expect("the writer was given it");
@@ -332,7 +332,7 @@ impl GroupInner {
         }
     }
 
-    /// Removes the entries after `last`. Answers whether any of them had been queued, in which
+    /// Removes the entries after `last`. Returns whether any of them had been queued, in which
     /// case the removal has to be written down.
     ///
     /// During recovery the log may begin with what is left of a tail that was truncated later, from
@@ -541,7 +541,7 @@ mod tests {
         assert_eq!(starts, [(32, 0..1), (20_032, 1..2), (60_100, 2..3)]);
     }
 
-    /// Gives the writer what it has not been given, as `storage` does; answers in how many parts.
+    /// Gives the writer what it has not been given, as `storage` does; returns in how many parts.
     fn queue(group: &mut GroupInner) -> usize {
         let (mut offset, mut parts) = (0, 0);
         let put = |entry: &Entry| {

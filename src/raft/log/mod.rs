@@ -10,7 +10,7 @@
 //! | `space` | the reserve, and giving space back on a full disk |
 //! | `mount` | whether the file system was mounted again |
 //! | `group` | what memory holds of a group: state, recent entries, index |
-//! | `queue`, `writer` | from encoded records to durable ones, for all groups at once |
+//! | `queue`, `writer` | from encoded records to durable ones, batched across all groups |
 //! | `recovery`, `scan` | from segments back to memory |
 //! | `damage` | what cannot be read, and what it costs each group |
 //! | `owner` | who may use a group's part of the log |
@@ -22,7 +22,7 @@
 //! - The records of a log are a prefix of what was queued: a record is lost only with all behind it.
 //! - A vote is durable before [`GroupLog`] says so, whatever the policy.
 //! - Syncs of segments never overlap, and none counts after one has failed.
-//! - Only the last segment can have a torn end. What cannot be read anywhere else, or before the last known
+//! - Only the last segment can have a torn tail. What cannot be read anywhere else, or before the last known
 //!   sync, is damage. It keeps a log from being opened if it may have taken anything of a group and no other node has copies; else
 //!   it concerns the groups that may lack something, each for itself (`damage`).
 //! - A segment is deleted, or its file used again, only when every group has purged all of its entries in it; segments
@@ -81,7 +81,7 @@ use segment::Header;
 use writer::{Caller, Progress, Writer};
 
 /// Times a task looks for more after it has emptied the queue, before it leaves the rest to the
-/// log's thread: one connection's task must not write for all the others for ever.
+/// log's thread: one connection's task must not write for all the others forever.
 const COMBINE_ROUNDS_MAX: usize = 8;
 /// Batches that a task writes before it lets somebody else have the writer.
 const COMBINE_TAKES_MAX: usize = 64;
@@ -96,7 +96,7 @@ pub enum FsyncPolicy {
     EverySec = 1,
     /// `appendfsync no`: when the operating system has it; synced when that sees fit.
     No = 2,
-    /// `appendonly no`: at once. Entries stay in memory, all of them, until they are purged, and are
+    /// `appendonly no`: immediately. Entries stay in memory, all of them, until they are purged, and are
     /// lost with the process. Votes and purges are still written. Switching to another policy
     /// writes the entries that are in memory.
     Memory = 3,
@@ -177,7 +177,7 @@ pub enum LogError {
         /// What it said.
         source: io::Error,
     },
-    /// The content of a segment is damaged where that cannot be the torn end of the log.
+    /// The content of a segment is damaged where that cannot be the torn tail of the log.
     #[error("log segment {segment} is corrupt at offset {offset}: {reason}")]
     Corrupt {
         /// The segment's file.

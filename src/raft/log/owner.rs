@@ -98,7 +98,7 @@ impl GroupView {
         self.group.inner.lock().last().is_none()
     }
 
-    /// The group has begun anew ([`GroupLog::begin_anew`]), and was given nothing since.
+    /// The group was reset ([`GroupLog::begin_anew`]), and has received nothing since.
     pub fn has_begun_anew(&self) -> bool {
         self.group.inner.lock().has_begun_anew()
     }
@@ -149,7 +149,7 @@ impl GroupView {
         has_room && !self.log.is_disk_full()
     }
 
-    /// Brings the log to the disk before a snapshot of what is applied: after a loss of power a snapshot must not have more than
+    /// Syncs the log before a snapshot of the applied state: after a power loss a snapshot must not have more than
     /// the logs of this node and of others. On a full disk the snapshot is written all the same: only that makes room. Blocking.
     ///
     /// # Errors

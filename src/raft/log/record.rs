@@ -21,7 +21,7 @@
 //! kind 7  purge             log id: entries up to it are gone, a snapshot has them
 //! kind 8  opened            16 bytes: identity of the operating system's boot, zero if unknown
 //! kind 9  synced            segment u64 | offset u64: everything before was on disk
-//! kind 10 anew              the group's entries before it are gone, and what was purged and committed
+//! kind 10 reset             the group's entries before it are gone, and what was purged and committed
 //! kind 11 untrusted         u8: 1: entries that this node had confirmed may be missing, and what was committed is not
 //!                           known any more; 0: nothing is missing any more
 //! kind 12 early             u8: 1: from here on entries count as written before they are on disk; 0: all that counted
@@ -268,7 +268,7 @@ impl Framer {
         Ok(HEAD_BYTES + length as usize)
     }
 
-    /// Reads the record at the front of `bytes`; answers its group, body and length.
+    /// Reads the record at the front of `bytes`; returns its group, body and length.
     pub(super) fn read<'a>(&self, bytes: &'a [u8]) -> Result<(u32, Body<'a>, usize), BadRecord> {
         let length = self.record_length(bytes)?;
         let body = bytes.get(HEAD_BYTES..length).ok_or(BadRecord::Incomplete)?;

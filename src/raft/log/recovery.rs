@@ -268,7 +268,7 @@ struct Tail {
     header: Header,
     /// Where its sound part ends.
     end: u64,
-    /// Whether the file goes on behind that: with the torn end of the log, or with what lay there before.
+    /// Whether the file continues after that, with the torn tail of the log or with stale data.
     is_longer: bool,
     /// What of it was not known to be on disk.
     unsynced: Vec<u8>,
@@ -344,13 +344,13 @@ fn open_end(
     })
 }
 
-/// Opens the last segment that there is, cuts off its torn end, and makes it durable.
+/// Opens the last segment, truncates its torn tail, and syncs it.
 fn reopen(shared: &Shared, tail: &Tail) -> Result<Segment, LogError> {
     let path = segment::path(&shared.dir, tail.header.segment);
     let open = || {
         let file = shared.files.open(&path)?;
         if tail.is_longer {
-            // Whole records of this segment may be among it that belong to the torn end.
+            // Whole records of this segment may be among it that belong to the torn tail.
             file.truncate(tail.end)?;
         }
         // openraft takes for durable what the log has when it is opened. If a sync failed before, the operating

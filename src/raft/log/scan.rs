@@ -95,7 +95,7 @@ impl Scan {
         self.holes.push(error);
     }
 
-    /// Reads a segment; answers where its sound part ends. `is_last`: of the log.
+    /// Reads a segment; returns where its sound part ends. `is_last`: of the log.
     pub(super) fn segment(
         &mut self,
         path: &Path,
@@ -145,7 +145,7 @@ impl Scan {
         at as u64
     }
 
-    /// Notes that the end of the segment before is missing, if a record tells of it. Answers whether that is so.
+    /// Notes that the end of the segment before is missing, if a record tells of it. Returns whether that is so.
     fn note_cut(&mut self, path: &Path, body: &Body<'_>, at: Position) -> bool {
         let Body::Synced(upto) = body else { return false };
         let is_cut = !self.is_before_cut && upto.segment == self.before.segment && *upto > self.before;
@@ -278,7 +278,7 @@ impl Scan {
     }
 }
 
-/// Reads arbitrary bytes as the last segment of a log, for tests and fuzzing; answers where the
+/// Reads arbitrary bytes as the last segment of a log, for tests and fuzzing; returns where the
 /// sound part ends.
 ///
 /// # Errors
@@ -294,7 +294,7 @@ pub fn check_segment(bytes: &[u8]) -> Result<u64, (u64, String)> {
 }
 
 /// Reads arbitrary bytes as bodies of records, each behind its length as a `u16`: what lies
-/// behind the checksums, for tests and fuzzing. Answers how many made sense.
+/// behind the checksums, for tests and fuzzing. Returns how many made sense.
 pub fn check_body(mut bytes: &[u8]) -> usize {
     let mut scan = Scan::new(1 << 16, Arc::new(|_| None));
     let mut sound = 0;
@@ -359,7 +359,7 @@ mod tests {
                 "entry {index}, other boot"
             );
             assert_eq!(scan(1, true), if index < 5 { corrupt.clone() } else { torn }, "entry {index}, same boot");
-            assert_eq!(scan(2, false), corrupt, "an earlier segment has no torn end");
+            assert_eq!(scan(2, false), corrupt, "an earlier segment has no torn tail");
         }
     }
 

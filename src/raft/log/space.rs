@@ -24,7 +24,7 @@ impl SharedLog {
         self.is_stalled().is_some() || (self.reserve().is_low() && self.policy() != FsyncPolicy::Memory)
     }
 
-    /// Counts an ordinary write against the free space; answers whether it fits.
+    /// Counts an ordinary write against the free space; returns whether it fits.
     #[inline]
     pub fn admit(&self, bytes: usize) -> bool {
         self.policy() == FsyncPolicy::Memory || self.reserve().admit(bytes)

@@ -125,7 +125,7 @@ pub(super) fn fill(shared: &Shared, bytes: u64) {
     });
 }
 
-/// Answers `None` if the log is closed meanwhile.
+/// Returns `None` if the log is closed meanwhile.
 fn write_zeros(shared: &Shared, path: &Path, bytes: u64) -> io::Result<Option<Arc<dyn LogFile>>> {
     // A file that only makes syncs quicker must not be what fills the disk.
     if crate::disk::free_bytes(&shared.dir).is_some_and(|free| free / 4 < bytes) {

@@ -13,7 +13,7 @@ use super::writer::{Caller, Progress, sync_written};
 use super::{FsyncPolicy, Shared, SharedLog, spares, storage};
 use crate::limits::LOG_UNSYNCED_MAX_BYTES;
 
-/// How often a full disk is tried again.
+/// The retry interval on a full disk.
 const STALL_RETRY: Duration = Duration::from_millis(100);
 /// The period of `appendfsync everysec`.
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
@@ -124,7 +124,7 @@ fn run_writer(shared: &Shared) {
     }
 }
 
-/// Does what was ordered. Answers whether the disk is full, or `None` when the log is closed.
+/// Does what was ordered. Returns whether the disk is full, or `None` when the log is closed.
 fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
     let mut orders = shared.orders.lock();
     orders.work = false;

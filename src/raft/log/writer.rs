@@ -13,12 +13,12 @@
 //! is no longer in memory need not be read then, since its first write covers it.
 //!
 //! A full disk is not an error: openraft would stop the group. What was written of the batch is
-//! cut off, and the batch is tried again: first with space from the reserve, then until there is room. Any other error is
+//! truncated, and the batch is retried: first with space from the reserve, then until there is room. Any other error is
 //! final, and so is every error of a sync, a full disk too: the operating system may have dropped what it could not
 //! write, and the next sync would say nothing of it.
 //!
 //! Under `everysec` and `no`, entries count as written before they are on disk. The log says so beforehand (`early`): the first
-//! batch after a change of the policy is synced in any case. So after a loss of power it is known whether
+//! batch after a change of the policy is synced in any case. So after a power loss it is known whether
 //! entries may be missing, whatever the policy is by then.
 
 use std::collections::{HashMap, VecDeque};
@@ -205,7 +205,7 @@ impl Writer {
         }
     }
 
-    /// Releases reserved space for the batch; answers whether there was any.
+    /// Releases reserved space for the batch; returns whether there was any.
     fn draw_on_reserve(&self, shared: &Shared) -> bool {
         let frees_segments = self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_doubts()));
         let purpose = if frees_segments || self.is_closing { Purpose::Recovery } else { Purpose::Log };
@@ -330,7 +330,7 @@ impl Writer {
 
     /// Begins a new segment with the state of every group, so that no older segment is needed for
     /// it. The old segment is durable before the new one has a name: only the last segment of
-    /// a log can have a torn end.
+    /// a log can have a torn tail.
     pub(super) fn rotate(&mut self, shared: &Shared) -> io::Result<()> {
         self.trim()?;
         sync_written(shared, &*self.file)?;
@@ -371,7 +371,7 @@ impl Writer {
     }
 
     /// Gives up the oldest segments whose entries are all purged: their files become spare ones, or are deleted. The
-    /// purges are made durable first. Answers whether that could be done.
+    /// purges are made durable first. Returns whether that could be done.
     pub(super) fn collect(&mut self, shared: &Shared) -> io::Result<bool> {
         let has_doubts = shared.has_doubts();
         if !has_doubts {
@@ -385,7 +385,7 @@ impl Writer {
         if count == 0 {
             return Ok(true);
         }
-        // A group purges in memory and in the queue at once; what makes a segment superfluous may be in neither file yet.
+        // A group purges in memory and in the queue at the same time; what makes a segment superfluous may be in neither file yet.
         if self.flush(shared, Caller::Thread, 1) == Progress::Stalled {
             return Ok(false);
         }
@@ -422,7 +422,7 @@ impl Writer {
     }
 }
 
-/// Makes a segment with the state of all groups, over a spare file if there is one; answers it and where it ends. Up to `before` the
+/// Makes a segment with the state of all groups, over a spare file if there is one; returns it and where it ends. Up to `before` the
 /// log was on disk already.
 pub(super) fn create(
     shared: &Shared,

@@ -1,4 +1,4 @@
-//! Replicas that begin anew, and pass memberships that are long over.
+//! Replicas that are reset, and replay long-obsolete memberships.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl Cluster {
         done
     }
 
-    /// Opens a replica again, empty and cut off from its leader. Answers the entries that it had.
+    /// Opens a replica again, empty and cut off from its leader. Returns the entries that it had.
     async fn empty_replica(&mut self, node: u64, leader: u64) -> Vec<Entry> {
         self.stop(node).await;
         self.between(node, leader, Wire::Cut);

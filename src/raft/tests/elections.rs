@@ -92,7 +92,7 @@ impl OneGate {
         let (stop, stopped) = watch::channel(false);
         let watching = tokio::task::spawn_blocking(move || {
             let mut looks = 0;
-            // Also when the test has failed and the sender is gone, or the runtime would wait for this for ever.
+            // Also when the test has failed and the sender is gone, or the runtime would wait for this forever.
             while !*stopped.borrow() && stopped.has_changed().is_ok() {
                 // Looked at twice: a gate may shut between two looks at different nodes.
                 let first: Vec<bool> = groups.iter().map(|group| group.read_gate()).collect();

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Proposes an entry that reaches both followers. Their answers are held, and so is all that the leader sends after it.
-/// Answers the leader, the followers, since when the followers hear nothing, and what becomes of it.
+/// Returns the leader, the followers, since when the followers hear nothing, and what becomes of it.
 async fn cut_off_with_answers_on_their_way(
     cluster: &Cluster,
 ) -> (u64, [u64; 2], Instant, oneshot::Receiver<Result<LogIndex, ProposeError>>) {
@@ -20,7 +20,7 @@ async fn cut_off_with_answers_on_their_way(
     (leader, [followers[0], followers[1]], Instant::now(), outcome)
 }
 
-/// One answer arrives, so that the leader commits, and sends the other follower what it has committed, in vain. Then
+/// One answer arrives, so that the leader commits, and sends the other follower what it has committed, without success. Then
 /// the other answer arrives, which is to the request before.
 async fn answers_arrive(
     cluster: &Cluster,

@@ -83,7 +83,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
         write(&cluster).await;
         cluster.group(leader).snapshot().await.expect("written");
         cluster.open(follower, How { may_have_lost: true, ..usual }).await;
-        // The leader dials at once when it is dialled.
+        // The leader dials immediately when it is dialled.
         drop(
             cluster.nodes[&follower]
                 .bus

@@ -23,7 +23,7 @@ pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Res
     }
 }
 
-/// A follower restarts; right after, another asks for its vote. Answers whether it was granted, and whether the
+/// A follower restarts; right after, another asks for its vote. Returns whether it was granted, and whether the
 /// leader still trusted its lease when that was known.
 async fn vote_after_a_restart(quiet_after_start: bool) -> (bool, bool) {
     let mut cluster = Cluster::three().await;

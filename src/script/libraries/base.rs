@@ -169,7 +169,7 @@ fn tostring(lua: Lua<'_>) -> Returned {
     lua.return_bytes(format!("{}: 0x{:08x}", lua.type_name(1), lua.offset(1)).as_bytes())
 }
 
-/// The error of a command is a table. As in Redis, `pcall` answers its text.
+/// The error of a command is a table. As in Redis, `pcall` returns its text.
 fn pcall(lua: Lua<'_>) -> Returned {
     if lua.top() == 0 {
         return Err(lua.bad_argument(1, "value expected"));

@@ -56,7 +56,7 @@ pub(super) fn open(lua: Lua<'_>, text: &[u8]) {
     lua.replace(GLOBALS);
 }
 
-/// `os.clock` counts steps, because processor time would differ between replicas.
+/// `os.clock` counts steps, because CPU time would differ between replicas.
 fn open_os(lua: Lua<'_>) {
     const STEPS_PER_SECOND: f64 = 1e8;
     lua.define(lua.push_table(0, 1), &[("clock", |lua| lua.return_number(lua.steps() as f64 / STEPS_PER_SECOND))]);

@@ -110,7 +110,7 @@ impl<'l> Matcher<'l> {
         Ok(())
     }
 
-    /// Pushes all captures, and answers their number.
+    /// Pushes all captures, and returns their number.
     pub(super) fn push_captures(&self, at_least: usize) -> Result<i32, Raise> {
         let count = self.captures.len().max(at_least);
         self.lua.reserve(count as i32)?;

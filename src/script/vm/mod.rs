@@ -31,7 +31,7 @@ use heap::{Heap, Saved};
 use layout::{Global, global_of};
 pub(super) use stack::{GLOBALS, Lua, Native, ORIGINAL, Raise, Returned, Standard, Type, format_number, upvalue};
 
-/// Instructions that are counted at once.
+/// Instructions per call of the count hook.
 const INSTRUCTIONS_PER_HOOK: i32 = 100;
 /// Steps before the first question to the host, and between two. One step may take a second.
 const FIRST_POLL_STEPS: u64 = 4000;
@@ -65,7 +65,7 @@ struct Core {
     steps: Cell<u64>,
     steps_max: Cell<u64>,
     poll_at: Cell<u64>,
-    /// The [`Context`] of the call under way.
+    /// The [`Context`] of the current call.
     context: Cell<*const c_void>,
     edition: Cell<Edition>,
     /// The state whose collector is [paced](Self::pace_collector), or null.
@@ -89,7 +89,7 @@ impl Core {
     /// first: Lua 5.1 cannot collect inside an allocation.
     #[inline]
     fn pace_collector(&self) {
-        // SAFETY: the state is that of the call under way, and Lua does not run while the reference exists.
+        // SAFETY: the state is that of the current call, and Lua does not run while the reference exists.
         let Some(global) = (unsafe { self.paced.get().as_mut() }) else { return };
         if global.threshold_bytes == self.threshold_bytes.get() {
             return;
@@ -131,7 +131,7 @@ impl Core {
     }
 }
 
-/// Ends the call under way.
+/// Ends the current call.
 #[cold]
 pub(super) fn abort(why: Abort) -> ! {
     resume_unwind(Box::new(why))

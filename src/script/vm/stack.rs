@@ -127,7 +127,7 @@ pub(crate) struct Lua<'l> {
 // SAFETY, of all blocks below: the state runs, callers keep the module's rules, and no metamethod is called unprotected.
 impl<'l> Lua<'l> {
     /// # Safety
-    /// The state belongs to the call under way.
+    /// The state belongs to the current call.
     pub(super) unsafe fn of(state: *mut ffi::lua_State) -> Self {
         let mut core = std::ptr::null_mut();
         unsafe {
@@ -235,7 +235,7 @@ impl<'l> Lua<'l> {
 
     /// A string as one line of UTF-8, for a status or an error.
     pub(crate) fn line(self, at: i32) -> Option<String> {
-        /// A byte may become three, and an error is copied on its way to the client.
+        /// A byte may become three, and an error is copied before it reaches the client.
         const BYTES_PER_BYTE: usize = 12;
         let bytes = self.bytes(at)?;
         self.check_size(bytes.len() * BYTES_PER_BYTE);
@@ -295,7 +295,7 @@ impl<'l> Lua<'l> {
         unsafe { ffi::lua_pushlstring_(self.state, bytes.as_ptr().cast(), bytes.len()) }
     }
 
-    /// Pushes a table with room for so many elements and fields, and answers its index.
+    /// Pushes a table with room for so many elements and fields, and returns its index.
     pub(crate) fn push_table(self, elements: usize, fields: u8) -> i32 {
         unsafe { ffi::lua_createtable(self.state, elements.min(1 << 20) as i32, fields.into()) };
         self.top()
@@ -440,7 +440,7 @@ impl<'l> Lua<'l> {
         status == 0
     }
 
-    /// Opens a library, pushes its table, and answers the index.
+    /// Opens a library, pushes its table, and returns the index.
     pub(crate) fn open(self, library: Standard) -> i32 {
         let open = match library {
             Standard::Base => ffi::luaopen_base,

@@ -11,11 +11,11 @@ use crate::types::rng::Rng;
 pub trait SetEngine {
     /// A read view of the set at a key; `WrongType` when it holds another kind.
     fn members(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<SetRead<'_>>>;
-    /// Adds members, creating the set; answers how many are new.
+    /// Adds members, creating the set; returns how many are new.
     fn set_add(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
-    /// Removes members, and the key with the last one; answers how many were there.
+    /// Removes members, and the key with the last one; returns how many were there.
     fn set_remove(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
-    /// Removes the member that [`SetRead::random`] draws, and the key with the last one. Passes it to `popped`, and answers
+    /// Removes the member that [`SetRead::random`] draws, and the key with the last one. Passes it to `popped`, and returns
     /// whether there was a set.
     fn set_pop(
         &mut self,
@@ -66,7 +66,7 @@ pub(in crate::storage) fn draw_and_remove(
 }
 
 impl SetRead<'_> {
-    /// Puts the members of a set that is to take this one's place into an order in which a walk that is under way meets those that
+    /// Puts the members of a set that is to take this one's place into an order in which a running scan visits those that
     /// stay.
     pub fn arrange(&self, members: &mut [Vec<u8>]) {
         if let Self::Native(set) = self {

@@ -32,7 +32,7 @@ pub trait ZsetEngine {
         rule: ScoreRule,
         now: UnixMs,
     ) -> StorageResult<ZaddOutcome>;
-    /// Removes members, and the key with the last one; answers how many were there.
+    /// Removes members, and the key with the last one; returns how many were there.
     fn zset_remove(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<u64>;
     /// Removes the members with the ranks of a range, and the key with the last one. Reports each, upwards or, when
     /// `reverse`, downwards.

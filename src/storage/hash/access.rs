@@ -155,7 +155,7 @@ fn decayed(clock: u32, seconds: u32, decay_minutes: u32) -> u32 {
 
 #[inline(never)]
 fn counted(clock: u32, now: u32, log_factor: u32, decay_minutes: u32) -> u32 {
-    // Time counts from the full minute. Otherwise one access a minute would keep a counter at its peak for ever.
+    // Time counts from the full minute. Otherwise one access a minute would keep a counter at its peak forever.
     let count = decayed(clock, (clock >> DETAIL_BITS) % 60 + idle_seconds(clock, now), decay_minutes);
     let odds = u64::from(count.saturating_sub(FIRST_COUNT)) * u64::from(log_factor) + 1;
     let grows = Rng::new(DRAWS.replace(DRAWS.get().wrapping_add(1))).below(odds) == 0;

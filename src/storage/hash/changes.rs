@@ -1,7 +1,7 @@
 //! Writes inside large values, which a savepoint notes element by element.
 //!
 //! Changes are undone in the opposite order, and each element returns to its position. So a change names a position instead of a
-//! field or a member, and a scan that is under way misses nothing.
+//! field or a member, and a running scan misses nothing.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

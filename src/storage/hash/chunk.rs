@@ -88,7 +88,7 @@ pub(super) struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// Writes all keys that a slot had and answers how many bytes they took.
+    /// Writes all keys that a slot had and returns how many bytes they took.
     pub(super) fn write_slot(&mut self, db: Db, slot: Slot, table: &SlotTable, originals: &Originals) -> usize {
         if table.table.entries().has_pages() {
             return self.push_frozen(FrozenSlot::new((db, slot), table, self.whole_values));
@@ -124,7 +124,7 @@ impl ChunkWriter {
         written
     }
 
-    /// Adds chunks that are made later, and answers what that counts as.
+    /// Adds chunks that are made later, and returns what that counts as.
     fn push_frozen(&mut self, chunks: impl Iterator<Item = Vec<u8>> + Send + 'static) -> usize {
         self.close();
         self.full.push(Piece::Frozen(Box::new(chunks)));

@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub struct ClockCursor(u16, u16, usize);
 
 impl HashEngine {
-    /// Appends the clocks of some keys in `slots` that eviction would tell from new keys. Answers where to go on, or `None` at the end.
+    /// Appends the clocks of some keys in `slots` that eviction would tell from new keys. Returns where to resume, or `None` at the end.
     pub fn write_clocks(&self, slots: &SlotSet, from: ClockCursor, out: &mut Vec<u8>) -> Option<ClockCursor> {
         let mut seen = 0;
         for (db, database) in self.numbered().filter(|(db, _)| db.0 >= from.0 && access::is_tracked()) {

@@ -4,7 +4,7 @@
 //! compact := count: varint | count * (field length: varint | field | value length: varint | value)
 //! ```
 //!
-//! It reports the encoding `listpack`, whose thresholds it keeps. Look-ups walk it: with Redis's
+//! It reports the encoding `listpack`, whose thresholds it keeps. Lookups walk it: with Redis's
 //! defaults it has 512 fields of 64 bytes at most.
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint, varint_bytes};
@@ -56,7 +56,7 @@ pub(super) fn clear(out: &mut Vec<u8>) {
     out.push(0);
 }
 
-/// Sets a field; answers whether it is new.
+/// Sets a field; returns whether it is new.
 pub(super) fn set(compact: &mut Vec<u8>, field: &[u8], value: &[u8]) -> bool {
     match find(compact, field) {
         Some(place) => {
@@ -80,7 +80,7 @@ pub(super) fn set(compact: &mut Vec<u8>, field: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Removes a field; answers whether it was there. The others keep their order.
+/// Removes a field; returns whether it was there. The others keep their order.
 pub(super) fn remove(compact: &mut Vec<u8>, field: &[u8]) -> bool {
     let Some(place) = find(compact, field) else { return false };
     compact.drain(place.start..place.end);

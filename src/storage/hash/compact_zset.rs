@@ -108,7 +108,7 @@ pub(super) fn set(compact: &mut Vec<u8>, score: f64, member: &[u8]) {
     compact[place..].rotate_right(added);
 }
 
-/// Removes a member; answers whether it was there.
+/// Removes a member; returns whether it was there.
 pub(super) fn remove(compact: &mut Vec<u8>, member: &[u8]) -> bool {
     let mut rest = &compact[header(compact).1..];
     while !rest.is_empty() {

@@ -1,10 +1,10 @@
-//! Processor instructions that safe Rust does not offer: prefetching, and comparing sixteen tags at once.
+//! Processor instructions that safe Rust does not offer: prefetching, and comparing sixteen tags in parallel.
 //!
-//! A load cannot retire before its data arrives, so only a few loads that miss the caches overlap. A prefetch retires at once.
+//! A load cannot retire before its data arrives, so only a few loads that miss the caches overlap. A prefetch retires immediately.
 
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
-/// Tags that [`matching_tags`] compares at once.
+/// Tags that [`matching_tags`] compares in parallel.
 pub(super) const TAGS_AT_ONCE: usize = 16;
 
 /// Starts loading the cache line of an address, which need not be valid.

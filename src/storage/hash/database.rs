@@ -27,7 +27,7 @@ const SLOTS: usize = SLOT_COUNT as usize;
 /// How often [`Database::random`] draws before it looks for any live key.
 const RANDOM_TRIES: usize = 100;
 
-/// A value on its way into the store.
+/// A value that is about to be stored.
 pub(super) enum NewValue<'a> {
     /// It stands in the record.
     Inline(Payload<'a>),
@@ -350,7 +350,7 @@ impl Database {
     }
 
     /// Adds a record that was made elsewhere, and its large value, unless its key is there;
-    /// answers whether it was not. `make` gets the index of the large value.
+    /// returns whether it was not. `make` gets the index of the large value.
     pub(super) fn load(
         &mut self,
         slot: Slot,
@@ -473,7 +473,7 @@ impl Database {
         access::touch(&self.slot(slot).expect("the position was found").table.entries()[position], clock);
     }
 
-    /// Changes a large value in place and answers what `change` did, which must tell [`Changes`] of it.
+    /// Changes a large value in place and returns what `change` did, which must tell [`Changes`] of it.
     pub(super) fn change_large<T>(
         &mut self,
         slot: Slot,

@@ -11,8 +11,8 @@
 //! down to a place the walk has not reached, or between places it has passed.
 //!
 //! Most tables hold the keys of one slot and are small, so the entries grow by single size classes of the allocator, and
-//! up to 256 records have no table: two bytes of each one's hash stand in a row, and a look-up
-//! compares sixteen of them at once. With 61 records (a million keys over all slots) entries and positions together
+//! up to 256 records have no table: two bytes of each one's hash stand in a row, and a lookup
+//! compares sixteen of them in parallel. With 61 records (a million keys over all slots) entries and positions together
 //! take 9 bytes a record, where a hash table and a doubling `Vec` would take twice that; and to remove a record
 //! costs no look at the one that takes its place.
 //!
@@ -49,7 +49,7 @@ pub(super) fn record_bytes(blob: &Blob) -> usize {
 #[derive(Clone)]
 enum Positions {
     /// A byte of each record's hash, by position: with 6 records in each slot (100,000 keys) this saves an allocation, which
-    /// is 5 bytes a key, and a look-up reads one line of memory less.
+    /// is 5 bytes a key, and a lookup reads one line of memory less.
     Few([u8; FEW_MAX]),
     /// The [`tag`] of each record, by position.
     Tags(Vec<u16>),
@@ -345,7 +345,7 @@ impl DenseTable {
     }
 
     /// Visits records downwards, starting below the position `below`, until `visit` wants no more.
-    /// Answers the position to go on below, 0 when the walk is over.
+    /// Returns the position below which to resume, 0 when the walk is over.
     pub(super) fn walk_down(&self, below: usize, visit: &mut dyn FnMut(Record<'_>) -> bool) -> usize {
         let mut position = below.min(self.entries.len());
         while position > 0 {

@@ -40,7 +40,7 @@ impl DueKeys {
         }
     }
 
-    /// Forgets the bound. To be called when other slots are hidden than before.
+    /// Forgets the bound. Must be called when other slots are hidden than before.
     pub(super) fn rewind(&mut self) {
         *self.passed.get_mut() = None;
         self.early.clear();

@@ -31,7 +31,7 @@ use crate::storage::{
 use crate::types::rng::Rng;
 use crate::types::{Db, SLOT_COUNT, UnixMs};
 
-/// Bits of a `SCAN` cursor that hold the slot; those above hold the position to go on below, and 0
+/// Bits of a `SCAN` cursor that hold the slot; those above hold the position below which to resume, and 0
 /// there stands for the top of the slot, whatever its length is then.
 const CURSOR_SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 
@@ -443,7 +443,7 @@ impl Engine for HashEngine {
             Object::Hash(fields) => {
                 match position {
                     Some(position) if fields.is_empty() => database.remove(at.slot, hash, position),
-                    // The key stays in its place, so that a scan under way meets it.
+                    // The key keeps its position, so that a running scan visits it.
                     Some(position) => {
                         compact::clear(&mut self.scratch);
                         let nothing = NewValue::Inline(Payload::Compact(&self.scratch));

@@ -105,7 +105,7 @@ impl LargeHash {
         Some(self.table.record(self.table.find(hash_of(field), field)?))
     }
 
-    /// Sets a field; answers whether it is new.
+    /// Sets a field; returns whether it is new.
     pub(super) fn set(&mut self, field: &[u8], value: &[u8], expiry: FieldExpiry, now: UnixMs) -> bool {
         let hash = hash_of(field);
         let Some(position) = self.table.find(hash, field) else {
@@ -123,7 +123,7 @@ impl LargeHash {
         is_new
     }
 
-    /// Sets or clears the expiry of a field; answers whether the field is there.
+    /// Sets or clears the expiry of a field; returns whether the field is there.
     pub(super) fn set_expiry(&mut self, field: &[u8], expires_at: Option<UnixMs>, now: UnixMs) -> bool {
         let hash = hash_of(field);
         let Some(position) = self.table.find(hash, field) else { return false };
@@ -140,7 +140,7 @@ impl LargeHash {
         true
     }
 
-    /// Adds the record of a field, unless the field is there; answers whether it was not.
+    /// Adds the record of a field, unless the field is there; returns whether it was not.
     pub(super) fn load(&mut self, blob: Blob) -> bool {
         let record = Record::of(&blob);
         let (hash, expires_at) = (hash_of(record.key()), record.expires_at());
@@ -165,7 +165,7 @@ impl LargeHash {
         self.table.push(hash, blob);
     }
 
-    /// Removes a field; answers whether it was there and had not expired.
+    /// Removes a field; returns whether it was there and had not expired.
     pub(super) fn remove(&mut self, field: &[u8], now: UnixMs) -> bool {
         let hash = hash_of(field);
         let Some(position) = self.table.find(hash, field) else { return false };

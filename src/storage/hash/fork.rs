@@ -1,7 +1,7 @@
 //! Private copies of keys in an engine of their own.
 //!
 //! A large value shares its pages, chunks and nodes with the original, and whichever side writes to one copies it first. What is
-//! copied at once are the indexes, the elements outside of full pages, and the groups of a stream.
+//! copied immediately are the indexes, the elements outside of full pages, and the groups of a stream.
 
 use super::database::NewValue;
 use super::dense::hash_of;
@@ -16,7 +16,7 @@ impl HashEngine {
         Self { clock: self.clock, ..Self::new(self.encoding.clone()) }
     }
 
-    /// Copies a key of another engine, due or not. Answers the bytes of its large value.
+    /// Copies a key of another engine, due or not. Returns the bytes of its large value.
     pub(in crate::storage) fn include(&mut self, real: &Self, at: Address<'_>) -> usize {
         let Some(found) = real.live(at, UnixMs(i64::MIN)) else { return 0 };
         let (bytes, value) = match found.record.payload() {

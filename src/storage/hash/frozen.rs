@@ -148,7 +148,7 @@ impl FrozenValue {
         push_varint(out, count as u64);
     }
 
-    /// Writes elements and answers their number. `fits` is asked before each, with the number so far and the length that
+    /// Writes elements and returns their number. `fits` is asked before each, with the number so far and the length that
     /// `out` would have.
     fn take(&mut self, out: &mut Vec<u8>, fits: impl Fn(usize, usize) -> bool) -> usize {
         let mut count = 0;
@@ -292,7 +292,7 @@ impl FrozenSlot {
         }
     }
 
-    /// Writes keys until they fill a chunk or one has a frozen value, which becomes the current one. Answers how many it wrote.
+    /// Writes keys until they fill a chunk or one has a frozen value, which becomes the current one. Returns how many it wrote.
     fn take_keys(&mut self, out: &mut Vec<u8>) -> usize {
         let mut count = 0;
         take_records(&mut self.records, |blob| {

@@ -8,7 +8,7 @@ use super::{HashEngine, clock_of, compact, database_mut};
 use crate::storage::{Address, EncodingSettings, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// Sets fields of a hash; answers how many are new. Later duplicates win.
+/// Sets fields of a hash; returns how many are new. Later duplicates win.
 pub(super) fn set(
     engine: &mut HashEngine,
     at: Address<'_>,
@@ -95,7 +95,7 @@ pub(super) fn make_table(engine: &mut HashEngine, at: Address<'_>, hash: u64, no
     Ok(())
 }
 
-/// Removes fields of a hash, and the key with the last; answers how many were there.
+/// Removes fields of a hash, and the key with the last; returns how many were there.
 pub(super) fn remove(
     engine: &mut HashEngine,
     at: Address<'_>,

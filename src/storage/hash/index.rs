@@ -4,7 +4,7 @@
 //! | tag, position | empty | tag, position | tag, position | empty | ...      tags ascend
 //! ```
 //!
-//! A tag is the highest sixteen bits of a hash. Its *home* is the bucket at the same fraction of the table. A look-up reads from
+//! A tag is the highest sixteen bits of a hash. Its *home* is the bucket at the same fraction of the table. A lookup reads from
 //! there on, usually within one cache line, whose address is known beforehand and can be prefetched. The tags alone say where
 //! everything belongs, so the table grows and shrinks in small steps without reading a record.
 //!
@@ -20,7 +20,7 @@ use super::paged::SHRINK_MIN;
 const EMPTY: u16 = u16::MAX;
 /// Most buckets behind the last home, for the tags that are pushed beyond it.
 const OVERFLOW_MAX: usize = 16;
-/// Bytes from a home on that most look-ups stay within.
+/// Bytes from a home on that most lookups stay within.
 const PROBE_BYTES: usize = 48;
 
 /// An integer that holds a position.
@@ -119,7 +119,7 @@ impl<P: Position> Index<P> {
         self.find_bucket(hash, |other| other == position).expect("every record has a position")
     }
 
-    /// Starts loading what a look-up of this hash reads.
+    /// Starts loading what a lookup of this hash reads.
     #[inline]
     pub(super) fn prefetch(&self, hash: u64) {
         cpu::prefetch_bytes(self.buckets.as_ptr().wrapping_add(self.home(tag_of(hash))).addr(), PROBE_BYTES);

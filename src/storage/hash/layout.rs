@@ -38,7 +38,7 @@ pub(super) const RECORD_MIN_BYTES: usize = 3;
 /// Bytes of the index of a large value in a record.
 const LARGE_INDEX_BYTES: usize = size_of::<u32>();
 
-/// Begins a section; answers where its count stands.
+/// Begins a section; returns where its count stands.
 pub(super) fn push_section(out: &mut Vec<u8>, db: Db, slot: Slot, count: u32) -> usize {
     out.extend_from_slice(&db.0.to_le_bytes());
     out.extend_from_slice(&slot.0.to_le_bytes());
@@ -190,7 +190,7 @@ pub(super) fn load_fields(reader: &mut Reader<'_>, hash: &mut LargeHash, count: 
     Ok(())
 }
 
-/// Reads a member of a sorted set, and answers it behind its score.
+/// Reads a member of a sorted set, and returns it behind its score.
 pub(super) fn read_scored<'a>(reader: &mut Reader<'a>) -> StorageResult<(f64, &'a [u8])> {
     let member = reader.sized()?;
     let score = f64::from_le_bytes(reader.array()?);

@@ -15,7 +15,7 @@
 //! | `compact` | a small hash inside its key's record |
 //! | `dense` | records in order, found by key |
 //! | `index`, `segmented` | their positions by hash |
-//! | `prefetch`, `cpu` | overlapping the cache misses of look-ups; the instructions for it |
+//! | `prefetch`, `cpu` | overlapping the cache misses of lookups; the instructions for it |
 //! | `fields` | large hashes, and the read view of all hashes |
 //! | `compact_zset`, `sorted`, `ranking` | sorted sets: small, large, and the order of large ones |
 //! | `slot_table`, `slot_map` | the keys of a slot; the tables of a database by slot |
@@ -207,7 +207,7 @@ impl HashEngine {
         self.clock = clock_of(now);
     }
 
-    /// Begins a snapshot of the state as it is now, hidden slots included. Several may run at once.
+    /// Begins a snapshot of the state as it is now, hidden slots included. Several may run concurrently.
     pub fn begin_snapshot(&mut self) -> HashSnapshot {
         self.begin_snapshot_without(std::iter::empty())
     }
@@ -270,6 +270,6 @@ fn database_mut(databases: &mut Databases, db: Db) -> &mut Database {
 
 /// Frees something on another thread.
 fn free_later<T: Send + 'static>(garbage: T) {
-    // If no thread can be had, the closure is dropped at once, and the garbage with it.
+    // If no thread can be had, the closure is dropped immediately, and the garbage with it.
     let _ = std::thread::Builder::new().name("lazyfree".to_owned()).spawn(move || drop(garbage));
 }

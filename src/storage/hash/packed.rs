@@ -126,7 +126,7 @@ pub(super) fn offsets_of(packed: &[u8], range: &Range<usize>, count: usize) -> R
     start..end
 }
 
-/// Verifies bytes from outside and answers how many elements they are; afterwards every function above can
+/// Verifies bytes from outside and returns how many elements they are; afterwards every function above can
 /// read them.
 pub(super) fn verify(packed: &[u8]) -> StorageResult<u64> {
     let mut reader = Reader::new(packed, "packed list");

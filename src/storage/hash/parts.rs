@@ -68,7 +68,7 @@ impl Position {
         }
     }
 
-    /// Reads the value behind a record. Answers it, unless it was added to the parts before it.
+    /// Reads the value behind a record. Returns it, unless it was added to the parts before it.
     ///
     /// # Errors
     /// `Corrupt` also when a part is missing or comes twice. Elements before the damage may be there then.
@@ -129,7 +129,7 @@ fn reserve(value: &mut Large, elements: usize) {
     }
 }
 
-/// Adds the elements of a part to a value, with room for those `after` them; answers false if it is of another kind.
+/// Adds the elements of a part to a value, with room for those `after` them; returns false if it is of another kind.
 fn add_elements(reader: &mut Reader<'_>, value: &mut Large, after: usize) -> StorageResult<bool> {
     if let Large::Stream(stream) = value {
         let Large::Stream(part) = load_large(reader)? else { return Ok(false) };

@@ -1,8 +1,8 @@
-//! Prefetches for a batch of look-ups.
+//! Prefetches for a batch of lookups.
 //!
-//! A look-up in a large store reads four places in memory, each of which tells where the next is:
-//! the slot's table, its index, its entries, the record. None is in the processor's caches, and
-//! one look-up after the other waits for memory four times. So each stage prefetches one of these places for all
+//! A lookup in a large store reads four places in memory, each of which tells where the next is:
+//! the slot's table, its index, its entries, the record. None is in the CPU caches, and
+//! one lookup after the other waits for memory four times. So each stage prefetches one of these places for all
 //! keys, and reads only what the stage before it prefetched. A field or member of a large value takes the
 //! same stages again, in the value's own table. So do pops, which name no member: the members that they will take follow from
 //! the order of a sorted set, or from the seeds of their commands.
@@ -21,7 +21,7 @@ use crate::types::rng::Rng;
 
 type Batch<T> = SmallVec<[T; LOOK_AHEAD_COMMANDS_MAX]>;
 
-/// A look-up under way.
+/// A lookup in progress.
 #[derive(Clone, Copy)]
 struct Probe<'a> {
     table: &'a DenseTable,
@@ -30,10 +30,10 @@ struct Probe<'a> {
     position: Option<usize>,
 }
 
-/// Prefetches what the first [`LOOK_AHEAD_COMMANDS_MAX`] look-ups will read.
+/// Prefetches what the first [`LOOK_AHEAD_COMMANDS_MAX`] lookups will read.
 pub(super) fn read(engine: &HashEngine, look_ups: &[LookUp<'_>]) {
     let mut keys: Batch<Probe<'_>> = Batch::new();
-    // Each run of look-ups of one key has one probe.
+    // Each run of lookups of one key has one probe.
     let mut runs: Batch<(&SlotTable, &[LookUp<'_>])> = Batch::new();
     let is_same_key = |one: &LookUp<'_>, next: &LookUp<'_>| {
         (one.at.slot, one.at.db) == (next.at.slot, next.at.db) && one.at.key == next.at.key

@@ -32,7 +32,7 @@ const INNER_MAX: usize = 32;
 /// Positions of a leaf between the scores that a search prefetches first: about the square root of its length.
 const SEARCH_STRIDE: usize = 10;
 
-/// Positions of a leaf that are compared at once.
+/// Positions of a leaf that are compared in parallel.
 const INDEX_GROUP: usize = 16;
 
 /// What the positions stand for.
@@ -350,7 +350,7 @@ fn count_up_to_member(children: &[Child], items: Items<'_>, score: f64, position
     children.partition_point(|child| child.score < score || child.low == position || items.member(child.low) < member)
 }
 
-/// Inserts, and answers the node to the right of this one if it had to be split.
+/// Inserts, and returns the node to the right of this one if it had to be split.
 fn insert_into(node: &mut Node, items: Items<'_>, (position, key): (u32, (f64, &[u8])), edges: Edges) -> Option<Child> {
     match node {
         Node::Leaf(leaf) => {
@@ -516,7 +516,7 @@ mod tests {
     use crate::storage::zsets::compare;
     use crate::types::rng::Rng;
 
-    /// Checks counts, lowest items, order, depth and fill, and answers the number of items and the depth.
+    /// Checks counts, lowest items, order, depth and fill, and returns the number of items and the depth.
     fn verify(node: &Node, items: Items<'_>) -> (usize, usize) {
         match node {
             Node::Leaf(leaf) => {

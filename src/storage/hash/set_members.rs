@@ -60,7 +60,7 @@ impl LargeSet {
         self.table.find(hash_of(member), member).is_some()
     }
 
-    /// Adds a member; answers whether it is new.
+    /// Adds a member; returns whether it is new.
     pub(super) fn add(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         if self.table.find(hash, member).is_some() {
@@ -72,7 +72,7 @@ impl LargeSet {
         true
     }
 
-    /// Adds the record of a member, unless the member is there; answers whether it was not.
+    /// Adds the record of a member, unless the member is there; returns whether it was not.
     pub(super) fn load(&mut self, blob: Blob) -> bool {
         let member = Record::of(&blob).key();
         let hash = hash_of(member);
@@ -90,7 +90,7 @@ impl LargeSet {
         self.table.swap_with_last(position);
     }
 
-    /// Removes a member; answers whether it was there. The last one takes its place.
+    /// Removes a member; returns whether it was there. The last one takes its place.
     pub(super) fn remove(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         let Some(position) = self.table.find(hash, member) else { return false };
@@ -172,7 +172,7 @@ impl<'a> SetMembers<'a> {
         }
     }
 
-    /// One step of `SSCAN`. A large set is walked downwards, and the cursor is the position to go on below; a small
+    /// One step of `SSCAN`. A large set is walked downwards, and the cursor is the position below which to resume; a small
     /// one is visited whole.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
         let Form::Large(set) = self.0 else {

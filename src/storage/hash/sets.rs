@@ -174,7 +174,7 @@ impl SetEngine for HashEngine {
     }
 }
 
-/// Adds members to the small set in `small`, which shall have the encoding `encoding`. Answers how many are new, and
+/// Adds members to the small set in `small`, which shall have the encoding `encoding`. Returns how many are new, and
 /// the large set that it became, if it did.
 fn add_all(
     small: &mut Vec<u8>,

@@ -54,7 +54,7 @@ impl Drop for Counted {
 
 /// What snapshots can keep after the data has let go of it.
 pub(super) trait Keep: Clone {
-    /// Notes that only snapshots have it now. Answers the bytes that it points to, except those that count themselves.
+    /// Notes that only snapshots have it now. Returns the bytes that it points to, except those that count themselves.
     fn keep(&self) -> usize {
         0
     }

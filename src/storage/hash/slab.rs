@@ -14,7 +14,7 @@
 //! from until it is full, and one that has a block again goes to the end, so that it may become empty
 //! meanwhile and be given back. There are several sets of lists, and a thread keeps to one, so that threads seldom
 //! wait for each other; any thread may free any block. A block that is freed waits with fifteen others of its size to be
-//! used again or put back into its slab: the headers of sixteen slabs, which are seldom in the processor's caches, are then
+//! used again or put back into its slab: the headers of sixteen slabs, which are seldom in the CPU caches, are then
 //! read at once.
 //!
 //! What is longer than [`BLOCK_MAX_BYTES`] comes from the allocator directly.

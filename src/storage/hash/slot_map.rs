@@ -1,8 +1,8 @@
 //! A map from slots to values, whose memory follows the slots in use.
 //!
 //! Each group of 64 slots has a bitmap and the values of its occupied slots in order. A value's index is the number of bits
-//! below its own. The headers of all groups are small enough to stay in the processor's caches, so the first cache miss of a
-//! look-up is the value itself.
+//! below its own. The headers of all groups are small enough to stay in the CPU caches, so the first cache miss of a
+//! lookup is the value itself.
 
 use super::census::{GROUP, GROUPS};
 use crate::types::Slot;

@@ -137,7 +137,7 @@ impl SlotTable {
         values.values[index as usize].as_mut().expect("a record names a large value")
     }
 
-    /// Takes in a large value and answers its index.
+    /// Takes in a large value and returns its index.
     pub(super) fn add_large(&mut self, value: Large) -> u32 {
         let large = self.large.get_or_insert_default();
         match large.free.pop() {

@@ -60,7 +60,7 @@ impl HashEngine {
             .flat_map(move |(db, database)| slots.iter().filter_map(move |slot| Some((db, database.slot(slot)?))))
     }
 
-    /// Removes up to `limit` keys of some slots, in one database or in all. Answers how many.
+    /// Removes up to `limit` keys of some slots, in one database or in all. Returns how many.
     pub(in crate::storage) fn clear_slots(&mut self, slots: &SlotSet, only: Option<Db>, limit: usize) -> usize {
         assert!(!self.has_savepoint(), "clearing slots cannot be rolled back");
         let (mut removed, mut values) = (0, Vec::new());

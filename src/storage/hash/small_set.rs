@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Numbers are little-endian, and as wide as the widest of them once needed. The first form reports the encoding
-//! `listpack`, the second `intset`. Look-ups walk the one and bisect the other.
+//! `listpack`, the second `intset`. Lookups walk the one and bisect the other.
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint};
 use crate::storage::StorageResult;
@@ -159,7 +159,7 @@ pub(super) fn add(set: &mut Vec<u8>, member: &[u8]) {
     set.splice(place..place, added.to_le_bytes()[..width].iter().copied());
 }
 
-/// Removes a member; answers whether it was there. The others keep their order.
+/// Removes a member; returns whether it was there. The others keep their order.
 pub(super) fn remove(set: &mut Vec<u8>, member: &[u8]) -> bool {
     if encoding(set) == SetEncoding::Listpack {
         let found = listpack_members(set).find(|(_, other)| *other == member);

@@ -60,7 +60,7 @@ impl Part {
         self.shared.over.load(Ordering::Relaxed)
     }
 
-    /// The word and the bit of a slot in `done`. The shard's lock orders the walk and the writes: they never use it at once.
+    /// The word and the bit of a slot in `done`. The shard's lock orders the walk and the writes: they never use it concurrently.
     fn done_bit(&self, slot: Slot) -> (&AtomicU64, u64) {
         (&self.done[usize::from(slot.0) / 64], 1 << (slot.0 % 64))
     }
@@ -80,7 +80,7 @@ impl Part {
         }
     }
 
-    /// Serialises a slot unless that was done; answers the bytes written.
+    /// Serialises a slot unless that was done; returns the bytes written.
     fn freeze(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
         let (word, bit) = self.done_bit(slot);
         if word.fetch_or(bit, Ordering::Relaxed) & bit != 0 {
@@ -136,7 +136,7 @@ impl HashSnapshot {
         Self { parts, shared, walked: AtomicBool::new(false) }
     }
 
-    /// Serialises some slots from `next` on, at least one if any is left. Answers where to go on,
+    /// Serialises some slots from `next` on, at least one if any is left. Returns where to resume,
     /// or `None` when all are done.
     ///
     /// # Panics
@@ -163,7 +163,7 @@ impl HashSnapshot {
     }
 
     /// With `whole`, writes only chunks that builds before feature level 4 read: a value other than a list stands in one chunk.
-    /// To be called before the engine changes.
+    /// Must be called before the engine changes.
     #[must_use]
     pub fn with_whole_values(self, whole: bool) -> Self {
         self.shared.writer.lock().whole_values = whole;

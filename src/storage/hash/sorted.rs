@@ -112,7 +112,7 @@ impl LargeZset {
         self.table.reserve(members);
     }
 
-    /// Adds a member, unless it is there; answers whether it was not.
+    /// Adds a member, unless it is there; returns whether it was not.
     pub(super) fn load(&mut self, member: &[u8], score: f64) -> bool {
         let hash = hash_of(member);
         let is_new = self.table.find(hash, member).is_none();
@@ -160,7 +160,7 @@ impl LargeZset {
         }
     }
 
-    /// Removes a member; answers whether it was there.
+    /// Removes a member; returns whether it was there.
     pub(super) fn remove(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         let found = self.table.find(hash, member);
@@ -342,7 +342,7 @@ impl<'a> SortedSet<'a> {
     }
 
     /// One step of `ZSCAN`. A large set is walked downwards through the order of addition, and the cursor is the
-    /// position to go on below; a compact one is visited whole.
+    /// position below which to resume; a compact one is visited whole.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
         let Form::Large(zset) = self.0 else {
             self.walk(0..self.len(), false, visit);

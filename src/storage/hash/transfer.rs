@@ -1,7 +1,7 @@
 //! Values that go to another key as they are, for RENAME, MOVE and COPY.
 //!
 //! Encodings have a history: a string that was edited stays `raw`, and a collection that shrank keeps its table. So values
-//! are not taken apart and made anew, as they are where they go to another engine.
+//! are not taken apart and rebuilt, as they are when they move to another engine.
 
 use super::database::NewValue;
 use super::database_mut;
@@ -62,7 +62,7 @@ fn expiry(at: Option<UnixMs>) -> Expiry {
     at.map_or(Expiry::Clear, Expiry::At)
 }
 
-/// A large value again, where one that is made anew from its parts might be smaller or have another encoding.
+/// A large value again, where one that is rebuilt from its parts might be smaller or have another encoding.
 fn copy_of(large: &Large, now: UnixMs) -> Option<Large> {
     match large {
         Large::String(bytes) => Some(Large::string(bytes.to_vec())),

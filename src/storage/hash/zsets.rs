@@ -177,7 +177,7 @@ impl ZsetEngine for HashEngine {
 }
 
 impl HashEngine {
-    /// Removes members by the closure for the form that a sorted set has, and the key with the last member. Answers
+    /// Removes members by the closure for the form that a sorted set has, and the key with the last member. Returns
     /// what the closure says it removed.
     fn shrink_zset(
         &mut self,

@@ -12,5 +12,5 @@ pub enum ListEnd {
     Tail,
 }
 
-/// Called with an element; answers whether to go on.
+/// Called with an element; returns whether to continue.
 pub type VisitElement<'v> = dyn FnMut(&[u8]) -> bool + 'v;

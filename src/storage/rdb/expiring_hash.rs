@@ -20,7 +20,7 @@ use crate::types::number::parse_i64;
 pub const EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
 const EXPIRY_MAX_MS_BEFORE_REDIS_8: i64 = 1 << 46;
 
-/// Writes the fields for Valkey, and answers the form.
+/// Writes the fields for Valkey, and returns the form.
 pub(super) fn save_for_valkey(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
     out.count(fields.len());
     for field in fields {
@@ -31,7 +31,7 @@ pub(super) fn save_for_valkey(fields: &[ExpiringField], out: &mut Output<'_>) ->
     VALKEY_HASH
 }
 
-/// Writes the fields, and answers the form.
+/// Writes the fields, and returns the form.
 pub(super) fn save(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
     let earliest = fields.iter().filter_map(|field| field.expires_at).min().unwrap_or_default().0;
     out.raw(&earliest.to_le_bytes());

@@ -312,7 +312,7 @@ impl Databases {
         self.by_number.iter().map(|(&db, database)| (db, database))
     }
 
-    /// Gives a database a new physical number, and answers the old one; `None` when it has no key.
+    /// Gives a database a new physical number, and returns the old one; `None` when it has no key.
     pub(super) fn empty(&mut self, db: Db) -> Option<Physical> {
         let old = self.get(db).filter(|database| database.len > 0)?.physical;
         let fresh = Database::new(self.new_physical(), &self.hidden);

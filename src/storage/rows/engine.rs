@@ -80,7 +80,7 @@ impl RowEngine {
 impl Engine for RowEngine {
     fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         let runs = || look_ups.chunk_by(|one, next| one.at.key == next.at.key);
-        // A single look-up has no other to overlap with.
+        // A single lookup has no other to overlap with.
         if runs().nth(1).is_some() {
             let row = |at: Address<'_>| Some(key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key));
             self.files.prefetch(&mut runs().filter_map(|run| row(run[0].at)));

@@ -13,7 +13,7 @@ use crate::storage::{Address, Kind, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
 
 impl RowEngine {
-    /// Removes the rows of a field's expiry, and answers it. The earliest is to be settled afterwards.
+    /// Removes the rows of a field's expiry, and returns it. The earliest is to be settled afterwards.
     pub(super) fn forget_time(&mut self, times: &mut FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
         let Some(at) = field_time(&self.reads(), *times, field)? else { return Ok(None) };
         self.overlay.remove(element_row(times.expiries, field));
@@ -23,7 +23,7 @@ impl RowEngine {
     }
 
     /// Forgets the expiries of fields that are about to be set, of those that are due even if the others are kept.
-    /// Answers how many were due.
+    /// Returns how many were due.
     pub(super) fn forget_times(
         &mut self,
         times: &mut FieldTimes,

@@ -1,6 +1,6 @@
 //! Private copies of keys in a row engine of their own, which never writes its overlay.
 //!
-//! The row of a key is written anew, so the fork has its own databases, indexes and counters. The rows of a collection keep their
+//! The row of a key is rewritten, so the fork has its own databases, indexes and counters. The rows of a collection keep their
 //! version. Those in the real overlay are copied, and the others are read from the real files (`loans`).
 
 use std::path::Path;

@@ -59,7 +59,7 @@ impl Front {
         self.walk_without(reads, range, |_, _| false, visit)
     }
 
-    /// The same, but hidden rows count as removed. The front must be made anew before a row stops being hidden.
+    /// The same, but hidden rows count as removed. The front must be rebuilt before a row stops being hidden.
     pub(super) fn walk_without(
         &self,
         reads: &Merged<'_>,

@@ -88,7 +88,7 @@ struct Unfinished {
 }
 
 impl Unfinished {
-    /// Writes rows until the chunk weighs `full`. Answers whether all are written.
+    /// Writes rows until the chunk weighs `full`. Returns whether all are written.
     fn write(&mut self, reads: &Merged<'_>, chunk: &mut Chunk, full: usize) -> StorageResult<bool> {
         while self.table < TABLES {
             let next = std::mem::take(&mut self.next);
@@ -100,7 +100,7 @@ impl Unfinished {
                         self.next = row.to_vec();
                         return Ok(false);
                     }
-                    // The rows of a destroyed group wait for the sweep. The loader would keep them for ever.
+                    // The rows of a destroyed group wait for the sweep. The loader would keep them forever.
                     if let Some((version, group)) = group_of_row(row).filter(|_| self.known.kind == Kind::Stream) {
                         if live_group != Some(group) && reads.contains(&Garbage::Group(version, group).row())? {
                             self.next = after_prefix(&group_prefix(version, group));
@@ -128,7 +128,7 @@ impl Unfinished {
 struct Walk {
     db: Db,
     physical: Physical,
-    /// The position to go on at, and the row there. Several keys may share a position.
+    /// The position to resume from, and the row there. Several keys may share a position.
     next: (Position, Vec<u8>),
     unfinished: Option<Unfinished>,
     /// The counts of the living database. They learn what the walk finds, so that nobody has to walk these slots under the
@@ -166,7 +166,7 @@ impl RowImage {
 }
 
 impl Walk {
-    /// Writes keys until the chunk is full. Answers whether all are written.
+    /// Writes keys until the chunk is full. Returns whether all are written.
     fn write(&mut self, engine: &RowEngine, slots: &SlotSet, chunk: &mut Chunk) -> StorageResult<bool> {
         let reads = engine.reads();
         self.found.resize(SLOT_COUNT.into(), SlotCount::default());
@@ -211,7 +211,7 @@ impl Walk {
 }
 
 impl RowEngine {
-    /// Holds on to the keys of some slots, hidden and due ones included; `None` if there is certainly none. To be called
+    /// Holds on to the keys of some slots, hidden and due ones included; `None` if there is certainly none. Must be called
     /// between entries.
     pub(in crate::storage) fn slot_image(&mut self, slots: &SlotSet) -> StorageResult<Option<RowImage>> {
         let mut walks = VecDeque::new();

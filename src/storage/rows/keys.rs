@@ -92,7 +92,7 @@ impl RowEngine {
         self.wrote()
     }
 
-    /// Brings the indexes and the counters from one state of a key to another. Answers the physical number of its database.
+    /// Brings the indexes and the counters from one state of a key to another. Returns the physical number of its database.
     #[inline]
     pub(super) fn index_key(&mut self, at: Address<'_>, old: Option<Known>, new: Option<Known>) -> Physical {
         let database = self.databases.get_mut(at.db);

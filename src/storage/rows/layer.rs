@@ -1,4 +1,4 @@
-//! Sorted rows in memory, with a Bloom filter: most look-ups are for rows that were not changed lately.
+//! Sorted rows in memory, with a Bloom filter: most lookups are for rows that were not changed lately.
 
 use std::ops::Bound;
 

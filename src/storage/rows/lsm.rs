@@ -59,7 +59,7 @@ const WRITE_BUFFER_NEVER_BYTES: usize = 32 << 20;
 const WRITE_BUFFER_COUNT: i32 = 3;
 /// Ranges removed in a memtable at which it is written out: the first read after each that is added sorts all of them.
 const MEMTABLE_RANGES_MAX: u64 = 1024;
-/// Share of tombstones among its rows at which a file is compacted at once.
+/// Share of tombstones among its rows at which a file is compacted immediately.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
 /// Most flushes and compactions at a time, in the whole process.
 const BACKGROUND_JOBS_MAX: usize = 16;
@@ -80,9 +80,9 @@ const CACHE_SHARD_BITS_MAX: u32 = 6;
 /// share the block of a huge one, and reading them reads it. At 100 RocksDB turns the rule off. The crate has no setter for it.
 const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=99;}";
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
-/// Share of a memtable that its own bloom filter takes; it answers "no such key" for new keys.
+/// Share of a memtable that its own bloom filter takes; it replies with "no such key" for new keys.
 const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
-/// A look-up that misses the caches reads one block, and the pages at both of its ends.
+/// A lookup that misses the caches reads one block, and the pages at both of its ends.
 const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
 /// How often somebody who waits for memtables to be written out looks.
@@ -137,7 +137,7 @@ fn database_options(shared: &Shared, files_max: i32) -> StorageResult<Options> {
     table.set_optimize_filters_for_memory(true);
     // In the cache, so that the cache's size bounds them too.
     table.set_cache_index_and_filter_blocks(true);
-    // In small blocks. The filter of a file with millions of rows fits no shard of the cache, and each look-up would read it anew.
+    // In small blocks. The filter of a file with millions of rows fits no shard of the cache, and each lookup would reread it.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
     table.set_pin_top_level_index_and_filter(true);
@@ -220,7 +220,7 @@ impl LsmStore {
         self.begin_to_write_out()
     }
 
-    /// Syncs the log and begins a new memtable. To be called while nobody writes.
+    /// Syncs the log and begins a new memtable. Must be called while nobody writes.
     fn begin_to_write_out(&self) -> StorageResult<()> {
         self.log.run()?;
         // RocksDB does not close an empty one.
@@ -389,7 +389,7 @@ impl OrderedStore for LsmStore {
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
             + (self.shared.cache.get_usage() + self.shared.rows.used_bytes()) as u64 / sharers;
         let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
-        // The deepest of RocksDB's seven levels has the most rows. A level without files answers -1.
+        // The deepest of RocksDB's seven levels has the most rows. A level without files returns -1.
         let ratio_at =
             |level| self.db.property_value(properties::compression_ratio_at_level(level)).ok()??.parse().ok();
         let ratio = (0..7).rev().filter_map(ratio_at).find(|ratio: &f64| *ratio > 0.0).unwrap_or(1.0);

@@ -9,14 +9,14 @@
 //!   and notes the version as garbage, renaming would not touch elements, and long keys are not repeated.
 //!   Versions are drawn from a counter that is stored with the applied index, so none is used twice.
 //! - Rows of keys carry a *physical* database number: emptying a database gives it a new number and
-//!   exchanging two databases exchanges theirs, both at once however many keys there are.
+//!   exchanging two databases exchanges theirs, both in constant time.
 //! - In the LSM tree keys are ordered by slot and hash, which makes work on slots cheap and gives SCAN
 //!   cursors that are positions: no state between steps, and a key that stays is met once whatever
 //!   else changes. The B+ tree orders keys by their bytes, for range commands, and has a slot index beside.
 //! - An expiry index per physical database is ordered by time, so that a sweep costs what it removes, and
 //!   it dies with its database.
 //! - Lists, and the order of sorted sets, are each a `counted_btree`, whose nodes are rows under the version: an index or a
-//!   rank is a few look-ups away, and a queue never iterates over the rows that it removed.
+//!   rank is a few lookups away, and a queue never iterates over the rows that it removed.
 //!
 //! # Writing
 //! Rows go to an `overlay` first. [`Engine::commit`] marks the end of a log
@@ -141,7 +141,7 @@ struct FlushLimits {
 struct Backlog {
     /// The last entry that was committed when there was no room for the first time.
     since: u64,
-    /// Bytes that waited after the last entry that was under way then.
+    /// Pending bytes after the last entry that was in flight at that time.
     bytes: usize,
 }
 
@@ -155,7 +155,7 @@ impl FlushLimits {
 const LSM_FLUSH: FlushLimits = FlushLimits { rows: 256, bytes: 1 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
 /// An LMDB commit rewrites the path to every page it touches, so it should touch many rows.
 const BTREE_FLUSH: FlushLimits = FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
-/// Rows of garbage that a commit removes on its way.
+/// Garbage rows that each commit also removes.
 const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
 /// A storage engine over an ordered key-value store.
@@ -318,7 +318,7 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Freezes all rows as of the last commit, to be copied to another replica. To be called between entries.
+    /// Freezes all rows as of the last commit, to be copied to another replica. Must be called between entries.
     ///
     /// # Errors
     /// When the files cannot be written or read.
@@ -327,7 +327,7 @@ impl RowEngine {
         Ok(self.users.reading(self.files.freeze()?))
     }
 
-    /// An engine that shows everything as of the last commit and cannot be changed. To be called between entries.
+    /// An engine that shows everything as of the last commit and cannot be changed. Must be called between entries.
     ///
     /// # Errors
     /// When the files cannot be written or read.
@@ -413,7 +413,7 @@ impl RowEngine {
         Merged::new(&self.overlay, &*self.files)
     }
 
-    /// To be called after each change of the rows by an operation.
+    /// Must be called after each change of the rows by an operation.
     fn wrote(&mut self) -> StorageResult<()> {
         self.entry_open = true;
         if self.loading { self.flush_if_large() } else { Ok(()) }
@@ -440,7 +440,7 @@ impl RowEngine {
     }
 
     /// The error of files that cannot grow: one that passes, unless rows went on coming. Whoever leads refuses writes as soon
-    /// as it has seen the first; however large the entries are that were under way, they do not count.
+    /// as it has seen the first; entries that were already in flight do not count, however large.
     fn bound_backlog(&mut self, error: StorageError) -> StorageError {
         let bytes = self.overlay.bytes();
         let backlog = self.backlog.get_or_insert(Backlog { since: self.committed, bytes });

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 /// Makes the log durable up to the last entry that an engine was given. An engine calls it before rows become durable: else
-/// a loss of power could leave an engine with entries that the log and all other engines have lost, a key that was
+/// a power loss could leave an engine with entries that the log and all other engines have lost, a key that was
 /// moved away and never arrived for instance.
 #[derive(Clone, Default)]
 pub struct LogSync(Option<Arc<dyn Fn() -> io::Result<()> + Send + Sync>>);

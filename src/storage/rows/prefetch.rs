@@ -1,6 +1,6 @@
 //! Finds the rows that a command would wait for the disk for, so that they can be read beforehand without the store's lock.
 //!
-//! A probe follows a look-up through the overlay and the caches, and stops at the first row that is in neither. Reading that
+//! A probe follows a lookup through the overlay and the caches, and stops at the first row that is in neither. Reading that
 //! row leaves it in a cache. Nothing that is read here reaches a command, so errors are left for the command to meet.
 
 use std::cell::Cell;
@@ -40,7 +40,7 @@ pub enum ValuePart<'a> {
 type SharedFiles = Arc<RwLock<Option<Arc<dyn OrderedStore>>>>;
 
 /// An engine's files for [`RowRead`]s. Dropping it waits for the running ones and cancels the others, so that none keeps the
-/// files open: the directory may be opened again at once.
+/// files open: the directory may be opened again immediately.
 pub(super) struct Readable(SharedFiles);
 
 impl Readable {
@@ -102,7 +102,7 @@ impl Probe<'_> {
         io::Error::from(io::ErrorKind::WouldBlock).into()
     }
 
-    /// What `read` makes of a row. An absent row ends the look-up with an error too.
+    /// What `read` makes of a row. An absent row ends the lookup with an error too.
     fn get<T>(&self, row: Vec<u8>, read: impl FnOnce(&[u8]) -> StorageResult<T>) -> StorageResult<T> {
         let (mut read, mut result) = (Some(read), None);
         let mut found = |value: &[u8]| result = read.take().map(|read| read(value));
@@ -141,7 +141,7 @@ impl Probe<'_> {
             (Shape::Extension(id), _) => match (inline_head(meta), part) {
                 (None, _) => self.get(head_row(version), |_| Ok(())),
                 (Some(head), ValuePart::Member(item)) => {
-                    // A page that does not exist must not end the look-up.
+                    // A page that does not exist must not end the lookup.
                     let mut probe = |number| drop(self.get(page_row(version, number), |_| Ok(())));
                     decode_head(id, head).map(|head| head.visit_pages_of(item, &mut probe))
                 }
@@ -168,7 +168,7 @@ impl NodeRows for Probe<'_> {
 }
 
 impl RowEngine {
-    /// The first read from the disk that a look-up needs, if any. It may need more after that one.
+    /// The first read from the disk that a lookup needs, if any. It may need more after that one.
     pub(in crate::storage) fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         let row = key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key);
         let probe = Probe { overlay: &self.overlay, view: self.files.view().ok()?, missing: Cell::new(None) };

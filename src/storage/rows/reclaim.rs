@@ -132,7 +132,7 @@ impl RowEngine {
         Ok(self.users.during(self.files.compaction_job(self.is_idle())))
     }
 
-    /// Writes a copy of the live rows beside the engine's directory, if that is worthwhile and fits. Answers whether it did.
+    /// Writes a copy of the live rows beside the engine's directory, if that is worthwhile and fits. Returns whether it did.
     pub(in crate::storage) fn write_replacement(
         &mut self,
         options: &RowOptions,

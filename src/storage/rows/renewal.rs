@@ -44,7 +44,7 @@ impl RemovedElements {
 }
 
 impl RowEngine {
-    /// To be called when elements of a set or hash were removed and `left` stay. Answers what is known of it afterwards: it may have
+    /// Must be called when elements of a set or hash were removed and `left` stay. Returns what is known of it afterwards: it may have
     /// another version.
     pub(super) fn note_removed(&mut self, known: Known, removed: usize, left: u64) -> StorageResult<Known> {
         let Some((version, _)) = known.collection.filter(|_| self.files.removes_ranges_cheaply()) else {

@@ -141,7 +141,7 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Removes up to `limit` keys of some slots, in one database or in all. Answers how many. Their elements become garbage.
+    /// Removes up to `limit` keys of some slots, in one database or in all. Returns how many. Their elements become garbage.
     pub(in crate::storage) fn clear_slots(
         &mut self,
         slots: &SlotSet,

@@ -11,7 +11,7 @@ use crate::storage::{StorageResult, SyncJob};
 /// Rows to write: a value, or `None` to remove the row.
 pub(super) type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Called with a row and its value; answers whether to go on.
+/// Called with a row and its value; returns whether to continue.
 pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 'v;
 
 /// An ordered key-value store with atomic batches.
@@ -22,10 +22,10 @@ pub(super) trait OrderedStore: Send + Sync {
     /// Removes the ranges and then writes the rows, all or nothing, visible to views opened afterwards
     /// and to the next process after a crash of this one (LSM: at the latest once a sync job has run).
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
-    /// Makes everything written so far durable, once the log is. To be called while nobody writes; the job runs without any
+    /// Makes everything written so far durable, once the log is. Must be called while nobody writes; the job runs without any
     /// lock, also beside reads and writes.
     fn sync_job(&self) -> SyncJob;
-    /// Brings the cached copies of rows into the processor's caches. Only a hint.
+    /// Brings the cached copies of rows into the CPU caches. Only a hint.
     fn prefetch(&self, _rows: &mut dyn Iterator<Item = Vec<u8>>) {}
     /// Whether removing a range costs about as much as removing one row.
     fn removes_ranges_cheaply(&self) -> bool;
@@ -90,7 +90,7 @@ pub(super) trait OrderedStore: Send + Sync {
     fn lacks_checksums(&self) -> bool {
         false
     }
-    /// Adds checksums to about so many bytes of rows, atomically. To be called while nobody reads or writes.
+    /// Adds checksums to about so many bytes of rows, atomically. Must be called while nobody reads or writes.
     fn add_checksums(&self, _bytes_max: usize) -> StorageResult<()> {
         Ok(())
     }

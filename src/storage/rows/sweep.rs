@@ -18,8 +18,8 @@ const RANGE_MIN_ELEMENTS: u64 = 64;
 const RANGE_MIN_ITEMS: u64 = 4096;
 
 impl RowEngine {
-    /// Removes up to about `limit` dead rows, and answers how many there were to remove; 0 when nothing dead
-    /// is left. To be called between log entries, now and then. Replicas need not do it alike.
+    /// Removes up to about `limit` dead rows, and returns how many there were to remove; 0 when nothing dead
+    /// is left. Call it periodically between log entries. Replicas may differ in this.
     ///
     /// # Errors
     /// When the files cannot be read or written.

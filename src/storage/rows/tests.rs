@@ -687,7 +687,7 @@ fn one_large_entry_on_a_full_disk_stops_nothing() {
             engine.set_string(at(&index.to_be_bytes()), &vec![b'v'; bytes], Expiry::Clear, NOW).unwrap();
             engine.commit(index).unwrap_err().is_storage_full()
         };
-        // What was under way when the disk was found full may be as large as it likes.
+        // Entries that were in flight when the disk filled up may have any size.
         assert!(commit(1, 1_000_000) && commit(2, 500_000) && commit(1 + ENTRIES_UNDER_WAY_MAX, 100_000), "{name}");
         // What comes nevertheless may not.
         assert!(commit(100, 5_000) && !commit(101, 10_000), "{name}");
@@ -696,7 +696,7 @@ fn one_large_entry_on_a_full_disk_stops_nothing() {
         watch.full.store(true, Ordering::Relaxed);
         engine.set_string(at(b"later"), &vec![b'v'; 1_000_000], Expiry::Clear, NOW).unwrap();
         engine.retry().unwrap();
-        assert!(engine.commit(102).unwrap_err().is_storage_full(), "{name}: it counts anew");
+        assert!(engine.commit(102).unwrap_err().is_storage_full(), "{name}: the count restarts");
     }
 }
 
@@ -748,7 +748,7 @@ fn replaying_a_log_gives_the_same_rows() {
 }
 
 /// The rows of every kind, byte by byte, as version 2 of the format has them on disks. A change of them needs another
-/// version, and the old one read. `KEEP_FIXTURE=1` writes the files anew, for a new version.
+/// version, and the old one read. `KEEP_FIXTURE=1` regenerates the files, for a new version.
 #[test]
 fn the_rows_are_those_of_the_fixture() {
     for (name, open) in OPEN {
@@ -904,7 +904,7 @@ fn reads_run_side_by_side_and_beside_a_sync() {
     }
 }
 
-/// Entries that come while a sync is under way are not in the log yet, so they must not reach the files with it.
+/// Entries that arrive during a sync are not in the log yet, so they must not reach the files with it.
 #[test]
 fn a_sync_writes_out_nothing_that_the_log_may_lack() {
     type Shared = Mutex<Option<RowEngine>>;

@@ -18,7 +18,7 @@ use crate::types::{Db, UnixMs};
 /// Bounds of a range of keys.
 pub(super) type KeyBounds<'b> = (Bound<&'b [u8]>, Bound<&'b [u8]>);
 
-/// Called with the position, the key and the row of a key; answers whether to go on.
+/// Called with the position, the key and the row of a key; returns whether to continue.
 pub(super) type VisitPosition<'v> = dyn FnMut(Position, &[u8], &Meta<'_>) -> StorageResult<bool> + 'v;
 
 /// Databases of up to this many keys draw a random key from all of them, each with the same chance.
@@ -158,7 +158,7 @@ impl RowEngine {
         }
     }
 
-    /// One step of SCAN. The cursor is one more than the position to go on at; keys of the same position are
+    /// One step of SCAN. The cursor is one more than the position to resume from; keys of the same position are
     /// visited in one step.
     pub(super) fn scan_keys(
         &self,

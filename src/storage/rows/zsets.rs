@@ -19,7 +19,7 @@ use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::storage::{Address, Kind, StorageResult, ZsetEngine, ZsetRead};
 use crate::types::UnixMs;
 
-/// Sets of up to this many members that are removed whole are removed at once, not left to the sweep.
+/// Sets of up to this many members that are removed whole are removed immediately, not left to the sweep.
 const REMOVED_AT_ONCE_MAX: u64 = 64;
 /// Members whose rows are made before they are written.
 const FILL_MEMBERS: usize = 4096;

@@ -2,7 +2,7 @@
 //!
 //! An engine that a change of keyspaces needs is opened empty by the record that begins the change. After a restart the
 //! placement of the last snapshot says whose files count. An engine that could hold no keys then was opened by a later
-//! record, if at all, and is made anew when the log is replayed: the log has everything since the snapshot.
+//! record, if at all, and is rebuilt when the log is replayed: the log has everything since the snapshot.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ impl Store {
         Ok(())
     }
 
-    /// All keys below a position have moved; answers whether the change is complete.
+    /// All keys below a position have moved; returns whether the change is complete.
     pub fn reach(&mut self, position: Position) -> bool {
         self.placement.reach(position)
     }
@@ -104,7 +104,7 @@ impl Store {
         Ok(())
     }
 
-    /// Notes which entries the engines' files hold already. To be called when they have others than before.
+    /// Notes which entries the engines' files hold already. Must be called when they have others than before.
     pub fn note_files(&mut self) {
         self.ahead_until = self.engines().filter_map(|(_, engine)| engine.applied()).max().unwrap_or(0);
     }

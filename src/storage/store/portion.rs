@@ -44,7 +44,7 @@ struct Found {
 }
 
 impl Store {
-    /// The next part of the change under way, if there is one: about `keys_max` keys of each engine and database are looked
+    /// The next part of the change in progress, if there is one: about `keys_max` keys of each engine and database are looked
     /// at, and values of about `bytes_max` bytes are copied, one at least.
     ///
     /// # Errors
@@ -79,7 +79,7 @@ impl Store {
         Ok(Some(Portion { values, until }))
     }
 
-    /// Looks for keys that are to move, slot by slot; answers the position up to which all were looked at.
+    /// Looks for keys that are to move, slot by slot; returns the position up to which all were looked at.
     fn look(
         &self,
         kind: EngineKind,

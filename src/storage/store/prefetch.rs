@@ -11,7 +11,7 @@ impl Store {
         self.lsm.is_some() || self.btree.is_some()
     }
 
-    /// The first read from the disk that a look-up needs, if any. This never waits for the disk itself.
+    /// The first read from the disk that a lookup needs, if any. This never waits for the disk itself.
     pub fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         let engine = match self.placement.engine_for(at.db, at.key) {
             EngineKind::Hash => return None,

@@ -94,7 +94,7 @@ pub(super) fn unseal(chunk: &[u8]) -> StorageResult<(&[u8], EngineKind)> {
 }
 
 impl Store {
-    /// Holds on to the keys of some slots as they are now. It copies nothing. To be called between entries.
+    /// Holds on to the keys of some slots as they are now. It copies nothing. Must be called between entries.
     ///
     /// # Errors
     /// When an engine's files cannot be written or read.

@@ -198,7 +198,7 @@ impl Store {
     }
 
     /// Removes up to `limit` keys of some slots from each engine, inside an entry: of one database or of all, hidden or not,
-    /// due or not. Answers how many. Engines whose files hold the entry are left alone, so the answer differs in a replay.
+    /// due or not. Returns how many. Engines whose files hold the entry are left alone, so the answer differs in a replay.
     ///
     /// # Errors
     /// When an engine's files cannot be read.

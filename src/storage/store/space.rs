@@ -59,7 +59,7 @@ impl Store {
     }
 
     /// Starts a background copy of a sparse B+ tree file if that fits into `room_bytes`, or puts a finished copy in the file's
-    /// place. To be called between entries.
+    /// place. Must be called between entries.
     ///
     /// # Errors
     /// As for [`Self::shrink_files`].
@@ -72,7 +72,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
-    /// Ends the B+ tree's last batch, and writes the rows that wait. To be called between entries.
+    /// Ends the B+ tree's last batch, and writes the rows that wait. Must be called between entries.
     ///
     /// # Errors
     /// As for [`Self::commit`].
@@ -80,7 +80,7 @@ impl Store {
         self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
     }
 
-    /// A job that measures the LSM engine's latest removals for [`Self::has_dead_ranges`]. To be called periodically: an engine
+    /// A job that measures the LSM engine's latest removals for [`Self::has_dead_ranges`]. Must be called periodically: an engine
     /// that commits nothing between two calls counts as idle.
     pub fn estimation_job(&self) -> Option<SyncJob> {
         self.lsm.iter().chain(&self.btree).for_each(RowEngine::start_period);
@@ -92,7 +92,7 @@ impl Store {
         self.lsm.as_ref().is_some_and(RowEngine::has_dead_ranges)
     }
 
-    /// A job that drops removed ranges from the files of the LSM engine. To be called between entries.
+    /// A job that drops removed ranges from the files of the LSM engine. Must be called between entries.
     ///
     /// # Errors
     /// When the files cannot be written.
@@ -101,7 +101,7 @@ impl Store {
     }
 
     /// Replaces the files of each row engine by a copy of its live rows, where that frees space and the copy fits into `room_bytes`.
-    /// Engines without keys need no room. To be called between entries.
+    /// Engines without keys need no room. Must be called between entries.
     ///
     /// # Errors
     /// When an engine was closed and cannot be opened again. The store must not be used then.

@@ -242,7 +242,7 @@ impl ProducerTable {
         self.messages += 1;
     }
 
-    /// Removes a producer's first message. Answers the entry of the one that is first now.
+    /// Removes a producer's first message. Returns the entry of the one that is first now.
     fn pop(&mut self, stream: &mut dyn StreamEdit, queue: &mut Queue) -> StorageResult<Option<StreamId>> {
         let Message { key, id } = queue.message(&*stream, queue.first)?;
         stream.set_producer_row(row(AGE, &id.to_bytes(), &queue.tag), None);

@@ -4,11 +4,11 @@ use super::{NodeMark, StreamHead};
 use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::StreamId;
 
-/// Most entries that an approximate trim removes at once if nothing else is said, for nodes without a limit.
+/// Most entries that an approximate trim removes per call by default, for nodes without a limit.
 const LIMIT_DEFAULT: u64 = 10_000;
 /// The same for nodes with a large limit.
 const LIMIT_MAX: u64 = 1_000_000;
-/// Nodes that an approximate trim removes at once if nothing else is said.
+/// Nodes that an approximate trim removes per call by default.
 const LIMIT_NODES: u64 = 100;
 
 /// What is to stay.
@@ -47,17 +47,17 @@ impl Trim {
 
 /// The steps of which trimming consists, at the front of a stream.
 pub(in crate::storage) trait TrimSteps {
-    /// Length and counters; the first id need not be right while a trim is under way.
+    /// Length and counters; the first id may be stale during a trim.
     fn trimmed_head(&self) -> StreamHead;
     /// The first node.
     fn first_node(&mut self) -> StorageResult<Option<NodeMark>>;
     /// Removes the first node whole.
     fn drop_first_node(&mut self, node: &NodeMark) -> StorageResult<()>;
-    /// Removes entries of the first node until the threshold is met; answers how many.
+    /// Removes entries of the first node until the threshold is met; returns how many.
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64>;
 }
 
-/// Trims a stream as Redis does; answers how many entries were removed. The caller finds the new first id.
+/// Trims a stream as Redis does; returns how many entries were removed. The caller finds the new first id.
 pub(in crate::storage) fn run(
     stream: &mut impl TrimSteps,
     trim: &Trim,

@@ -23,7 +23,7 @@ pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     ((low | high << 8) >> shift) as u8 & MASK
 }
 
-/// Raises a register to a value; answers whether it was below.
+/// Raises a register to a value; returns whether it was below.
 pub(super) fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
     if get(registers, index) >= value {
         return false;

@@ -75,7 +75,7 @@ fn estimated(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Co
     answer(Some(value_bytes.saturating_add(KEY_OVERHEAD_BYTES + key.len() as u64)), reply)
 }
 
-/// Visits the lengths of a value's elements while `visit` wants more, and answers the number of all.
+/// Visits the lengths of a value's elements while `visit` wants more, and returns the number of all.
 fn sample(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, visit: &mut dyn FnMut(usize) -> bool) -> StorageResult<u64> {
     let (at, now) = (ctx.at(key).touching(false), ctx.now);
     let engine = ctx.engine(at);

@@ -53,7 +53,7 @@ impl History {
         }
     }
 
-    /// A number is about to be proposed; answers which.
+    /// A number is about to be proposed; returns which.
     pub(super) fn propose(&mut self, now: Duration) -> u64 {
         self.proposals.push(Proposal { invoked: now, outcome: Outcome::Open });
         let number = self.proposals.len() as u64 - 1;

@@ -55,7 +55,7 @@ async fn step(world: &World, own: NodeId, group: &Group) -> Result<(), Membershi
     }
 }
 
-/// Waits until a node is to have a replica, and answers the leader's vote.
+/// Waits until a node is to have a replica, and returns the leader's vote.
 pub(super) async fn wait_to_come(world: &World, id: u64) -> Promise {
     loop {
         pause(20, 100).await;

@@ -18,7 +18,7 @@
 //! KVORUM_SIMULATION_SEED=1017 RUST_LOG=debug cargo test --release --lib one_simulation -- --ignored --nocapture
 //! ```
 //!
-//! What is different from a server: blocking work is done at once, in place, and the log has no threads of its own, because
+//! What is different from a server: blocking work is done synchronously, and the log has no threads of its own, because
 //! threads of the operating system would answer when they like.
 
 mod chance;
@@ -166,7 +166,7 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
     Ok(Summary { acknowledged, reads, crashes, wipes, quiescent_faults, trace: history.trace() })
 }
 
-/// Runs a simulation in a process of its own: tokio counts what it seeds, for all threads together. Answers the summary, or
+/// Runs a simulation in a process of its own: tokio counts what it seeds, for all threads together. Returns the summary, or
 /// what is wrong.
 fn simulate(seed: u64, members: Members, defect: Defect) -> Result<String, String> {
     let program = std::env::current_exe().expect("this is a program");

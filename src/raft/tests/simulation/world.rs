@@ -21,7 +21,7 @@ pub(super) const PORT: u16 = 9000;
 pub(super) enum Order {
     Snapshot,
     HandOver(u64),
-    /// The replica begins anew, as after damage.
+    /// The replica is reset, as after damage.
     Empty,
 }
 

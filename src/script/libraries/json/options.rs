@@ -18,7 +18,7 @@ pub(super) fn current(lua: Lua<'_>) -> JsonOptions {
     lua.context().json.borrow()[instance(lua)]
 }
 
-/// Makes default settings, and answers their instance.
+/// Makes default settings, and returns their instance.
 pub(super) fn add_instance(lua: Lua<'_>) -> usize {
     let instance = lua.context().json.borrow().len();
     lua.check_size(2 * instance * size_of::<JsonOptions>());

@@ -162,7 +162,7 @@ impl Database {
     }
 
     /// Undoes all but the first `len` entries; the savepoint must have stopped. `moved` is the large value that the earliest of
-    /// them let go to another key. Answers the large value that the earliest had put, if it put one.
+    /// them let go to another key. Returns the large value that the earliest had put, if it put one.
     pub(in crate::storage::hash) fn roll_back_to(&mut self, len: usize, mut moved: Option<Large>) -> Option<Large> {
         let mut displaced = None;
         while self.journal.entries.len() > len
@@ -187,7 +187,7 @@ impl Database {
         }
     }
 
-    /// Answers the large value that no key has any more.
+    /// Returns the large value that no key has any more.
     fn undo(&mut self, slot: Slot, position: usize, undo: Undo) -> Option<Large> {
         match undo {
             Undo::Added => {

@@ -224,7 +224,7 @@ impl Quicklist {
         self.len += 1;
     }
 
-    /// Removes up to `count` elements at an end and passes each to `popped`; answers how many there were.
+    /// Removes up to `count` elements at an end and passes each to `popped`; returns how many there were.
     pub(super) fn pop(&mut self, end: ListEnd, count: u64, popped: &mut dyn FnMut(&[u8])) -> u64 {
         let taken = count.min(self.len);
         let mut left = taken;

@@ -45,7 +45,7 @@ impl<T> Named<T> {
         self.bytes
     }
 
-    /// Adds something under a name that is free, and answers its number.
+    /// Adds something under a name that is free, and returns its number.
     pub(super) fn add(&mut self, name: &[u8], item: T) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -143,7 +143,7 @@ impl Group {
         ConsumerId(self.consumers.add(name, consumer))
     }
 
-    /// Removes a consumer with what is pending with it; answers how much that was.
+    /// Removes a consumer with what is pending with it; returns how much that was.
     pub(super) fn remove_consumer(&mut self, name: &[u8]) -> u64 {
         let Some(consumer) = self.consumers.remove(name) else { return 0 };
         for &id in &consumer.pending {

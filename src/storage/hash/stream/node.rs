@@ -194,7 +194,7 @@ impl Node {
         self.packed(master).filter(Packed::is_live).take_while(|entry| entry.id <= id).find(|entry| entry.id == id)
     }
 
-    /// Removes an entry, if it is there; answers its offset.
+    /// Removes an entry, if it is there; returns its offset.
     pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> Option<usize> {
         let at = self.find(master, id)?.at;
         self.bytes.make_mut()[at] |= DELETED;
@@ -202,7 +202,7 @@ impl Node {
         Some(at)
     }
 
-    /// Removes entries from the front as long as `goes` says so; answers their offsets.
+    /// Removes entries from the front as long as `goes` says so; returns their offsets.
     pub(super) fn remove_front(&mut self, master: StreamId, mut goes: impl FnMut(StreamId) -> bool) -> Vec<usize> {
         let gone: Vec<usize> = self
             .packed(master)
@@ -253,7 +253,7 @@ impl Node {
         push_sized(out, &self.bytes);
     }
 
-    /// Reads and verifies what [`write`](Self::write) wrote; afterwards every function above can read it. Answers the
+    /// Reads and verifies what [`write`](Self::write) wrote; afterwards every function above can read it. Returns the
     /// node with the id that begins it and that of its last entry.
     pub(super) fn read(reader: &mut Reader<'_>) -> StorageResult<(StreamId, StreamId, Self)> {
         let master = StreamId::from_bytes(reader.array()?);

@@ -53,7 +53,7 @@ impl FrozenStream {
 }
 
 impl MemoryStream {
-    /// The stream as it is now. It shares the closed nodes; groups and producers are serialised at once.
+    /// The stream as it is now. It shares the closed nodes; groups and producers are serialised immediately.
     pub(in crate::storage::hash) fn freeze(&self) -> FrozenStream {
         let (mut counters, mut groups) = (Vec::new(), Vec::new());
         self.write_counters(&mut counters);
@@ -63,7 +63,7 @@ impl MemoryStream {
         FrozenStream { counters, nodes, groups, _counted: counted }
     }
 
-    /// Adds the next part of the stream. Answers false, and changes nothing, when the part cannot follow.
+    /// Adds the next part of the stream. Returns false, and changes nothing, when the part cannot follow.
     pub(in crate::storage::hash) fn extend(&mut self, part: Self) -> bool {
         let last = self.nodes.last_key_value();
         let last = last.and_then(|(master, node)| node.packed(*master).filter(Packed::is_live).last());

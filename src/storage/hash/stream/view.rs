@@ -12,7 +12,7 @@ use crate::storage::streams::{
 };
 use crate::types::StreamId;
 
-/// Visits the entries of one node that are in a range; answers whether to go on.
+/// Visits the entries of one node that are in a range; returns whether to continue.
 fn visit_node((master, node): (StreamId, &Node), range: IdRange, reverse: bool, visit: &mut VisitEntry<'_>) -> bool {
     let mut fields = Vec::new();
     let mut within = node

@@ -6,7 +6,7 @@
 //! row "@checksums"         = version u8 = 1 | boundary           stored with a checksum like any other value
 //! ```
 //!
-//! `h` is XXH3 of the row's key. Checks keep the low 32 bits and are little-endian. The separate key check lets a look-up
+//! `h` is XXH3 of the row's key. Checks keep the low 32 bits and are little-endian. The separate key check lets a lookup
 //! verify a neighbouring key without reading a long value.
 //!
 //! Rows below the boundary have a checksum; an empty boundary stands for all rows. A file without the marker row has none.

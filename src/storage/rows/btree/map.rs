@@ -2,7 +2,7 @@
 //!
 //! The kernel raises SIGBUS when it cannot provide a mapped page (mmap(2)). If the address belongs to a [`FileMap`], the
 //! handler marks that map as faulted and replaces the page with zeros, so the read returns and its caller reports damage.
-//! A map is used instead of `pread` because a look-up would otherwise cost one system call for each level of the tree.
+//! A map is used instead of `pread` because a lookup would otherwise cost one system call for each level of the tree.
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_void};
@@ -94,7 +94,7 @@ impl FileMap {
         if start == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: this is advice about the new map. A look-up needs single pages, so read-ahead would evict useful ones.
+        // SAFETY: this is advice about the new map. A lookup needs single pages, so read-ahead would evict useful ones.
         unsafe { libc::madvise(start, len, libc::MADV_RANDOM) };
         let region = Region::take();
         region.has_faulted.store(false, SeqCst);

@@ -10,7 +10,7 @@
 //! one path and their neighbours, so the rows it touches grow with the logarithm of the length.
 //!
 //! # Rows are looked up, never iterated over
-//! A list that serves as a queue removes a leaf at its head now and then. In an LSM tree each such row leaves a
+//! A list that serves as a queue periodically removes the leaf at its head. In an LSM tree each such row leaves a
 //! tombstone, and an iterator from the front would step over all of them. Here every row is looked up by its
 //! number, which the parent names and which is never used again, so no read meets a tombstone.
 //!
@@ -136,7 +136,7 @@ pub(super) trait NodeRows {
     /// What `read` makes of a node.
     ///
     /// # Errors
-    /// When it is not there, or what `read` answers.
+    /// When it is not there, or what `read` returns.
     fn with_node<T>(
         &self,
         tree: &CountedBTree,

@@ -59,7 +59,7 @@ impl<'n> Items<'n> {
         take_run(&mut self.rest).map(Some).ok_or_else(|| corrupt("truncated item"))
     }
 
-    /// Steps over items and answers whether there were as many.
+    /// Steps over items and returns whether there were as many.
     pub(super) fn skip(&mut self, count: u64) -> StorageResult<bool> {
         for _ in 0..count {
             if self.next()?.is_none() {

@@ -7,7 +7,7 @@ use crate::storage::StorageResult;
 /// Bytes of the key of a node's row, of its entry in its parent, and of what a file adds.
 const NODE_OVERHEAD_BYTES: usize = 32;
 
-/// Called with an item; answers whether to go on.
+/// Called with an item; returns whether to continue.
 pub(in crate::storage::rows) type VisitItem<'v> = dyn FnMut(&[u8]) -> StorageResult<bool> + 'v;
 
 /// What the leafs that were looked at take.
@@ -116,7 +116,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Visits what is below a node, after the first `skip` items; answers whether to go on.
+    /// Visits what is below a node, after the first `skip` items; returns whether to continue.
     fn walk_node(
         &self,
         rows: &impl NodeRows,

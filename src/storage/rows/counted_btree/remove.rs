@@ -46,7 +46,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Removes what ranges cover below a node whose first item has the index `base`; answers what is left.
+    /// Removes what ranges cover below a node whose first item has the index `base`; returns what is left.
     fn remove_below(
         &self,
         rows: &mut NodeWriter<'_>,

@@ -120,7 +120,7 @@ impl Fixture {
         count
     }
 
-    /// Checks counts, limits and separators below a node and answers its number of nodes and its items.
+    /// Checks counts, limits and separators below a node and returns its number of nodes and its items.
     fn check(&self, node: u64, height: u8, is_root: bool) -> (usize, Vec<Vec<u8>>) {
         let bytes = self.reads().with_node(&self.tree, node, |bytes| Ok(bytes.to_vec())).unwrap();
         if height == 0 {
@@ -160,7 +160,7 @@ impl Fixture {
     }
 }
 
-/// Mostly short items, now and then one that fills a node or more.
+/// Mostly short items, and occasionally one that fills at least a node.
 fn item(rng: &mut Rng) -> Vec<u8> {
     let length = match rng.below(200) {
         0 => 5000,

@@ -120,7 +120,7 @@ impl CountedBTree {
         self.splice(rows, Place::Index(index), 1, (&bytes, 1)).map(|_| ())
     }
 
-    /// Adds an item that is not there and answers its index. Of a tree in the order of bytes.
+    /// Adds an item that is not there and returns its index. Of a tree in the order of bytes.
     pub(in crate::storage::rows) fn insert(&mut self, rows: &mut NodeWriter<'_>, item: &[u8]) -> StorageResult<u64> {
         assert_eq!(self.order, Order::Bytes, "an item has no place of its own in a tree by position");
         let bytes = node::encode_items(&[item]);
@@ -149,7 +149,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Changes one place and answers its index.
+    /// Changes one place and returns its index.
     fn splice(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -183,7 +183,7 @@ impl CountedBTree {
         Ok(index)
     }
 
-    /// Changes a place below a node; answers what takes the place of its entry, and the index of the place. The
+    /// Changes a place below a node; returns what takes the place of its entry, and the index of the place. The
     /// first of the entries has no separator: it keeps the one it had.
     fn splice_node(
         &mut self,

@@ -92,7 +92,7 @@ impl RowCache {
         Some(Value::from_slice(&stripe.memory.bytes_mut()[start..start + found.value_bytes]))
     }
 
-    /// Starts loading the buckets of rows, and then their records, so that the misses of the processor's caches overlap.
+    /// Starts loading the buckets of rows, and then their records, so that the misses of the CPU caches overlap.
     pub(super) fn prefetch(&self, owner: Owner, rows: impl Iterator<Item = Vec<u8>>) {
         // Only the hashes are needed.
         let keys: SmallVec<[Key<'_>; LOOK_AHEAD_COMMANDS_MAX]> =

@@ -97,7 +97,7 @@ impl<'e> RowStreamEdit<'e> {
         }
     }
 
-    /// Removes entries from the first on as long as `goes` says so, and finds the new first. Answers how many.
+    /// Removes entries from the first on as long as `goes` says so, and finds the new first. Returns how many.
     fn remove_front(&mut self, mut goes: impl FnMut(StreamId) -> bool) -> StorageResult<u64> {
         let mut gone = Vec::new();
         let mut first = StreamId::MIN;

@@ -14,7 +14,7 @@ fn queue_lengths(GroupRow { head, omitted, .. }: &GroupRow) -> [u64; 2] {
 }
 
 impl RowStream<'_> {
-    /// Visits the `left` ranks from `front` on, which are of one queue. Answers whether `visit` wants more.
+    /// Visits the `left` ranks from `front` on, which are of one queue. Returns whether `visit` wants more.
     fn walk_queue(
         &self,
         group: GroupId,
@@ -37,7 +37,7 @@ impl RowStream<'_> {
         Ok(self.reads.get_with(&rank_row(self.version, group, rank), |_| Ok(()))?.is_some())
     }
 
-    /// Visits the index of a group. Answers false if it has none.
+    /// Visits the index of a group. Returns false if it has none.
     pub(super) fn walk_ranks(
         &self,
         group: GroupId,

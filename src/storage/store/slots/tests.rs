@@ -117,7 +117,7 @@ fn names(count: usize, bytes: usize) -> Vec<Vec<u8>> {
     (0..count).map(|number| format!("{number:x>bytes$}").into_bytes()).collect()
 }
 
-/// Writes a value of each kind, with `count` elements of `bytes` bytes. Answers the keys.
+/// Writes a value of each kind, with `count` elements of `bytes` bytes. Returns the keys.
 fn write_values(engine: &mut dyn Engine, db: Db, prefix: &str, count: usize, bytes: usize) -> Vec<Vec<u8>> {
     let kinds = ["string", "edited", "number", "hash", "expiring", "list", "set", "zset", "stream"];
     let keys = kinds.map(|kind| format!("{prefix}{kind}").into_bytes());
@@ -180,7 +180,7 @@ fn looks_of(replica: &mut Replica, (db, key): &(Db, Vec<u8>)) -> impl PartialEq 
     (engine.object(at, EARLY).unwrap(), engine.encoding(at, EARLY).unwrap(), drawn)
 }
 
-/// Sweeps one key and one field at a time. Answers what went, in order.
+/// Sweeps one key and one field at a time. Returns what went, in order.
 fn sweep(replica: &mut Replica, now: UnixMs) -> Vec<(Db, Vec<u8>, Vec<u8>)> {
     let mut gone = Vec::new();
     while replica.store.has_due(now) {

@@ -49,7 +49,7 @@ impl Writes {
         }
     }
 
-    /// One write; answers its result as text.
+    /// One write; returns its result as text.
     pub(super) fn run(self, store: &mut Store, seed: u64, now: UnixMs) -> String {
         let rng = &mut Rng::new(seed);
         let kind = TYPES[rng.below(6) as usize];

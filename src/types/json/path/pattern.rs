@@ -115,7 +115,7 @@ struct Cost {
 }
 
 impl Cost {
-    /// The states that can be active at once, weighted by their cost. Adds the classes to `compile_steps`.
+    /// The states that can be active simultaneously, weighted by their cost. Adds the classes to `compile_steps`.
     fn states(&mut self, tree: &Ast) -> usize {
         match tree {
             Ast::Empty(_) | Ast::Literal(_) | Ast::Dot(_) => 1,
