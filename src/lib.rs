@@ -5,7 +5,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | [`types`] | pure values: slots, numbers, globs |
-//! | [`clock`] | the time that expiry goes by |
+//! | [`clock`] | the expiry clock |
 //! | [`datadir`] | a node's directory: whose it is, and what may open it |
 //! | [`backup`] | the archive of backups, in a directory or an S3 bucket |
 //! | [`bus`] | connections between nodes |

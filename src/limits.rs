@@ -204,7 +204,7 @@ pub const LOG_UNSYNCED_MAX_BYTES: u64 = 8 * 1024 * 1024;
 /// Usual length of a sync, in microseconds, up to which a task of the runtime does it itself: two changes of thread cost
 /// about as much.
 pub const LOG_TASK_SYNC_MAX_US: u64 = 150;
-/// How long a group that is opened waits for whoever had its part of the log before.
+/// How long opening a group waits for the previous owner of its part of the log.
 pub const LOG_OWNER_TIMEOUT_MS: u64 = 5000;
 /// Longest payload of one log entry, in bytes.
 pub const LOG_PAYLOAD_MAX_BYTES: usize = 2 * 1024 * 1024 * 1024 - 1;
@@ -226,7 +226,7 @@ pub const BUS_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
 pub const BUS_READ_CHUNK_BYTES: usize = 64 * 1024;
 /// Longest time that a heartbeat or its answer waits for others to travel with, in microseconds.
 pub const BUS_GATHER_US: u64 = 2000;
-/// Connections from this machine that are let in beyond `maxclients`, for administrators.
+/// Connections from this machine that are accepted beyond `maxclients`, for administrators.
 pub const ADMINISTRATORS_MAX: usize = 8;
 /// Connections from this machine of which it is not known yet whether they are an administrator's.
 pub const ADMINISTRATORS_UNKNOWN_MAX: usize = 8;

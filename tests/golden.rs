@@ -6,7 +6,7 @@
 //! the engine's. `#` begins a comment. Directives:
 //!
 //! - `@resp 3` changes the protocol;
-//! - `@wait ms` moves the clock, which otherwise stands still;
+//! - `@wait ms` moves the clock, which otherwise does not advance;
 //! - `@keyspace name db prefix engine` adds a keyspace. A script with keyspaces runs once, with the hash engine
 //!   as the default; the others run once for each engine.
 //!

@@ -888,7 +888,7 @@ async fn fixtures_of_all_versions_are_readable() {
     }
 }
 
-/// Whoever syncs the log may have a shard's store locked: those who write without a pause must not keep him waiting.
+/// A thread that syncs the log may hold a shard's store lock, so continuous writers must not starve it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_sync_does_not_wait_until_nobody_writes() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -33,7 +33,7 @@ slots follow Zipf's law; the busiest has 0.6 of a node's mean load. The planner 
 *Busiest* is the true load of the busiest node over the mean: at the start, and the median of the last third. *Even* is the first
 minute with 1.15 or less. *Moved* is a part of all data. *Least* is a lower bound of it. It assumes that the last loads are known from
 the start, that all but hot slots can be divided, and that leaders and replicas are in their last places for free. With churn it is the data of the
-nodes that leave and join. *Planning* is the processor time of the longest round.
+nodes that leave and join. *Planning* is the CPU time of the longest round.
 
 | nodes | load | busiest | even, minute | last action, minute | leaders | replicas | slots | ranges | moved, % | least, % | planning, ms |
 |---|---|---|---|---|---|---|---|---|---|---|---|";

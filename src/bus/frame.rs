@@ -125,7 +125,7 @@ impl OutFrame {
     }
 }
 
-/// A payload, in pieces that are written one after the other without being copied together.
+/// A payload, in pieces that are written in sequence without being concatenated.
 #[derive(Clone, Debug, Default)]
 pub struct Body(pub(super) smallvec::SmallVec<[Bytes; 2]>);
 

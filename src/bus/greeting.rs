@@ -20,7 +20,7 @@
 //! can change what was said. The side that dialled proves a secret first; an unauthenticated caller gets nothing that
 //! it could test guessed secrets against. It sends a proof for each secret that it knows, the other answers with the one in common.
 //!
-//! **Which node.** A node is the one that it says it is: whoever has the secret or a certificate could ruin the cluster in
+//! **Which node.** A node's claimed identity is trusted: any holder of the secret or a certificate could ruin the cluster in
 //! any case, because raft has no defence against members that lie. A second node of one's own id, from a copied data
 //! directory, is refused.
 
@@ -248,7 +248,7 @@ where
     Ok(Peer { node: theirs.node, class, is_member, newest_level: *opening.levels.end() })
 }
 
-/// Greets as the side that was dialled. Whoever is refused is told why.
+/// Runs the listener's side of the handshake. A refused peer is told the reason.
 pub(super) async fn answer<R, W>(
     reader: &mut FrameReader<R>,
     writer: &mut W,
@@ -285,7 +285,7 @@ where
     let shared = check_secret(own.secrets, &said.with(Side::Dialled, theirs.proven), &theirs.proofs)?;
     let is_member = check_cluster(own, theirs.cluster, theirs.node)?;
     said.add(&payload);
-    // Whoever does not know the cluster's number does not learn it here.
+    // A peer that does not know the cluster ID does not learn it here.
     let cluster = if is_member { own.cluster } else { 0 };
     let prove = |proven: &[u8]| shared.prove(&said.with(Side::WasDialled, proven));
     send(writer, Kind::Hello, Introduction::encode(cluster, own.node, prove)).await?;

@@ -83,7 +83,7 @@ impl Inbound {
     }
 }
 
-/// Who is let in, and how many.
+/// Which peers are admitted, and how many.
 struct Doors {
     /// Connections that have not greeted yet.
     greetings: Arc<Lobby>,
@@ -118,7 +118,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
     }
 }
 
-/// Greets, and serves a connection that is let in until it ends.
+/// Runs the handshake, and serves an admitted connection until it ends.
 async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address: SocketAddr) {
     // Taken before the handshake: a change may revoke the peer that it admitted.
     let changes = shared.changes();
@@ -318,6 +318,6 @@ impl Future for Handling {
 }
 
 fn poll_once<T>(future: Pin<&mut (dyn Future<Output = T> + Send)>) -> Poll<T> {
-    // Whoever is woken by this waker is polled again anyhow, by the task that takes the future over.
+    // A future that this waker wakes is polled again anyway, by the task that takes the future over.
     future.poll(&mut Context::from_waker(Waker::noop()))
 }

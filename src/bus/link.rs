@@ -70,8 +70,8 @@ struct State {
     last_request: u64,
     is_running: bool,
     connected: Option<(Instant, Peer)>,
-    /// Since when something was asked and nothing at all was heard. Whoever asked may have given up since: that he
-    /// did is no sign of life.
+    /// When the oldest request was sent after which nothing was received. Its caller may have given up since, which
+    /// says nothing about the peer.
     silent_since: Option<Instant>,
     /// A write is waiting for the peer to take more bytes since.
     writing: Option<Instant>,
@@ -146,7 +146,7 @@ impl Link {
         Ok(())
     }
 
-    /// Checks that a frame can be queued, and sees to it that somebody dials.
+    /// Checks that a frame can be queued, and ensures that a connection is being opened.
     fn prepare(
         self: &Arc<Self>,
         shared: &Arc<Shared>,
@@ -296,7 +296,7 @@ impl Link {
         };
         let socket = Socket::connect(&address).await.map_err(unreachable)?;
         let stream = BusStream::dialled(socket, shared.tls.as_ref()).await.map_err(|error| match error.kind() {
-            // It does not speak TLS, or has a certificate of another authority.
+            // It does not speak TLS, or its certificate is from another CA.
             io::ErrorKind::InvalidData => stranger(format!("{address}: {error}")),
             _ => unreachable(error),
         })?;

@@ -20,7 +20,7 @@
 //! | `status`, `strangers` | connection status, and the log of refused connections |
 //!
 //! # Who may talk
-//! Nodes that have a secret in common, and with TLS a certificate of the cluster's authority. Where there is neither, whoever reaches the
+//! Nodes that have a secret in common, and with TLS a certificate from the cluster's CA. With neither, any peer that reaches the
 //! port: the server wants the loopback interface for that. Nodes of different clusters refuse each other. Where one of two is in
 //! no cluster yet, the connection is a *guest's*: it reaches only services that were registered with
 //! [`Bus::serve_guests`], which is how nodes join. When a node joins a cluster ([`Bus::set_identity`]),
@@ -32,14 +32,14 @@
 //! [`BUS_FRAME_MAX_BYTES`](crate::limits::BUS_FRAME_MAX_BYTES); memory is taken for what has arrived, and only when a service wants it.
 //!
 //! # Newer and older nodes
-//! Services, classes and forms that came with a feature level are used when it is in force (`crate::level`). Whoever uses them
+//! Services, classes and forms that came with a feature level are used when it is in force (`crate::level`). Using them
 //! earlier by mistake does no harm: a class that is not known is served like any other, and a request for a service that is not
 //! known is answered with that ([`BusError::Unserved`]).
 //!
 //! # What is not promised
 //! A frame may be lost with its connection, before or after it was handled: [`BusError::Disconnected`] and
 //! [`BusError::Timeout`] mean that nobody knows. Nothing is sent twice. Requests of one connection *begin*
-//! in the order in which they were sent: the first step of their handling is taken one after the other.
+//! in the order in which they were sent: their handlers are started sequentially.
 
 mod error;
 mod frame;
@@ -154,7 +154,7 @@ impl Class {
 pub enum Target {
     /// A node, wherever [`Bus::set_address`] says that it is. Another node that answers there is refused.
     Node(NodeId),
-    /// Whoever listens at `host:port`.
+    /// Any node that listens at `host:port`.
     Address(String),
 }
 
@@ -227,7 +227,7 @@ struct Identity {
 }
 
 struct Shared {
-    /// Where connections are served, whoever makes them.
+    /// Where connections are served, whichever side opens them.
     runtime: Handle,
     /// Where the connections of [`Class::Forward`] that this node dials are served instead.
     forward_runtime: OnceLock<Handle>,

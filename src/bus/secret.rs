@@ -14,7 +14,7 @@ pub(super) type Proof = [u8; PROOF_BYTES];
 pub(super) type Nonce = [u8; NONCE_BYTES];
 
 /// The secrets that a node knows: one, or two while the nodes change from one to the other. Two nodes talk
-/// when they have one in common. A node that knows none lets in whoever reaches it.
+/// when they have one in common. A node that knows none admits any peer.
 #[derive(Clone, Debug, Default)]
 pub struct Secrets(Vec<hmac::Key>);
 

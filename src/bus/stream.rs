@@ -55,7 +55,7 @@ impl BusStream {
                 tune(&stream)?;
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 let mut accepting = pin!(tls.acceptor().accept(stream));
-                // It costs a signature, and whoever comes may ask for many: heartbeats do not wait for them.
+                // It costs a signature, and an unauthenticated peer may request many: heartbeats do not wait for them.
                 let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await;
                 Ok(BusStream::Tls(Box::new(stream.map_err(Failure::explain)?.into())))
             }
@@ -152,7 +152,7 @@ impl AsyncWrite for BusStream {
 pub(super) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
-    /// Longest payload that is let in.
+    /// The largest accepted payload.
     limit: usize,
 }
 
@@ -162,7 +162,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, buffer: BytesMut::new(), limit }
     }
 
-    /// Changes the longest payload that is let in, now that it is known who is at the other end.
+    /// Changes the largest accepted payload, now that the peer is authenticated.
     pub(super) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }

@@ -271,7 +271,7 @@ async fn a_peer_that_comes_back_is_dialled_again() {
     }
 }
 
-/// Puts in the place of node 2 somebody who greets, and then only listens.
+/// Replaces node 2 with a peer that completes the handshake and then only reads.
 async fn silence_node_2(a: &Bus) {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     a.override_address(NodeId(2), Some(silent.local_addr().expect("bound").to_string()));
@@ -365,7 +365,7 @@ async fn waiting_requests_leave_room_for_others() {
     assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 0);
 }
 
-/// An authority that signs certificates, in files.
+/// A CA, stored in files.
 struct Authority {
     key: rcgen::KeyPair,
     dir: tempfile::TempDir,
@@ -382,7 +382,7 @@ impl Authority {
         Self { key, dir }
     }
 
-    /// Signs a certificate; the authority that the node is to trust may be another.
+    /// Signs a certificate; the node may be told to trust a different CA.
     fn sign(&self, trusted: &Authority) -> Result<Tls, TlsError> {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(vec!["a node".to_owned()]).expect("parameters");

@@ -1,8 +1,8 @@
 //! Mutual TLS on the bus: both sides show a certificate, and each checks that of the other.
 //!
-//! A peer is who it says it is when its certificate was signed by the authority of the cluster. The names in a certificate are
-//! not compared with addresses: nodes move, are reached by several addresses, and the greeting says which node it is. So an
-//! authority that signs certificates of nodes must sign nothing else, unless the nodes have a secret too.
+//! A peer is authenticated if the cluster's CA signed its certificate. The names in a certificate are
+//! not compared with addresses: nodes move, are reached by several addresses, and the greeting says which node it is. So a
+//! CA that signs node certificates must sign nothing else, unless the nodes have a secret too.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,8 +44,8 @@ impl Tls {
         *self.0.write() = new;
     }
 
-    /// Reads PEM files: this node's certificate with those that lead to the authority, its private key, and the
-    /// certificates of the authority.
+    /// Reads PEM files: this node's certificate with its chain, its private key, and the
+    /// CA certificates.
     ///
     /// # Errors
     /// When a file cannot be read, or the key is not that of the certificate.

@@ -13,7 +13,7 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::certificates::{Authorities, Failure, Identity, Names, Source};
 
-/// The authorities that Debian and its relatives trust.
+/// The CA bundle of Debian and its derivatives.
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// A connection, with or without TLS.
@@ -21,7 +21,7 @@ pub(super) trait Transport: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Transport for T {}
 
-/// The means to be let in.
+/// The credentials for a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     pub(super) user: Option<String>,

@@ -34,7 +34,7 @@ pub const EXIT_USAGE: u8 = 2;
 /// `kvorum backup status` when backups do not work.
 pub const EXIT_UNHEALTHY: u8 = 3;
 
-/// A node, and how to be let in.
+/// A node and its credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     /// `HOST:PORT`

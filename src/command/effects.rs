@@ -1,6 +1,6 @@
 //! Effects: the requests that change a Redis replica as a write has changed the store.
 //!
-//! A Redis replica has neither the time nor the seed of a log entry. So an effect depends on no clock and no chance, and never
+//! A Redis replica has neither the time nor the seed of a log entry. So an effect depends on neither a clock nor randomness, and never
 //! waits.
 
 use std::collections::BTreeSet;

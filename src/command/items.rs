@@ -27,7 +27,7 @@ pub(super) trait Items {
     fn count(&self) -> StorageResult<u64>;
     /// Visits every item, in an order that depends only on the history of writes.
     fn each(&self, visit: &mut VisitItem<'_>) -> StorageResult<()>;
-    /// Visits one item chosen at random, each with the same chance (as nearly as the engine can); there must be one.
+    /// Visits one item chosen uniformly at random (as nearly as the engine can); there must be one.
     fn draw(&self, rng: &mut Rng, visit: &mut VisitItem<'_>) -> StorageResult<()>;
     /// Whether to draw one item costs as much as to walk over many.
     fn draws_slowly(&self) -> bool;

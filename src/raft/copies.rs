@@ -50,7 +50,7 @@ impl Copies {
         Sending { copies: Arc::clone(self), node }
     }
 
-    /// The first entry that somebody still needs. `matched` tells which entry a node has confirmed last, or `None` when it has not been
+    /// The first entry that a replica still needs. `matched` tells which entry a node has confirmed last, or `None` when it has not been
     /// heard lately. Such a node is forgotten, and so is one that has confirmed entry `level` or the last: `level` lies behind the last when
     /// the group was not written to for long.
     pub(super) fn first_needed(&self, level: u64, last: u64, matched: impl Fn(u64) -> Option<u64>) -> Option<u64> {

@@ -166,7 +166,7 @@ pub struct GroupStatus {
     pub matched: BTreeMap<NodeId, Option<u64>>,
     /// This voter may have lost entries and has not caught up: its vote does not count like others.
     pub untrusted: bool,
-    /// This replica has applied entries that its leader does not have, since somebody accepted their loss. It takes no
+    /// This replica has applied entries that its leader does not have, since an operator accepted their loss. It takes no
     /// more, and must be rebuilt.
     pub contradicted: bool,
 }
@@ -198,7 +198,7 @@ impl Group {
     /// Opens a group. The snapshot is restored into `machine` and the committed log replayed.
     ///
     /// Without a cluster, a new group has this node as its only voter; use [`Group::wait_ready`] before
-    /// serving. In a cluster, a new group waits until somebody makes it a member ([`Group::initialize`] on one
+    /// serving. In a cluster, a new group waits until it is made a member ([`Group::initialize`] on one
     /// node of a new group, [`Group::add_learner`] on the leader of an old one), and an old one takes part in
     /// elections.
     ///

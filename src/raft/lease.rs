@@ -87,7 +87,7 @@ pub(super) struct Gate {
     pub(super) hold: Hold,
     /// This node is the only voter, so that no other can lead: its lease never ends.
     pub(super) only_voter: AtomicBool,
-    /// More voters were asked for: from then on even an only voter goes by its lease.
+    /// More voters were asked for: from then on even a sole voter depends on its lease.
     may_grow: AtomicBool,
     /// A defect that tests plant: this node behaves as if it were the only voter.
     ignores_lease: AtomicBool,
@@ -113,7 +113,7 @@ pub(super) struct Gate {
     pub(super) contradicted: AtomicBool,
     /// Something of the above, other than the index and the lease, has changed.
     pub(super) changed: Notify,
-    /// The lowest value of `applied_next` that somebody waits for; `u64::MAX` when nobody does.
+    /// The lowest value of `applied_next` that a task waits for; `u64::MAX` if there is none.
     wanted_next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Vec<oneshot::Sender<()>>>>,
 }
@@ -229,13 +229,13 @@ impl Gate {
     fn set_only_voter(&self, is_only: bool) {
         let is_only = is_only && !self.may_grow.load(SeqCst) || self.ignores_lease.load(SeqCst);
         self.only_voter.store(is_only, SeqCst);
-        // Whoever asks for more voters may have done so in between.
+        // More voters may have been requested in the meantime.
         if is_only && self.may_grow.load(SeqCst) && !self.ignores_lease.load(SeqCst) {
             self.only_voter.store(false, SeqCst);
         }
     }
 
-    /// Plants a defect: the gate is open for whoever takes itself for the leader.
+    /// Plants a defect: the gate is open for any node that believes it is the leader.
     pub(super) fn ignore_lease(&self) {
         self.ignores_lease.store(true, SeqCst);
         self.only_voter.store(true, SeqCst);
@@ -279,7 +279,7 @@ impl Gate {
             let first = waiting.first_key_value().map_or(u64::MAX, |(next, _)| *next);
             self.wanted_next.store(first, SeqCst);
         }
-        // Whoever applies has either seen what is wanted, or is seen here.
+        // The applying task has either seen what is wanted, or is seen here.
         let next = self.applied_next.load(SeqCst);
         if next >= wanted {
             self.wake(next);
@@ -346,7 +346,7 @@ pub(super) async fn watch_leadership(
             }
         };
         let applied = async {
-            // Leads without having applied an entry of the term: whoever applies it says so.
+            // Leads without having applied an entry of the term: the task that applies one reports it.
             let changed = gate.changed.notified();
             if !leads || gate.applied_term.load(Acquire) == now.term {
                 std::future::pending().await

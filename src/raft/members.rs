@@ -318,7 +318,7 @@ impl Group {
         }
     }
 
-    /// Accepts that acknowledged entries are lost: for a while the voters that are there elect whoever has the longest log. For an
+    /// Accepts that acknowledged entries are lost: for a while the voters that are there elect the one with the longest log. For an
     /// operator, when voters have lost entries and another one, which may have them, never comes back.
     pub fn trust_log(&self) {
         if let Some(member) = self.member() {

@@ -75,7 +75,7 @@ pub(super) struct BusPeers {
     pub(super) group: ShardId,
     /// Where answers are booked.
     pub(super) gate: Arc<Gate>,
-    /// Not zero while somebody waits for the answers to heartbeats.
+    /// Not zero while a task waits for heartbeat responses.
     pub(super) urgent: Arc<AtomicUsize>,
 }
 

@@ -21,7 +21,7 @@ use super::wire;
 use crate::limits::{APPENDS_IN_FLIGHT_MAX_BYTES, COMMIT_NOTICE_DELAY};
 use crate::types::{LogIndex, NodeId};
 
-/// Whether a request takes so long to send that it goes by a connection of its own.
+/// Whether a request takes so long to send that it uses a dedicated connection.
 pub(super) fn is_long(request: &wire::Append) -> bool {
     let payloads = request.entries.iter().filter_map(|entry| match &entry.payload {
         EntryPayload::Normal(payload) => Some(payload.0.len()),

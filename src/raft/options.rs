@@ -51,7 +51,7 @@ pub struct ClusterOptions {
     /// Keep quiet after a start for as long as another's lease may rest on what was said before. Off only to
     /// show in a test why it is needed.
     pub quiet_after_start: bool,
-    /// Entries that this node has confirmed may be missing although its log does not know of them: somebody deleted it.
+    /// Entries that this node has confirmed may be missing although its log does not know of them: the log was deleted.
     /// Its vote counts only with others until it has caught up with a leader. After a power loss the log knows by itself.
     pub may_have_lost: bool,
     /// Entries that stay in the log behind a snapshot, for replicas that are a little behind.

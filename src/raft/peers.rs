@@ -90,7 +90,7 @@ impl Member {
     }
 
     /// Whether this replica has applied an entry in whose place its leader has another. Raft rules that out, unless
-    /// somebody accepted the loss of entries: then a leader may be elected that lacks what this replica has applied.
+    /// an operator accepted the loss of entries: then a leader may be elected that lacks what this replica has applied.
     /// openraft compares nothing below the commit index, and would continue from there.
     async fn contradicts(&self, request: &wire::Append) -> bool {
         let Some(applied) = self.gate.last_applied() else { return false };
@@ -106,7 +106,7 @@ impl Member {
         }
         let is_other = self.raft.with_raft_state(move |state| match state.log_ids.get(theirs.index) {
             Some(ours) => ours != theirs,
-            // It was purged. Leaders follow each other along a log: whoever has a later one there has another entry at our purge too.
+            // It was purged. Leaders follow each other along a log: a node that has a later one there has another entry at our purge too.
             None => state
                 .log_ids
                 .purged()
@@ -212,7 +212,7 @@ impl Member {
         Ok(wire::vote_answer(&answer).into())
     }
 
-    /// Whoever cannot dial the others can follow, and cannot ask for votes.
+    /// A node that cannot dial the others can follow, but cannot ask for votes.
     async fn check_way_to_majority(&self) -> Result<(), String> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
         let is_reached = |voter: &&u64| **voter == self.node.0 || !self.bus.is_out_of_reach(NodeId(**voter));

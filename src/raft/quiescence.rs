@@ -1,4 +1,4 @@
-//! An idle group quiesces: raft's clock stands still on all its replicas (`ticks`), and one message for each pair of nodes takes the
+//! An idle group quiesces: raft's clock is paused on all its replicas (`ticks`), and one message for each pair of nodes takes the
 //! place of its heartbeats (`peers::heartbeats`). openraft knows nothing of this, so what a heartbeat does there is done here.
 //!
 //! **The promise.** A follower that accepts a coalesced heartbeat neither grants a vote nor asks for one for one longest election

@@ -90,7 +90,7 @@ impl Rounds {
         };
         if is_first {
             let member = Arc::clone(member);
-            // A task of its own: whoever came first may go away.
+            // A separate task, because the first caller may be cancelled.
             let runtime = member.bus.runtime().clone();
             runtime.spawn(async move {
                 loop {
@@ -147,7 +147,7 @@ async fn ask_quorum(member: Arc<Member>) -> Outcome {
     member.reads.urgent.fetch_add(1, Relaxed);
     let asked = tokio::time::timeout(ROUND_TIMEOUT, confirmed_by_quorum(&member)).await;
     member.reads.urgent.fetch_sub(1, Relaxed);
-    // Whoever waits for the next round must not wait for one that nobody answers.
+    // Waiters for the next round must not wait on a round that gets no response.
     asked.unwrap_or(Err(ReadError::NoQuorum))
 }
 
@@ -230,7 +230,7 @@ impl Group {
         }
     }
 
-    /// Asks the leader, whoever it is, for its read index, and waits until this node has applied it: a read of
+    /// Asks the current leader for its read index, and waits until this node has applied it: a read of
     /// this node's state is linearizable then. Calls at the same time share a question.
     ///
     /// # Errors

@@ -70,7 +70,7 @@ pub struct Adapter {
     _alive: Option<tokio::sync::mpsc::Sender<()>>,
 }
 
-/// The first error of a state machine, for whoever opens the group.
+/// The first error of a state machine, for the caller that opens the group.
 pub(super) type Failure = Arc<Mutex<Option<io::Error>>>;
 
 fn missing_machine() -> io::Error {

@@ -60,7 +60,7 @@ struct Round {
     vote: Vote,
     /// By voter: the answer to what it was asked last.
     words: BTreeMap<u64, Word>,
-    /// Somebody was told that this election may lose entries.
+    /// A warning was given that this election may lose entries.
     is_told: bool,
 }
 

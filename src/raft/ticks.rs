@@ -1,4 +1,4 @@
-//! Raft's clock stands still on a leader without other members, which has no heartbeat to send and no election to begin, and on a
+//! Raft's clock is paused on a leader without other members, which has no heartbeat to send and no election to begin, and on a
 //! quiescent replica (`quiescence`).
 
 use std::sync::{Arc, Weak};

@@ -167,7 +167,7 @@ impl Votes {
     }
 }
 
-/// Has the log remember that entries may be missing, if somebody else knows it: the caller, or an earlier version of
+/// Has the log remember that entries may be missing, if that is known elsewhere: the caller, or an earlier version of
 /// this program.
 pub(super) async fn take_doubts(dir: &Path, log: &GroupLog, may_have_lost: bool) -> io::Result<()> {
     let marker = dir.join(OLD_MARKER);

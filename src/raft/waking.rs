@@ -3,7 +3,7 @@
 use super::group::Group;
 
 impl Group {
-    /// Whether raft's clock stands still here because the group is idle.
+    /// Whether raft's clock is paused here because the group is idle.
     pub fn is_quiescent(&self) -> bool {
         let vote = self.member().and_then(|member| member.votes.vote());
         vote.is_some_and(|vote| self.gate().quiescence.is_under(vote.leader_id))

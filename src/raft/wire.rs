@@ -6,7 +6,7 @@
 //! ```text
 //! append request    version u8 = 1 | vote | option log id: entry before | option log id: committed
 //!                   count u32 | for each entry: log id | kind u8 | length u32
-//!                   then the contents of all entries, one after the other
+//!                   then the contents of all entries, concatenated
 //!                   kind 0 blank, 1 payload, 2 membership
 //! append answer     version u8 = 1 | code u8
 //!                   code 0 success | 1 conflict | 2 higher vote: vote | 3 success up to: option log id

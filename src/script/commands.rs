@@ -315,7 +315,7 @@ impl<'c> Commands<'c> {
             (ServerCommand::Debug, [what, name]) if what.eq_ignore_ascii_case(b"protocol") => {
                 samples::write(name, reply).map_err(CommandError::Static)?;
             }
-            // A script's time stands still meanwhile.
+            // A script's clock does not advance in the meantime.
             (ServerCommand::Debug, [what, seconds]) if what.eq_ignore_ascii_case(b"sleep") => {
                 let wanted = parse_f64(seconds).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
                 std::thread::sleep(wanted.unwrap_or_default().min(SCRIPT_SLEEP_MAX));

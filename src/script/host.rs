@@ -65,7 +65,7 @@ pub type IsLate<'l> = &'l dyn Fn() -> bool;
 pub struct Environment<'e> {
     /// The selected database.
     pub db: Db,
-    /// The time, which stands still.
+    /// The time, which does not advance.
     pub now: UnixMs,
     /// The seed of `math.random`.
     pub seed: u64,

@@ -34,7 +34,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Makes a text known for as long as somebody holds it.
+    /// Registers a text for as long as it is referenced.
     pub fn of(text: &[u8]) -> Arc<Self> {
         let id: SourceId = Sha256::digest(text).into();
         let mut sources = SOURCES.write();
@@ -46,7 +46,7 @@ impl Source {
         })
     }
 
-    /// The text with a digest, if somebody holds it.
+    /// The text with a digest, if it is still referenced.
     pub fn find(id: &SourceId) -> Option<Arc<Self>> {
         SOURCES.read().get(id)?.upgrade()
     }
@@ -81,7 +81,7 @@ impl Source {
 impl Drop for Source {
     fn drop(&mut self) {
         let mut sources = SOURCES.write();
-        // Somebody may have made the same text known again.
+        // The same text may have been registered again.
         if sources.get(&self.id).is_some_and(|known| known.strong_count() == 0) {
             sources.remove(&self.id);
         }

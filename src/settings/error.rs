@@ -15,7 +15,7 @@ pub(super) const SECRET: &str = "(secret)";
 /// The lines of a Redis configuration file that are not settings.
 const DIRECTIVES: [&str; 4] = ["include", "loadmodule", "rename-command", "user"];
 
-/// As much of somebody's text as an error repeats, on one line.
+/// The part of a client's text that an error quotes, on one line.
 pub(super) fn excerpt(text: &str) -> String {
     const SHOWN_MAX_BYTES: usize = 256;
     let shown = &text[..text.floor_char_boundary(SHOWN_MAX_BYTES)];
@@ -173,7 +173,7 @@ pub enum RewriteError {
     /// The file cannot be read or written.
     #[error("ERR Rewriting config file: {0}")]
     Io(#[from] io::Error),
-    /// The file is no longer TOML: somebody has edited it since the start.
+    /// The file is no longer TOML: it was edited since the start.
     #[error("ERR Rewriting config file: the file is no longer valid TOML: {0}")]
     Syntax(String),
     /// The same for a file in Redis's format.

@@ -69,7 +69,7 @@ pub(super) fn size_or_none(_current: &str, asked: &str) -> Result<String, String
     size.map(|size| size.to_string()).ok_or_else(|| "argument must be a memory value".to_owned())
 }
 
-/// Fewer could be found by trying: whoever overhears two nodes that greet each other can try at leisure.
+/// A shorter one could be guessed: an eavesdropper on a handshake can run an offline brute-force search.
 const CLUSTER_SECRET_MIN_CHARS: usize = 16;
 
 /// Checks `backup-full-at`.

@@ -183,7 +183,7 @@ impl Settings {
         if setting.spec().is_for_nodes_only() && !value.is_empty() { "(redacted)".to_owned() } else { value }
     }
 
-    /// Settings among `some` that somebody has changed and nothing obeys, by name.
+    /// Settings among `some` that were changed but have no effect, by name.
     pub fn without_effect(&self, some: impl IntoIterator<Item = Setting>) -> Vec<&'static str> {
         let is_ignored = |it: &Setting| it.spec().compat && self.value(*it) != self.default_of(it.spec());
         some.into_iter().filter(is_ignored).map(|setting| setting.spec().name).collect()
@@ -214,7 +214,7 @@ impl Settings {
         self.user_places.get(&line)
     }
 
-    /// A number that grows with every change: whoever keeps a copy of settings compares it to know
+    /// A number that grows with every change: the holder of a copy of the settings compares it to know
     /// whether the copy is old.
     #[inline]
     pub fn generation(&self) -> u64 {
@@ -421,7 +421,7 @@ impl Settings {
     }
 
     /// Turns `cluster-enabled` on, in a server that was configured without it and has become a node. `appendfsync` gets a
-    /// cluster's default, unless somebody has chosen it.
+    /// cluster's default, unless it was set explicitly.
     pub fn enable_cluster(&self) {
         let _changing = self.change.lock();
         let fsync = Setting::Appendfsync;

@@ -60,7 +60,7 @@ impl StorageError {
     }
 
     /// Whether the store's own files are damaged or gone, so that another try is of no use. No memory, no room, no file
-    /// descriptors and files that somebody has open are none of that.
+    /// descriptors and files that are still open are none of that.
     pub fn is_damage(&self) -> bool {
         use heed::MdbError;
         match self {
@@ -84,7 +84,7 @@ impl StorageError {
         }
     }
 
-    /// Whether it ends when somebody makes room on the disk.
+    /// Whether it ends when disk space is freed.
     pub fn is_storage_full(&self) -> bool {
         let full =
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);

@@ -51,7 +51,7 @@ pub struct Store {
     ahead_until: u64,
     /// The term of the entry that is being applied.
     term: u64,
-    /// Somebody has asked for an engine to change it since the command began.
+    /// An engine was borrowed for writing since the command began.
     is_changing: bool,
     /// The keys that were asked for, in a scratch store.
     asked: Option<Box<Mutex<Asked>>>,

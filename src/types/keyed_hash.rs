@@ -1,6 +1,6 @@
 //! The hash of tables in memory: XXH3 with a secret of the process.
 //!
-//! Whoever knows the secret of a hash can make names that share one value, and a table of them takes time with the square of their
+//! An attacker who knows the secret of a hash can make names that share one value, and a table of them takes time with the square of their
 //! number. So the secret is drawn when the process starts. Nothing may follow from a hash that is stored, sent, or the same on all
 //! replicas: neither an order nor a cursor.
 

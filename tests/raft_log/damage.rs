@@ -109,7 +109,7 @@ async fn check(sound: &Path, scratch: &Path, histories: &[History; 3], what: &st
         let what = format!("{what}, group {}", shard.0);
         let last = history.states.last().expect("it has entries");
         if is_unknown(&log, *shard) {
-            // Whoever opens it knows that it was here.
+            // The caller that opens it knows that it was here.
             continue;
         }
         assert!(ids == last || (*lacks_entries && (ids.is_empty() || history.states.contains(ids))), "{what}: {ids:?}");

@@ -1,4 +1,4 @@
-//! Greetings over a stream in memory, also with somebody who does not play by the rules.
+//! Handshakes over an in-memory stream, including with a peer that violates the protocol.
 
 use tokio::io::{DuplexStream, ReadHalf, WriteHalf, duplex, split};
 
@@ -108,7 +108,7 @@ async fn a_greeting_that_was_overheard_is_good_for_nothing() {
     let introduction = Introduction::encode(CLUSTER, NodeId(1), prove);
     let (_, replayed) = recite(&[opening.clone(), introduction.clone()], &other).await;
     assert_eq!(replayed.expect_err("another nonce").to_string(), OTHER_SECRET);
-    // Whoever is dialled by a node and says the same again.
+    // A listener that echoes what the connecting node sends.
     let (a, b) = duplex(GREETING_MAX_BYTES);
     let (mut a, mut b) = (ends(a), ends(b));
     let mirror = async {

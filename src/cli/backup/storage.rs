@@ -1,4 +1,4 @@
-//! Where the archive is, and how to be let in.
+//! The location of the archive, and the credentials for it.
 
 use std::path::{Path, PathBuf};
 

@@ -90,7 +90,7 @@ pub(super) fn bitpos(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
             let bytes = value.into_bytes();
             range.bits(bytes.len()).and_then(|(first, last)| {
                 let found = bits::position(&bytes, on, first, last);
-                // The bits beyond the end are clear, for whoever did not say where to stop.
+                // The bits beyond the end are clear, if the client gave no end.
                 found.or_else(|| (!on && range.end.is_none()).then_some(last + 1))
             })
         }

@@ -1,7 +1,7 @@
 //! Keys, whatever they hold.
 //!
 //! [`basic`] removes and counts, [`expire`] sets and tells expiries, [`transfer`] copies and renames,
-//! [`walk`] finds keys by pattern or chance, and [`object`] looks at how values are kept.
+//! [`walk`] finds keys by pattern or at random, and [`object`] looks at how values are kept.
 
 mod basic;
 mod expire;

@@ -1,7 +1,7 @@
 //! Cursors of a SCAN over shards that have different slots of a database, forever. Where slots can migrate, `slot_walk`
 //! takes its place.
 //!
-//! The shards are walked one after the other, in the order of their first slots. Every engine's cursor holds a
+//! The shards are walked sequentially, in the order of their first slots. Every engine's cursor holds a
 //! slot, so a cursor says by its slot which shard is being walked, and stays as short as it is with one
 //! shard. Where a shard would say *from the beginning*, which holds no slot, the client gets the
 //! cursor of the shard's first slot instead.

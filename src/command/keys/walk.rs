@@ -1,4 +1,4 @@
-//! Finding keys: by pattern, step by step, by chance.
+//! Finding keys: by pattern, incrementally, or at random.
 //!
 //! A cursor of SCAN has 46 bits of its own, and says in two more what they are: a cursor of one of the engines, by its
 //! number in [`EngineKind::ALL`], or a position (`merged`), by which all engines are walked where a database has keys in

@@ -31,7 +31,7 @@ pub(super) fn push_event(end: ListEnd) -> &'static str {
     if end == ListEnd::Head { "lpush" } else { "rpush" }
 }
 
-/// Pushes elements one after the other, creating the list, and counts the changes; returns the length.
+/// Pushes elements in order, creating the list, and counts the changes; returns the length.
 fn push(ctx: &mut WriteContext<'_>, key: &[u8], end: ListEnd, elements: &[&[u8]]) -> StorageResult<u64> {
     let (at, now) = (ctx.at(key), ctx.now);
     let len = ctx.engine_mut(at).list_push(at, end, elements, now)?;

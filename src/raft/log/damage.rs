@@ -9,13 +9,13 @@
 //!   ([`GroupInner::is_continued_by`]), or whose snapshot has everything up to it.
 //!
 //! A group for which nothing of the kind is found *may lack* something. Its log ends before the hole, and what follows there is
-//! passed over. What becomes of it is the matter of whoever opens it:
+//! passed over. The caller that opens it decides what happens:
 //!
 //! | may lack | other voters | what happens |
 //! |---|---|---|
 //! | entries | there are some | [`GroupLog::settle`]: the group goes on untrusted (`votes`), until a leader has caught it up |
 //! | votes | there are some | the group stays closed until the others have told their votes (`rebuild`), and goes on with the entries that it has |
-//! | either | there are none | it stays closed at every start, until somebody accepts the loss: [`GroupLog::accept_loss`] |
+//! | either | there are none | it stays closed at every start, until an operator accepts the loss: [`GroupLog::accept_loss`] |
 //!
 //! Nothing of this is written before it is decided. The files stay as they are, so that each start comes to the same result,
 //! until every group has caught up and none needs them. Then a damaged one is kept under another name.
@@ -147,7 +147,7 @@ fn read_part(file: &dyn LogFile, part: &mut [u8], at: usize) -> io::Result<usize
     }
 }
 
-/// Gives a damaged segment that nothing needs any more another name, for whoever wants to know what happened, and deletes the
+/// Gives a damaged segment that nothing needs any more another name, for later diagnosis, and deletes the
 /// oldest of those.
 pub(super) fn put_aside(shared: &Shared, number: u64) -> io::Result<()> {
     let mut kept = segment::list_damaged(&shared.dir)?;

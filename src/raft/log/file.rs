@@ -107,7 +107,7 @@ pub enum StallReason {
 }
 
 impl StallReason {
-    /// Recognises the errors that end when somebody makes room.
+    /// Recognises the errors that end when disk space is freed.
     pub(super) fn of(error: &io::Error) -> Option<Self> {
         match (error.kind(), Errno::from_io_error(error)) {
             (io::ErrorKind::StorageFull, _) => Some(StallReason::DiskFull),

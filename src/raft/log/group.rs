@@ -26,7 +26,7 @@ pub(super) struct GroupState {
     pub(super) inner: Mutex<GroupInner>,
     /// Entries that this node had confirmed may be missing. Changed under `inner`'s lock.
     pub(super) is_untrusted: AtomicBool,
-    /// Somebody may change the group's part of the log (see `owner`).
+    /// An owner may change the group's part of the log (see `owner`).
     pub(super) is_owned: AtomicBool,
     /// How many had that right.
     pub(super) owners: AtomicU64,
@@ -159,7 +159,7 @@ impl GroupInner {
         self.committed_moved = false;
     }
 
-    /// Part of the log behind this cannot be read, and so many votes have room there. Whoever reads entries must not run into it.
+    /// Part of the log behind this cannot be read, and so many votes have room there. Readers of entries must not reach it.
     pub(super) fn note_hole(&mut self, votes: u64) {
         self.doubt.note(votes);
         self.point_forced = true;
@@ -308,7 +308,7 @@ impl GroupInner {
         if !range.is_empty() {
             self.place(range.start, range.end, at, bytes_before);
         }
-        // Entries follow in the segment that are gone: whoever reads on must not come by them.
+        // Entries follow in the segment that are gone: a sequential reader must skip them.
         self.point_forced |= is_cut;
         range.end.checked_sub(1).filter(|_| !range.is_empty())
     }

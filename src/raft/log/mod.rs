@@ -83,7 +83,7 @@ use writer::{Caller, Progress, Writer};
 /// Times a task looks for more after it has emptied the queue, before it leaves the rest to the
 /// log's thread: one connection's task must not write for all the others forever.
 const COMBINE_ROUNDS_MAX: usize = 8;
-/// Batches that a task writes before it lets somebody else have the writer.
+/// Batches that a task writes before it yields the writer.
 const COMBINE_TAKES_MAX: usize = 64;
 
 /// When an append counts as done.
@@ -374,8 +374,8 @@ impl Shared {
         }
     }
 
-    /// Runs with the writer once it is free. Whoever found it taken meanwhile relies on its holder
-    /// for what he queued, so the queue is looked at afterwards. Who waits for the writer has it next: the log's thread
+    /// Runs with the writer once it is free. A task that found it taken relies on its holder
+    /// for what it queued, so the queue is looked at afterwards. Who waits for the writer has it next: the log's thread
     /// would else take it again before he is awake.
     fn with_writer<T>(&self, run: impl FnOnce(&mut Writer) -> T) -> T {
         let mut writer = self.writer.lock();
@@ -389,7 +389,7 @@ impl Shared {
     }
 
     /// Sees to it that what was just queued is written: here if that takes no waiting, else by
-    /// whoever holds the writer, or by the log's thread.
+    /// the holder of the writer, or by the log's thread.
     fn kick(&self) {
         for _ in 0..COMBINE_ROUNDS_MAX {
             if !self.task_may_sync() {
@@ -474,7 +474,7 @@ impl SharedLog {
     }
 
     /// Changes the policy. Coming from [`FsyncPolicy::Memory`], what is in memory only is written
-    /// first thing; whoever changes the shared number instead leaves that to the group's next append.
+    /// first thing; a task that changes the shared number instead leaves that to the group's next append.
     pub fn set_policy(&self, policy: FsyncPolicy) {
         self.shared.policy.store(policy as u8, SeqCst);
         if policy != FsyncPolicy::Memory {

@@ -40,14 +40,14 @@ impl SharedLog {
     /// The part of the log that belongs to one group, empty if the group is new.
     ///
     /// # Errors
-    /// [`LogError::GroupInUse`] while somebody else has it.
+    /// [`LogError::GroupInUse`] while another owner has it.
     pub fn group(self: &Arc<Self>, shard: ShardId) -> Result<GroupLog, LogError> {
         let group = self.shared.group(shard.0);
         let claim = Claim::on(&group).ok_or(LogError::GroupInUse { group: shard.0 })?;
         Ok(GroupLog::new(Arc::clone(self), group, claim))
     }
 
-    /// The same, but waits a while for whoever has it to let go: tasks of a raft core that was shut down may end a
+    /// The same, but waits a while for its owner to release it: tasks of a raft core that was shut down may end a
     /// little later than the core.
     ///
     /// # Errors
@@ -70,7 +70,7 @@ impl SharedLog {
         tokio::time::timeout(timeout, free).await.map_err(|_| LogError::GroupInUse { group: shard.0 })
     }
 
-    /// A look at the part of the log that belongs to one group, whoever has it.
+    /// A read-only view of one group's part of the log, regardless of its owner.
     pub fn view(self: &Arc<Self>, shard: ShardId) -> GroupView {
         GroupView { log: Arc::clone(self), group: self.shared.group(shard.0) }
     }
@@ -166,7 +166,7 @@ impl GroupView {
         self.group.is_untrusted.load(Acquire)
     }
 
-    /// The log has everything again, or somebody accepts what it lacks. If that is lost with the machine, the group is
+    /// The log has everything again, or an operator accepts what it lacks. If that is lost with the machine, the group is
     /// untrusted once more, which does no harm.
     ///
     /// # Errors

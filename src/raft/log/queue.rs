@@ -17,7 +17,7 @@ pub(super) struct Placement {
     pub(super) offset: u64,
 }
 
-/// Somebody who waits for a batch.
+/// A waiter for a batch.
 pub(super) enum Waiter {
     /// The entries of a group up to an index, as durable as the policy asks.
     Flushed(Flushed, Arc<GroupState>, u64),

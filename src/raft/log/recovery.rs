@@ -100,7 +100,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
     }
     let mut writer = open_end(&shared, tail, closed, scan.tops, is_early, next, scan.synced)?;
     damage::report(&shared, &scan.holes);
-    // As long as somebody may lack something of them, each start has to find them.
+    // As long as a group may lack something of them, each start has to find them.
     if shared.has_doubts() {
         writer.lost = lost;
     } else {

@@ -256,7 +256,7 @@ impl Scan {
                 inner.truncate_after(purged);
                 inner.doubt.entries = true;
             }
-            // What was committed is not all here: it was only in memory, or in an oldest segment that somebody deleted. An only
+            // What was committed is not all here: it was only in memory, or in an oldest segment that was deleted. An only
             // voter commits nothing that it has not written.
             if inner.committed > inner.last() || inner.committed.map(|id| id.index) > inner.last().map(|id| id.index) {
                 inner.doubt.entries = true;

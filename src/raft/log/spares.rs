@@ -81,7 +81,7 @@ impl Spares {
         let path = segment::path(&shared.dir, old.header.segment);
         let fits = (shared.segment_bytes..2 * shared.segment_bytes).contains(&bytes)
             && self.bytes + bytes <= LOG_SPARE_MAX_BYTES
-            // Somebody may still be reading it.
+            // A reader may still be using it.
             && Arc::strong_count(&old.file) == 1
             && old.header.binds_records();
         if !fits {
@@ -96,7 +96,7 @@ impl Spares {
     }
 }
 
-/// What was done to a file that nothing needs; `None` if somebody has deleted it.
+/// What was done to a file that nothing needs; `None` if it is already deleted.
 pub(super) fn or_gone(done: io::Result<()>) -> io::Result<Option<()>> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -142,7 +142,7 @@ impl GroupLog {
         }
     }
 
-    /// Changes the group's state and adds the records that tell of it, which nobody waits for. Whoever begins a segment
+    /// Changes the group's state and adds the records that tell of it, which nobody waits for. A task that begins a segment
     /// meanwhile sees both or neither.
     fn write(&self, change: impl FnOnce(&mut GroupInner, &mut Vec<u8>)) -> io::Result<()> {
         let shared = self.shared();

@@ -226,7 +226,7 @@ fn run_syncer(shared: &Shared) {
 /// Syncs what has been written so far while others go on writing.
 fn sync_behind_the_writer(shared: &Shared) {
     let (file, upto) = shared.with_writer(|writer| (Arc::clone(&writer.file), writer.position()));
-    // Logged already, and told to whoever appends.
+    // Already logged, and reported to appenders.
     drop(sync_upto(shared, &*file, upto));
 }
 

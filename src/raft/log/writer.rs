@@ -1,4 +1,4 @@
-//! The writer: whoever holds it writes everything queued, for all groups.
+//! The writer: its holder writes everything queued, for all groups.
 //!
 //! With `appendfsync everysec` or `no` the caller of `append` takes the writer itself when it is
 //! free, and so needs no other thread ("combining"); when it is taken, its holder will find the
@@ -152,7 +152,7 @@ impl Writer {
 
     /// Writes what is left of a batch, then what is queued, until the queue is empty or has been taken so many times.
     ///
-    /// Others append meanwhile, so under load the queue may never be empty. Whoever waits for the writer may have a shard's
+    /// Others append meanwhile, so under load the queue may never be empty. A task that waits for the writer may have a shard's
     /// store locked, so it is not held for longer than it takes to write what was queued before.
     pub(super) fn flush(&mut self, shared: &Shared, caller: Caller, mut takes: usize) -> Progress {
         loop {
@@ -512,7 +512,7 @@ fn timed_sync(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
     let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
     shared.stats.fsyncs.fetch_add(1, Relaxed);
     shared.stats.last_fsync_us.store(took_us, Relaxed);
-    // Only whoever holds the writer and the thread that syncs once a second come here, so little is lost between the two.
+    // Only the holder of the writer and the thread that syncs once a second come here, so little is lost between the two.
     let usual = shared.usual_fsync_us.load(Relaxed);
     shared
         .usual_fsync_us

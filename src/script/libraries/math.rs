@@ -1,4 +1,4 @@
-//! `math`, with chance from the call's seed and with functions that do not depend on the machine's C library.
+//! `math`, with random numbers from the call's seed and with functions that do not depend on the machine's C library.
 
 use super::base::charge_strings;
 use crate::script::vm::{Lua, Raise, Returned, Standard};

@@ -116,7 +116,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Visits one field chosen at random, each with the same chance (as nearly as the engine can); none if all have
+    /// Visits one field chosen uniformly at random (as nearly as the engine can); none if all have
     /// expired.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) -> StorageResult<()> {
         match self {

@@ -80,7 +80,7 @@ pub trait ListEngine {
 
     /// A read view of the list at a key.
     fn list(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<ListRead<'_>>>;
-    /// Pushes elements one after the other, creating the list; returns its length.
+    /// Pushes elements in order, creating the list; returns its length.
     fn list_push(&mut self, at: Address<'_>, end: ListEnd, elements: &[&[u8]], now: UnixMs) -> StorageResult<u64>;
     /// Removes up to `count` elements at an end, and the key with the last one; passes each to `popped`, from the
     /// end inwards, and returns how many there were.

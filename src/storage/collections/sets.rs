@@ -125,7 +125,7 @@ impl SetRead<'_> {
         }
     }
 
-    /// Visits one member chosen at random, each with the same chance (as nearly as the engine can).
+    /// Visits one member chosen uniformly at random (as nearly as the engine can).
     pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         match self {
             Self::Native(set) => {

@@ -138,7 +138,7 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// Visits one member chosen at random, each with the same chance.
+    /// Visits one member chosen uniformly at random.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         match self {
             Self::Native(zset) => {

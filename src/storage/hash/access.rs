@@ -76,7 +76,7 @@ pub fn counts_accesses() -> bool {
     TRACKING.load(Relaxed) == Tracking::Frequency as u8
 }
 
-/// Whether the eviction policy goes by clocks.
+/// Whether the eviction policy uses access clocks.
 pub(super) fn is_tracked() -> bool {
     TRACKING.load(Relaxed) != Tracking::Seconds as u8
 }

@@ -65,7 +65,7 @@ const fn whole_bytes(length: usize) -> usize {
 }
 
 impl Blob {
-    /// A blob that holds `parts` one after the other.
+    /// A blob that holds the concatenation of `parts`.
     pub(super) fn concat(parts: &[&[u8]], clock: u32) -> Self {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let memory = slab::allocate(whole_bytes(total));
@@ -172,7 +172,7 @@ impl Blob {
         slab::taken_bytes(whole_bytes(self.len()))
     }
 
-    /// The time of the last access, in the unit of whoever set it.
+    /// The time of the last access, in the unit that its writer chose.
     pub(super) fn clock(&self) -> u32 {
         self.clock_cell().load(Ordering::Relaxed)
     }
@@ -188,7 +188,7 @@ impl Blob {
     }
 }
 
-/// Copies `parts` one after the other to `target`.
+/// Concatenates `parts` into `target`.
 ///
 /// # Safety
 /// `target` must be valid for writes of the length of all parts, and none may overlap it.

@@ -71,7 +71,7 @@ pub(super) struct Census {
     /// The sum of all classes but 0.
     pub(super) counted: Amount,
     pub(super) mark: Mark,
-    /// The classes of the latest changes, as a ring. It has a place for each class, so whoever has missed more changes can afford
+    /// The classes of the latest changes, as a ring. It has a place for each class, so a reader that has missed more changes can afford
     /// to look at all classes. The length is a power of two.
     changed: Box<[u32]>,
 }

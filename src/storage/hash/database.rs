@@ -212,7 +212,7 @@ impl Database {
         self.slot(slot).expect("the position was found").table.entries()[position].clock()
     }
 
-    /// A random live and visible key, each with the same chance.
+    /// A live and visible key, chosen uniformly at random.
     pub(super) fn random(&self, now: UnixMs, rng: &mut Rng) -> Option<&[u8]> {
         let mut group_keys = self.group_keys;
         for slot in self.hidden.iter() {

@@ -1,4 +1,4 @@
-//! Records one after the other, and a table of their positions by key.
+//! Contiguous records, and a table of their positions by key.
 //!
 //! ```text
 //! entries:   | record | record | record | ...      positions 0, 1, 2, ...

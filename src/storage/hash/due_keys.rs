@@ -1,6 +1,6 @@
 //! The keys of a database in order of expiry, as a sweep sees them: without those of hidden slots.
 //!
-//! One index has all keys, so that hiding a slot moves nothing. Whoever looks for the first visible key steps over hidden ones,
+//! One index has all keys, so that hiding a slot moves nothing. A search for the first visible key steps over hidden ones,
 //! and leaves a bound behind. So each hidden key is stepped over once, however many sweeps follow. The bound is in memory
 //! only, and changes no answer.
 

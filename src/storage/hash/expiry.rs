@@ -71,7 +71,7 @@ impl FieldDue {
 pub(super) struct ExpiryIndex<D> {
     /// The keyed hash of one name for each place in the order.
     hashes: BTreeMap<D, u64>,
-    /// The other names of places that several share. Somebody must have made them so: there can be any number.
+    /// The other names of places that several share. Such collisions must be deliberate: there can be any number.
     others: BTreeMap<D, BTreeSet<Box<[u8]>>>,
     others_bytes: usize,
 }

@@ -332,7 +332,7 @@ impl<'a> HashFields<'a> {
         ScanCursor(next as u64)
     }
 
-    /// Visits one field chosen at random, each with the same chance; none if all have expired.
+    /// Visits one field chosen uniformly at random; none if all have expired.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) {
         match self.form {
             Form::Compact(bytes) => {

@@ -35,7 +35,7 @@ use crate::types::{Db, Slot};
 
 /// Fewest chunks of a list that is frozen.
 const FROZEN_MIN_CHUNKS: usize = 32;
-/// Most elements or keys in a part. Loading it holds the write lock, for a time that goes by their number.
+/// Most elements or keys in a part. Loading it holds the write lock, for a time that is proportional to their number.
 const PART_ITEMS_MAX: usize = 8192;
 
 /// Whether a value is so large that it is frozen.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! To freeze a long vector costs a reference for each page and a copy of the tail. A write to a page that is shared copies this
-//! page first. Whoever lets go of a page last frees its items, on whatever thread that is.
+//! page first. The last owner of a page frees its items, on whatever thread that is.
 //!
 //! A short vector has no pages: it is as large as a `Vec`, and an item is one read of memory away.
 

@@ -188,7 +188,7 @@ impl<'a> SetMembers<'a> {
         ScanCursor(next as u64)
     }
 
-    /// Visits one member chosen at random, each with the same chance.
+    /// Visits one member chosen uniformly at random.
     pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) {
         let chosen = rng.below(self.len()) as usize;
         match self.0 {

@@ -363,7 +363,7 @@ impl<'a> SortedSet<'a> {
         ScanCursor(position as u64)
     }
 
-    /// Visits one member chosen at random, each with the same chance.
+    /// Visits one member chosen uniformly at random.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitMember<'_>) {
         let chosen = rng.below(self.len()) as usize;
         match self.0 {

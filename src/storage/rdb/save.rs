@@ -172,7 +172,7 @@ fn save_zset(members: &[(Vec<u8>, f64)], encoding: &EncodingSettings, out: &mut 
         return ZSET_LISTPACK;
     }
     out.count(members.len());
-    // From the last to the first, so that whoever loads it adds each in front.
+    // From the last to the first, so that the loader adds each in front.
     for (member, score) in members.iter().rev() {
         out.string(member);
         out.raw(&score.to_le_bytes());

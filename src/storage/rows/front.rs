@@ -1,6 +1,6 @@
 //! Where an index begins whose first rows are removed all the time.
 //!
-//! An LSM tree has the places of removed rows for a while, and whoever looks for the first row steps over them. The first row that was
+//! An LSM tree has the places of removed rows for a while, and a search for the first row steps over them. The first row that was
 //! found last time is a bound that saves this. A row that is added before it does not move the bound back, which would bring
 //! all of those places back with it: a few such rows are remembered one by one. All this is in memory only, and nobody sees
 //! the difference.

@@ -10,7 +10,7 @@ use crate::storage::{ScanCursor, StorageError, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// Largest hash from which a random field is drawn by counting, each with exactly the same chance.
+/// Largest hash from which a random field is drawn by counting, with an exactly uniform distribution.
 const COUNTED_MAX: u64 = 128;
 
 /// From larger ones it is drawn among this many after a random place, which evens out the gaps

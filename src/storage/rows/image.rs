@@ -61,7 +61,7 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// Its size, with rows counted as bytes. The loader's clients wait for a whole chunk, and its time goes by rows.
+    /// Its size, with rows counted as bytes. The loader's clients wait for a whole chunk, and its time is proportional to the rows.
     fn weight(&self) -> usize {
         self.bytes.len() + self.rows * ROW_WEIGHT_BYTES
     }

@@ -85,7 +85,7 @@ const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
 /// A lookup that misses the caches reads one block, and the pages at both of its ends.
 const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
-/// How often somebody who waits for memtables to be written out looks.
+/// The polling interval while waiting for memtables to be flushed.
 const WRITTEN_OUT_LOOK: Duration = Duration::from_millis(5);
 /// For how long he does: RocksDB may have given up.
 const WRITTEN_OUT_WITHIN: Duration = Duration::from_secs(300);

@@ -197,7 +197,7 @@ pub struct RowEngine {
     garbage: Front,
     removed: RemovedElements,
     first_times: FirstTimes,
-    /// About how many bytes the files hold, if somebody has asked since they were written.
+    /// About how many bytes the files hold, if that was measured since they were written.
     file_bytes: OnceLock<u64>,
     encoding: EncodingSettings,
     /// Last, so that it outlives `files`.
@@ -439,7 +439,7 @@ impl RowEngine {
         if had_room && self.can_start_batch() { self.start_batch() } else { self.write_out() }
     }
 
-    /// The error of files that cannot grow: one that passes, unless rows went on coming. Whoever leads refuses writes as soon
+    /// The error of files that cannot grow: transient, unless rows kept arriving. The leader refuses writes as soon
     /// as it has seen the first; entries that were already in flight do not count, however large.
     fn bound_backlog(&mut self, error: StorageError) -> StorageError {
         let bytes = self.overlay.bytes();

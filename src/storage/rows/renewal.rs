@@ -1,6 +1,6 @@
 //! Collections that lose elements all the time.
 //!
-//! In an LSM tree a removed row leaves a tombstone until it is compacted, and whoever walks over elements steps over the tombstones
+//! In an LSM tree a removed row leaves a tombstone until it is compacted, and a scan of elements steps over the tombstones
 //! between them: a set that serves as a queue would get slower with every member it ever had. So it is counted how many
 //! elements each collection has lost. When they are many more than are left, these move to a new version, and the old one is
 //! garbage, tombstones and all, which goes as a range.

@@ -2,7 +2,7 @@
 //!
 //! They are in memory only: a row for each slot would double the rows that a new key writes. A database that is made in this
 //! process has all slots counted. One that is read from the files has none counted, so that opening walks no keys. A slot is
-//! counted when somebody walks it, and writes keep its count from then on.
+//! counted when it is scanned, and writes keep its count from then on.
 
 use std::ops::{Add, Sub};
 

@@ -820,7 +820,7 @@ fn put_one_of_each(engine: &mut RowEngine) {
     engine.commit(1).unwrap();
 }
 
-/// What an earlier build wrote stays on disks until somebody changes it. `KEEP_FIXTURE=1` writes the files of a new version; those of the
+/// What an earlier build wrote stays on disks until it is modified. `KEEP_FIXTURE=1` writes the files of a new version; those of the
 /// old ones stay.
 #[test]
 fn values_of_earlier_builds_are_read_and_changed() {

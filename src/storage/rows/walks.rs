@@ -21,7 +21,7 @@ pub(super) type KeyBounds<'b> = (Bound<&'b [u8]>, Bound<&'b [u8]>);
 /// Called with the position, the key and the row of a key; returns whether to continue.
 pub(super) type VisitPosition<'v> = dyn FnMut(Position, &[u8], &Meta<'_>) -> StorageResult<bool> + 'v;
 
-/// Databases of up to this many keys draw a random key from all of them, each with the same chance.
+/// Databases of up to this many keys draw a random key uniformly from all of them.
 const COUNTED_MAX: u64 = 64;
 /// From larger ones it is drawn among this many after a random place, which evens out the gaps.
 const RANDOM_WINDOW: usize = 16;
@@ -30,7 +30,7 @@ const RANDOM_ROWS_MAX: usize = 256;
 /// Random places tried. One in a slot that has no keys is passed over, or the first keys behind the slots
 /// of other shards would be drawn far too often.
 const RANDOM_PLACES_MAX: usize = 8;
-/// Rows looked at for any live key when chance found none.
+/// Rows scanned for any live key after random sampling found none.
 const RANDOM_FALLBACK_ROWS_MAX: usize = 100_000;
 
 /// The first byte string behind all those that start with `prefix`, if there is one.
@@ -59,7 +59,7 @@ fn rows_between(physical: Physical, (start, end): KeyBounds<'_>) -> RowRange {
     RowRange { start, end }
 }
 
-/// One of the keys, each with the same chance.
+/// One of the keys, chosen uniformly at random.
 fn pick(mut keys: Vec<Vec<u8>>, rng: &mut Rng) -> Option<Vec<u8>> {
     if keys.is_empty() {
         return None;

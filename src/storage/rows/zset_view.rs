@@ -218,7 +218,7 @@ impl<'a> RowZset<'a> {
         Ok(next)
     }
 
-    /// Visits one member chosen at random, each with the same chance.
+    /// Visits one member chosen uniformly at random.
     ///
     /// # Errors
     /// When the files cannot be read.

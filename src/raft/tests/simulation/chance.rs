@@ -1,4 +1,4 @@
-//! Chance, as a seed decides it.
+//! Seeded randomness.
 //!
 //! tokio draws the order in which it wakes those who wait for one thing, and where its `select!` begins. It seeds that
 //! from std's `RandomState`, which asks the weak symbol `getrandom`: weak so that a program can answer for the operating
@@ -13,7 +13,7 @@ thread_local! {
     static STATE: Cell<Option<Rng>> = const { Cell::new(None) };
 }
 
-/// From now on this thread's chance follows from a seed.
+/// Seeds this thread's random numbers.
 pub(super) fn seed(seed: u64) {
     STATE.set(Some(Rng::new(seed)));
 }

@@ -23,7 +23,7 @@ enum End {
 }
 
 /// The first changes of the members: node 1 leaves, and comes back to a snapshot in which it is the only voter.
-/// Chance alone seldom leads there.
+/// Random faults alone rarely reach this state.
 #[derive(Clone, Copy)]
 enum Founder {
     Alone,

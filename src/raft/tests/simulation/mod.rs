@@ -11,7 +11,7 @@
 //! With two seeds of five the clients write in bursts, so that the group quiesces and faults find it so.
 //!
 //! Everything follows from a seed: the faults, the network, elections, and the order in which tasks wake
-//! (`chance`). So a run that failed can be had again:
+//! (`chance`). So a run that failed can be reproduced:
 //!
 //! ```text
 //! KVORUM_SIMULATIONS=500 KVORUM_SIMULATION_SEED=1000 cargo test --release --lib seeded_faults     or: make simulate

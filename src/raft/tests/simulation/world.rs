@@ -137,7 +137,7 @@ impl World {
         self.can_lose_entries() || self.policy == FsyncPolicy::Always
     }
 
-    /// Whether one more node may lose entries: of each majority somebody has to keep what it has confirmed.
+    /// Whether one more node may lose entries: one node of each majority must keep what it has confirmed.
     pub(super) fn can_lose_entries(&self) -> bool {
         let mut cut = self.cut.lock();
         cut.retain(|id| {
@@ -169,7 +169,7 @@ impl World {
         }
     }
 
-    /// Who leads, if somebody surely does.
+    /// The leader, if there certainly is one.
     pub(super) fn leader(&self) -> Option<u64> {
         self.live.lock().iter().find(|(_, node)| node.group.read_gate()).map(|(id, _)| *id)
     }

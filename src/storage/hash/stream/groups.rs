@@ -116,7 +116,7 @@ pub(super) struct Group {
     pub(super) pending: BTreeMap<StreamId, Pending>,
     released: u64,
     next_turn: u64,
-    /// The pending entries in the order of claiming, once somebody claims.
+    /// The pending entries in the order of claiming, from the first claim on.
     pub(super) ranks: Option<BTreeSet<Rank>>,
 }
 

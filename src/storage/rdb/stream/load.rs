@@ -115,7 +115,7 @@ fn time(input: &mut Input<'_>) -> Result<UnixMs, DecodeError> {
     Ok(UnixMs(i64::from_le_bytes(input.array()?)))
 }
 
-/// Takes the items of a node, one after the other.
+/// Takes the items of a node, in order.
 struct Items<'i, 'a> {
     items: &'i [Item<'a>],
     at: usize,
