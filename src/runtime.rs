@@ -1,8 +1,10 @@
 //! What every layer may ask of the runtime.
 
 use std::io;
+use std::pin::Pin;
 
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::task::JoinHandle;
 
 use crate::limits::THREAD_STACK_BYTES;
 
@@ -21,6 +23,18 @@ pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
         .enable_all()
         .build()
         .map_err(|error| io::Error::new(error.kind(), format!("cannot start the threads {name}: {error}")))
+}
+
+/// Starts a task.
+///
+/// tokio compiles its task machinery four times for each type of future. Behind a box, that is once for each type of result.
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(Box::pin(task) as Pin<Box<dyn Future<Output = T> + Send>>)
+}
+
+/// Runs blocking work on a thread of its own. Boxed for the same reason as [`spawn`].
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> T + Send>)
 }
 
 /// Does work that may take long; the other tasks of the thread go on elsewhere.

@@ -13,6 +13,7 @@ use super::error::{ArchiveError, Result};
 use super::names::{Name, parse_chain};
 use super::objects::{ChainId, Origin};
 use crate::codec::{self, Decode, Encode};
+use crate::runtime;
 use crate::types::UnixMs;
 use crate::types::text::one_line;
 
@@ -36,7 +37,7 @@ pub(super) struct Store {
 
 /// Starts `work` immediately, on a thread where it delays no other task.
 pub(super) fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = T> {
-    let task = tokio::task::spawn_blocking(work);
+    let task = runtime::spawn_blocking(work);
     async move {
         match task.await.map_err(tokio::task::JoinError::try_into_panic) {
             Ok(value) => value,

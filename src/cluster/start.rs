@@ -23,6 +23,7 @@ use crate::cluster::shared::{catch_up, clocks};
 use crate::cluster::{controller, coordinator};
 use crate::datadir::DataDir;
 use crate::raft::rebuild;
+use crate::runtime;
 use crate::types::NodeId;
 
 /// What a node is started with.
@@ -61,7 +62,7 @@ impl ClusterNode {
                 Err(MetadataError::Open(error)) if peers.is_empty() || !error.is_damage() => return Err(error.into()),
                 Err(error @ MetadataError::Raft(_)) => return Err(error.into()),
                 // The others have them.
-                Ok(()) | Err(_) => drop(tokio::spawn(recovery::open_metadata(Arc::clone(&node)))),
+                Ok(()) | Err(_) => drop(runtime::spawn(recovery::open_metadata(Arc::clone(&node)))),
             }
         }
         Ok(node)
@@ -113,13 +114,13 @@ impl ClusterNode {
         observer::serve(self);
         crate::cluster::health::probes::start(self);
         crate::cluster::controller::removed::start(self);
-        tokio::spawn(crate::cluster::controller::step_down::step_down_forever(Arc::downgrade(self)));
-        tokio::spawn(crate::cluster::shared::settings::confirm(Arc::downgrade(self), server.clone()));
+        runtime::spawn(crate::cluster::controller::step_down::step_down_forever(Arc::downgrade(self)));
+        runtime::spawn(crate::cluster::shared::settings::confirm(Arc::downgrade(self), server.clone()));
         self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));
-        tokio::spawn(addresses::announce_forever(Arc::downgrade(self)));
-        tokio::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));
-        tokio::spawn(balancing::balance_forever(Arc::downgrade(self)));
+        runtime::spawn(addresses::announce_forever(Arc::downgrade(self)));
+        runtime::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));
+        runtime::spawn(balancing::balance_forever(Arc::downgrade(self)));
         coordinator::forming::start(self);
-        tokio::spawn(controller::follow(server, Arc::clone(self)));
+        runtime::spawn(controller::follow(server, Arc::clone(self)));
     }
 }

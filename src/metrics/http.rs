@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use super::exposition::Exposition;
 use crate::bus::Lobby;
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUEST_MAX_BYTES, HTTP_TIMEOUT};
+use crate::runtime;
 
 /// The pause after the operating system refused to accept.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -98,7 +99,7 @@ async fn accept_forever(listener: TcpListener, source: Arc<dyn Source>, pages: O
         let mut options = http1::Builder::new();
         options.keep_alive(false).half_close(true).max_buf_size(HTTP_REQUEST_MAX_BYTES);
         let connection = options.serve_connection(TokioIo::new(stream), service);
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             tokio::select! {
                 _ = connection => {}
                 () = place.is_lost() => {}

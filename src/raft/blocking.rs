@@ -1,5 +1,6 @@
 //! Work that blocks, away from the runtime's workers.
 
+use crate::runtime;
 use std::io;
 
 /// Does the work on a thread that may block.
@@ -12,5 +13,5 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     if super::tests::simulation::elapsed().is_some() {
         return Ok(work());
     }
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
+    runtime::spawn_blocking(work).await.map_err(io::Error::other)
 }

@@ -29,6 +29,7 @@ use super::state_machine::{Adapter, Failure};
 use super::types::{Payload, PeerNode, ProposalResponder, TypeConfig};
 use super::votes::{self, Votes};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE_MAX};
+use crate::runtime;
 use crate::types::{LogIndex, NodeId, ShardId, is_damage};
 
 /// A group cannot be opened, or has ended.
@@ -274,7 +275,7 @@ impl Group {
         let lease = lease_of(timing.election_max());
         let watching = watch_leadership(raft.server_metrics(), Arc::clone(&gate), lease, state);
         let reserved = Reserved::count();
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             // This ends with the raft core, which the group's handle may outlive.
             watching.await;
             drop(reserved);
@@ -339,7 +340,7 @@ impl Group {
         }
         if member.may_lack_memberships() {
             member.note_membership(&membership);
-            tokio::spawn(Member::watch_candidacy(Arc::downgrade(member), self.timing.election_max()));
+            runtime::spawn(Member::watch_candidacy(Arc::downgrade(member), self.timing.election_max()));
         }
         if is_only_voter && !member.may_lack_memberships() {
             // Nobody's lease rests on its word, and there is nobody to catch up with. Memberships are always
@@ -347,7 +348,7 @@ impl Group {
             member.only_voter_trusts_itself().map_err(|source| self.io_error(source))?;
         } else if let Some(until) = member.votes.quiet_until() {
             let member = Arc::downgrade(member);
-            tokio::spawn(async move {
+            runtime::spawn(async move {
                 tokio::time::sleep_until(until).await;
                 if let Some(member) = member.upgrade() {
                     member.allow_elections();
@@ -356,7 +357,7 @@ impl Group {
         }
         Registry::of(&member.bus).add(member);
         if member.votes.is_untrusted() {
-            tokio::spawn(Member::trust_as_leader(Arc::downgrade(member), Arc::clone(&self.gate)));
+            runtime::spawn(Member::trust_as_leader(Arc::downgrade(member), Arc::clone(&self.gate)));
         }
         Ok(())
     }

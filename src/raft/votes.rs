@@ -35,6 +35,7 @@ use super::snapshot::sync_dir;
 use super::tally::Standing;
 use super::types::{LogId, Vote};
 use super::wire::{Append, AppendAnswer};
+use crate::runtime;
 
 /// Where earlier versions kept, in the group's directory, that entries may be missing.
 const OLD_MARKER: &str = "UNTRUSTED";
@@ -157,7 +158,7 @@ impl Votes {
             // If a power loss brought the file back, the group might wait for an operator. That is safe, so nobody
             // waits for the sync.
             let dir = self.dir.clone();
-            tokio::spawn(blocking(move || {
+            runtime::spawn(blocking(move || {
                 if let Err(error) = sync_dir(&dir) {
                     tracing::warn!(dir = %dir.display(), %error, "the directory of a voter cannot be synced");
                 }

@@ -16,6 +16,7 @@ use super::{marks, schedule, storage};
 use crate::backup::{Break, ChainId, Manifest, Mark};
 use crate::clock;
 use crate::level::Level;
+use crate::runtime;
 use crate::types::human;
 
 /// The time between two steps: while a full backup runs, and otherwise.
@@ -119,7 +120,7 @@ impl Jobs {
         }
         self.retained = Some((last.job, Instant::now() + RETENTION_INTERVAL));
         let backups = Arc::clone(backups);
-        self.retaining = Some(tokio::spawn(async move {
+        self.retaining = Some(runtime::spawn(async move {
             let current = backups.record().and_then(|record| record.chain_id());
             let removed = backups.archive.retain(clock::now(), window, current).await?;
             if removed.objects > 0 {

@@ -6,14 +6,15 @@ use super::options::Configured;
 use super::state::{Backups, Parts};
 use super::{archiver, exchange, jobs, marks, orders, storage};
 use crate::cluster::node::ClusterNode;
+use crate::runtime;
 
 impl Backups {
     /// Starts backups on a server whose shards are loaded. It does not wait for the storage.
     pub fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
         let backups = Arc::new(Self::new(archive, options, parts));
-        tokio::spawn(storage::check_forever(Arc::clone(&backups)));
-        tokio::spawn(exchange::exchange_forever(Arc::clone(&backups)));
-        tokio::spawn(jobs::run_forever(Arc::clone(&backups)));
+        runtime::spawn(storage::check_forever(Arc::clone(&backups)));
+        runtime::spawn(exchange::exchange_forever(Arc::clone(&backups)));
+        runtime::spawn(jobs::run_forever(Arc::clone(&backups)));
         archiver::start(&backups);
         marks::start(&backups);
         backups

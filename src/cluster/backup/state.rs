@@ -21,6 +21,7 @@ use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
 use crate::cluster::node::{ClusterNode, OptionalNode};
 use crate::level::Level;
 use crate::raft::SharedLog;
+use crate::runtime;
 use crate::settings::Settings;
 use crate::shard::Shard;
 use crate::stats::Counters;
@@ -274,7 +275,7 @@ impl Backups {
         }
         // With `appendfsync everysec`, a power loss must not take back the archive's ID or a break.
         let log = Arc::clone(&self.log);
-        let synced = tokio::task::spawn_blocking(move || log.sync().map_err(|error| error.to_string())).await;
+        let synced = runtime::spawn_blocking(move || log.sync().map_err(|error| error.to_string())).await;
         synced.map_err(|error| error.to_string()).flatten().map_err(MetadataError::Raft)?;
         Ok(true)
     }

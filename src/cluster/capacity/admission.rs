@@ -11,6 +11,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Health;
 use crate::cluster::plan::{Purpose, Space};
 use crate::codec::{Decode, Encode};
+use crate::runtime;
 use crate::types::ShardId;
 
 /// Memory for the parts in flight and for the target's cached log entries.
@@ -80,7 +81,7 @@ fn check(resources: &Resources, granted: Space) -> Admission {
 /// Ends a reservation as soon as the node's figures show the data that it stood for.
 fn release(node: &Arc<ClusterNode>, target: ShardId, ticket: u64) {
     let node = Arc::clone(node);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         if let Some(shard) = node.shard(target) {
             // A replica that cannot catch up applies nothing either.
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, shard.catch_up()).await;

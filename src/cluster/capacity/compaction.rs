@@ -10,7 +10,7 @@ use super::state::Schedule;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::Purpose;
 use crate::raft::Group;
-use crate::runtime::block_in_place;
+use crate::runtime::{self, block_in_place};
 use crate::shard::Shard;
 use crate::types::LogIndex;
 use crate::{clock, disk};
@@ -38,7 +38,7 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
     }
     *schedule = Schedule::Running;
     let (node, free_bytes) = (Arc::clone(node), resources.free.disk_bytes);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         let begun = clock::instant();
         plan.run(&node).await;
         let freed_bytes = disk::free_bytes(&node.factory.dir).unwrap_or(0).saturating_sub(free_bytes);

@@ -14,6 +14,7 @@ use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::state::{ClusterState, founded_name};
 use crate::cluster::node::ClusterNode;
 use crate::raft::MembershipError;
+use crate::runtime;
 use crate::types::ShardId;
 
 /// How long the metadata's leader is waited for.
@@ -50,7 +51,7 @@ pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
     }
     let changes: Vec<_> = new.iter().map(|id| (founded_name(*id), Some(Vec::new()))).collect();
     let node = Arc::clone(node);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         let deadline = Instant::now() + TELL_TIMEOUT;
         if let Err(error) = node.commit(Transaction::new(None, changes), deadline).await {
             tracing::debug!(%error, "cannot record new shards in the metadata; will retry");

@@ -12,6 +12,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::reachability::Evidence;
 use crate::raft::{Group, GroupStatus, MembershipError, Role};
+use crate::runtime;
 use crate::types::{NodeId, ShardId};
 
 /// For how long a shard's leader waits before it hands leadership back to the node that should have it.
@@ -67,7 +68,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     if let Some(metadata) = node.metadata().cloned()
         && let Some(candidates) = candidates_of(metadata.group())
     {
-        tokio::spawn(async move { hand_over(metadata.group(), candidates).await });
+        runtime::spawn(async move { hand_over(metadata.group(), candidates).await });
     }
     let shards = node.shards.all();
     // Another leader would begin a copy of slots again.
@@ -75,7 +76,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
     // One at a time where nobody waits for it: each is a moment without a leader for its keys.
     for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {
-        tokio::spawn(async move { hand_over(shard.group(), candidates).await });
+        runtime::spawn(async move { hand_over(shard.group(), candidates).await });
     }
 }
 

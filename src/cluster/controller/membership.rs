@@ -21,6 +21,7 @@ use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::raft::rebuild::{self, Promise};
 use crate::raft::{Group, Members, MembershipError, Role};
+use crate::runtime;
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
@@ -51,11 +52,11 @@ pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) 
     let shards = node.shards.all();
     for shard in shards.into_iter().filter(|shard| is_due(shard.group())) {
         let node = Arc::clone(node);
-        tokio::spawn(async move { change_members(&node, shard.group(), Some(&shard)).await });
+        runtime::spawn(async move { change_members(&node, shard.group(), Some(&shard)).await });
     }
     if let Some(metadata) = node.metadata().filter(|metadata| is_due(metadata.group())).cloned() {
         let node = Arc::clone(node);
-        tokio::spawn(async move { change_members(&node, metadata.group(), None).await });
+        runtime::spawn(async move { change_members(&node, metadata.group(), None).await });
     }
 }
 

@@ -37,6 +37,7 @@ use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::shared::{keyspaces, levels};
 use crate::datadir;
+use crate::runtime;
 use crate::types::{SLOT_COUNT, ShardId, Slot};
 
 /// How often the controller looks even if nothing has changed.
@@ -130,7 +131,7 @@ async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), Node
     let peers: Vec<_> = state.nodes.iter().map(|(number, record)| (*number, record.bus_address())).collect();
     let Some(cluster) = state.id.filter(|_| node.peers.saved() != peers) else { return Ok(()) };
     let (dir, written) = (node.factory.dir.clone(), peers.clone());
-    let writing = tokio::task::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &written));
+    let writing = runtime::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &written));
     writing.await??;
     node.peers.set_saved(peers);
     Ok(())

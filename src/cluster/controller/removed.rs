@@ -8,6 +8,7 @@ use super::error::ServiceError;
 use crate::cluster::metadata::records::Map;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
+use crate::runtime;
 use crate::types::NodeId;
 
 /// How long a member holds a request back while the metadata does not change.
@@ -18,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Answers removed nodes, and follows the metadata once this node is one.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     node.bus.serve(services::METADATA_COPY, node.try_handler(copy_if_newer));
-    tokio::spawn(follow_forever(Arc::downgrade(node)));
+    runtime::spawn(follow_forever(Arc::downgrade(node)));
 }
 
 /// The metadata as soon as it is newer than `epoch`; `None` if that does not happen in time.

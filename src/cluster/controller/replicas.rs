@@ -18,6 +18,7 @@ use crate::cluster::node::shard_factory::check_databases;
 use crate::cluster::restore;
 use crate::raft::note_damage;
 use crate::raft::rebuild::{self, Promise};
+use crate::runtime;
 use crate::shard::{Remedy, Shard, ShardError};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId, SlotSet};
@@ -40,9 +41,9 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
         }
         if shard.has_failed() {
             node.shards.remove(id);
-            tokio::spawn(close(Arc::clone(node), shard));
+            runtime::spawn(close(Arc::clone(node), shard));
         } else {
-            tokio::spawn(give_up(Arc::clone(node), shard, state.holders(id)));
+            runtime::spawn(give_up(Arc::clone(node), shard, state.holders(id)));
         }
     }
     if node.metadata().is_some_and(|metadata| metadata.began_as_one_shard()) {
@@ -64,7 +65,7 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
                 is_arriving: is_arriving(node, state, *id),
                 is_spoilt: node.closed.is_spoilt(*id),
             };
-            tokio::spawn(open(Arc::clone(node), wanted));
+            runtime::spawn(open(Arc::clone(node), wanted));
         }
     }
 }
@@ -218,7 +219,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
     let opening = {
         let node = Arc::clone(&node);
         // A task of its own: a panic is a failure like any other.
-        tokio::spawn(async move { wanted.open_or_rebuild(&node).await })
+        runtime::spawn(async move { wanted.open_or_rebuild(&node).await })
     };
     let why = match opening.await {
         Ok(Ok(shard)) if node.is_ending() => return shard.close().await,

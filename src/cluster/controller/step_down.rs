@@ -14,6 +14,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::reachability::{Evidence, Impairment};
 use crate::raft::Group;
+use crate::runtime;
 use crate::types::{NodeId, ShardId};
 
 /// How often a node checks whether it is impaired.
@@ -38,12 +39,12 @@ pub(in crate::cluster) async fn step_down_forever(node: Weak<ClusterNode>) {
         if let Some(metadata) = node.metadata().cloned()
             && let Some(voters) = due(metadata.group())
         {
-            tokio::spawn(async move { hand_over(metadata.group(), voters).await });
+            runtime::spawn(async move { hand_over(metadata.group(), voters).await });
         }
         let shards = node.shards.all();
         for shard in shards {
             if let Some(voters) = due(shard.group()) {
-                tokio::spawn(async move { hand_over(shard.group(), voters).await });
+                runtime::spawn(async move { hand_over(shard.group(), voters).await });
             }
         }
     }

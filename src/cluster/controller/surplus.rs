@@ -11,6 +11,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::fail_point::FailPoint;
 use crate::raft::rebuild;
+use crate::runtime;
 use crate::types::ShardId;
 
 /// Takes note of the replicas in the data directory, among them those that the metadata gave away while the node was down.
@@ -23,7 +24,7 @@ pub(in crate::cluster) fn find_stored(node: &ClusterNode) -> io::Result<()> {
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     for id in node.closed.known() {
         if !node.keeps(state, id) && node.closed.begin(id) {
-            tokio::spawn(delete(Arc::clone(node), id));
+            runtime::spawn(delete(Arc::clone(node), id));
         }
     }
 }

@@ -29,6 +29,7 @@ use crate::codec::{Decode, Encode};
 use crate::datadir;
 use crate::level::Level;
 use crate::raft::MembershipError;
+use crate::runtime;
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
@@ -81,7 +82,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
                 // It has lost its metadata, and opens it when the others have told its votes.
                 return Err(COMING.to_owned());
             }
-            tokio::spawn(async move {
+            runtime::spawn(async move {
                 if let Err(error) = node.enter(invitation.cluster).await {
                     tracing::error!(%error, "failed to join the cluster");
                 }
@@ -133,7 +134,7 @@ impl ClusterNode {
             _ => return Err(JoinError::InOtherCluster),
         }
         let dir = self.factory.dir.clone();
-        let written = tokio::task::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &[])).await;
+        let written = runtime::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &[])).await;
         written??;
         self.open_metadata().await?;
         self.bus.set_identity(cluster, self.number);

@@ -37,6 +37,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
+use crate::runtime;
 
 /// The time between two rounds while no job runs.
 const ROUND: Duration = Duration::from_secs(1);
@@ -74,7 +75,7 @@ pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
             tracing::debug!(%error, "failed to commit the coordinator's changes; retrying in the next round");
         }
         if probing.as_ref().is_none_or(JoinHandle::is_finished) {
-            probing = Some(tokio::spawn(replace_wiped(node, next)));
+            probing = Some(runtime::spawn(replace_wiped(node, next)));
         }
     }
 }

@@ -32,6 +32,7 @@ use crate::cluster::node::{ClusterNode, errors, services};
 use crate::codec::{DecodeError, Reader};
 use crate::limits::{BUS_FRAME_MAX_BYTES, REMOTE_WAITS_MAX};
 use crate::resp::ReplyBuffer;
+use crate::runtime;
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unserved};
 use crate::types::{NodeId, ShardId};
 
@@ -278,7 +279,7 @@ pub(crate) async fn ask(
         Err(BusError::TooLarge) => Answer::Failed(errors::TOO_LARGE.to_owned()),
         Err(BusError::Refused(_)) => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
         Err(_) => {
-            tokio::spawn(call_off_for_certain(Arc::clone(node), shard, leader, ticket));
+            runtime::spawn(call_off_for_certain(Arc::clone(node), shard, leader, ticket));
             Answer::Lost
         }
     }

@@ -15,6 +15,7 @@ use crate::bus::{Body, Class, Incoming, Target};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
+use crate::runtime;
 use crate::types::NodeId;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -58,7 +59,7 @@ fn announce(node: &Arc<ClusterNode>) {
     let Some(state) = node.state() else { return };
     for &peer in state.nodes.keys().filter(|&&peer| peer != node.number) {
         let node = Arc::clone(node);
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             // The next tick repeats it.
             let peer = Target::Node(peer);
             drop(node.bus.call(&peer, Class::Raft, services::DISK_FULL, 0, Body::default(), NOTICE_LASTS).await);

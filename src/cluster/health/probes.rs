@@ -18,6 +18,7 @@ use crate::cluster::reachability::{Condition, Gossip, Timing};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::Screen;
+use crate::runtime;
 use crate::settings::Setting;
 use crate::types::NodeId;
 use crate::{clock, codec};
@@ -82,7 +83,7 @@ async fn probe_forever(node: Weak<ClusterNode>) {
         node.reachability.lock().update(own, &members, timing, clock::instant());
         in_flight.retain(|_, probing| !probing.is_finished());
         for peer in members.into_iter().filter(|peer| *peer != node.number) {
-            in_flight.entry(peer).or_insert_with(|| tokio::spawn(probe(Arc::clone(&node), peer)));
+            in_flight.entry(peer).or_insert_with(|| runtime::spawn(probe(Arc::clone(&node), peer)));
         }
     }
 }

@@ -13,6 +13,7 @@ use super::error::MigrationError;
 use super::messages::{Message, Reply, TIMEOUT, send};
 use crate::bus::Class;
 use crate::cluster::node::ClusterNode;
+use crate::runtime;
 use crate::shard::Shard;
 use crate::shard::slots::Answer;
 use crate::types::NodeId;
@@ -62,6 +63,6 @@ pub(super) async fn sync_here(node: &ClusterNode, shard: &Shard, index: u64) -> 
         return Err(MigrationError::EntryMayBeLost);
     }
     let log = std::sync::Arc::clone(&node.log);
-    let synced = tokio::task::spawn_blocking(move || log.sync()).await?;
+    let synced = runtime::spawn_blocking(move || log.sync()).await?;
     synced.map_err(MigrationError::from)
 }

@@ -38,6 +38,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::level::Level;
 use crate::raft::{Leadership, Role};
+use crate::runtime;
 use crate::types::{ShardId, SlotSet};
 
 impl ClusterNode {
@@ -83,7 +84,7 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
             continue;
         }
         let leader = Leader { node: Arc::clone(node), shard, term };
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             let term_ends =
                 async { drop(leadership.wait_for(|now| now.role != Role::Leader || now.term != term).await) };
             tokio::select! {

@@ -20,6 +20,7 @@ use crate::cluster::metadata::{METADATA_GROUP, MetadataError, Transaction};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::rebuild;
+use crate::runtime;
 use crate::shard::{REMOTE_WATCH_LASTS, SentTo, Shard, WatchId, Watched};
 use crate::storage::Address;
 use crate::storage::digest::digest_slots;
@@ -240,7 +241,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 return not_leader(shard.leader());
             }
             let shard = Arc::clone(shard);
-            let digest = tokio::task::spawn_blocking(move || {
+            let digest = runtime::spawn_blocking(move || {
                 let (applied, digest) = shard.replica_digest(Some(clock::now()));
                 digest.map(|digest| Reply::Digest(applied.0, digest))
             });
@@ -251,7 +252,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 return not_leader(shard.leader());
             }
             let (shard, slots) = (Arc::clone(shard), slots.clone());
-            let digest = tokio::task::spawn_blocking(move || {
+            let digest = runtime::spawn_blocking(move || {
                 let store = shard.replica();
                 if !slots.is_subset(store.owned()) {
                     return Ok(Reply::Moved(SentTo(None)));

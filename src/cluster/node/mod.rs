@@ -52,6 +52,7 @@ use crate::cluster::shared::state::SharedState;
 use crate::datadir;
 use crate::level::Level;
 use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
+use crate::runtime;
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId, Slot};
 
@@ -302,7 +303,7 @@ impl ClusterNode {
     pub(super) async fn require_level(&self, level: Level) -> Result<(), NodeError> {
         let level = level.known().map_err(NodeError::UnknownLevel)?;
         let dir = self.factory.dir.clone();
-        let written = tokio::task::spawn_blocking(move || datadir::require_level(&dir, level));
+        let written = runtime::spawn_blocking(move || datadir::require_level(&dir, level));
         written.await?.map_err(NodeError::from)
     }
 

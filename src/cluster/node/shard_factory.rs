@@ -9,6 +9,7 @@ use crate::command::events::EventFilter;
 use crate::limits::DATABASES_MAX;
 use crate::pubsub::PubSub;
 use crate::raft::{ClusterOptions, SharedLog};
+use crate::runtime;
 use crate::settings::descriptors::Descriptors;
 use crate::settings::{Setting, Settings};
 use crate::shard::{Shard, ShardError, ShardOptions};
@@ -58,7 +59,7 @@ impl ShardFactory {
         for some in shards.chunks(OPENING_MAX) {
             let opening: Vec<_> = some
                 .iter()
-                .map(|&id| tokio::spawn(Shard::open(self.options(node, id, Arc::clone(first), shards.len(), None))))
+                .map(|&id| runtime::spawn(Shard::open(self.options(node, id, Arc::clone(first), shards.len(), None))))
                 .collect();
             for (id, opening) in some.iter().zip(opening) {
                 let context = || format!("shard {}", id.0);

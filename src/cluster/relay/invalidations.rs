@@ -27,6 +27,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{DecodeError, Reader, push_varint};
 use crate::limits::TRACKING_SILENCE_MAX;
 use crate::pubsub::{PeerQueue, Tracking};
+use crate::runtime;
 use crate::types::{NodeId, ShardId};
 
 /// A request is answered after this time although no key has changed.
@@ -94,14 +95,14 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         }),
     );
     let pubsub = Arc::clone(&node.factory.pubsub);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         loop {
             sleep(LINGER).await;
             feeds.lock().install(&pubsub.tracking);
         }
     });
     let node = Arc::clone(node);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         loop {
             node.factory.pubsub.tracking.demand.notified().await;
             listen(&node).await;

@@ -23,6 +23,7 @@ use crate::codec::{DecodeError, Reader};
 use crate::level::Level;
 use crate::limits::PUBLISH_RETRY_MAX;
 use crate::pubsub::{Peer, PubSub};
+use crate::runtime;
 use crate::types::NodeId;
 
 /// The pause before a chunk is repeated.
@@ -51,7 +52,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         Ok(())
     });
     node.bus.serve(services::FLUSH_MESSAGES, flush);
-    tokio::spawn(follow_peers(Arc::clone(node)));
+    runtime::spawn(follow_peers(Arc::clone(node)));
 }
 
 impl ClusterNode {

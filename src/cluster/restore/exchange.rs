@@ -18,6 +18,7 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::restored::{self, LogEnd};
 use crate::raft::{Screen, rebuild};
+use crate::runtime;
 use crate::types::{NodeId, ShardId};
 use crate::{clock, codec, datadir};
 
@@ -213,7 +214,7 @@ async fn rejoin(node: &ClusterNode) {
         return;
     }
     let dir = node.factory.dir.clone();
-    match tokio::task::spawn_blocking(move || datadir::note_replaced(&dir)).await {
+    match runtime::spawn_blocking(move || datadir::note_replaced(&dir)).await {
         Ok(Ok(())) => stop(node, Stop::Replaced),
         Ok(Err(error)) => tracing::error!(%error, "this node was replaced: restart it with an empty data directory"),
         Err(_) => {}
@@ -229,7 +230,7 @@ async fn take_claim(node: &ClusterNode, peer: NodeId, claim: &Claim) {
     screen.close();
     tracing::error!("node {:016x} has seen a later state of this data directory", peer.0);
     let dir = node.factory.dir.clone();
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || datadir::note_restored(&dir, true)).await {
+    if let Ok(Err(error)) = runtime::spawn_blocking(move || datadir::note_restored(&dir, true)).await {
         tracing::error!(
             %error,
             "cannot mark the data directory as restored; the next start relies on other nodes to detect the restore"

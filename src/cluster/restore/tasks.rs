@@ -12,6 +12,7 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::level::Level;
 use crate::raft::restored;
+use crate::runtime;
 use crate::types::NodeId;
 
 /// The time between two comparisons with a peer, and between two positions while the log grows.
@@ -32,7 +33,7 @@ pub(super) async fn compare_forever(weak: Weak<ClusterNode>) {
         tasks.retain(|_, task| !task.is_finished());
         if is_enabled(&node) {
             for peer in node.bus.known_nodes() {
-                tasks.entry(peer).or_insert_with(|| tokio::spawn(compare_with(Weak::clone(&weak), peer)));
+                tasks.entry(peer).or_insert_with(|| runtime::spawn(compare_with(Weak::clone(&weak), peer)));
             }
         }
         drop(node);
@@ -81,7 +82,7 @@ fn log_progress(node: &ClusterNode) -> u64 {
 pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<()> {
     let Some(record) = node.verifier.next_record(node.process, advances) else { return Ok(()) };
     let dir = node.factory.dir.clone();
-    let saved = tokio::task::spawn_blocking(move || record.save(&dir).map(|()| record.own)).await;
+    let saved = runtime::spawn_blocking(move || record.save(&dir).map(|()| record.own)).await;
     let saved = saved.map_err(std::io::Error::other).and_then(|saved| saved);
     node.verifier.note_saved(saved.as_ref().ok().cloned());
     saved.map(drop)
@@ -94,7 +95,7 @@ async fn restart_if_metadata_diverged(node: &ClusterNode) {
     let was_restored = status.untrusted && !node.verifier.is_trusted();
     if status.contradicted && is_enabled(node) && (was_restored || !status.voters.contains(&node.number)) {
         let dir = node.factory.dir_of_group(METADATA_GROUP);
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || restored::mark(&dir)).await {
+        if let Ok(Ok(())) = runtime::spawn_blocking(move || restored::mark(&dir)).await {
             exchange::stop(node, Stop::RolledBack);
         }
     }

@@ -12,6 +12,7 @@ use super::messages::{Request, send};
 use crate::cluster::metadata::{METADATA_GROUP, Metadata, MetadataError, Transaction};
 use crate::cluster::node::ClusterNode;
 use crate::raft::{Group, Role, SnapshotError, snapshot};
+use crate::runtime;
 use crate::shard::Shard;
 use crate::stats::Counters;
 use crate::stats::scrub::Topic;
@@ -97,7 +98,7 @@ impl DamagedSnapshots {
             let is_cancelled = || read.is_stopped() || read.snapshot_index() != Some(index);
             snapshot::verify_paced(read.dir(), index, &mut |bytes| paced.scrub.pace(bytes, is_cancelled))
         };
-        let Ok(Err(error)) = tokio::task::spawn_blocking(verify).await else { return };
+        let Ok(Err(error)) = runtime::spawn_blocking(verify).await else { return };
         let id = owner.group().id();
         if owner.is_stopped() || owner.snapshot_index() != Some(index) {
             return;

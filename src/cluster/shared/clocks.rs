@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::ask::{Question, Reply};
+use crate::runtime;
 use crate::types::NodeId;
 
 /// The interval between two comparisons. A machine that was paused has the wrong time for up to this long, and should
@@ -24,7 +25,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 /// Asks the others until the node ends.
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>) {
-    tokio::spawn(ask_forever(Arc::downgrade(node)));
+    runtime::spawn(ask_forever(Arc::downgrade(node)));
 }
 
 /// What the nodes say together.

@@ -25,6 +25,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::{ACL_CHANGES_KEPT, ACL_USERS_MAX_BYTES};
+use crate::runtime;
 use crate::settings::{Setting, replace_file};
 use crate::{clock, codec};
 
@@ -109,7 +110,7 @@ impl SharedUsers {
             })
         });
         node.bus.serve(services::USERS, catch_up);
-        tokio::spawn(Arc::clone(&shared).follow_forever());
+        runtime::spawn(Arc::clone(&shared).follow_forever());
         Ok(shared)
     }
 
@@ -192,7 +193,7 @@ impl SharedUsers {
         let Some(list) = self.list()?.filter(is_new) else { return Ok(()) };
         (self.obey)(list.users()?, !self.is_confirmed());
         let (path, bytes) = (copy_path(&self.node), codec::encode(&list));
-        let written = tokio::task::spawn_blocking(move || replace_file(&path, &bytes?)).await;
+        let written = runtime::spawn_blocking(move || replace_file(&path, &bytes?)).await;
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
             tracing::error!(
                 %error,

@@ -11,6 +11,7 @@ use crate::cluster::node::ClusterNode;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;
+use crate::runtime;
 use crate::types::number::parse_i64;
 
 /// Longest host name that DNS has.
@@ -66,7 +67,7 @@ pub(super) fn convert(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move {
         let converted = Arc::clone(&server);
         // A task of its own: it goes on when the client leaves.
-        let converting = tokio::spawn(async move { converted.convert(record, replicas).await });
+        let converting = runtime::spawn(async move { converted.convert(record, replicas).await });
         match converting.await.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => late_ok(),
             Err(problem) => late_error(&server, protocol, &format!("ERR {problem:#}")),

@@ -9,6 +9,7 @@ use super::call::{Call, DONE, Executed, late_error};
 use crate::clock;
 use crate::command::CommandError;
 use crate::resp::Reply;
+use crate::runtime;
 use crate::server::Server;
 use crate::server::replies::lossy;
 use crate::settings::Setting;
@@ -115,7 +116,7 @@ fn info(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move {
         let counted = {
             let (server, keyspace) = (Arc::clone(&server), keyspace.clone());
-            tokio::task::spawn_blocking(move || count(&server, &keyspace)).await
+            runtime::spawn_blocking(move || count(&server, &keyspace)).await
         };
         let figures = match counted {
             Ok(Ok(figures)) => figures,

@@ -10,6 +10,7 @@ use super::call::{Call, DONE, Executed, late_error, late_ok};
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::raft::SnapshotError;
+use crate::runtime;
 use crate::server::persistence::save::SaveError;
 use crate::server::process::ending::FileNeed;
 use crate::server::replies::lossy;
@@ -75,7 +76,7 @@ fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in
             }
             Poll::Ready(result) => log_failure(&result),
             Poll::Pending => {
-                tokio::spawn(async move { log_failure(&snapshot.await) });
+                runtime::spawn(async move { log_failure(&snapshot.await) });
             }
         }
         format!("+{started}\r\n").into_bytes().into()

@@ -12,6 +12,7 @@ use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::raft::FsyncPolicy;
 use crate::resp::Reply;
+use crate::runtime;
 use crate::server::Server;
 use crate::server::connection::waiter::Waiter;
 use crate::server::dispatch::blocking::{CALLED_OFF, Shown};
@@ -253,6 +254,6 @@ async fn count_copies(server: &Server, marks: &mut Marks, on_disk: bool, timeout
         return node.count_copies(marks, on_disk, timeout).await;
     }
     let log = Arc::clone(&server.log);
-    let syncing = tokio::task::spawn_blocking(move || log.policy() != FsyncPolicy::Memory && log.sync().is_ok());
+    let syncing = runtime::spawn_blocking(move || log.policy() != FsyncPolicy::Memory && log.sync().is_ok());
     (syncing.await.unwrap_or(false).into(), 0)
 }

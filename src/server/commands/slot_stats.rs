@@ -12,6 +12,7 @@ use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::SLOT_STATS_WAITING_MAX;
 use crate::resp::Reply;
+use crate::runtime;
 use crate::server::Server;
 use crate::settings::Setting;
 use crate::shard::Shard;
@@ -66,7 +67,7 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
         static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _turn = ONE_AT_A_TIME.lock().await;
         let walking = Arc::clone(&server);
-        let rows = match tokio::task::spawn_blocking(move || rows(&walking, db, &choice)).await {
+        let rows = match runtime::spawn_blocking(move || rows(&walking, db, &choice)).await {
             Ok(Ok(rows)) => rows,
             Ok(Err(error)) => return late_error(&server, protocol, &format!("ERR {error}")),
             Err(error) => return late_error(&server, protocol, &format!("ERR {error}")),

@@ -12,6 +12,7 @@ use super::buffers::fresh_buffer;
 use super::serve::Connection;
 use super::socket::End;
 use crate::limits::{INPUT_ROOM_FACTOR, READ_CHUNK_BYTES, UNAUTHENTICATED_QUERY_MAX_BYTES};
+use crate::runtime;
 use crate::server::dispatch::dispatcher::drops_replies;
 use crate::server::replies::Pending;
 
@@ -40,7 +41,7 @@ impl Connection {
             Err(end) => {
                 let waiter = self.session.client.waiter.lock().clone();
                 let Some(waiter) = waiter else {
-                    tokio::spawn(pending);
+                    runtime::spawn(pending);
                     return Err(end);
                 };
                 // Who sends nothing more may still read. What there was for the client already is its own.

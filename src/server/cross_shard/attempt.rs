@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::routes::{Routes, until};
 use crate::clock;
 use crate::limits::FORWARD_TIMEOUT;
+use crate::runtime;
 use crate::shard::locks::{Answer, Call, Step, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
@@ -67,7 +68,7 @@ impl Attempt {
             return;
         }
         let calls: Vec<(ShardId, Call)> = abortable.into_iter().map(|it| (it, Step::Abort { id }.into())).collect();
-        let aborting = tokio::spawn(async move {
+        let aborting = runtime::spawn(async move {
             routes.call_all(calls, until(clock::instant() + FORWARD_TIMEOUT), None).await;
         });
         let _ = tokio::time::timeout(ABORT_WAIT_MAX, aborting).await;

@@ -15,6 +15,7 @@ use super::ways::drive;
 use crate::clock;
 use crate::cluster::node::errors::NO_LEADER;
 use crate::limits::LOCK_WAIT_MAX;
+use crate::runtime;
 use crate::server::Server;
 use crate::types::Slot;
 
@@ -27,7 +28,7 @@ pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
     if Routes::new(server).doubtful(&slots).is_empty() {
         enter(server, members, slots);
     } else {
-        tokio::spawn(enter_with_leaders(Arc::clone(server), members));
+        runtime::spawn(enter_with_leaders(Arc::clone(server), members));
     }
 }
 

@@ -13,6 +13,7 @@ use super::routes::Routes;
 use crate::clock;
 use crate::cluster::participants::Patience;
 use crate::limits::FORWARD_TIMEOUT;
+use crate::runtime;
 use crate::server::Server;
 use crate::shard::Shard;
 use crate::shard::locks::{Answer, Basis, Call, OpenTransaction, Phase, Response, Step, TransactionId, settle};
@@ -66,9 +67,9 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
             lost.extend(overdue.iter().map(|it| it.id).filter(|&id| has_lost_driver(&server, id)));
             overdue.retain(|it| it.age >= overdue_after || (lost.contains(&it.id) && were_lost.contains(&it.id)));
             for transaction in overdue {
-                running
-                    .entry((shard.id(), transaction.id))
-                    .or_insert_with(|| tokio::spawn(settle_one(Routes::new(&server), Arc::clone(&shard), transaction)));
+                running.entry((shard.id(), transaction.id)).or_insert_with(|| {
+                    runtime::spawn(settle_one(Routes::new(&server), Arc::clone(&shard), transaction))
+                });
             }
         }
         tokio::time::sleep(LOOK).await;

@@ -9,6 +9,7 @@ use crate::cluster::node::router::{Router, Target};
 use crate::command::Shared;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
+use crate::runtime;
 use crate::server::Server;
 use crate::server::persistence::snapshot_flags::Saving;
 use crate::shard::{Moved, SentTo, Shard};
@@ -292,7 +293,7 @@ impl Server {
     /// Ends all shards at the same time.
     pub async fn shut_down_shards(&self) {
         let ends: Vec<_> =
-            self.replicas().into_iter().map(|shard| tokio::spawn(async move { shard.shutdown().await })).collect();
+            self.replicas().into_iter().map(|shard| runtime::spawn(async move { shard.shutdown().await })).collect();
         for end in ends {
             if let Err(error) = end.await {
                 tracing::error!(%error, "a shard failed to shut down");

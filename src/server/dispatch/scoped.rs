@@ -6,6 +6,7 @@ use super::request::Request;
 use crate::clock;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Shards};
+use crate::runtime;
 use crate::server::connection::session::Session;
 use crate::server::replies::LateReply;
 use crate::shard::ExecuteOptions;
@@ -50,7 +51,7 @@ impl Dispatcher<'_> {
             return timed.until_the_end(args, executing);
         }
         // A write goes on if its client leaves. The shards count its parts.
-        let executing = tokio::spawn(executing);
+        let executing = runtime::spawn(executing);
         Outcome::Wait(Box::pin(async move {
             executing.await.unwrap_or_else(|_| LateReply::error(CUT_OFF, options.protocol))
         }))

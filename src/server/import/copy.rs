@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 
 use super::source::{Chunk, Fault};
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
+use crate::runtime;
 use crate::server::network::remote::{Remote, within};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::types::{Db, text};
@@ -25,7 +26,7 @@ pub(super) async fn receive(
     value_max_bytes: u64,
 ) -> Result<u64, Fault> {
     let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
-    let parsing = tokio::task::spawn_blocking(move || parse(received, master, &chunks, value_max_bytes));
+    let parsing = runtime::spawn_blocking(move || parse(received, master, &chunks, value_max_bytes));
     let downloading = async { download(remote, pieces).await.map_err(Fault::from) };
     let parsing = async { parsing.await.map_err(|error| Fault::Stop(error.to_string()))? };
     // The parser may fail while the source is silent.

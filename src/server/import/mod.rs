@@ -40,7 +40,7 @@ use crate::cluster::relay::replication;
 use crate::command::CommandError;
 use crate::datadir::DataDirError;
 use crate::limits::IMPORT_CHUNKS_MAX;
-use crate::runtime::block_in_place;
+use crate::runtime::{self, block_in_place};
 use crate::settings::Setting;
 
 /// Copies that are begun before the import gives up. Each costs the source a fork.
@@ -121,7 +121,7 @@ impl Server {
         tracing::warn!(host, port, "import started; client writes are rejected until REPLICAOF NO ONE");
         self.import.status.lock().enter(Phase::Copying, String::new());
         let (keep_on, abandoned) = watch::channel(());
-        *running = Some(Running { keep_on, task: tokio::spawn(run(Arc::clone(self), source, abandoned)) });
+        *running = Some(Running { keep_on, task: runtime::spawn(run(Arc::clone(self), source, abandoned)) });
         Ok(())
     }
 

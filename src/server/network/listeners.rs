@@ -10,6 +10,7 @@ use super::loading::Entrance;
 use super::ports::listen_on;
 use super::tls::Tls;
 use super::unix_socket;
+use crate::runtime;
 use crate::server::connection::accept::{accept_forever, accept_unix_forever};
 use crate::settings::{Setting, Settings};
 
@@ -74,11 +75,11 @@ impl Listeners {
         if let Some(path) = unix_socket::path(settings) {
             let listener = unix_socket::listen(settings, &path, backlog(settings))
                 .with_context(|| format!("cannot listen on {} (setting unixsocket)", path.display()))?;
-            tokio::spawn(accept_unix_forever(entrance.clone(), listener));
+            runtime::spawn(accept_unix_forever(entrance.clone(), listener));
         }
         for listener in self.0 {
             let tls = tls.serves(listener.local_addr()?).then(|| Arc::clone(tls));
-            tokio::spawn(accept_forever(entrance.clone(), listener, tls));
+            runtime::spawn(accept_forever(entrance.clone(), listener, tls));
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::command::{Flags, Handler, ServerCommand};
 use crate::limits::{LINGER_MAX, LOADING_REQUEST_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, Protocol, Reply, RequestParser};
+use crate::runtime;
 use crate::server::Server;
 use crate::server::connection::accept::{TOO_MANY_CLIENTS, welcome};
 use crate::server::connection::serve;
@@ -54,7 +55,7 @@ impl Entrance {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return serve::refuse(&mut stream, TOO_MANY_CLIENTS);
         }
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             let waiting = Arc::clone(&self.waiting);
             let served = self.answer(stream).await;
             waiting.fetch_sub(1, Ordering::Relaxed);

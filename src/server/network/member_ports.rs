@@ -14,6 +14,7 @@ use super::loading::Entrance;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::listings::MemberPorts;
 use crate::level::Level;
+use crate::runtime;
 use crate::server::Server;
 use crate::server::connection::accept::accept_forever;
 use crate::settings::{Setting, Settings};
@@ -66,7 +67,7 @@ impl Open {
         node.listings.set_bound(ports);
         let mut accepting = Vec::new();
         for (listeners, tls) in [(plain_listeners, None), (tls_listeners, Some(Arc::clone(&server.tls)))] {
-            let accept = |listener| tokio::spawn(accept_forever(entrance.clone(), listener, tls.clone()));
+            let accept = |listener| runtime::spawn(accept_forever(entrance.clone(), listener, tls.clone()));
             accepting.extend(listeners.into_iter().flatten().map(accept));
         }
         tracing::info!(port = plain, tls_port = tls, "listening for cluster clients");

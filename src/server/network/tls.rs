@@ -29,6 +29,7 @@ use crate::certificates::{Authorities, Failure, Identity, Source};
 use crate::clock;
 use crate::cluster::node::access::{Access, load_tls};
 use crate::limits::TLS_HANDSHAKE_TIMEOUT;
+use crate::runtime;
 use crate::server::connection::stream::Stream;
 use crate::settings::descriptors::Descriptors;
 use crate::settings::{Setting, Settings};
@@ -130,7 +131,7 @@ impl Tls {
             let interval_seconds = self.settings.unsigned(Setting::TlsAutoReloadInterval);
             if is_asked || (interval_seconds > 0 && last.elapsed().as_secs() >= interval_seconds) {
                 let tls = Arc::clone(&self);
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || tls.reload()).await {
+                if let Ok(Err(error)) = runtime::spawn_blocking(move || tls.reload()).await {
                     tracing::warn!("TLS reload failed; the old certificates stay in use: {error:#}");
                 }
                 last = clock::instant();

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::cluster::metadata::Metadata;
 use crate::cluster::release_log;
 use crate::disk::Purpose;
-use crate::runtime::block_in_place;
+use crate::runtime::{self, block_in_place};
 use crate::server::Server;
 use crate::shard::Shard;
 
@@ -41,8 +41,8 @@ const PURGE_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs for as long as the process. `alone` is the metadata of a standalone server.
 pub(in crate::server) async fn watch(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
-    tokio::spawn(release_dead_space(Arc::clone(&server)));
-    tokio::spawn(release_outdated(Arc::clone(&server), alone.clone()));
+    runtime::spawn(release_dead_space(Arc::clone(&server)));
+    runtime::spawn(release_outdated(Arc::clone(&server), alone.clone()));
     let reserve = server.log.reserve();
     let mut last: Option<(Instant, Duration, u64)> = None;
     loop {
@@ -73,7 +73,7 @@ async fn release_dead_space(server: Arc<Server>) {
         if !server.log.is_disk_full() {
             let shards = server.replicas();
             // A panic has been logged, and must not end this task.
-            drop(tokio::task::spawn_blocking(move || shards.iter().for_each(|shard| shard.release_dead_space())).await);
+            drop(runtime::spawn_blocking(move || shards.iter().for_each(|shard| shard.release_dead_space())).await);
         }
     }
 }

@@ -26,6 +26,7 @@ use crate::cluster::node::router::{Router, Target};
 use crate::datadir::UNFINISHED_RDB_PREFIX;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
+use crate::runtime;
 use crate::script::Libraries;
 use crate::server::Server;
 use crate::server::connection::redis_replica::Wishes;
@@ -166,7 +167,7 @@ impl Server {
         if let Some(point) = self.saves.due(&points, unsaved, clock::now().0) {
             tracing::info!("{unsaved} changes in {} seconds. Saving...", point.seconds);
             let server = Arc::clone(self);
-            tokio::spawn(async move {
+            runtime::spawn(async move {
                 if let Err(error) = server.save().await {
                     tracing::warn!(%error, "the RDB save triggered by a save point failed");
                 }
@@ -218,7 +219,7 @@ impl Server {
     /// Takes an image of each replica, and returns the slots that these have. In a cluster no slot is in two images.
     async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> io::Result<(Vec<ShardImage>, SlotSet)> {
         let taking = move || shards.iter().map(|shard| shard.image(feed.as_ref())).collect::<Result<Vec<_>, _>>();
-        let mut images = tokio::task::spawn_blocking(taking).await?.map_err(io::Error::other)?;
+        let mut images = runtime::spawn_blocking(taking).await?.map_err(io::Error::other)?;
         if !self.may_migrate_slots() {
             return Ok((images, SlotSet::all()));
         }
@@ -273,7 +274,7 @@ impl Server {
         // A Redis replica does not tell its version.
         let dialect = if wishes.is_valkey { Dialect::Valkey } else { Dialect::Redis70 };
         let server = Arc::clone(self);
-        let writing = tokio::task::spawn_blocking(move || {
+        let writing = runtime::spawn_blocking(move || {
             let _turn = turn;
             // SAVE puts the process's id here, which is never 0.
             let path = server.settings.dir().join(format!("{UNFINISHED_RDB_PREFIX}0.rdb"));
@@ -322,7 +323,7 @@ impl Server {
         let part = dir.join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
         let in_file = |source| SaveError::File { path: path.clone(), source };
         let server = Arc::clone(self);
-        let written = tokio::task::spawn_blocking({
+        let written = runtime::spawn_blocking({
             let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(&self.data_dir));
             move || {
                 let libraries = server.known_scripts().libraries.clone();

@@ -31,6 +31,7 @@ use crate::datadir::{DataDir, Persistence};
 use crate::level::Level;
 use crate::metrics::HttpPort;
 use crate::raft::{LogOptions, SharedLog};
+use crate::runtime;
 use crate::server::console::Console;
 use crate::server::monitoring::health::{Health, why_broken};
 use crate::server::monitoring::{logging, memory};
@@ -78,14 +79,14 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let users = crate::server::access::users::read_configured(&settings)?;
     let tls = Tls::open(&settings, &access)?;
     let backups = Configured::load(&settings)?;
-    tokio::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
+    runtime::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
     let health = Arc::<Health>::default();
     let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = DataDir::open(&settings.dir())?;
     // Only now, so that a second start by mistake leaves the file of the running server alone.
     runtime_files::write_pidfile(&settings);
-    let planning = tokio::task::spawn_blocking({
+    let planning = runtime::spawn_blocking({
         let settings = Arc::clone(&settings);
         move || InitialLoad::plan(&settings, &data_dir).map(|initial_load| (initial_load, data_dir))
     });
@@ -100,7 +101,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let clean = data_dir.take_clean_marker()?.is_some();
     data_dir.prepare(settings.persistence())?;
     if let Some(boot_id) = datadir::boot_id() {
-        tokio::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
+        runtime::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
     }
     tracing::info!(dir = %settings.dir().display(), clean, "locked the data directory");
     if Level::newest() < Level::OF_BUILD {
@@ -128,9 +129,9 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     if let Some(configured) = backups {
         server.start_backups(configured, alone.clone());
     }
-    tokio::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
-    tokio::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
-    tokio::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
+    runtime::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
+    runtime::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
+    runtime::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
     signals.unless_asked_to_end(initial_load.run(&server)).await?;
     server.describe_to_backups();
     let facts = BannerFacts {
@@ -140,14 +141,14 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         cluster: server.cluster.as_deref(),
     };
     logging::print(&banner(&server.settings, &facts));
-    tokio::spawn(keep_house(Arc::clone(&server)));
-    tokio::spawn(crate::server::network::member_ports::serve(Arc::clone(&server), entrance.clone()));
-    tokio::spawn(crate::server::network::sentinel::watch(Arc::clone(&server)));
+    runtime::spawn(keep_house(Arc::clone(&server)));
+    runtime::spawn(crate::server::network::member_ports::serve(Arc::clone(&server), entrance.clone()));
+    runtime::spawn(crate::server::network::sentinel::watch(Arc::clone(&server)));
     let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
     let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
-    tokio::spawn(evictor.run(Arc::downgrade(&subscriber)));
+    runtime::spawn(evictor.run(Arc::downgrade(&subscriber)));
     let shared = (Arc::clone(&server.settings), Arc::clone(&server.counters));
-    tokio::spawn(Scrubber::new(shared, server.cluster.share(), alone.as_ref(), Arc::downgrade(&subscriber)).run());
+    runtime::spawn(Scrubber::new(shared, server.cluster.share(), alone.as_ref(), Arc::downgrade(&subscriber)).run());
     if let Some(node) = server.cluster.as_ref() {
         node.lifecycle.set_loading(true);
         node.serve(Arc::downgrade(&subscriber));
@@ -195,7 +196,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     let Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft } = what;
     let started = clock::instant();
     let has_copies = data_dir.has_peers()?;
-    let log = tokio::task::spawn_blocking({
+    let log = runtime::spawn_blocking({
         let settings = Arc::clone(&settings);
         move || open_log(&settings, machine_went_down, has_copies)
     });
@@ -377,7 +378,7 @@ async fn bounded<T>(work: impl Future<Output = T>) -> Option<T> {
 
 async fn close_log(server: &Server) -> anyhow::Result<()> {
     let log = Arc::clone(&server.log);
-    let closed = bounded(tokio::task::spawn_blocking(move || log.close())).await;
+    let closed = bounded(runtime::spawn_blocking(move || log.close())).await;
     Ok(closed.context("timed out waiting for the disk")???)
 }
 

@@ -9,6 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::ending::FileNeed;
 use super::runtime_files;
 use super::supervisor::{self, State};
+use crate::runtime;
 use crate::server::Server;
 use crate::server::monitoring::logging;
 use crate::settings::Setting;
@@ -23,7 +24,7 @@ impl Signals {
     /// Catches them from now on. SIGHUP reopens the log file.
     pub(in crate::server) fn catch() -> io::Result<Self> {
         let mut hangup = signal(SignalKind::hangup())?;
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             while hangup.recv().await.is_some() {
                 logging::reopen();
             }
@@ -69,7 +70,7 @@ impl Signals {
                 // Meanwhile a client or another signal may ask for an end without a file.
                 let server = Arc::clone(server);
                 let need = if has("force") { FileNeed::Never } else { FileNeed::IfComplete };
-                tokio::spawn(async move {
+                runtime::spawn(async move {
                     if let Err(error) = server.save_and_end(need).await {
                         tracing::error!(%error, "{name}: shutdown failed; the server keeps running");
                     }

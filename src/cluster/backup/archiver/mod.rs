@@ -29,6 +29,7 @@ use crate::backup::{ArchiveError, ChainId, EntryId};
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::raft::types::LogId;
 use crate::raft::{FsyncPolicy, SharedLog};
+use crate::runtime;
 use crate::shard::Shard;
 use crate::types::{LogIndex, ShardId};
 pub(super) use peers::serve;
@@ -130,7 +131,7 @@ pub(super) fn start(backups: &Arc<Backups>) {
         let archived = backups.record().and_then(|record| backups.archived(record.chain_id()?, shard));
         Some(LogIndex(archived.map_or(0, |index| index.0 + 1)))
     }));
-    tokio::spawn(archive_forever(Arc::clone(backups)));
+    runtime::spawn(archive_forever(Arc::clone(backups)));
 }
 
 async fn archive_forever(backups: Arc<Backups>) {
@@ -185,7 +186,7 @@ impl Running {
         if is_free(&self.segments) && self.archiver.are_segments_due(self.begun) {
             self.begun = Some(Instant::now());
             let archiver = Arc::clone(&self.archiver);
-            self.segments = Some(tokio::spawn(async move {
+            self.segments = Some(runtime::spawn(async move {
                 archiver.settle(archiver.advance().await, &archiver.segments_failure, RETRY).await;
             }));
         }
@@ -193,7 +194,7 @@ impl Running {
             *self.archiver.image_failure.lock() = None;
         } else if is_free(&self.image) {
             let archiver = Arc::clone(&self.archiver);
-            self.image = Some(tokio::spawn(async move {
+            self.image = Some(runtime::spawn(async move {
                 archiver.settle(archiver.upload_image().await, &archiver.image_failure, IMAGE_RETRY_MAX).await;
             }));
         }

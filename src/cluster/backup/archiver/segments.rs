@@ -7,6 +7,7 @@ use super::{Archiver, Backups, End, SEGMENT_BYTES, Setback, check_continuity, en
 use crate::backup::{ArchiveError, ChainId, Entry, EntryId, Segment};
 use crate::cluster::migration::sync_majority;
 use crate::raft::types::EntryPayload;
+use crate::runtime;
 use crate::shard::Shard;
 use crate::types::{LogIndex, is_damage};
 
@@ -144,5 +145,5 @@ fn readable<T: Default>(read: io::Result<T>) -> Result<T, Setback> {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Setback> {
-    tokio::task::spawn_blocking(work).await.map_err(Setback::transient)
+    runtime::spawn_blocking(work).await.map_err(Setback::transient)
 }

@@ -14,6 +14,7 @@ use crate::backup::Label;
 use crate::cluster::backup::state::Backups;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
+use crate::runtime;
 use crate::types::{NodeId, UnixMs};
 
 /// The longest that a flush waits for its mark.
@@ -82,13 +83,13 @@ impl Backups {
         let leader = self.node().and_then(|node| node.metadata()?.group().leadership().borrow().leader);
         let coordinator = leader.filter(|_| leader != own);
         // A task of its own, so that a hold is never abandoned halfway.
-        let taking = tokio::spawn(ask(Arc::clone(self), coordinator, Request::Take));
+        let taking = runtime::spawn(ask(Arc::clone(self), coordinator, Request::Take));
         let why = match timeout_at(deadline, taking).await {
             Ok(Ok(Answer::Taken(time))) => {
                 let label = Label::BeforeFlush { command: command.to_owned(), user };
                 let request = Request::Label { time, label, primary: own.filter(|_| is_cluster_client) };
                 // Waiting keeps the labels of one client in order.
-                let labelling = tokio::spawn(ask(Arc::clone(self), coordinator, request));
+                let labelling = runtime::spawn(ask(Arc::clone(self), coordinator, request));
                 match timeout_at(deadline, labelling).await {
                     Ok(Ok(Answer::Failed(why))) => why,
                     _ => return,

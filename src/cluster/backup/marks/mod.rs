@@ -33,11 +33,12 @@ pub(super) use taking::take;
 
 use super::state::Backups;
 use crate::cluster::node::ClusterNode;
+use crate::runtime;
 
 pub(super) fn start(backups: &Arc<Backups>) {
     if backups.options.is_continuous {
-        tokio::spawn(taking::take_forever(Arc::clone(backups)));
-        tokio::spawn(upload::upload_forever(Arc::clone(backups)));
+        runtime::spawn(taking::take_forever(Arc::clone(backups)));
+        runtime::spawn(upload::upload_forever(Arc::clone(backups)));
     }
 }
 

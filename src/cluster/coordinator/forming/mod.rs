@@ -31,6 +31,7 @@ use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::shared::users::has_users;
+use crate::runtime;
 use crate::settings::Setting;
 use crate::types::text::one_line;
 
@@ -101,7 +102,7 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
         }),
     );
     *node.coordinator.waiting.lock() = Some(Waiting::Metadata.to_string());
-    tokio::spawn(form(Arc::downgrade(node)));
+    runtime::spawn(form(Arc::downgrade(node)));
 }
 
 impl ClusterNode {

@@ -10,6 +10,7 @@ use crate::command::error::{NO_SUCH_KEY, NOT_INTEGER};
 use crate::command::{CommandError, database};
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;
+use crate::runtime;
 use crate::server::commands::call::{CANNOT_READ, Call, DONE, Executed, late_error};
 use crate::storage::{Address, Engine, HashRead, Object, StringValue, digest};
 use crate::types::number::parse_i64;
@@ -118,7 +119,7 @@ pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
         };
         let failed =
             |error: &dyn std::fmt::Display| late_error(&server, protocol, &format!("ERR the digest failed: {error}"));
-        match tokio::task::spawn_blocking(work).await {
+        match runtime::spawn_blocking(work).await {
             Ok(Ok(digests)) => {
                 let mut out = Vec::new();
                 let mut reply = Reply::new(&mut out, protocol);

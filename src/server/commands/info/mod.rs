@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::call::{Call, Executed, late_error};
 use crate::resp::Reply;
+use crate::runtime;
 use crate::server::Server;
 use crate::types::text::one_line;
 
@@ -116,7 +117,7 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     let walk = move || key_sizes::key_sizes(&mut writer, &walker).map(|()| writer.text);
     Ok(Some(Box::pin(async move {
         let failed = |error: &dyn Display| late_error(&server, protocol, &format!("ERR reading keys failed: {error}"));
-        match tokio::task::spawn_blocking(walk).await {
+        match runtime::spawn_blocking(walk).await {
             Ok(Ok(text)) => {
                 let mut out = Vec::new();
                 Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes());

@@ -9,6 +9,7 @@ use crate::clock;
 use crate::cluster::participants::Patience;
 use crate::fail_point::FailPoint;
 use crate::limits::FORWARD_RETRY;
+use crate::runtime;
 use crate::server::cross_shard::division::ShardReplies;
 use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
 use crate::server::cross_shard::routes::{brief, until};
@@ -199,7 +200,7 @@ impl Attempt {
         }
         if !calls.is_empty() {
             let (routes, patience) = (self.routes.clone(), until(self.finish_by()));
-            tokio::spawn(async move {
+            runtime::spawn(async move {
                 routes.call_all(calls, patience, None).await;
             });
         }

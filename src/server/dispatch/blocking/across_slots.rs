@@ -17,6 +17,7 @@ use super::{Blocking, End};
 use crate::clock;
 use crate::cluster::node::errors;
 use crate::command::{CommandOutcome, Waiting, keys_of};
+use crate::runtime;
 use crate::server::cross_shard::Job;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed};
 use crate::server::dispatch::gather::{as_one_reply, execute_limited};
@@ -119,7 +120,7 @@ impl Blocking {
             }
             is_first = false;
             for topic in place.rest(is_deferred) {
-                tokio::spawn(poll(Arc::clone(server), topic));
+                runtime::spawn(poll(Arc::clone(server), topic));
             }
             tokio::select! {
                 biased;
