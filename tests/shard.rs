@@ -491,14 +491,14 @@ async fn due_keys_stay_while_expiry_is_paused() {
     for engine in EngineKind::ALL {
         let dir = tempfile::tempdir().expect("a directory");
         let node = open(dir.path(), one_engine(engine)).await;
-        node.shard.pause_expiry(UnixMs(clock::now().0 + 1_000_000));
+        node.shard.expiry.pause_until(UnixMs(clock::now().0 + 1_000_000));
         node.run(0, &[&["SET", "short", "1", "PX", "20"], &["SET", "long", "1"]]).await;
         sleep(300).await;
         node.shard.sweep_due().await;
         assert_eq!(node.len(0), 2, "{engine}: nothing is removed");
         assert!(!node.shard.has_due_keys(&node.shard.read().expect("the shard serves reads"), clock::now()));
         assert_eq!(node.run(0, &[&["GET", "short"]]).await, "$-1\r\n", "{engine}: the key's time has come");
-        node.shard.pause_expiry(UnixMs(0));
+        node.shard.expiry.pause_until(UnixMs(0));
         node.shard.sweep_due().await;
         for _ in 0..200 {
             if node.len(0) == 1 {

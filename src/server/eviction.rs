@@ -53,7 +53,7 @@ impl Server {
             max_bytes => max_bytes / MEMORY_LOG_DIVISOR / replicas.len().max(1) as u64,
         };
         for shard in replicas {
-            shard.limit_memory_log(share_bytes.clamp(MEMORY_LOG_MIN_BYTES, MEMORY_LOG_MAX_BYTES));
+            shard.snapshots.set_memory_log_max_bytes(share_bytes.clamp(MEMORY_LOG_MIN_BYTES, MEMORY_LOG_MAX_BYTES));
         }
     }
 

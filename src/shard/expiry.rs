@@ -10,7 +10,7 @@ use crate::storage::store::Store;
 use crate::types::UnixMs;
 
 /// Whether expired keys are swept, and whether a sweep is in flight.
-pub(super) struct ActiveExpiry {
+pub struct ActiveExpiry {
     /// A sweep is in flight.
     sweeping: AtomicBool,
     /// `DEBUG SET-ACTIVE-EXPIRE` can turn sweeping off.
@@ -23,32 +23,26 @@ impl ActiveExpiry {
     pub(super) fn new() -> Self {
         Self { sweeping: AtomicBool::new(false), is_on: AtomicBool::new(true), paused_until: AtomicI64::new(0) }
     }
-}
 
-impl Shard {
     /// Turns the sweeping of expired keys on or off (`DEBUG SET-ACTIVE-EXPIRE`).
-    pub fn set_active_expire(&self, on: bool) {
-        self.expiry.is_on.store(on, Ordering::Relaxed);
+    pub fn set_enabled(&self, on: bool) {
+        self.is_on.store(on, Ordering::Relaxed);
     }
 
     /// Removes no key because its time has come until then, so that the data does not change while clients are
     /// paused. Reads do not find such keys all the same.
-    pub fn pause_expiry(&self, until: UnixMs) {
-        self.expiry.paused_until.store(until.0, Ordering::Relaxed);
+    pub fn pause_until(&self, until: UnixMs) {
+        self.paused_until.store(until.0, Ordering::Relaxed);
     }
+}
 
+impl Shard {
     pub(super) fn expiry_is_paused(&self) -> bool {
         if self.recovery.panics().hinder_sweeps() {
             return true;
         }
         let until = self.expiry.paused_until.load(Ordering::Relaxed);
         until != 0 && clock::now().0 < until
-    }
-
-    /// Whether a read may have passed over an expired key. Redis would have removed that key, so a sweep follows.
-    #[inline]
-    pub fn may_have_met_expired(spec: &CommandSpec, read: &ReadContext<'_>) -> bool {
-        read.misses.get() > 0 || (read.hits.get() == 0 && matches!(spec.name, "SCAN" | "RANDOMKEY"))
     }
 
     /// Whether a sweep would remove a key whose time has come.
@@ -76,6 +70,12 @@ impl Shard {
         self.queue.submit_sweep(done);
         let _ = receiver.await;
     }
+}
+
+/// Whether a read may have passed over an expired key. Redis would have removed that key, so a sweep follows.
+#[inline]
+pub fn may_have_met_expired(spec: &CommandSpec, read: &ReadContext<'_>) -> bool {
+    read.misses.get() > 0 || (read.hits.get() == 0 && matches!(spec.name, "SCAN" | "RANDOMKEY"))
 }
 
 pub(super) fn sweep_expired(shard: &Arc<Shard>) {

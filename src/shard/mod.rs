@@ -70,15 +70,18 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 
 pub use apply::guard::{Moved, Needs, SentTo, owns_keys, serves_keys};
+pub use events::Events;
 pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
-pub use events::blocked_clients::{Blocked, CallOff, Unserved};
+pub use events::blocked_clients::{Blocked, BlockedClients, CallOff, Unserved};
 pub use events::feed::Feed;
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
+pub use expiry::{ActiveExpiry, may_have_met_expired};
 pub use moving::Progress;
 pub(crate) use queue::command_batch::Step;
 pub use queue::command_batch::{CommandBatch, Request, is_heavy};
 pub use queue::mailbox::Mailbox;
 pub use queue::replies::Replies;
+pub use read::Reads;
 pub use read::replica::{ExecuteOptions, Executed};
 pub use read::serve::Read;
 pub use recovery::departure::Departure;
@@ -86,6 +89,7 @@ pub use recovery::remedy::{Remedy, ShardError};
 pub use recovery::scrub::DigestState;
 pub use scratch::Scratch;
 pub use slots::{Claim, Holdings};
+pub use snapshot::SnapshotSchedule;
 pub use snapshot::frozen::Frozen;
 pub use snapshot::image::{ShardImage, VisitValue};
 pub use space::eviction::{Candidate, Inquiry, Offer};
@@ -158,17 +162,21 @@ pub struct Shard {
     store: RwLock<Store>,
     shared: RwLock<Shared>,
     queue: queue::Queue,
-    events: events::Events,
+    /// Its watches, blocked clients and other subscribers to changes.
+    pub events: events::Events,
     group: OnceLock<Group>,
     log: Arc<SharedLog>,
     applied: applied::Applied,
     time: time::Time,
-    expiry: expiry::ActiveExpiry,
-    snapshots: snapshot::SnapshotSchedule,
+    /// The sweeps of its expired keys.
+    pub expiry: expiry::ActiveExpiry,
+    /// When it takes snapshots.
+    pub snapshots: snapshot::SnapshotSchedule,
     space: space::Space,
     recovery: recovery::Recovery,
     scripts: scripts::Scripts,
-    reads: read::Reads,
+    /// What its readers share.
+    pub reads: read::Reads,
     lifecycle: lifecycle::Lifecycle,
     /// What all shards of the process count together.
     pub counters: Arc<Counters>,

@@ -212,7 +212,7 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let own = Arc::clone(shard);
-    let written = shard.write_decided(move |store, _now, encoder| {
+    let written = shard.queue.write_decided(move |store, _now, encoder| {
         let length = encoder.0.len();
         let step = decide(&own.keyspaces, store, encoder);
         if step.is_err() {

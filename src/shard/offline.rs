@@ -161,7 +161,7 @@ impl OfflineShard {
         let keys = (0..databases).map(keys_of).sum();
         drop(store);
         self.shard.set_shared(Shared { databases, ..self.shard.shared() });
-        Ok((self.shard.image(None).map_err(io::Error::other)?, keys))
+        Ok((ShardImage::of(&self.shard, None).map_err(io::Error::other)?, keys))
     }
 
     fn entry_that_commits(&self, share: &Share) -> io::Result<Bytes> {

@@ -152,7 +152,7 @@ async fn a_copy_whose_rows_are_ahead_is_not_changed_by_the_same_entries_again() 
 async fn a_shard_that_has_stopped_writes_no_rows() {
     let dir = tempfile::tempdir().unwrap();
     let shard = open(dir.path(), EngineKind::Lsm).await;
-    shard.end_tasks().await;
+    shard.lifecycle.end_tasks().await;
     let fill = |shard: &Shard| {
         let mut store = shard.store.write();
         let engine = store.engine_of_kind_mut(EngineKind::Lsm).expect("it is open");
@@ -195,7 +195,7 @@ async fn nothing_is_popped_for_who_has_left() {
             shard.execute_blocking(&mut write(&[b"BLPOP", b"q", b"0"]), options, None, &mut None, &call_off, 0).await
         }
     });
-    while shard.waited_keys() == 0 {
+    while shard.events.blocked().waited_keys() == 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -241,12 +241,12 @@ async fn who_waits_for_a_key_hears_that_something_may_have_been_popped() {
             shard.execute_blocking(&mut batch, options, None, &mut None, &CallOff::default(), 0).await
         }
     });
-    while shard.waited_keys() == 0 {
+    while shard.events.blocked().waited_keys() == 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     tokio::time::sleep(Duration::from_millis(50)).await;
     // Nobody proposes what waits: the push, and the pop that follows it speculatively.
-    shard.end_tasks().await;
+    shard.lifecycle.end_tasks().await;
     shard.submit(&write(&[b"RPUSH", b"q", b"v"]), &Mailbox::new(), Protocol::Resp2, true).expect("there is room");
     drop(shard.queue.refuse_waiting());
     let blocked = tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("it is told").unwrap();
@@ -266,7 +266,7 @@ async fn an_eviction_spares_a_key_that_has_become_persistent_or_is_on_disk() {
             encoder.evict(Db(0), b"stays", true);
             encoder.evict(Db(0), b"goes", true);
         };
-        assert!(shard.submit_and_wait(entry).await);
+        assert!(shard.queue.submit_and_wait(entry).await);
         assert_eq!(shard.replica_keys(Db(0)), (expected, expected - 1));
     }
 }
@@ -275,7 +275,7 @@ async fn an_eviction_spares_a_key_that_has_become_persistent_or_is_on_disk() {
 async fn a_key_that_waits_for_its_move_to_a_disk_is_not_offered() {
     let dir = tempfile::tempdir().unwrap();
     let shard = open(dir.path(), EngineKind::Hash).await;
-    assert!(shard.submit_and_wait(|encoder| encoder.command(Db(0), &[b"SET", b"k", b"v"])).await);
+    assert!(shard.queue.submit_and_wait(|encoder| encoder.command(Db(0), &[b"SET", b"k", b"v"])).await);
     shard.counters.budget.note_memory(0, || (1, Some(Policy::AllKeys(Order::Lru))));
     let inquiry = Inquiry { scope: 0, order: Order::Lru, stride: 1, keys_max: 1 };
     for (configured, expected) in [(EngineKind::Hash, 1), (EngineKind::BTree, 0)] {

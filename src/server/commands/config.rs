@@ -252,7 +252,7 @@ impl Server {
         let entries = snapshot_log_entries(settings);
         for shard in self.replicas() {
             shard.set_shared(self.shared());
-            shard.set_snapshot_limits(settings.unsigned(Setting::SnapshotLogBytes), entries);
+            shard.snapshots.set_limits(settings.unsigned(Setting::SnapshotLogBytes), entries);
         }
         self.log.set_policy(fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync)));
         logging::apply_level(settings);

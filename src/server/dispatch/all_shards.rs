@@ -204,7 +204,7 @@ impl Server {
 
     /// Whether a snapshot of any shard is being taken.
     pub fn snapshot_running(&self) -> bool {
-        self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshot_running())
+        self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshots.is_running())
     }
 
     /// Takes a snapshot of every shard, one after the other. After a start it waits until the replicas have replayed their logs.

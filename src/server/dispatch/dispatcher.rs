@@ -34,7 +34,7 @@ use crate::server::connection::clients::Client;
 use crate::server::connection::pushes::check_listener;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::replies::{CANNOT_SERVE_TEXT, NO_CLUSTER, Pending};
-use crate::shard::{Read, Shard};
+use crate::shard::{Read, may_have_met_expired};
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp};
@@ -421,7 +421,7 @@ impl<'s> Dispatcher<'s> {
         self.last_read_ended = Some(ended);
         self.busy_ns += nanos;
         self.tally.lease_reads += 1;
-        if Shard::may_have_met_expired(spec, &context) && shard.has_due_keys(store, self.now) {
+        if may_have_met_expired(spec, &context) && shard.has_due_keys(store, self.now) {
             // The read met a key whose time has come: it is removed before the next command.
             self.release();
             let shard = Arc::clone(shard);

@@ -71,7 +71,7 @@ impl Pause {
         let _last = self.telling.lock();
         let for_last_file = self.for_last_file.load(Ordering::Relaxed);
         let until_ms = if for_last_file { i64::MAX } else { self.until_ms.load(Ordering::Relaxed) };
-        replicas().iter().for_each(|shard| shard.pause_expiry(UnixMs(until_ms)));
+        replicas().iter().for_each(|shard| shard.expiry.pause_until(UnixMs(until_ms)));
     }
 
     /// The pause that a client has ordered, if it is in force: its mode and its end in ms since the Unix epoch.

@@ -227,7 +227,7 @@ impl Dispatcher<'_> {
 
     #[inline]
     fn prefetches(&self, position: usize) -> bool {
-        self.router.target(position).local().is_some_and(|shard| shard.prefetches_rows())
+        self.router.target(position).local().is_some_and(|shard| shard.reads.prefetches_rows())
     }
 
     /// Whether a read may be executed on this node's replica now, without waiting for anybody. The lock is kept for it.

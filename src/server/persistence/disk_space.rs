@@ -96,7 +96,7 @@ async fn release_outdated(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
         tokio::time::sleep(IDLE_PERIOD).await;
         let (entries, shards) = (server.log.stats().appends.saturating_sub(appends), server.replicas());
         let is_due = outdated_bytes(&server).is_some_and(|bytes| entries <= bytes / IDLE_BYTES_PER_ENTRY);
-        if !is_due || shards.iter().any(|shard| shard.sends_copies() || shard.snapshot_running()) {
+        if !is_due || shards.iter().any(|shard| shard.group().sends_copies() || shard.snapshots.is_running()) {
             continue;
         }
         // The new segment would otherwise begin in a spare file of full size.

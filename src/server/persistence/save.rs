@@ -218,7 +218,8 @@ impl Server {
 
     /// Takes an image of each replica, and returns the slots that these have. In a cluster no slot is in two images.
     async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> io::Result<(Vec<ShardImage>, SlotSet)> {
-        let taking = move || shards.iter().map(|shard| shard.image(feed.as_ref())).collect::<Result<Vec<_>, _>>();
+        let taking =
+            move || shards.iter().map(|shard| ShardImage::of(shard, feed.as_ref())).collect::<Result<Vec<_>, _>>();
         let mut images = runtime::spawn_blocking(taking).await?.map_err(io::Error::other)?;
         if !self.may_migrate_slots() {
             return Ok((images, SlotSet::all()));

@@ -15,7 +15,6 @@ use super::supervisor::{self, State};
 use crate::raft::SnapshotError;
 use crate::server::Server;
 use crate::server::persistence::save::SaveError;
-use crate::shard::Shard;
 
 /// How often is looked whether something that is in the way is over.
 const POLL: Duration = Duration::from_millis(10);
@@ -214,7 +213,7 @@ impl Server {
                 // Writes that were sent before the pause may still be in flight.
                 let router = self.router();
                 join_all(router.shards().map(|shard| shard.apply_all())).await;
-                let waiting = self.sum(Shard::prefetching_writes) + self.waiting_bytes();
+                let waiting = self.sum(|shard| shard.reads.prefetching_writes()) + self.waiting_bytes();
                 let now = (waiting, self.sum(|shard| shard.stats.dirty.load(Relaxed)));
                 if now.0 == 0 && before == Some(now) {
                     break;

@@ -309,7 +309,8 @@ async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
         interval.tick().await;
         server.log.set_tail_bytes(own_log_bytes(&server));
         let now = newest(&server);
-        let is_held = server.replicas().iter().any(|shard| shard.sends_copies() || shard.group().is_held_for_archive());
+        let is_held =
+            server.replicas().iter().any(|shard| shard.group().sends_copies() || shard.group().is_held_for_archive());
         if now == seen && !is_held {
             continue;
         }
@@ -323,10 +324,10 @@ async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
         seen = now;
         for shard in server.replicas() {
             // A shard that has stopped says so elsewhere.
-            drop(shard.trim_log().await);
+            drop(shard.group().trim_log().await);
         }
         // While the log is held for one shard, it does not get shorter by snapshots of others.
-        if !server.replicas().iter().any(|shard| shard.holds_log())
+        if !server.replicas().iter().any(|shard| shard.group().holds_log())
             && let Some(shard) = straggler(&server)
             && let Err(error) = shard.snapshot().await
         {
@@ -354,7 +355,7 @@ fn straggler(server: &Server) -> Option<Arc<Shard>> {
     }
     replicas
         .into_iter()
-        .filter(|shard| !shard.snapshot_running() && shard.status().snapshot_index < shard.status().applied)
+        .filter(|shard| !shard.snapshots.is_running() && shard.status().snapshot_index < shard.status().applied)
         .min_by_key(|shard| shard.stats.snapshot_last())
 }
 

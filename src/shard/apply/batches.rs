@@ -130,8 +130,8 @@ impl<'p> Execution<'_, 'p> {
             let _ = step.send(answer);
         }
         if result.is_ok() {
-            self.shard.notify_all(self.shared.events, notifications);
-            messages.iter().for_each(|step| self.shard.publish_for_script(step.spec, &step.borrowed()));
+            self.shard.events.notify_all(self.shared.events, notifications);
+            messages.iter().for_each(|step| self.shard.events.publish_for_script(step.spec, &step.borrowed()));
         }
         for (batch, mut replies) in std::mem::take(answers) {
             if let Err(error) = &result {

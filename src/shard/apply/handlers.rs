@@ -16,6 +16,7 @@ use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::recovery::panics::Part;
 use crate::shard::scripts::run::{Occasion, OneEngine};
 use crate::shard::scripts::script_growth::ScriptGrowth;
+use crate::shard::scripts::slow_scripts::LoggedScript;
 use crate::shard::slots::Write;
 use crate::shard::write::cross_engine::may_span_engines;
 use crate::storage::{StorageError, StorageResult};
@@ -74,7 +75,7 @@ impl Execution<'_, '_> {
         let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
         let (place, part) = ((self.index, self.ordinal), Part::Command(self.ordinal));
-        shard.run_logged_script((place, args), (environment, occasion), reply, &mut |spec, db, args, reply| {
+        LoggedScript { shard, place, args }.run((environment, occasion), reply, &mut |spec, db, args, reply| {
             if let Handler::Server(_) = spec.handler {
                 if is_own {
                     self.publish(spec, args);
@@ -138,7 +139,7 @@ impl Execution<'_, '_> {
         if let Some(waiters) = &mut self.waiters {
             waiters.note_change(changed());
         }
-        let before = self.shard.before_write(self.store, self.header.now, changed);
+        let before = self.shard.events.before_write(self.store, self.header.now, changed);
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
         (context.first_argument, context.scope) = (self.commands.first_argument(), self.scope.as_ref());
         context.store.begin_command();
@@ -188,7 +189,7 @@ impl Execution<'_, '_> {
             undo.changed.extend(changed.map(|key| (key.db, key.key)));
         } else if dirty > 0 {
             self.dirty += dirty;
-            self.shard.after_write(self.store, self.header.now, &before, only.as_deref());
+            self.shard.events.after_write(self.store, self.header.now, &before, only.as_deref());
         }
         conclude(result, found_nothing, reply, start)
     }

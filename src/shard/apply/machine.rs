@@ -40,7 +40,7 @@ impl Machine {
 
 impl StateMachine for Machine {
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()> {
-        if self.shard.prefetches_rows() {
+        if self.shard.reads.prefetches_rows() {
             self.guarded("prefetching rows", |shard| {
                 shard.prefetch_entry(payload);
                 Ok(())
@@ -96,8 +96,8 @@ impl StateMachine for Machine {
                 shard.queue.set_knows_slots(true);
             }
             shard.note_service();
-            shard.note_free();
-            shard.tell(KeyEvent::Restored);
+            shard.reads.note_free();
+            shard.events.tell(KeyEvent::Restored);
             shard.note_applied(index);
             Ok(())
         })

@@ -115,12 +115,12 @@ fn apply(
     let entry = Entry { index, term, header, records, settings: &settings, waited };
     let execute = || execute(shard, entry, proposal.as_mut(), &mut wakers.0);
     let result = if is_long { block_in_place(execute) } else { execute() };
-    shard.note_free();
+    shard.reads.note_free();
     let mut done = Vec::new();
     if let Some(mut proposal) = proposal {
         done = std::mem::take(&mut proposal.done);
         if result.is_ok() {
-            shard.take_back_offers(std::mem::take(&mut proposal.offers));
+            shard.events.blocked().take_back_offers(std::mem::take(&mut proposal.offers));
         }
         proposer::refuse(proposal, result.as_ref().err().map_or(STOPPED_UNKNOWN, stopped_by));
     }
@@ -165,7 +165,7 @@ fn execute(
     }
     store.set_encoding(&settings.encoding);
     store.hash_engine_mut().set_clock(header.now);
-    shard.begin_invalidations();
+    shard.events.invalidations().begin_entry(|| shard.group.get().is_some() && shard.is_leader());
     let mut execution = Execution {
         shard,
         store: &mut store,
@@ -209,7 +209,7 @@ fn execute(
         if shard.counters.budget.is_active() {
             shard.space.report(&store);
         }
-        shard.note_disk_reads(&store);
+        shard.reads.note_disk_reads(&store);
         shard.note_time(header.now);
         shard.note_applied(index);
         for call in executed_calls {

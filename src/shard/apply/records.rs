@@ -38,23 +38,23 @@ impl Execution<'_, '_> {
             }
             Record::Put { db, key, expires_at, object } => {
                 let at = Address::new(db, key);
-                self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
-                self.shard.tell(KeyEvent::Changed(db, key));
+                self.shard.events.notify_if_expired(self.shared.events, self.store, at, self.header.now);
+                self.shard.events.tell(KeyEvent::Changed(db, key));
                 self.store.engine_mut(db, key).put_object(at, Object::decode(object)?, expires_at)?;
                 self.capture(|capture| capture.put(db, key, expires_at, object));
                 self.propagate_value(at)
             }
             Record::Remove { db, key } => {
                 let at = Address::new(db, key);
-                self.shard.notify_if_expired(self.shared.events, self.store, at, self.header.now);
-                self.shard.tell(KeyEvent::Changed(db, key));
+                self.shard.events.notify_if_expired(self.shared.events, self.store, at, self.header.now);
+                self.shard.events.tell(KeyEvent::Changed(db, key));
                 self.store.engine_mut(db, key).remove(at, UnixMs(i64::MIN))?;
                 self.capture(|capture| capture.remove(db, key));
                 self.propagate_value(at)
             }
             Record::Evict { db, only_volatile, key } => {
                 let at = Address::new(db, key);
-                if !self.shard.apply_eviction(self.store, at, only_volatile, self.header.now, self.shared.events)? {
+                if !self.evict(at, only_volatile, self.header.now)? {
                     return Ok(());
                 }
                 self.capture(|capture| capture.remove(db, key));
@@ -62,7 +62,7 @@ impl Execution<'_, '_> {
             }
             Record::Step { step, data } => {
                 let (place, is_own) = (MigrationId(self.term, self.index.0), self.shard.queue.is_own(&self.header));
-                self.answer = Some(self.shard.apply_step(self.store, (step, data), place, is_own)?);
+                self.answer = Some(self.apply_step(step, data, place, is_own)?);
                 Ok(())
             }
             Record::LockSteps { steps } => self.lock_steps(steps),
@@ -99,12 +99,12 @@ impl Execution<'_, '_> {
                 if let Some(planted) = planted {
                     planted.panic_if_expiry_is_meant(key);
                 }
-                shard.tell(KeyEvent::Expired(db, key));
+                shard.events.tell(KeyEvent::Expired(db, key));
                 propagate(db, &[b"DEL", key]);
                 if is_captured {
                     shard.slots.with_capture(|capture| capture.remove(db, key));
                 }
-                shard.notify(filter, EventClass::Expired, "expired", db, key);
+                shard.events.notify(filter, EventClass::Expired, "expired", db, key);
             })?;
             let mut hashes: Vec<(Db, Vec<u8>)> = Vec::new();
             let fields = engine.expire_fields_due(until, limit, &mut |db, key, field| {
@@ -112,12 +112,12 @@ impl Execution<'_, '_> {
                 if is_captured {
                     shard.slots.with_capture(|capture| capture.remove_field(db, key, field));
                 }
-                shard.tell(KeyEvent::Changed(db, key));
+                shard.events.tell(KeyEvent::Changed(db, key));
                 if filter.is_on() && hashes.last().is_none_or(|last| last.0 != db || last.1 != key) {
                     hashes.push((db, key.to_vec()));
                 }
             })?;
-            shard.notify_expired_fields(filter, engine, &hashes);
+            shard.events.notify_expired_fields(filter, engine, &hashes);
             if let Some(begun) = begun {
                 shard.queue.note_sweep(keys.max(fields), begun.elapsed());
             }

@@ -75,7 +75,7 @@ fn step_of(spec: &'static CommandSpec, args: &[&[u8]]) -> Step {
 pub(super) fn announce(undo: &mut Option<Undo>, shard: &Shard, filter: EventFilter, events: Vec<Notification>) {
     match undo {
         Some(undo) => undo.held.extend(events.into_iter().filter(|event| filter.has(event.class)).map(Held::Event)),
-        None => shard.notify_all(filter, &events),
+        None => shard.events.notify_all(filter, &events),
     }
 }
 
@@ -84,7 +84,7 @@ impl<'p> Execution<'_, 'p> {
     pub(super) fn publish(&mut self, spec: &'static CommandSpec, args: &[&[u8]]) {
         match &mut self.undo {
             Some(undo) => undo.held.push(Held::Message(step_of(spec, args))),
-            None => self.shard.publish_for_script(spec, args),
+            None => self.shard.events.publish_for_script(spec, args),
         }
     }
 
@@ -117,12 +117,12 @@ impl<'p> Execution<'_, 'p> {
             self.shard.slots.with_capture(|capture| capture.append(*staged));
         }
         for (db, key) in &undo.changed {
-            self.shard.tell(KeyEvent::Changed(*db, key));
+            self.shard.events.tell(KeyEvent::Changed(*db, key));
         }
         for held in &undo.held {
             match held {
-                Held::Event(event) => self.shard.notify_all(self.shared.events, std::slice::from_ref(event)),
-                Held::Message(step) => self.shard.publish_for_script(step.spec, &step.borrowed()),
+                Held::Event(event) => self.shard.events.notify_all(self.shared.events, std::slice::from_ref(event)),
+                Held::Message(step) => self.shard.events.publish_for_script(step.spec, &step.borrowed()),
             }
         }
         let Some(batch) = batch else { return };

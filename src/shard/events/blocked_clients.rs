@@ -38,15 +38,19 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Waker;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use crate::clock;
+use crate::command::CommandOutcome;
+use crate::resp::ReplyBuffer;
+use crate::shard::ExecuteOptions;
+use crate::shard::queue::Offer;
 use crate::shard::queue::command_batch::{CommandBatch, Step};
 use crate::shard::queue::mailbox::Mailbox;
-use crate::shard::{ExecuteOptions, Shard};
 use crate::storage::Kind;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet};
@@ -127,7 +131,7 @@ impl State {
 
 /// The waiting clients of a shard.
 #[derive(Default)]
-pub(in crate::shard) struct BlockedClients {
+pub struct BlockedClients {
     count: AtomicUsize,
     state: Mutex<State>,
     /// The queue was full when somebody should have been served.
@@ -137,7 +141,7 @@ pub(in crate::shard) struct BlockedClients {
 }
 
 impl BlockedClients {
-    /// A key was changed; see [`Shard::serve_changed`].
+    /// A key was changed; see `Shard::serve_changed`.
     fn note_change(&self, db: Db, key: &[u8]) {
         self.state.lock().note_change(db, key);
     }
@@ -240,6 +244,29 @@ impl BlockedClients {
             state.busy.remove(&order);
         }
     }
+
+    /// Number of keys that clients wait for here.
+    pub fn waited_keys(&self) -> usize {
+        self.state.lock().keys.len()
+    }
+
+    /// Lets the clients that an applied entry has not served wait on.
+    pub(in crate::shard) fn take_back_offers(&self, offers: Vec<Offer>) {
+        for Offer { order, submitted } in offers.into_iter().filter(|offer| !offer.submitted.is_answered()) {
+            let mut state = self.state.lock();
+            let client = state.clients.get_mut(&order).filter(|it| Arc::ptr_eq(&it.mailbox, &submitted.mailbox));
+            let Some(client) = client.filter(|client| !client.is_leaving) else {
+                drop(state);
+                submitted.deliver(ReplyBuffer::default(), CommandOutcome::Nothing).into_iter().for_each(Waker::wake);
+                continue;
+            };
+            client.stage = Stage::Idle;
+            let changed = if std::mem::take(&mut client.again) { client.keys.clone() } else { Vec::new() };
+            changed.iter().for_each(|(db, key)| state.note_change(*db, key));
+            state.busy.remove(&order);
+            submitted.dismiss();
+        }
+    }
 }
 
 impl KeySubscriber for BlockedClients {
@@ -266,13 +293,6 @@ impl KeySubscriber for BlockedClients {
             // Clients wait at the leader, and a leader restores no snapshot.
             KeyEvent::Restored => {}
         }
-    }
-}
-
-impl Shard {
-    /// Number of keys that clients wait for here.
-    pub fn waited_keys(&self) -> usize {
-        self.events.blocked.state.lock().keys.len()
     }
 }
 

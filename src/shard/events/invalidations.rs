@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use super::key_events::{KeyEvent, KeySubscriber};
 use crate::command::{CommandSpec, Databases};
 use crate::pubsub::{PubSub, TrackerId};
-use crate::shard::Shard;
 use crate::storage::store::Store;
 use crate::storage::{Address, Kind};
 use crate::types::{Db, UnixMs};
@@ -28,6 +27,12 @@ pub(in crate::shard) struct Invalidations {
 impl Invalidations {
     pub(in crate::shard) fn new(pubsub: Arc<PubSub>) -> Self {
         Self { pubsub, is_on: AtomicBool::new(false), changed: Mutex::default() }
+    }
+
+    /// Decides whether the changes of an entry are reported. To be called with the store locked.
+    #[inline]
+    pub(in crate::shard) fn begin_entry(&self, is_leader: impl FnOnce() -> bool) {
+        self.is_on.store(self.pubsub.tracking.is_wanted() && is_leader(), Relaxed);
     }
 
     /// Reports the keys that have changed since the last call.
@@ -90,13 +95,5 @@ impl KeySubscriber for Invalidations {
             }
             KeyEvent::Given(_) | KeyEvent::Restored => self.pubsub.tracking.invalidate_all(),
         }
-    }
-}
-
-impl Shard {
-    /// Decides whether the changes of an entry are reported. To be called with the store locked.
-    pub(in crate::shard) fn begin_invalidations(&self) {
-        let is_on = self.pubsub.tracking.is_wanted() && self.group.get().is_some() && self.is_leader();
-        self.events.invalidations.is_on.store(is_on, Relaxed);
     }
 }

@@ -1,6 +1,6 @@
 //! Key events: which keys changed, in which order, and who is told.
 //!
-//! The machine calls [`Shard::before_write`] and [`Shard::after_write`] around each write, and [`Shard::tell`] for all
+//! The machine calls [`Events::before_write`] and [`Events::after_write`] around each write, and [`Events::tell`] for all
 //! other changes. It holds the store's write lock meanwhile. So subscribers hear of changes in the order of the log, and a
 //! subscriber that begins to want a key under the read lock misses no change of it.
 //!
@@ -11,15 +11,15 @@
 //! does so, and SMOVE of a member that the destination has.
 //!
 //! # Subscribers
-//! A subscriber implements [`KeySubscriber`] and has its place in [`Shard::subscribers`]. While nobody wants any key, a
+//! A subscriber implements [`KeySubscriber`] and has its place in [`Events::subscribers`]. While nobody wants any key, a
 //! write costs one load of an atomic for each subscriber.
 
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
+use super::Events;
 use crate::command::{Access, CommandSpec, Databases, keys_of};
-use crate::shard::Shard;
 use crate::storage::Address;
 use crate::storage::store::Store;
 use crate::types::{Db, SlotSet, UnixMs};
@@ -73,11 +73,11 @@ impl KeyBefore {
     }
 }
 
-impl Shard {
+impl Events {
     /// All subscribers, in the order in which they are told.
     #[inline]
     fn subscribers(&self) -> [&dyn KeySubscriber; 4] {
-        [&self.events.watches, &self.events.blocked, &self.events.probes, &self.events.invalidations]
+        [&self.watches, &self.blocked, &self.probes, &self.invalidations]
     }
 
     /// Tells the subscribers of an event.
@@ -111,7 +111,7 @@ impl Shard {
             ChangedKeys::All => self.wanted_keys(&|_| true),
         };
         let before: Vec<_> = keys.into_iter().map(|(db, key)| KeyBefore::new(store, now, db, key)).collect();
-        before.iter().for_each(|it| self.events.invalidations.note_expired(store, now, it.db, &it.key));
+        before.iter().for_each(|it| self.invalidations.note_expired(store, now, it.db, &it.key));
         before
     }
 

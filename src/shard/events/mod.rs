@@ -19,7 +19,7 @@ use invalidations::Invalidations;
 use watch::Watches;
 
 /// The subscribers to a shard's changes.
-pub(super) struct Events {
+pub struct Events {
     /// What clients watch.
     watches: Watches,
     /// Clients that wait for a key.
@@ -30,6 +30,7 @@ pub(super) struct Events {
     invalidations: Invalidations,
     /// Effects on their way to Redis replicas.
     feeds: Feeds,
+    channels: Arc<PubSub>,
 }
 
 impl Events {
@@ -39,8 +40,9 @@ impl Events {
             watches: Watches::new(origin),
             blocked: BlockedClients::default(),
             probes: Probes::default(),
-            invalidations: Invalidations::new(pubsub),
+            invalidations: Invalidations::new(Arc::clone(&pubsub)),
             feeds: Feeds::default(),
+            channels: pubsub,
         }
     }
 
@@ -49,8 +51,9 @@ impl Events {
         &self.watches
     }
 
+    /// The clients that wait for a key.
     #[inline]
-    pub(super) fn blocked(&self) -> &BlockedClients {
+    pub fn blocked(&self) -> &BlockedClients {
         &self.blocked
     }
 

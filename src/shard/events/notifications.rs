@@ -16,11 +16,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Events;
 use super::key_events::{ChangedKeys, changed_keys, is_there};
 use crate::command::events::{EventClass, EventFilter, Notification};
-use crate::command::{Access, CommandSpec, ReadContext, WriteContext, keys_of};
+use crate::command::{Access, CommandSpec, Handler, ReadContext, ServerCommand, WriteContext, keys_of};
 use crate::pubsub::PubSub;
-use crate::shard::Shard;
 use crate::storage::store::Store;
 use crate::storage::{Address, Engine, KeyMeta};
 use crate::types::{Db, UnixMs};
@@ -135,11 +135,11 @@ pub(in crate::shard) fn publish(pubsub: &PubSub, filter: EventFilter, name: &str
     }
 }
 
-impl Shard {
+impl Events {
     /// Publishes an event if the filter has its class.
     pub(in crate::shard) fn notify(&self, filter: EventFilter, class: EventClass, name: &str, db: Db, key: &[u8]) {
         if filter.has(class) {
-            publish(&self.pubsub, filter, name, db, key);
+            publish(&self.channels, filter, name, db, key);
         }
     }
 
@@ -169,6 +169,15 @@ impl Shard {
             if stored(engine, *db, key).is_none() {
                 self.notify(filter, EventClass::Generic, "del", *db, key);
             }
+        }
+    }
+
+    /// Sends the message of a script's PUBLISH or SPUBLISH.
+    pub(in crate::shard) fn publish_for_script(&self, spec: &CommandSpec, args: &[&[u8]]) {
+        if matches!(spec.handler, Handler::Server(ServerCommand::Spublish)) {
+            self.channels.publish_sharded(args[1], args[2]);
+        } else {
+            self.channels.publish(args[1], args[2]);
         }
     }
 }

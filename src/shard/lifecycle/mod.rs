@@ -1,6 +1,5 @@
 //! A shard from start to stop: whether it is in service, and the tasks that run meanwhile.
 
-mod joining;
 mod open;
 mod rest;
 mod shutdown;
@@ -9,9 +8,11 @@ pub(super) mod ticker;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
+use tokio::task::{AbortHandle, JoinHandle};
+
 use super::Shard;
 use rest::Alarm;
-use tasks::Tasks;
 
 /// Whether a shard runs and serves, and its background tasks.
 pub(super) struct Lifecycle {
@@ -23,7 +24,7 @@ pub(super) struct Lifecycle {
     /// It has stopped, its rows are foreign, or a snapshot is being restored.
     out_of_service: AtomicBool,
     /// The proposer and the ticker, which keep the shard alive until they end.
-    tasks: Tasks,
+    tasks: Mutex<Vec<(AbortHandle, JoinHandle<()>)>>,
     alarm: Alarm,
 }
 
@@ -34,7 +35,7 @@ impl Lifecycle {
             stopped: AtomicBool::new(false),
             stopped_in_passing: AtomicBool::new(false),
             out_of_service: AtomicBool::new(out_of_service),
-            tasks: Tasks::default(),
+            tasks: Mutex::default(),
             alarm: Alarm::default(),
         }
     }
@@ -63,6 +64,15 @@ impl Lifecycle {
     /// Takes the replica out of service until the next [`Shard::note_service`].
     pub(super) fn suspend_service(&self) {
         self.out_of_service.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the tasks. They wait between two steps; a proposal that is cut off reports that its outcome is unknown.
+    pub(super) async fn end_tasks(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        for (abort, watcher) in tasks {
+            abort.abort();
+            let _ = watcher.await;
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! Opens a shard: builds its parts, starts its raft group, then its tasks.
+//! Opens a shard: builds its parts, starts its raft group, then its tasks. A standalone server's shard can join a cluster later.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
@@ -7,7 +8,7 @@ use parking_lot::RwLock;
 use super::{Lifecycle, ticker};
 use crate::clock;
 use crate::command::Shared;
-use crate::raft::{Group, GroupOptions};
+use crate::raft::{ClusterOptions, Group, GroupError, GroupOptions};
 use crate::runtime::block_in_place;
 use crate::shard::applied::Applied;
 use crate::shard::apply::Machine;
@@ -27,13 +28,13 @@ use crate::shard::slots::{FailedParts, Holdings, Slots};
 use crate::shard::snapshot::SnapshotSchedule;
 use crate::shard::space::Space;
 use crate::shard::time::Time;
-use crate::shard::write::proposer;
+use crate::shard::write::proposer::Proposer;
 use crate::shard::{Shard, ShardError, ShardOptions};
 use crate::stats::ShardStats;
 use crate::storage::keyed_hash;
 use crate::storage::rows::{LogSync, RowOptions};
 use crate::storage::store::Store;
-use crate::types::{LogIndex, SlotSet};
+use crate::types::{LogIndex, SlotSet, UnixMs};
 
 impl Shard {
     /// Opens the store, restores the last snapshot, replays the log, and starts the proposer.
@@ -66,7 +67,7 @@ impl Shard {
         shard.tell_time(&group);
         let _ = shard.group.set(group);
         shard.snapshots.set_last_index(shard.status().snapshot_index.unwrap_or(0));
-        shard.keep_running("the log proposer task", proposer::propose_forever(Arc::clone(&shard)));
+        shard.keep_running("the log proposer task", Proposer::new(Arc::clone(&shard)).run());
         if !shard.is_replicated() {
             shard.pass_engines().await;
         }
@@ -129,5 +130,40 @@ impl Shard {
             pubsub: Arc::clone(&options.pubsub),
             stats: ShardStats::default(),
         }))
+    }
+
+    /// Runs a task as long as the shard lives. Clients depend on it, so a panic ends the shard: they all get an
+    /// error, and the shard can be opened again.
+    fn keep_running(self: &Arc<Self>, what: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        let task = tokio::spawn(work);
+        let (abort, shard) = (task.abort_handle(), Arc::clone(self));
+        let watcher = tokio::spawn(async move {
+            if task.await.is_err_and(|error| error.is_panic()) {
+                shard.fail_after_panic(what);
+            }
+        });
+        self.lifecycle.tasks.lock().push((abort, watcher));
+    }
+
+    /// Prepares a shard that was opened outside any cluster for other replicas. It keeps `first_slots`, which have all its keys.
+    ///
+    /// # Errors
+    /// When its group has ended, or cannot read its directory.
+    pub async fn join(self: &Arc<Self>, cluster: &ClusterOptions, first_slots: SlotSet) -> Result<(), GroupError> {
+        self.group().join(&cluster.bus)?;
+        self.tell_time(self.group());
+        self.begin_with_slots(first_slots);
+        self.note_conversion();
+        self.queue.fence_entries();
+        self.lifecycle.replicated.store(true, Ordering::Release);
+        // No entry without a fence may be under way when another replica can lead.
+        self.queue.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0)).await;
+        Ok(())
+    }
+
+    /// Lets the group tell other replicas what time it is for a read.
+    fn tell_time(self: &Arc<Self>, group: &Group) {
+        let weak = Arc::downgrade(self);
+        group.set_time(move || weak.upgrade().map_or(i64::MIN, |shard| shard.read_time(clock::now()).0));
     }
 }

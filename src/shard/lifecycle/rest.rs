@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::clock;
 use crate::raft::Leadership;
 use crate::shard::Shard;
+use crate::shard::events::key_events::KeySubscriber;
 use crate::types::{LogIndex, UnixMs};
 
 /// The time between two ticks of an idle shard.
@@ -65,7 +66,7 @@ fn is_idle(shard: &Shard, ticked: LogIndex) -> bool {
         || shard.space.is_engine_full()
         || shard.log.is_stalled().is_some();
     let is_awaited = !shard.queue.is_idle()
-        || shard.has_blocked_clients()
+        || shard.events.blocked().any()
         || (shard.queue.knows_locks() && shard.locked_slots() > 0);
     if is_troubled || is_awaited {
         return false;
@@ -86,7 +87,7 @@ mod tests {
     async fn a_shard_rests_unless_it_has_applied_an_entry_or_a_key_is_about_to_expire() {
         let dir = tempfile::tempdir().unwrap();
         let shard = open_with_slots(dir.path(), EngineKind::Hash, SlotSet::all()).await;
-        shard.set_active_expire(false);
+        shard.expiry.set_enabled(false);
         let before = shard.applied_index();
         run(&shard, &[b"SET", b"k", b"v", b"EX", b"1000"]).await;
         let rests = async {

@@ -11,6 +11,9 @@ use crate::storage::store::Store;
 
 /// How long a shard that ends goes on executing what is sent to it.
 const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+/// The answer to commands that were in the log, or on their way there, when the shard ended.
+const ENDED_UNKNOWN: &str =
+    "ERR outcome unknown: the shard has stopped; it may or may not be executed. See the server's log";
 
 impl Shard {
     /// Finishes what is under way, refuses what comes, and stops the group and the shard's own tasks.
@@ -22,10 +25,10 @@ impl Shard {
         while !self.queue.is_empty() && writable() && begun.elapsed() < DRAIN_MAX {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
-        let drained = writable() && self.submit_and_wait_bounded().await;
+        let drained = writable() && self.queue.submit_and_wait_bounded().await;
         tracing::debug!(drained, "stopping the shard");
         self.stop();
-        self.end_tasks().await;
+        self.lifecycle.end_tasks().await;
         self.queue.close_for_good();
         for proposal in self.queue.refuse_waiting() {
             if self.is_replicated() {
@@ -72,10 +75,21 @@ impl Shard {
         self.note_service();
     }
 
-    /// Answers everybody whose commands wait for a shard that has stopped.
-    pub(in crate::shard) fn refuse_all(&self) {
-        for proposal in self.queue.refuse_waiting() {
-            proposer::refuse(proposal, "ERR the shard has stopped; the command was not executed. See the server's log");
+    /// Ends the shard after a panic that says nothing of its files.
+    #[cold]
+    pub(in crate::shard) fn fail_after_panic(&self, what: &str) {
+        tracing::error!(shard = self.id.0, "{what} panicked: this is a bug in kvorum; stopping the shard");
+        self.lifecycle.stopped_in_passing.store(true, Ordering::Release);
+        self.end();
+    }
+
+    /// Takes no commands any more, and answers everybody who waits.
+    fn end(&self) {
+        self.stop();
+        self.queue.close_for_good();
+        proposer::refuse_all(&self.queue);
+        for proposal in self.queue.abandon_all() {
+            proposer::refuse(proposal, ENDED_UNKNOWN);
         }
     }
 }

@@ -52,7 +52,6 @@ pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 
 use super::Shard;
 use crate::clock;
-use crate::level::Level;
 use crate::stats::planted::Bug;
 use crate::storage::store::Store;
 use crate::types::{ShardId, Slot, UnixMs};
@@ -109,9 +108,9 @@ impl Shard {
             return Response::NotLeader(None);
         }
         match call {
-            Call::Steps(steps) => self.propose_steps(steps).await,
+            Call::Steps(steps) => steps.propose(self).await,
             Call::Holds { watches, time } => self.check_watches(&watches, time).await,
-            Call::Try(call) => self.try_actions(&call).await,
+            Call::Try(call) => call.run(self).await,
             Call::Observe { watch, client, max_bytes, actions } => {
                 self.observe(watch, client, max_bytes, &actions).await
             }
@@ -164,11 +163,6 @@ impl Shard {
     /// The time of the oldest lock.
     pub(super) fn oldest_lock(&self) -> Option<UnixMs> {
         self.locks.known.read().locks.oldest()
-    }
-
-    /// Whether steps may be logged. If the log has one, their level is in force, although this node may not have heard of it.
-    pub(super) fn takes_lock_steps(&self) -> bool {
-        Level::TRANSACTIONS.is_in_force() || self.queue.knows_locks()
     }
 
     /// Takes a step in an entry of the time `now`. A `Commit` also yields its work, with the transaction's time.

@@ -79,7 +79,7 @@ impl Shard {
                 if slots.iter().all(|&slot| store.serves(slot)) {
                     let time = self.read_time(asked_at);
                     let setting = Setting { shard: self, store: &store, shared, time, client, max_bytes };
-                    return self.read_and_watch(&setting, (watch, term), &keys, actions);
+                    return setting.read_and_watch((watch, term), &keys, actions);
                 }
                 if !slots.iter().all(|&slot| store.owns(slot)) {
                     return self.moved_slots(slots.iter().copied().filter(|&slot| !store.owns(slot)));
@@ -93,33 +93,6 @@ impl Shard {
                 return if self.is_leader() { Response::refused(SLOTS_LOCKED) } else { self.not_leading() };
             }
         }
-    }
-
-    fn read_and_watch(
-        &self,
-        setting: &Setting<'_>,
-        (watch, term): (Option<WatchId>, u64),
-        keys: &[(Db, &[u8])],
-        actions: &[Action],
-    ) -> Response {
-        let names: Vec<&[u8]> = keys.iter().map(|&(_, key)| key).collect();
-        if !self.events.watches().has_room(watch, &names) {
-            return Response::TooLarge;
-        }
-        let mut outcomes = Vec::with_capacity(actions.len());
-        if let Err(failure) = Trial::default().run(setting, actions, Duration::MAX, &mut outcomes) {
-            return failure;
-        }
-        let keys = keys.iter().map(|&(db, key)| (db, key, is_there(setting.store, setting.time, db, key)));
-        let Some(watch) = self.events.watches().watch(watch, term, Some(OBSERVATION_LASTS), keys) else {
-            return Response::Lost;
-        };
-        for outcome in &mut outcomes {
-            if let Outcome::Replied { events, .. } = outcome {
-                self.publish_events(&std::mem::take(events));
-            }
-        }
-        Response::Observed { watch, time: setting.time, outcomes }
     }
 
     pub(super) async fn validate(&self, watch: WatchId, time: UnixMs) -> Response {
@@ -142,5 +115,33 @@ impl Shard {
         drop(store);
         self.unwatch(watch);
         Response::Validated(is_valid)
+    }
+}
+
+impl Setting<'_> {
+    fn read_and_watch(
+        &self,
+        (watch, term): (Option<WatchId>, u64),
+        keys: &[(Db, &[u8])],
+        actions: &[Action],
+    ) -> Response {
+        let names: Vec<&[u8]> = keys.iter().map(|&(_, key)| key).collect();
+        if !self.shard.events.watches().has_room(watch, &names) {
+            return Response::TooLarge;
+        }
+        let mut outcomes = Vec::with_capacity(actions.len());
+        if let Err(failure) = Trial::default().run(self, actions, Duration::MAX, &mut outcomes) {
+            return failure;
+        }
+        let keys = keys.iter().map(|&(db, key)| (db, key, is_there(self.store, self.time, db, key)));
+        let Some(watch) = self.shard.events.watches().watch(watch, term, Some(OBSERVATION_LASTS), keys) else {
+            return Response::Lost;
+        };
+        for outcome in &mut outcomes {
+            if let Outcome::Replied { events, .. } = outcome {
+                self.shard.publish_events(&std::mem::take(events));
+            }
+        }
+        Response::Observed { watch, time: self.time, outcomes }
     }
 }

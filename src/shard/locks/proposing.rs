@@ -40,6 +40,12 @@ struct Demand {
     adds_to_full_keyspace: bool,
 }
 
+/// Steps that wait for room and for their slots before they are proposed.
+struct StepAdmission<'a> {
+    shard: &'a Arc<Shard>,
+    steps: &'a [Step],
+}
+
 /// The earliest time of an entry with these steps.
 fn not_before(steps: &[Step]) -> UnixMs {
     let commits = steps.iter().any(|step| matches!(step, Step::Commit { .. }));
@@ -62,21 +68,22 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
     }
 }
 
-impl Shard {
-    pub(super) async fn propose_steps(self: &Arc<Self>, call: Steps) -> Response {
-        let Steps { steps, wait_ms, client, events, is_admitted } = call;
-        if !self.is_leader() {
-            return self.not_leading();
+impl Steps {
+    pub(super) async fn propose(self, shard: &Arc<Shard>) -> Response {
+        let Steps { steps, wait_ms, client, events, is_admitted } = self;
+        if !shard.is_leader() {
+            return shard.not_leading();
         }
-        if !self.takes_lock_steps() {
+        if !shard.queue.takes_lock_steps() {
             return Response::refused(BELOW_LEVEL);
         }
         let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
-        let encoded = match self.admit_steps(&steps, is_admitted).await {
+        let admission = StepAdmission { shard, steps: &steps };
+        let encoded = match admission.admit(is_admitted).await {
             Ok(encoded) => encoded,
             Err(refusal) => return refusal,
         };
-        let ticket = match self.wait_for_slots(&steps, until).await {
+        let ticket = match admission.wait_for_slots(until).await {
             Ok(ticket) => ticket,
             Err(refusal) => return refusal,
         };
@@ -84,15 +91,15 @@ impl Shard {
             FailPoint::TransactionDecided.reach();
         }
         let must_sync = steps.iter().any(|step| match step {
-            Step::Prepare { .. } => !self.counters.planted.has(Bug::UnsyncedPrepare),
+            Step::Prepare { .. } => !shard.counters.planted.has(Bug::UnsyncedPrepare),
             other => matches!(other, Step::Commit { .. } | Step::Settle { .. }),
         });
         let points: Vec<Option<FailPoint>> = steps.iter().map(fail_point).collect();
         let (pending, response) = PendingSteps::new(client, events, ticket);
-        self.queue.submit_lock_steps(&encoded, not_before(&steps), must_sync, pending);
+        shard.queue.submit_lock_steps(&encoded, not_before(&steps), must_sync, pending);
         drop((steps, encoded));
         let response = match response.await {
-            Ok(Response::NotLeader(_)) => self.not_leading(),
+            Ok(Response::NotLeader(_)) => shard.not_leading(),
             Ok(response) => response,
             Err(_) => Response::Unknown,
         };
@@ -105,12 +112,15 @@ impl Shard {
         }
         response
     }
+}
 
+impl StepAdmission<'_> {
     /// Checks steps and waits until there is room for them. Answers them encoded.
-    async fn admit_steps(&self, steps: &[Step], is_admitted: bool) -> Result<Vec<u8>, Response> {
+    async fn admit(&self, is_admitted: bool) -> Result<Vec<u8>, Response> {
+        let Self { shard, steps } = *self;
         let work_bytes = |step: &Step| if let Step::Prepare { work, .. } = step { work.bytes() } else { 0 };
         let work_bytes: usize = steps.iter().map(work_bytes).sum();
-        let check = || Some((self.check_steps(steps)?, crate::codec::encode(&steps).ok()?));
+        let check = || Some((self.check()?, crate::codec::encode(&steps).ok()?));
         let checked = if work_bytes > QUICK_WORK_MAX_BYTES { block_in_place(check) } else { check() };
         let (demand, encoded) = checked.ok_or_else(|| Response::refused(INVALID))?;
         if encoded.len() > LOCK_STEPS_MAX_BYTES {
@@ -119,11 +129,11 @@ impl Shard {
         if !steps.iter().any(|step| matches!(step, Step::Lock { .. } | Step::Prepare { .. })) {
             return Ok(encoded);
         }
-        let (budget, adds_data) = (&self.counters.budget, demand.adds_data && !is_admitted);
+        let (budget, adds_data) = (&shard.counters.budget, demand.adds_data && !is_admitted);
         if (adds_data && budget.is_full()) || (demand.adds_to_full_keyspace && !is_admitted) {
             return Err(Response::refused(OUT_OF_MEMORY));
         }
-        if budget.holds_writers() && !self.is_full() {
+        if budget.holds_writers() && !shard.is_full() {
             // Keys in locked slots cannot be evicted, so a transaction waits before it takes its locks and not under them.
             let is_direct = steps.iter().any(|step| matches!(step, Step::Prepare { basis, .. } if !basis.is_locked));
             if steps.iter().any(|step| matches!(step, Step::Lock { .. })) {
@@ -132,16 +142,17 @@ impl Shard {
                 return Err(Response::refused(OUT_OF_MEMORY));
             }
         }
-        while work_bytes > 0 && self.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
-            self.room().await;
+        while work_bytes > 0 && shard.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
+            shard.room().await;
         }
-        if self.admit_steps_to_disk(encoded.len(), adds_data) { Ok(encoded) } else { Err(Response::refused(DISK_FULL)) }
+        let has_room = shard.admit_steps_to_disk(encoded.len(), adds_data);
+        if has_room { Ok(encoded) } else { Err(Response::refused(DISK_FULL)) }
     }
 
     /// `None` if a step must not get into the log. No replica could refuse its work later.
-    fn check_steps(&self, steps: &[Step]) -> Option<Demand> {
+    fn check(&self) -> Option<Demand> {
         let mut demand = Demand::default();
-        for step in steps {
+        for step in self.steps {
             if let Step::Lock { slots, .. } | Step::Prepare { slots, .. } = step
                 && slots.iter().any(|slot| slot.0 >= SLOT_COUNT)
             {
@@ -155,7 +166,7 @@ impl Shard {
     }
 
     fn check_work(&self, work: &Work, slots: &SlotSet, demand: &mut Demand) -> Option<()> {
-        let (budget, databases) = (&self.counters.budget, self.shared().databases);
+        let (budget, databases) = (&self.shard.counters.budget, self.shard.shared().databases);
         for operation in &work.operations {
             let is_valid = match operation {
                 Operation::Command { db, args } => {
@@ -183,33 +194,33 @@ impl Shard {
     }
 
     /// Waits until it is the turn of steps that take new locks. Others need no ticket.
-    async fn wait_for_slots(self: &Arc<Self>, steps: &[Step], until: Instant) -> Result<Option<Ticket>, Response> {
-        let wanted = self.wanted_slots(steps);
+    async fn wait_for_slots(&self, until: Instant) -> Result<Option<Ticket>, Response> {
+        let (shard, wanted) = (self.shard, self.wanted_slots());
         if wanted.is_empty() {
             return Ok(None);
         }
-        let lacking = || wanted.iter().copied().filter(|&slot| !self.owns(slot)).collect::<Vec<Slot>>();
+        let lacking = || wanted.iter().copied().filter(|&slot| !shard.owns(slot)).collect::<Vec<Slot>>();
         let arriving = lacking();
-        if !arriving.is_empty() && !self.wait_for_take(&arriving).await {
-            return Err(self.moved_slots(arriving));
+        if !arriving.is_empty() && !shard.wait_for_take(&arriving).await {
+            return Err(shard.moved_slots(arriving));
         }
         // The shard's time can go back only while nothing is locked.
-        while self.is_ahead_of_time(clock::now()) {
-            if clock::instant() >= until || !self.is_leader() {
-                return Err(self.busy(steps));
+        while shard.is_ahead_of_time(clock::now()) {
+            if clock::instant() >= until || !shard.is_leader() {
+                return Err(self.busy());
             }
             tokio::time::sleep(TICK).await;
         }
-        let ticket = self.wait_in_line(wanted.clone(), Mode::Exclusive, until).await.ok_or_else(|| self.busy(steps))?;
+        let ticket = shard.wait_in_line(wanted.clone(), Mode::Exclusive, until).await.ok_or_else(|| self.busy())?;
         // A hand-over may have had its turn first.
         let given = lacking();
-        if given.is_empty() { Ok(Some(ticket)) } else { Err(self.moved_slots(given)) }
+        if given.is_empty() { Ok(Some(ticket)) } else { Err(shard.moved_slots(given)) }
     }
 
     /// The slots that steps would take, without those that their transactions hold.
-    fn wanted_slots(&self, steps: &[Step]) -> Vec<Slot> {
-        let (known, mut wanted) = (self.locks.known.read(), Vec::new());
-        for step in steps {
+    fn wanted_slots(&self) -> Vec<Slot> {
+        let (known, mut wanted) = (self.shard.locks.known.read(), Vec::new());
+        for step in self.steps {
             let slots = match step {
                 Step::Lock { slots, .. } => slots,
                 Step::Prepare { slots, basis, .. } if !basis.is_locked => slots,
@@ -221,11 +232,11 @@ impl Shard {
     }
 
     /// The response to steps whose turn has not come.
-    fn busy(&self, steps: &[Step]) -> Response {
-        if !self.is_leader() {
-            return self.not_leading();
+    fn busy(&self) -> Response {
+        if !self.shard.is_leader() {
+            return self.shard.not_leading();
         }
-        let answers = vec![Answer::Busy { epoch: self.lock_epoch() }; steps.len()];
-        Response::Stepped { answers, index: self.applied_index(), replies: Vec::new() }
+        let answers = vec![Answer::Busy { epoch: self.shard.lock_epoch() }; self.steps.len()];
+        Response::Stepped { answers, index: self.shard.applied_index(), replies: Vec::new() }
     }
 }

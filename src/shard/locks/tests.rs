@@ -226,7 +226,7 @@ async fn sweeps_stop_at_a_lock() {
         }
         assert_eq!(run(&shard, &[b"SET", b"k", b"v", b"PX", b"3600000"]).await, "+OK\r\n");
         let time = lock(&shard, 1).await;
-        assert!(shard.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MAX), 100)).await);
+        assert!(shard.queue.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MAX), 100)).await);
         prepare(&shard, 1, &["PERSIST k"]).await;
         assert_eq!(commit(&shard, 1, time).await, expected);
         close(shard).await;
@@ -324,7 +324,7 @@ async fn a_blocked_client_that_meets_a_lock_is_served_after_it() {
             shard.execute_blocking(&mut batch, OPTIONS, None, &mut None, &CallOff::default(), 0).await
         }
     });
-    while shard.waited_keys() == 0 {
+    while shard.events.blocked().waited_keys() == 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     lock(&shard, 1).await;

@@ -77,29 +77,29 @@ impl Trials {
     }
 }
 
-impl Shard {
-    pub(super) async fn try_actions(&self, call: &Try) -> Response {
-        if self.applied_index() < call.after {
+impl Try {
+    pub(super) async fn run(&self, shard: &Shard) -> Response {
+        if shard.applied_index() < self.after {
             let applied =
-                tokio::time::timeout(Duration::from_millis(call.wait_ms), self.group().wait_applied(call.after));
+                tokio::time::timeout(Duration::from_millis(self.wait_ms), shard.group().wait_applied(self.after));
             if !matches!(applied.await, Ok(Ok(()))) {
                 return Response::Behind;
             }
         }
-        if !self.locks.trials.begin_call(call) {
+        if !shard.locks.trials.begin_call(self) {
             return Response::Lost;
         }
-        let mut outcomes = Vec::with_capacity(call.actions.len());
+        let mut outcomes = Vec::with_capacity(self.actions.len());
         loop {
             let turn = {
-                let store = self.wait_for_read().await;
-                self.try_for_a_turn(&store, call, &mut outcomes)
+                let store = shard.wait_for_read().await;
+                self.run_turn(shard, &store, &mut outcomes)
             };
             if let Err(failure) = turn {
-                self.locks.trials.end_run(call);
+                shard.locks.trials.end_run(self);
                 return failure;
             }
-            if outcomes.len() == call.actions.len() {
+            if outcomes.len() == self.actions.len() {
                 FailPoint::TransactionTried.reach();
                 return Response::Tried(outcomes);
             }
@@ -107,14 +107,14 @@ impl Shard {
         }
     }
 
-    fn try_for_a_turn(&self, store: &Store, call: &Try, outcomes: &mut Vec<Outcome>) -> Result<(), Response> {
-        if self.lifecycle.is_out_of_service() {
+    fn run_turn(&self, shard: &Shard, store: &Store, outcomes: &mut Vec<Outcome>) -> Result<(), Response> {
+        if shard.lifecycle.is_out_of_service() {
             return Err(Response::NotLeader(None));
         }
         // Looked up under the store's lock: whoever replaces what a fork rests on ends its trial first.
-        let trial = self.locks.trials.of(call).ok_or(Response::Lost)?;
-        let Try { time, client, max_bytes, .. } = *call;
-        let setting = Setting { shard: self, store, shared: self.shared(), time, client, max_bytes };
-        trial.lock().run(&setting, &call.actions, TURN, outcomes)
+        let trial = shard.locks.trials.of(self).ok_or(Response::Lost)?;
+        let Try { time, client, max_bytes, .. } = *self;
+        let setting = Setting { shard, store, shared: shard.shared(), time, client, max_bytes };
+        trial.lock().run(&setting, &self.actions, TURN, outcomes)
     }
 }

@@ -25,7 +25,7 @@ impl Shard {
 
     /// The slots that a conditional transaction needs for its watch.
     pub(in crate::shard) fn watched_slots(&self, watch: WatchId) -> Vec<Slot> {
-        if self.takes_lock_steps() && !self.counters.planted.has(Bug::GuardWithoutWatches) {
+        if self.queue.takes_lock_steps() && !self.counters.planted.has(Bug::GuardWithoutWatches) {
             self.events.watches().slots(watch)
         } else {
             Vec::new()

@@ -255,4 +255,19 @@ impl Queue {
         let done: Vec<_> = tasks.into_iter().map(|task| task.done).collect();
         (!batches.is_empty() || !done.is_empty()).then(|| Proposal { batches, done, ..Proposal::default() })
     }
+
+    /// Has records decided by what is applied: `decide` runs when nothing is under way, and what it encodes is the next
+    /// entry. Nobody writes meanwhile, so it has to be short. Answers whether the records were applied, or there were none.
+    pub(crate) async fn write_decided(
+        &self,
+        decide: impl FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send + 'static,
+    ) -> bool {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |applied| {
+            // Who waited may be gone.
+            let _ = sender.send(applied);
+        });
+        self.submit_task(Task { decide: Box::new(decide), done });
+        receiver.await.unwrap_or(false)
+    }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Queue;
 use crate::clock;
+use crate::level::Level;
 use crate::shard::locks::{PendingSteps, Step, TransactionId};
 use crate::shard::log_entry::Encoder;
 use crate::types::UnixMs;
@@ -82,5 +83,10 @@ impl Queue {
         if !steps.is_empty() {
             Encoder(log).lock_steps(&crate::codec::encode(&steps).expect("steps can be encoded"));
         }
+    }
+
+    /// Whether steps may be logged. If the log has one, their level is in force, although this node may not have heard of it.
+    pub(crate) fn takes_lock_steps(&self) -> bool {
+        Level::TRANSACTIONS.is_in_force() || self.knows_locks()
     }
 }

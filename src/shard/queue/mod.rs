@@ -377,4 +377,19 @@ impl Queue {
         let _nothing_is_added_now = (self.waiting.lock(), self.deciding.lock());
         self.closed.store(true, Ordering::Relaxed);
     }
+
+    pub(crate) async fn submit_and_wait(&self, encode: impl FnOnce(&mut Encoder<'_>)) -> bool {
+        let (sender, receiver) = oneshot::channel();
+        let done = Box::new(move |applied| {
+            let _ = sender.send(applied);
+        });
+        self.submit_records(encode, done);
+        receiver.await.unwrap_or(false)
+    }
+
+    /// An empty sweep as the last entry: when it is applied, all before it are.
+    pub(crate) async fn submit_and_wait_bounded(&self) -> bool {
+        let last = self.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0));
+        tokio::time::timeout(Duration::from_secs(5), last).await.unwrap_or(false)
+    }
 }

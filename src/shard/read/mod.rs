@@ -7,19 +7,16 @@ pub(super) mod serve;
 pub(super) mod store_lock;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::{Mutex, RwLockReadGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Shard;
-use crate::storage::store::Store;
-use crate::storage::{StorageError, digest};
-use crate::types::{Db, UnixMs};
+use crate::types::Db;
 
 /// What readers share while the store is busy.
 #[derive(Default)]
-pub(super) struct Reads {
+pub struct Reads {
     /// Reads have found the store locked for a long time; see `store_lock`.
     busy: AtomicBool,
     free_again: Notify,
@@ -30,25 +27,13 @@ pub(super) struct Reads {
     prefetching_writes: AtomicU64,
 }
 
-impl Shard {
-    /// The store under its read lock, if this node may serve reads now and, in a cluster, nothing long is done to it. Not
-    /// to be held across an await.
+impl Reads {
+    /// The machine is done with the store.
     #[inline]
-    pub fn read(&self) -> Option<RwLockReadGuard<'_, Store>> {
-        if !self.group().read_gate() {
-            return None;
+    pub(super) fn note_free(&self) {
+        if self.busy.load(Ordering::Relaxed) {
+            self.busy.store(false, Ordering::Relaxed);
+            self.free_again.notify_waiters();
         }
-        let store = self.lock_for_read()?;
-        // Looked at under the lock: it may have been let go by a writer that left half an entry.
-        (!self.lifecycle.is_out_of_service()).then_some(store)
-    }
-
-    /// The digest of all data (`DEBUG DIGEST`).
-    ///
-    /// # Errors
-    /// When an engine cannot be read.
-    pub fn digest(&self, now: UnixMs) -> Result<[u8; 20], StorageError> {
-        let store = self.store.read();
-        digest::digest_store(&store, self.read_time(now))
     }
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, mpsc};
 
 use tokio::sync::oneshot;
 
+use super::Reads;
 use crate::command::{find, for_each_look_up};
 use crate::disk;
 use crate::runtime::block_in_place;
@@ -139,25 +140,6 @@ impl<'a> LookUps<'a> {
 }
 
 impl Shard {
-    /// Whether commands have had to wait for the disk lately, so that their rows should be [prefetched](Self::prefetch_rows).
-    #[inline]
-    pub fn prefetches_rows(&self) -> bool {
-        self.reads.credit.0.load(Relaxed) > 0
-    }
-
-    /// To be called by a thread that has executed commands on the store, and may have waited for the disk.
-    #[inline]
-    pub(in crate::shard) fn note_disk_reads(&self, store: &Store) {
-        if store.has_files() {
-            self.reads.credit.fill_if_disk_was_read();
-        }
-    }
-
-    /// Batches with writes that were admitted, and wait for their rows before they are submitted.
-    pub fn prefetching_writes(&self) -> u64 {
-        self.reads.prefetching_writes.load(Relaxed)
-    }
-
     /// Waits until the rows that a batch will probably read are in memory.
     pub async fn prefetch_rows(&self, batch: &CommandBatch) {
         let _counted = (!batch.is_read_only()).then(|| Counted::new(&self.reads.prefetching_writes));
@@ -189,5 +171,26 @@ impl Shard {
                 let _ = block_in_place(|| ended.recv());
             }
         }
+    }
+}
+
+impl Reads {
+    /// Whether commands have had to wait for the disk lately, so that their rows should be [prefetched](Shard::prefetch_rows).
+    #[inline]
+    pub fn prefetches_rows(&self) -> bool {
+        self.credit.0.load(Relaxed) > 0
+    }
+
+    /// To be called by a thread that has executed commands on the store, and may have waited for the disk.
+    #[inline]
+    pub(in crate::shard) fn note_disk_reads(&self, store: &Store) {
+        if store.has_files() {
+            self.credit.fill_if_disk_was_read();
+        }
+    }
+
+    /// Batches with writes that were admitted, and wait for their rows before they are submitted.
+    pub fn prefetching_writes(&self) -> u64 {
+        self.prefetching_writes.load(Relaxed)
     }
 }

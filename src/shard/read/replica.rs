@@ -13,12 +13,13 @@ use tokio::sync::watch;
 use super::look_ahead::Prefetcher;
 use super::store_lock::READ_TIMEOUT;
 use crate::clock;
-use crate::command::CommandOutcome;
 use crate::command::error::OUT_OF_MEMORY;
+use crate::command::{CommandOutcome, CommandSpec};
 use crate::limits::{LOCK_WAIT_MAX, OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
 use crate::raft::{Leadership, MembershipError, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
+use crate::shard::expiry::may_have_met_expired;
 use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
@@ -115,7 +116,7 @@ impl Shard {
             return self.try_lock_for_read();
         }
         let store = self.store.try_read()?;
-        self.note_free();
+        self.reads.note_free();
         Some(store)
     }
 
@@ -230,7 +231,7 @@ impl Shard {
         options: ExecuteOptions,
     ) -> Executed {
         let reads_anywhere = matches!(options.policy, ReadPolicy::Follower | ReadPolicy::Stale);
-        if self.prefetches_rows() && (self.is_leader() || (reads_anywhere && batch.is_read_only())) {
+        if self.reads.prefetches_rows() && (self.is_leader() || (reads_anywhere && batch.is_read_only())) {
             Box::pin(self.prefetch_rows(batch)).await;
         }
         if let Some(watch) = batch.condition {
@@ -456,7 +457,7 @@ impl Shard {
                 if inner == 0 {
                     outcome = executed;
                 }
-                missed |= Self::may_have_met_expired(spec, &context);
+                missed |= may_have_met_expired(spec, &context);
                 inner = inner.saturating_sub(1);
                 if inner == 0 {
                     ends.push(replies.len());
@@ -474,5 +475,19 @@ impl Shard {
             self.sweep_due().await;
         }
         Executed::Done(Replies { bytes: replies, ends, outcome })
+    }
+
+    /// Whether a command reads one engine and changes another.
+    pub fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+        cross_engine::spans_engines(&self.keyspaces(), self.shared().databases, spec, db, args)
+    }
+
+    /// The digest of all data (`DEBUG DIGEST`).
+    ///
+    /// # Errors
+    /// When an engine cannot be read.
+    pub fn digest(&self, now: UnixMs) -> Result<[u8; 20], StorageError> {
+        let store = self.store.read();
+        digest::digest_store(&store, self.read_time(now))
     }
 }

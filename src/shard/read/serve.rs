@@ -74,7 +74,7 @@ impl Shard {
         let ended = Tick::now();
         let nanos = ended.nanos_since(begun);
         if nanos >= DISK_READ_MIN_NS {
-            self.note_disk_reads(context.store);
+            self.reads.note_disk_reads(context.store);
         }
         if outcome.has_left() {
             reply.truncate(start);
@@ -148,7 +148,7 @@ impl Shard {
         tally.hits += context.hits.get();
         tally.misses += context.misses.get();
         if context.shared.events.has(EventClass::KeyMiss) {
-            self.notify_all(context.shared.events, &misses_of_read(context, spec, args));
+            self.events.notify_all(context.shared.events, &misses_of_read(context, spec, args));
         }
         match result {
             Ok(result) => conclude(result, context.found_nothing.get(), reply, start),

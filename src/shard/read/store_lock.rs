@@ -128,18 +128,21 @@ impl Shard {
             if tokio::time::timeout(BUSY_LOOK, free).await.is_err()
                 && let Some(store) = self.try_lock_for_read()
             {
-                self.note_free();
+                self.reads.note_free();
                 return store;
             }
         }
     }
 
-    /// The machine is done with the store.
+    /// The store under its read lock, if this node may serve reads now and, in a cluster, nothing long is done to it. Not
+    /// to be held across an await.
     #[inline]
-    pub(in crate::shard) fn note_free(&self) {
-        if self.reads.busy.load(Relaxed) {
-            self.reads.busy.store(false, Relaxed);
-            self.reads.free_again.notify_waiters();
+    pub fn read(&self) -> Option<RwLockReadGuard<'_, Store>> {
+        if !self.group().read_gate() {
+            return None;
         }
+        let store = self.lock_for_read()?;
+        // Looked at under the lock: it may have been let go by a writer that left half an entry.
+        (!self.lifecycle.is_out_of_service()).then_some(store)
     }
 }

@@ -185,87 +185,14 @@ impl Shard {
         }
         let shard = Arc::clone(self);
         tokio::spawn(async move {
-            let Some(_turn) = Turn::take(&shard.recovery.history.is_busy) else { return };
-            if let Err(problem) = shard.settle_rows().await {
+            let history = &shard.recovery.history;
+            let Some(_turn) = Turn::take(&history.is_busy) else { return };
+            let reconciliation = Reconciliation { shard: &shard, history };
+            if let Err(problem) = reconciliation.run().await {
                 tracing::warn!(shard = shard.id.0, problem, "the replicas have not agreed on one state yet");
                 tokio::time::sleep(RETRY).await;
             }
         });
-    }
-
-    async fn settle_rows(self: &Arc<Self>) -> Result<(), String> {
-        let history = &self.recovery.history;
-        if history.is_foreign.load(Ordering::Acquire) {
-            let owner = history.owner.load(Ordering::Relaxed);
-            if owner != 0 && owner != self.node.0 {
-                match self.transfer_leader(NodeId(owner)).await {
-                    Ok(()) => return Ok(()),
-                    Err(MembershipError::Unwilling { is_unfit: true, .. }) if history.accepts_loss() => {}
-                    Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
-                    Err(_) => {}
-                }
-            }
-            match self.found_better().await {
-                Ok(true) => return Ok(()),
-                Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
-                _ => {}
-            }
-            if self.damage().is_some() {
-                return Err("this replica is damaged, and no intact replica has taken over".to_owned());
-            }
-            self.claim_rows().await?;
-        }
-        self.withhold_log().await
-    }
-
-    /// Gives leadership to a replica whose state is that of the log. Answers false if no other is like that; an error when
-    /// one of them does not say, and that of one that is there rather than of one that is not.
-    async fn found_better(&self) -> Result<bool, MembershipError> {
-        let mut problem: Option<MembershipError> = None;
-        for voter in self.status().voters.into_iter().filter(|voter| *voter != self.node) {
-            match self.transfer_leader(voter).await {
-                Ok(()) => return Ok(true),
-                Err(MembershipError::Unwilling { is_unfit: true, .. }) => {}
-                Err(error) if problem.as_ref().is_none_or(|before| !is_there(before)) => problem = Some(error),
-                Err(_) => {}
-            }
-        }
-        problem.map_or(Ok(false), Err)
-    }
-
-    /// Makes the state of this replica, which leads, the shard's.
-    async fn claim_rows(self: &Arc<Self>) -> Result<(), String> {
-        const LOST: &str = "leadership was lost";
-        tracing::warn!(
-            shard = self.id.0,
-            "no replica's state matches the log; keeping this leader's state and copying it to the other replicas"
-        );
-        if !self.pass_engines().await {
-            return Err(LOST.to_owned());
-        }
-        self.sync_rows().await.map_err(|error| error.to_string())?;
-        let node = self.node.0.to_string();
-        let say = move |_: &_, _, encoder: &mut Encoder<'_>| encoder.setting(ROWS_OF, node.as_bytes());
-        if self.write_decided(say).await { Ok(()) } else { Err(LOST.to_owned()) }
-    }
-
-    /// Drops the log that does not lead to the state here: who has not come as far gets a snapshot.
-    async fn withhold_log(&self) -> Result<(), String> {
-        let upto = LogIndex(self.recovery.history.withheld.load(Ordering::Relaxed));
-        // No other replica could be sent the log meanwhile, or could archive it later.
-        if !self.is_replicated() && self.group().archive_lacks(upto) {
-            return Ok(());
-        }
-        while self.status().snapshot_index.unwrap_or(0) < upto.0 {
-            match self.snapshot().await {
-                Ok(_) => {}
-                Err(SnapshotError::InProgress) => tokio::time::sleep(RETRY).await,
-                Err(error) => return Err(error.to_string()),
-            }
-        }
-        self.group().purge(upto).await.map_err(|error| error.to_string())?;
-        let _ = self.recovery.history.withheld.compare_exchange(upto.0, 0, Ordering::Relaxed, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Uses up the indexes of entries that an engine's files hold and the log has lost: new entries would get indexes that
@@ -285,7 +212,7 @@ impl Shard {
             return false;
         }
         while self.store.read().ahead_until() != 0 && !self.lifecycle.is_stopped() {
-            if !self.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0)).await {
+            if !self.queue.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0)).await {
                 return false;
             }
         }
@@ -314,11 +241,95 @@ impl Shard {
         let _ = turns.acquire_many(EMPTY_ENTRIES_IN_FLIGHT as u32).await;
         !failed.load(Ordering::Relaxed)
     }
+}
+
+/// One attempt of the leader to have all replicas agree on a state.
+struct Reconciliation<'a> {
+    shard: &'a Arc<Shard>,
+    history: &'a History,
+}
+
+impl Reconciliation<'_> {
+    async fn run(&self) -> Result<(), String> {
+        let Self { shard, history } = *self;
+        if history.is_foreign.load(Ordering::Acquire) {
+            let owner = history.owner.load(Ordering::Relaxed);
+            if owner != 0 && owner != shard.node.0 {
+                match shard.transfer_leader(NodeId(owner)).await {
+                    Ok(()) => return Ok(()),
+                    Err(MembershipError::Unwilling { is_unfit: true, .. }) if history.accepts_loss() => {}
+                    Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
+                    Err(_) => {}
+                }
+            }
+            match self.found_better().await {
+                Ok(true) => return Ok(()),
+                Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
+                _ => {}
+            }
+            if shard.damage().is_some() {
+                return Err("this replica is damaged, and no intact replica has taken over".to_owned());
+            }
+            self.claim_rows().await?;
+        }
+        self.withhold_log().await
+    }
+
+    /// Gives leadership to a replica whose state is that of the log. Answers false if no other is like that; an error when
+    /// one of them does not say, and that of one that is there rather than of one that is not.
+    async fn found_better(&self) -> Result<bool, MembershipError> {
+        let mut problem: Option<MembershipError> = None;
+        for voter in self.shard.status().voters.into_iter().filter(|voter| *voter != self.shard.node) {
+            match self.shard.transfer_leader(voter).await {
+                Ok(()) => return Ok(true),
+                Err(MembershipError::Unwilling { is_unfit: true, .. }) => {}
+                Err(error) if problem.as_ref().is_none_or(|before| !is_there(before)) => problem = Some(error),
+                Err(_) => {}
+            }
+        }
+        problem.map_or(Ok(false), Err)
+    }
+
+    /// Makes the state of this replica, which leads, the shard's.
+    async fn claim_rows(&self) -> Result<(), String> {
+        const LOST: &str = "leadership was lost";
+        tracing::warn!(
+            shard = self.shard.id.0,
+            "no replica's state matches the log; keeping this leader's state and copying it to the other replicas"
+        );
+        if !self.shard.pass_engines().await {
+            return Err(LOST.to_owned());
+        }
+        self.sync_rows().await.map_err(|error| error.to_string())?;
+        let node = self.shard.node.0.to_string();
+        let say = move |_: &_, _, encoder: &mut Encoder<'_>| encoder.setting(ROWS_OF, node.as_bytes());
+        if self.shard.queue.write_decided(say).await { Ok(()) } else { Err(LOST.to_owned()) }
+    }
+
+    /// Drops the log that does not lead to the state here: who has not come as far gets a snapshot.
+    async fn withhold_log(&self) -> Result<(), String> {
+        let Self { shard, history } = *self;
+        let upto = LogIndex(history.withheld.load(Ordering::Relaxed));
+        // No other replica could be sent the log meanwhile, or could archive it later.
+        if !shard.is_replicated() && shard.group().archive_lacks(upto) {
+            return Ok(());
+        }
+        while shard.status().snapshot_index.unwrap_or(0) < upto.0 {
+            match shard.snapshot().await {
+                Ok(_) => {}
+                Err(SnapshotError::InProgress) => tokio::time::sleep(RETRY).await,
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        shard.group().purge(upto).await.map_err(|error| error.to_string())?;
+        let _ = history.withheld.compare_exchange(upto.0, 0, Ordering::Relaxed, Ordering::Relaxed);
+        Ok(())
+    }
 
     /// Makes the rows durable, with the index and the term of the last entry.
-    async fn sync_rows(self: &Arc<Self>) -> StorageResult<()> {
+    async fn sync_rows(&self) -> StorageResult<()> {
         let mut jobs = Vec::new();
-        self.store.write().for_each_engine(|_, engine| {
+        self.shard.store.write().for_each_engine(|_, engine| {
             jobs.extend(engine.prepare_sync()?);
             Ok(())
         })?;

@@ -133,7 +133,7 @@ impl Shard {
         let begun = clock::instant();
         let result = store.add_checksums(CONVERSION_STEP_BYTES);
         drop(store);
-        self.note_free();
+        self.reads.note_free();
         let mut pause = begun.elapsed() * CONVERSION_PAUSE;
         match result {
             Ok(()) => {}

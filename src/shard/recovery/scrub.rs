@@ -66,7 +66,7 @@ impl Shard {
         let id = clock::entropy();
         let value = [&id.to_le_bytes()[..], &first.0.to_le_bytes(), &last.0.to_le_bytes()].concat();
         let ask = move |_: &_, _, encoder: &mut Encoder<'_>| encoder.setting(SETTING, &value);
-        self.write_decided(ask).await.then_some(id)
+        self.queue.write_decided(ask).await.then_some(id)
     }
 
     /// How far this replica is with a digest.
@@ -94,7 +94,7 @@ impl Shard {
             let is_comparable = store.ahead_until() == 0 && !self.lifecycle.is_out_of_service();
             is_comparable.then(|| SlotDigest::begin(&mut store, &slots, now).ok()).flatten()
         });
-        self.note_free();
+        self.reads.note_free();
         *self.recovery.integrity.digests.0.lock() = (id, DigestState::Running);
         let shard = Arc::clone(self);
         let thread = std::thread::Builder::new().name("kvorum-scrub".to_owned()).stack_size(THREAD_STACK_BYTES);

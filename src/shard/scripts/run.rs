@@ -12,8 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::clock::{self, processor_time};
 use crate::command::error::CommandResult;
 use crate::command::{
-    CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, Handler, ReadContext, ServerCommand,
-    keys_of,
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, ReadContext, keys_of,
 };
 use crate::limits::READING_SCRIPTS_MAX;
 use crate::resp::Reply;
@@ -163,7 +162,7 @@ impl Shard {
         if matches!(ran.result, Err(CommandError::Left)) {
             (tally.hits, tally.misses) = look_ups;
         } else {
-            self.notify_all(context.shared.events, &missed);
+            self.events.notify_all(context.shared.events, &missed);
         }
         ran.result.map_err(Fault::to_reply)
     }
@@ -184,15 +183,6 @@ impl Shard {
             // One busy shard must not hold the permits of all.
             drop(permit);
             drop(self.wait_for_read().await);
-        }
-    }
-
-    /// Sends the message of a script's PUBLISH or SPUBLISH.
-    pub(in crate::shard) fn publish_for_script(&self, spec: &CommandSpec, args: &[&[u8]]) {
-        if matches!(spec.handler, Handler::Server(ServerCommand::Spublish)) {
-            self.pubsub.publish_sharded(args[1], args[2]);
-        } else {
-            self.pubsub.publish(args[1], args[2]);
         }
     }
 }

@@ -113,26 +113,33 @@ impl SlowScripts {
     }
 }
 
-impl Shard {
+/// A script at its place in the log.
+pub(in crate::shard) struct LoggedScript<'a> {
+    pub(in crate::shard) shard: &'a Shard,
+    pub(in crate::shard) place: Place,
+    pub(in crate::shard) args: &'a [&'a [u8]],
+}
+
+impl LoggedScript<'_> {
     /// Runs a script of the log, as far as it has run here before.
-    pub(in crate::shard) fn run_logged_script(
+    pub(in crate::shard) fn run(
         &self,
-        (place, args): (Place, &[&[u8]]),
         (environment, occasion): (Environment<'_>, Occasion),
         reply: &mut Reply<'_>,
         execute: &mut Execute<'_>,
     ) -> CommandResult {
-        let known = &self.scripts.slow.known;
+        let Self { shard, place, args } = *self;
+        let known = &shard.scripts.slow.known;
         let writes_max = known.cut_off.get(&place).copied();
         if writes_max.is_some() {
-            self.note_left_out(place.0);
+            shard.note_left_out(place.0);
         }
         if writes_max == Some(0) {
             return Err(CommandError::Static(CUT_OFF));
         }
         let occasion = if writes_max.is_some() || place <= known.finished { Occasion::Repetition } else { occasion };
         let mut writes = 0;
-        let ran = self.run_script(args, (environment, occasion), reply, &mut |spec, db, args, reply| {
+        let ran = shard.run_script(args, (environment, occasion), reply, &mut |spec, db, args, reply| {
             let outcome = execute(spec, db, args, reply)?;
             writes += u64::from(spec.is_write());
             if writes_max == Some(writes) { Err(Abort::Ended(CUT_OFF)) } else { Ok(outcome) }
@@ -140,19 +147,19 @@ impl Shard {
         if ran.took < SLOW || matches!(ran.result, Err(CommandError::Storage(_))) {
             return ran.result;
         }
-        self.snapshots.add_applied_bytes(ran.took.as_millis() as u64 * REPLAYED_BYTES_PER_MS);
+        shard.snapshots.add_applied_bytes(ran.took.as_millis() as u64 * REPLAYED_BYTES_PER_MS);
         if ran.interruption.is_some() {
-            self.note_cut_off(place, args[1], writes)?;
+            self.note_cut_off(writes)?;
             return Err(CommandError::Static(CUT_OFF));
         }
         if ran.took >= ESCAPE_MIN {
             // A slower replica that is made anew would cut it off again.
-            self.withhold_up_to(place.0);
+            shard.withhold_up_to(place.0);
         }
         if occasion != Occasion::Repetition
-            && let Err(error) = self.scripts.slow.note(|notes| notes.finished = place)
+            && let Err(error) = shard.scripts.slow.note(|notes| notes.finished = place)
         {
-            tracing::error!(shard = self.id.0, %error, "cannot record the completion of a slow script");
+            tracing::error!(shard = shard.id.0, %error, "cannot record the completion of a slow script");
             // Later writes must not build on a script that a somewhat slower replay would cut off.
             let is_near_limit = ran.took >= ESCAPE_MIN / 10;
             if is_near_limit {
@@ -168,15 +175,16 @@ impl Shard {
 
     /// An error stops the replica.
     #[cold]
-    fn note_cut_off(&self, place: Place, name: &[u8], writes: u64) -> StorageResult<()> {
-        let (shard, entry, script) = (self.id.0, place.0.0, name.escape_ascii());
-        tracing::error!(shard, entry, %script, "aborting a script that takes far more CPU time than its step count suggests");
-        let writes = if self.is_replicated() { 0 } else { writes };
-        self.scripts.slow.note(|notes| notes.cut_off.extend([(place, writes)]))?;
-        if self.is_replicated() {
+    fn note_cut_off(&self, writes: u64) -> StorageResult<()> {
+        let Self { shard, place, args } = *self;
+        let (entry, script) = (place.0.0, args[1].escape_ascii());
+        tracing::error!(shard = shard.id.0, entry, %script, "aborting a script that takes far more CPU time than its step count suggests");
+        let writes = if shard.is_replicated() { 0 } else { writes };
+        shard.scripts.slow.note(|notes| notes.cut_off.extend([(place, writes)]))?;
+        if shard.is_replicated() {
             return Err(Fault::CutOff.into());
         }
-        self.note_left_out(place.0);
+        shard.note_left_out(place.0);
         Ok(())
     }
 }

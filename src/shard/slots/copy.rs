@@ -71,7 +71,7 @@ impl Shard {
     #[cold]
     fn straddles_copy(&self, batch: &CommandBatch) -> bool {
         // A watch and a blocked client's place would be lost on the way.
-        if !self.takes_lock_steps() || batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
+        if !self.queue.takes_lock_steps() || batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
             return false;
         }
         let (mut records, mut args) = (Records::over(&batch.log), Vec::new());

@@ -98,7 +98,7 @@ impl Shard {
         *self.slots.spoilt.lock() = spoilt;
         self.show_holdings(store);
         if !lost.is_empty() {
-            self.tell(super::events::key_events::KeyEvent::Given(&lost));
+            self.events.tell(super::events::key_events::KeyEvent::Given(&lost));
         }
     }
 

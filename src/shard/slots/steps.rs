@@ -19,6 +19,7 @@ use crate::clock;
 use crate::fail_point::FailPoint;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::shard::Shard;
+use crate::shard::apply::Execution;
 use crate::shard::events::key_events::KeyEvent;
 use crate::shard::locks::Mode;
 use crate::shard::log_entry::Encoder;
@@ -41,7 +42,7 @@ impl Shard {
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
         if let Step::Give { migration, .. } = step
-            && self.takes_lock_steps()
+            && self.queue.takes_lock_steps()
         {
             let slots = migration.slots.iter().collect();
             ticket = self.wait_in_line(slots, Mode::Exclusive, clock::instant() + LOCK_WAIT_MAX).await;
@@ -67,102 +68,6 @@ impl Shard {
         self.take_step(term, &Step::Retire, &[]).await == Some(Answer::Done)
     }
 
-    /// Executes a step at a place in the log. `is_own` says that this process has proposed it.
-    pub(in crate::shard) fn apply_step(
-        &self,
-        store: &mut Store,
-        (step, data): (&[u8], &[u8]),
-        place: MigrationId,
-        is_own: bool,
-    ) -> StorageResult<Answer> {
-        let unknown = |error: std::io::Error| StorageError::TooNew { what: "log entry", detail: error.to_string() };
-        let (term, step): (u64, Step) = crate::codec::decode(step).map_err(unknown)?;
-        if term != place.0 || !suits_engines(store, &step, data) || !self.suits_locks(store, &step) {
-            return Ok(Answer::Refused);
-        }
-        self.queue.set_knows_slots(true);
-        if is_own && matches!(step, Step::Give { .. }) {
-            FailPoint::GiveCommitted.reach();
-        }
-        let answer = self.slots.holdings.write().apply(&step, place);
-        match step {
-            Step::Part { source, id, .. } if answer == Answer::Done => {
-                return self.apply_part(store, (source, id), place, data);
-            }
-            Step::Take { id, .. } if answer == Answer::Taken && self.slots.spoilt.lock().contains(&id) => {
-                let detail = "this replica failed to apply a migration chunk that its leader applied".to_owned();
-                return Err(StorageError::Corrupt { what: "state", detail });
-            }
-            Step::Part { .. } => return Ok(answer),
-            Step::Clear { limit } => {
-                let leftover = self.slots.holdings.read().leftover().clone();
-                return store.clear_slots(&leftover, None, limit as usize).map(|_removed| answer);
-            }
-            // The leader saw no keys there. A replica that has some all the same must not show them later.
-            Step::Cleared { ref slots } if answer == Answer::Done => {
-                store.clear_slots(slots, None, usize::MAX)?;
-            }
-            _ => {}
-        }
-        let lost = store.owned().difference(self.slots.holdings.read().owned());
-        self.show_holdings(store);
-        if !lost.is_empty() {
-            self.slots.with_capture(|capture| capture.note_loss(&lost, matches!(step, Step::Give { .. })));
-            self.tell(KeyEvent::Given(&lost));
-        }
-        Ok(answer)
-    }
-
-    /// Whether no transaction stands in a step's way. Transactions are named by shard, so they never move.
-    fn suits_locks(&self, store: &Store, step: &Step) -> bool {
-        match step {
-            Step::Give { migration, .. } => !store.has_locks() || migration.slots.is_subset(store.served()),
-            Step::Retire => !self.has_transactions(),
-            _ => true,
-        }
-    }
-
-    fn apply_part(
-        &self,
-        store: &mut Store,
-        (source, id): (ShardId, MigrationId),
-        place: MigrationId,
-        data: &[u8],
-    ) -> StorageResult<Answer> {
-        let slots: SlotSet = {
-            let holdings = self.slots.holdings.read();
-            let arrival = holdings.arrivals().find(|(from, ..)| *from == source);
-            arrival.expect("a part was accepted for it").1.slots.clone()
-        };
-        let encoding = store.encoding().clone();
-        let executed = catch_unwind(AssertUnwindSafe(|| match data.split_first() {
-            Some((&IMAGE, chunk)) => store.load_slots(&slots, chunk),
-            Some((&CLOCKS, chunk)) => store.hash_engine().load_clocks(&slots, chunk),
-            Some((&CAPTURED, part)) => redo(store, &slots, part),
-            _ => Err(StorageError::Corrupt { what: "migration", detail: "unknown chunk type".to_owned() }),
-        }));
-        store.set_encoding(&encoding);
-        let why = match executed {
-            Ok(Ok(())) if self.slots.failed_parts.lock().contains(source, place) => "it has failed before".to_owned(),
-            Ok(Ok(())) => return Ok(Answer::Done),
-            Ok(Err(error @ (StorageError::Corrupt { .. } | StorageError::TooNew { .. }))) => error.to_string(),
-            Ok(Err(error)) if error.is_deterministic() => error.to_string(),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => "it panicked; this is a bug in kvorum".to_owned(),
-        };
-        tracing::error!(shard = self.id.0, source = source.0, %why, "cannot apply a migration chunk");
-        let mut spoilt = self.slots.spoilt.lock();
-        if !spoilt.contains(&id) {
-            self.note_departure(LogIndex(place.1), "a chunk of a migration could not be applied");
-            // The hash engine has no files that could be ahead.
-            if store.row_engine_bits() != 0 {
-                self.slots.failed_parts.lock().note(source, place)?;
-            }
-            spoilt.push(id);
-        }
-        Ok(Answer::Refused)
-    }
-
     /// Ends the migrations that have not handed over, because something happens to all keys.
     #[cold]
     pub(in crate::shard) fn end_copies(&self, store: &mut Store, why: &'static str) {
@@ -177,6 +82,106 @@ impl Shard {
             self.slots.holdings.write().decline_all();
             self.show_holdings(store);
         }
+    }
+}
+
+impl Execution<'_, '_> {
+    /// Executes a step at a place in the log. `is_own` says that this process has proposed it.
+    pub(in crate::shard) fn apply_step(
+        &mut self,
+        step: &[u8],
+        data: &[u8],
+        place: MigrationId,
+        is_own: bool,
+    ) -> StorageResult<Answer> {
+        let shard = self.shard;
+        let unknown = |error: std::io::Error| StorageError::TooNew { what: "log entry", detail: error.to_string() };
+        let (term, step): (u64, Step) = crate::codec::decode(step).map_err(unknown)?;
+        if term != place.0 || !suits_engines(self.store, &step, data) || !self.suits_locks(&step) {
+            return Ok(Answer::Refused);
+        }
+        shard.queue.set_knows_slots(true);
+        if is_own && matches!(step, Step::Give { .. }) {
+            FailPoint::GiveCommitted.reach();
+        }
+        let answer = shard.slots.holdings.write().apply(&step, place);
+        match step {
+            Step::Part { source, id, .. } if answer == Answer::Done => {
+                return self.apply_part(source, id, place, data);
+            }
+            Step::Take { id, .. } if answer == Answer::Taken && shard.slots.spoilt.lock().contains(&id) => {
+                let detail = "this replica failed to apply a migration chunk that its leader applied".to_owned();
+                return Err(StorageError::Corrupt { what: "state", detail });
+            }
+            Step::Part { .. } => return Ok(answer),
+            Step::Clear { limit } => {
+                let leftover = shard.slots.holdings.read().leftover().clone();
+                return self.store.clear_slots(&leftover, None, limit as usize).map(|_removed| answer);
+            }
+            // The leader saw no keys there. A replica that has some all the same must not show them later.
+            Step::Cleared { ref slots } if answer == Answer::Done => {
+                self.store.clear_slots(slots, None, usize::MAX)?;
+            }
+            _ => {}
+        }
+        let lost = self.store.owned().difference(shard.slots.holdings.read().owned());
+        shard.show_holdings(self.store);
+        if !lost.is_empty() {
+            shard.slots.with_capture(|capture| capture.note_loss(&lost, matches!(step, Step::Give { .. })));
+            shard.events.tell(KeyEvent::Given(&lost));
+        }
+        Ok(answer)
+    }
+
+    /// Whether no transaction stands in a step's way. Transactions are named by shard, so they never move.
+    fn suits_locks(&self, step: &Step) -> bool {
+        match step {
+            Step::Give { migration, .. } => !self.store.has_locks() || migration.slots.is_subset(self.store.served()),
+            Step::Retire => !self.shard.has_transactions(),
+            _ => true,
+        }
+    }
+
+    fn apply_part(
+        &mut self,
+        source: ShardId,
+        id: MigrationId,
+        place: MigrationId,
+        data: &[u8],
+    ) -> StorageResult<Answer> {
+        let (shard, store) = (self.shard, &mut *self.store);
+        let slots: SlotSet = {
+            let holdings = shard.slots.holdings.read();
+            let arrival = holdings.arrivals().find(|(from, ..)| *from == source);
+            arrival.expect("a part was accepted for it").1.slots.clone()
+        };
+        let encoding = store.encoding().clone();
+        let executed = catch_unwind(AssertUnwindSafe(|| match data.split_first() {
+            Some((&IMAGE, chunk)) => store.load_slots(&slots, chunk),
+            Some((&CLOCKS, chunk)) => store.hash_engine().load_clocks(&slots, chunk),
+            Some((&CAPTURED, part)) => redo(store, &slots, part),
+            _ => Err(StorageError::Corrupt { what: "migration", detail: "unknown chunk type".to_owned() }),
+        }));
+        store.set_encoding(&encoding);
+        let why = match executed {
+            Ok(Ok(())) if shard.slots.failed_parts.lock().contains(source, place) => "it has failed before".to_owned(),
+            Ok(Ok(())) => return Ok(Answer::Done),
+            Ok(Err(error @ (StorageError::Corrupt { .. } | StorageError::TooNew { .. }))) => error.to_string(),
+            Ok(Err(error)) if error.is_deterministic() => error.to_string(),
+            Ok(Err(error)) => return Err(error),
+            Err(_) => "it panicked; this is a bug in kvorum".to_owned(),
+        };
+        tracing::error!(shard = shard.id.0, source = source.0, %why, "cannot apply a migration chunk");
+        let mut spoilt = shard.slots.spoilt.lock();
+        if !spoilt.contains(&id) {
+            shard.note_departure(LogIndex(place.1), "a chunk of a migration could not be applied");
+            // The hash engine has no files that could be ahead.
+            if store.row_engine_bits() != 0 {
+                shard.slots.failed_parts.lock().note(source, place)?;
+            }
+            spoilt.push(id);
+        }
+        Ok(Answer::Refused)
     }
 }
 

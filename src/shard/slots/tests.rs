@@ -290,7 +290,7 @@ async fn snapshots_with_holdings_are_readable() {
         }
         let fixture = Path::new("tests/fixtures").join(name);
         assert_eq!(std::fs::read(&fixture).unwrap()[0], version);
-        target.end_tasks().await;
+        target.lifecycle.end_tasks().await;
         machine.restore(LogIndex(100), 1, &fixture, 0).unwrap();
         let holdings = target.holdings();
         assert_eq!(*holdings.owned(), SlotSet::range(Slot(2), Slot(16_383)));

@@ -32,34 +32,32 @@ pub struct ShardImage {
     slots: SlotSet,
 }
 
-impl Shard {
+impl ShardImage {
     /// Holds on to the values as they are now. The feed gets all later changes.
     ///
     /// # Errors
     /// When an engine's files cannot be written or read, and when the shard has stopped.
-    pub fn image(self: &Arc<Self>, feed: Option<&Arc<Feed>>) -> StorageResult<ShardImage> {
-        let databases = self.shared().databases;
-        let mut store = self.store.write();
+    pub fn of(shard: &Arc<Shard>, feed: Option<&Arc<Feed>>) -> StorageResult<Self> {
+        let databases = shard.shared().databases;
+        let mut store = shard.store.write();
         if let Some(feed) = feed {
-            self.events.feeds().add(feed, store.owned());
+            shard.events.feeds().add(feed, store.owned());
         }
-        if self.lifecycle.is_stopped() {
+        if shard.lifecycle.is_stopped() {
             // There may be half an entry.
             return Err(io::Error::other("the shard has stopped").into());
         }
-        Ok(ShardImage {
-            shard: Arc::clone(self),
+        Ok(Self {
+            shard: Arc::clone(shard),
             rows: store.pin_rows()?,
             encoding: store.encoding().clone(),
             hash: store.hash_engine_mut().begin_visible_snapshot(),
             slots: store.owned().clone(),
             databases,
-            now: self.time.applied(),
+            now: shard.time.applied(),
         })
     }
-}
 
-impl ShardImage {
     /// The thresholds of the compact encodings.
     pub fn encoding(&self) -> &EncodingSettings {
         &self.encoding

@@ -16,7 +16,7 @@ use crate::types::LogIndex;
 pub(super) use body::{begin, begin_whole, restore, rests_on_files};
 
 /// How much the log has grown since the last snapshot, and the limits that trigger the next.
-pub(super) struct SnapshotSchedule {
+pub struct SnapshotSchedule {
     /// Bytes of payload applied since the last snapshot.
     applied_bytes: AtomicU64,
     bytes_limit: AtomicU64,
@@ -50,23 +50,24 @@ impl SnapshotSchedule {
         self.last_index.store(index, Ordering::Relaxed);
     }
 
-    pub(super) fn set_memory_log_max_bytes(&self, max_bytes: u64) {
+    /// Sets how long a log may grow that is kept in memory only.
+    pub fn set_memory_log_max_bytes(&self, max_bytes: u64) {
         self.memory_log_max_bytes.store(max_bytes, Ordering::Relaxed);
+    }
+
+    /// Changes when snapshots are taken.
+    pub fn set_limits(&self, log_bytes: u64, log_entries: u64) {
+        self.bytes_limit.store(log_bytes, Ordering::Relaxed);
+        self.entries_limit.store(log_entries, Ordering::Relaxed);
+    }
+
+    /// Whether a snapshot is being taken.
+    pub fn is_running(&self) -> bool {
+        self.running.load(Ordering::Relaxed)
     }
 }
 
 impl Shard {
-    /// Changes when snapshots are taken.
-    pub fn set_snapshot_limits(&self, log_bytes: u64, log_entries: u64) {
-        self.snapshots.bytes_limit.store(log_bytes, Ordering::Relaxed);
-        self.snapshots.entries_limit.store(log_entries, Ordering::Relaxed);
-    }
-
-    /// Whether a snapshot is being taken.
-    pub fn snapshot_running(&self) -> bool {
-        self.snapshots.running.load(Ordering::Relaxed)
-    }
-
     /// Takes a snapshot now and drops the log before it.
     ///
     /// # Errors
@@ -84,24 +85,6 @@ impl Shard {
         self.stats.snapshot_done(result.is_ok(), clock::now());
         result
     }
-
-    /// Drops of the log what the snapshot has; see [`Group::trim_log`](crate::raft::Group::trim_log).
-    ///
-    /// # Errors
-    /// When the group has stopped.
-    pub async fn trim_log(&self) -> Result<(), SnapshotError> {
-        self.group().trim_log().await
-    }
-
-    /// Whether a replica is sent a copy or catches up after one, so that the log is to be trimmed again soon.
-    pub fn sends_copies(&self) -> bool {
-        self.group().sends_copies()
-    }
-
-    /// Whether the log is held for such a replica.
-    pub fn holds_log(&self) -> bool {
-        self.group().holds_log()
-    }
 }
 
 pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
@@ -116,7 +99,7 @@ pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
     };
     let due = bytes >= bytes_limit
         || (entries >= shard.snapshots.entries_limit.load(Ordering::Relaxed) && bytes >= bytes_limit / 4);
-    if !due || shard.snapshot_running() || !shard.stats.snapshot_may_retry(clock::now()) {
+    if !due || shard.snapshots.is_running() || !shard.stats.snapshot_may_retry(clock::now()) {
         return;
     }
     let shard = Arc::clone(shard);

@@ -14,9 +14,10 @@ use parking_lot::Mutex;
 use smallvec::{SmallVec, smallvec};
 
 use crate::clock;
-use crate::command::events::{EventClass, EventFilter};
+use crate::command::events::EventClass;
 use crate::command::find;
 use crate::limits::{ENTRY_TARGET_BYTES, EVICTION_ROUND_MAX_KEYS};
+use crate::shard::apply::Execution;
 use crate::shard::events::key_events::KeyEvent;
 use crate::shard::log_entry::Records;
 use crate::shard::{CommandBatch, Shard, log_entry};
@@ -119,11 +120,6 @@ impl Shard {
         if scope < usage.len() { bytes_in(usage, scope) } else { 0 }
     }
 
-    /// Sets how long a log may grow that is kept in memory only.
-    pub fn limit_memory_log(&self, max_bytes: u64) {
-        self.snapshots.set_memory_log_max_bytes(max_bytes);
-    }
-
     /// Is true if a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
     #[inline]
     pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
@@ -209,36 +205,32 @@ impl Shard {
                 }
             }
         };
-        self.may_evict() && self.submit_and_wait(encode).await
+        self.may_evict() && self.queue.submit_and_wait(encode).await
     }
+}
 
+impl Execution<'_, '_> {
     /// Executes the record of an eviction. Answers whether the key has gone.
-    pub(in crate::shard) fn apply_eviction(
-        &self,
-        store: &mut Store,
-        at: Address<'_>,
-        only_volatile: bool,
-        now: UnixMs,
-        events: EventFilter,
-    ) -> StorageResult<bool> {
+    pub(in crate::shard) fn evict(&mut self, at: Address<'_>, only_volatile: bool, now: UnixMs) -> StorageResult<bool> {
+        let (shard, events) = (self.shard, self.shared.events);
         // The slot may have been given away or locked since the offer.
-        if !store.serves(at.slot) {
+        if !self.store.serves(at.slot) {
             return Ok(false);
         }
-        let engine = store.hash_engine_mut();
+        let engine = self.store.hash_engine_mut();
         let Some(meta) = engine.meta(at, UnixMs(i64::MIN))? else { return Ok(false) };
         if only_volatile && meta.expires_at.is_none() {
             return Ok(false);
         }
         if engine.remove(at, now)? {
-            self.counters.budget.evicted_keys.fetch_add(1, Relaxed);
-            self.stats.dirty.fetch_add(1, Relaxed);
-            self.tell(KeyEvent::Evicted(at.db, at.key));
-            self.notify(events, EventClass::Evicted, "evicted", at.db, at.key);
+            shard.counters.budget.evicted_keys.fetch_add(1, Relaxed);
+            shard.stats.dirty.fetch_add(1, Relaxed);
+            shard.events.tell(KeyEvent::Evicted(at.db, at.key));
+            shard.events.notify(events, EventClass::Evicted, "evicted", at.db, at.key);
         } else {
-            self.counters.expired.fetch_add(1, Relaxed);
-            self.tell(KeyEvent::Expired(at.db, at.key));
-            self.notify(events, EventClass::Expired, "expired", at.db, at.key);
+            shard.counters.expired.fetch_add(1, Relaxed);
+            shard.events.tell(KeyEvent::Expired(at.db, at.key));
+            shard.events.notify(events, EventClass::Expired, "expired", at.db, at.key);
         }
         Ok(true)
     }

@@ -24,8 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 
 use super::deciding::Header;
-use super::proposer;
-use super::proposer::clock_seed;
+use super::proposer::{self, Proposer, clock_seed};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{
@@ -175,65 +174,23 @@ fn reads_by_pattern(args: &[&[u8]]) -> bool {
     })
 }
 
-impl Shard {
-    /// Whether a command reads one engine and changes another.
-    pub fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
-        spans_engines(&self.keyspaces(), self.shared().databases, spec, db, args)
-    }
+/// The state and the entry for which commands across engines are decided.
+struct DryRun<'a> {
+    shard: &'a Shard,
+    store: &'a Store,
+    now: UnixMs,
+    seed: u64,
+    term: u64,
+}
 
-    /// Decides commands across engines that wait. Answers the payload of an entry with the effects of as many as one entry
-    /// takes, if they have any.
-    pub(super) fn decide_cross_engine(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
-        let mut waiting = self.queue.take_cross_engine();
-        let Some(term) = term else {
-            let batches = waiting.into_iter().map(|commands| commands.submitted).collect();
-            proposer::bounce(Proposal { batches, ..Proposal::default() });
-            return None;
-        };
-        if !waiting.is_empty() {
-            // Their effects are the next entry, so no hand-over and no lock comes between.
-            let store = self.store.read();
-            waiting.retain(|commands| {
-                let is_served = commands.needs.are_served(&store);
-                if !is_served {
-                    if store.has_locks() {
-                        commands.submitted.mailbox.note_lock();
-                    }
-                    commands.submitted.bounce();
-                }
-                is_served
-            });
-        }
-        while !waiting.is_empty() {
-            let Plan { effects, replies, dirty, notifications, messages } = {
-                let store = self.store.read();
-                self.dry_run(&store, header.1, header.2, term, waiting.make_contiguous())
-            };
-            let answers = waiting.drain(..replies.len()).map(|commands| commands.submitted).zip(replies);
-            if effects.is_empty() {
-                self.notify_all(self.shared().events, &notifications);
-                messages.iter().for_each(|step| self.publish_for_script(step.spec, &step.borrowed()));
-                answers.for_each(|(batch, reply)| answer(&batch, reply));
-                continue;
-            }
-            let answers = answers.collect();
-            self.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
-            self.queue.return_cross_engine(waiting);
-            let payload =
-                self.queue.close_decided(header, term, |encoder| encode(&effects, encoder), (answers, Vec::new()));
-            self.queue.attach_notifications(notifications, messages);
-            return payload;
-        }
-        None
-    }
-
+impl DryRun<'_> {
     /// Executes on scratch values as many of those that wait as one entry takes, and at least the first.
-    fn dry_run(&self, store: &Store, now: UnixMs, seed: u64, term: u64, waiting: &[CrossEngineWrite]) -> Plan {
+    fn run(&self, waiting: &[CrossEngineWrite]) -> Plan {
         let mut waiting = &waiting[..waiting.len().min(DRY_RUN_MAX_COMMANDS)];
         let mut asked = BTreeSet::new();
         let mut why = "the command follows too many key references across storage engines".to_owned();
         for _ in 0..DRY_RUNS_MAX {
-            match self.dry_run_once(store, now, seed, term, waiting, &asked) {
+            match self.run_once(waiting, &asked) {
                 Ok(plan) => return plan,
                 // Those before it are decided without it. What it did is on the scratch store, so they begin anew.
                 Err((position, _)) if position > 0 => waiting = &waiting[..position],
@@ -243,7 +200,7 @@ impl Shard {
                     return Plan { replies: vec![refusal], ..Plan::default() };
                 }
                 Err((_, Stop::Left)) => {
-                    self.counters.cross_shard.undone_scripts.fetch_add(1, Ordering::Relaxed);
+                    self.shard.counters.cross_shard.undone_scripts.fetch_add(1, Ordering::Relaxed);
                     waiting[0].submitted.mailbox.hand_back(1);
                     return Plan { replies: vec![Replies::default()], ..Plan::default() };
                 }
@@ -258,15 +215,8 @@ impl Shard {
     }
 
     /// `Err` has the position of the one at which it ended.
-    fn dry_run_once(
-        &self,
-        store: &Store,
-        now: UnixMs,
-        seed: u64,
-        term: u64,
-        waiting: &[CrossEngineWrite],
-        asked: &BTreeSet<Key>,
-    ) -> Result<Plan, (usize, Stop)> {
+    fn run_once(&self, waiting: &[CrossEngineWrite], asked: &BTreeSet<Key>) -> Result<Plan, (usize, Stop)> {
+        let Self { shard, store, now, seed, term } = *self;
         let mut scratch = Store::scratch(store.encoding());
         if store.is_in_cluster() && store.owns_all() {
             scratch.join_cluster();
@@ -283,12 +233,12 @@ impl Shard {
             // It takes no more than its client may be sent.
             let mut replies = submitted.mailbox.take_buffer();
             if let Some(Some(watch)) = *transaction {
-                if !self.watch_holds(watch, store, now, term) {
+                if !shard.watch_holds(watch, store, now, term) {
                     replies.reply(submitted.protocol).null_array();
                     plan.replies.push(Replies::single(replies, CommandOutcome::Nothing));
                     continue;
                 }
-                if self.events.watches().keys(watch).iter().any(|key| scene.changed.contains(key)) {
+                if shard.events.watches().keys(watch).iter().any(|key| scene.changed.contains(key)) {
                     // Whether it holds is seen when those before it are applied.
                     break;
                 }
@@ -306,12 +256,12 @@ impl Shard {
             // What a handler leaves behind when it panics is on the scratch store only.
             let executed = catch_unwind(AssertUnwindSafe(|| {
                 let reply = replies.reply(submitted.protocol);
-                self.run_steps(&mut scene.scratch, now, seed, steps, is_transaction, reply)
+                ScratchRun::new(shard, &mut scene.scratch, now).run_steps(seed, steps, is_transaction, reply)
             }));
             let Ok(executed) = executed else {
                 std::mem::forget(scene.scratch);
                 let name = steps.first().map_or("", |step| step.spec.name);
-                tracing::error!(shard = self.id().0, command = name, "a command panicked; it was not executed");
+                tracing::error!(shard = shard.id().0, command = name, "a command panicked; it was not executed");
                 return Err((position, Stop::Fails(format!("{name} failed: this is a bug in kvorum"))));
             };
             let (changes, outcome) = executed.map_err(|error| stops(fails(error)))?;
@@ -333,7 +283,7 @@ impl Shard {
                 return Err(stops(Stop::Left));
             }
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
-            if self.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
+            if shard.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
             }
             scene.changed.extend(changes.keys);
@@ -350,101 +300,157 @@ impl Shard {
         plan.effects = scene.effects().map_err(|error| (0, fails(error)))?;
         Ok(plan)
     }
+}
+
+impl Proposer {
+    /// Decides commands across engines that wait. Answers the payload of an entry with the effects of as many as one entry
+    /// takes, if they have any.
+    pub(super) fn decide_cross_engine(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
+        let shard = &*self.shard;
+        let mut waiting = shard.queue.take_cross_engine();
+        let Some(term) = term else {
+            let batches = waiting.into_iter().map(|commands| commands.submitted).collect();
+            proposer::bounce(Proposal { batches, ..Proposal::default() });
+            return None;
+        };
+        if !waiting.is_empty() {
+            // Their effects are the next entry, so no hand-over and no lock comes between.
+            let store = shard.store.read();
+            waiting.retain(|commands| {
+                let is_served = commands.needs.are_served(&store);
+                if !is_served {
+                    if store.has_locks() {
+                        commands.submitted.mailbox.note_lock();
+                    }
+                    commands.submitted.bounce();
+                }
+                is_served
+            });
+        }
+        while !waiting.is_empty() {
+            let Plan { effects, replies, dirty, notifications, messages } = {
+                let store = shard.store.read();
+                DryRun { shard, store: &store, now: header.1, seed: header.2, term }.run(waiting.make_contiguous())
+            };
+            let answers = waiting.drain(..replies.len()).map(|commands| commands.submitted).zip(replies);
+            if effects.is_empty() {
+                shard.events.notify_all(shard.shared().events, &notifications);
+                messages.iter().for_each(|step| shard.events.publish_for_script(step.spec, &step.borrowed()));
+                answers.for_each(|(batch, reply)| answer(&batch, reply));
+                continue;
+            }
+            let answers = answers.collect();
+            shard.stats.dirty.fetch_add(dirty, Ordering::Relaxed);
+            shard.queue.return_cross_engine(waiting);
+            let payload =
+                shard.queue.close_decided(header, term, |encoder| encode(&effects, encoder), (answers, Vec::new()));
+            shard.queue.attach_notifications(notifications, messages);
+            return payload;
+        }
+        None
+    }
+}
+
+/// One request that is executed on a scratch store.
+pub(in crate::shard) struct ScratchRun<'a> {
+    shard: &'a Shard,
+    scratch: &'a mut Store,
+    now: UnixMs,
+    changes: Changes,
+}
+
+impl<'a> ScratchRun<'a> {
+    pub(in crate::shard) fn new(shard: &'a Shard, scratch: &'a mut Store, now: UnixMs) -> Self {
+        Self { shard, scratch, now, changes: Changes::default() }
+    }
 
     /// Runs commands on a scratch store. Answers their changes, and what became of the last, or of the transaction.
     pub(in crate::shard) fn run_steps(
-        &self,
-        scratch: &mut Store,
-        now: UnixMs,
+        mut self,
         seed: u64,
         steps: &[Step],
         is_transaction: bool,
         mut reply: Reply<'_>,
     ) -> StorageResult<(Changes, CommandOutcome)> {
-        let (mut changes, mut outcome) = (Changes::default(), CommandOutcome::Done);
+        let mut outcome = CommandOutcome::Done;
         if is_transaction {
             reply.array(steps.len());
         }
         for (step, ordinal) in steps.iter().zip(1..) {
             let command = (step.spec, step.db, &step.borrowed()[..]);
-            let executed =
-                self.run_step(scratch, (now, seed.wrapping_add(ordinal)), command, &mut changes, &mut reply)?;
+            let executed = self.run_step(seed.wrapping_add(ordinal), command, &mut reply)?;
             if executed.has_left() {
-                changes.has_left = true;
+                self.changes.has_left = true;
                 break;
             }
             if !is_transaction {
                 outcome = executed;
             }
         }
-        Ok((changes, outcome))
+        Ok((self.changes, outcome))
     }
 
     fn run_step(
-        &self,
-        scratch: &mut Store,
-        (now, seed): (UnixMs, u64),
+        &mut self,
+        seed: u64,
         (spec, db, args): (&'static CommandSpec, Db, &[&[u8]]),
-        changes: &mut Changes,
         reply: &mut Reply<'_>,
     ) -> StorageResult<CommandOutcome> {
-        let (shared, start) = (self.shared(), reply.len());
+        let (shard, now, shared, start) = (self.shard, self.now, self.shard.shared(), reply.len());
         Ok(match spec.handler {
             _ if spec.flags.has(Flags::SCRIPT) => {
                 let mut rng = Rng::new(seed);
-                let full_keyspaces = &self.counters.budget.full_keyspaces();
+                let full_keyspaces = &shard.counters.budget.full_keyspaces();
                 let environment =
                     Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared, full_keyspaces };
                 let mut growth = ScriptGrowth::new(args, &environment);
                 let how = (environment, Occasion::DryRun);
-                let ran = self.run_script(args, how, reply, &mut |spec, db, args, reply| {
+                let ran = shard.run_script(args, how, reply, &mut |spec, db, args, reply| {
                     if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
                         return Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT));
                     }
                     let command = (spec, db, args);
-                    growth.before(scratch, command)?;
-                    let outcome = self
-                        .run_step(scratch, (now, rng.next_u64()), command, changes, reply)
-                        .map_err(Abort::Storage)?;
-                    growth.after(scratch, command, &outcome).map(|()| outcome)
+                    growth.before(self.scratch, command)?;
+                    let outcome = self.run_step(rng.next_u64(), command, reply).map_err(Abort::Storage)?;
+                    growth.after(self.scratch, command, &outcome).map(|()| outcome)
                 });
-                changes.interruption = changes.interruption.or(ran.interruption);
+                self.changes.interruption = self.changes.interruption.or(ran.interruption);
                 conclude(ran.result, false, reply, start)?
             }
             Handler::Write(handler) => {
                 let mut before = Vec::new();
                 if let ChangedKeys::Keys(keys) = changed_keys(spec, db, shared.databases, args) {
-                    before.extend(keys.into_iter().map(|(db, key)| KeyBefore::new(scratch, now, db, key.to_vec())));
+                    before.extend(keys.iter().map(|&(db, key)| KeyBefore::new(self.scratch, now, db, key.to_vec())));
                 }
                 let mut rng = Rng::new(seed);
-                let mut context = WriteContext::new(scratch, db, now, Level::in_force(), &shared, &mut rng);
+                let mut context = WriteContext::new(self.scratch, db, now, Level::in_force(), &shared, &mut rng);
                 let absent = AbsentKeys::before(&context, spec, args);
                 let result = handler(&mut context, args, reply);
                 if let Some(absent) = absent {
-                    changes.notifications.extend(absent.events(&context, result.is_ok()));
+                    self.changes.notifications.extend(absent.events(&context, result.is_ok()));
                 }
                 let WriteContext { dirty, only_changed, found_nothing, .. } = context;
-                before.retain(|key| dirty > 0 && key.is_changed(scratch, now, only_changed.as_deref()));
-                changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
-                changes.count += dirty;
+                before.retain(|key| dirty > 0 && key.is_changed(self.scratch, now, only_changed.as_deref()));
+                self.changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
+                self.changes.count += dirty;
                 conclude(result, found_nothing, reply, start)?
             }
             Handler::Read(_) => {
                 let silent = Shared { events: EventFilter::OFF, ..shared };
                 let context = ReadContext {
                     rng: std::cell::Cell::new(Rng::new(seed)),
-                    ..self.read_context(scratch, &silent, db, now)
+                    ..shard.read_context(self.scratch, &silent, db, now)
                 };
                 // A dry run may be repeated, so its look-ups do not count and publish nothing.
-                let read = self.execute_read(spec, &context, args, reply, &mut Tally::default())?;
+                let read = shard.execute_read(spec, &context, args, reply, &mut Tally::default())?;
                 if shared.events.has(EventClass::KeyMiss) {
-                    changes.notifications.extend(misses_of_read(&context, spec, args));
+                    self.changes.notifications.extend(misses_of_read(&context, spec, args));
                 }
                 read
             }
             // A script's PUBLISH.
             Handler::Server(_) => {
-                changes.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
+                self.changes.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
                 reply.integer(0);
                 CommandOutcome::Done
             }

@@ -7,76 +7,61 @@
 //! There are three kinds, and each has its turn: [transactions on a condition](crate::shard::write::transactions), [commands across
 //! engines](crate::shard::write::cross_engine), and records of the shard itself.
 
+use super::proposer::Proposer;
 use crate::raft::Role;
-use crate::shard::Shard;
 use crate::shard::log_entry::Encoder;
 use crate::shard::queue::Task;
-use crate::storage::store::Store;
 use crate::types::UnixMs;
 
 /// Sequence number, time and seed of the entry.
 pub(in crate::shard) type Header = (u64, UnixMs, u64);
 
-impl Shard {
+impl Proposer {
     /// Decides what waits. Answers the payload of an entry with what is to be executed, if there is anything. To be called by
-    /// the proposer, with nothing under way. `turn` is another number each time.
-    pub(in crate::shard) fn decide(&self, header: Header, turn: usize) -> Option<Vec<u8>> {
-        let leadership = *self.leadership().borrow();
-        if leadership.role == Role::Leader && self.group().applied_term() != leadership.term {
+    /// the proposer, with nothing under way.
+    pub(super) fn decide(&self, header: Header) -> Option<Vec<u8>> {
+        let leadership = *self.shard.leadership().borrow();
+        if leadership.role == Role::Leader && self.shard.group().applied_term() != leadership.term {
             // Something of another term may still have to be applied.
             return None;
         }
         let term = (leadership.role == Role::Leader).then_some(leadership.term);
         let kinds = [Self::decide_conditional, Self::decide_cross_engine, Self::decide_task];
-        (0..kinds.len()).find_map(|kind| kinds[(kind + turn) % kinds.len()](self, header, term))
+        (0..kinds.len()).find_map(|kind| kinds[(kind + self.turn) % kinds.len()](self, header, term))
     }
 
     /// Lets the shard's time go back to that of the header, from the time of the last entry. Keys whose time had come by then
     /// are removed: to reads they were gone. It waits until no slot is locked. To be called by the proposer, with nothing under way.
     pub(super) fn decide_to_go_back(&self, header: Header) -> Option<Vec<u8>> {
-        let leadership = *self.leadership().borrow();
-        let may_write = leadership.role == Role::Leader && self.group().applied_term() == leadership.term;
-        if !may_write || self.expiry_is_paused() || self.oldest_lock().is_some() {
+        let shard = &*self.shard;
+        let leadership = *shard.leadership().borrow();
+        let may_write = leadership.role == Role::Leader && shard.group().applied_term() == leadership.term;
+        if !may_write || shard.expiry_is_paused() || shard.oldest_lock().is_some() {
             return None;
         }
-        let from = self.time.applied();
+        let from = shard.time.applied();
         tracing::warn!(
-            shard = self.id().0,
+            shard = shard.id().0,
             ahead_ms = from.0 - header.1.0,
             "the last entry was written by a clock that was ahead; moving the shard's clock back"
         );
         let encode = |encoder: &mut Encoder<'_>| encoder.expire(UnixMs(from.0 + 1), u32::MAX);
-        self.queue.close_decided(header, leadership.term, encode, Default::default())
+        shard.queue.close_decided(header, leadership.term, encode, Default::default())
     }
 
     fn decide_task(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
-        while let Some(Task { decide, done }) = self.queue.take_task() {
+        while let Some(Task { decide, done }) = self.shard.queue.take_task() {
             let Some(term) = term else {
                 done(false);
                 continue;
             };
-            let store = self.store.read();
+            let store = self.shard.store.read();
             let encode = |encoder: &mut Encoder<'_>| decide(&store, header.1, encoder);
-            let payload = self.queue.close_decided(header, term, encode, (Vec::new(), vec![done]));
+            let payload = self.shard.queue.close_decided(header, term, encode, (Vec::new(), vec![done]));
             if payload.is_some() {
                 return payload;
             }
         }
         None
-    }
-
-    /// Has records decided by what is applied: `decide` runs when nothing is under way, and what it encodes is the next
-    /// entry. Nobody writes meanwhile, so it has to be short. Answers whether the records were applied, or there were none.
-    pub(in crate::shard) async fn write_decided(
-        &self,
-        decide: impl FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send + 'static,
-    ) -> bool {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |applied| {
-            // Who waited may be gone.
-            let _ = sender.send(applied);
-        });
-        self.queue.submit_task(Task { decide: Box::new(decide), done });
-        receiver.await.unwrap_or(false)
     }
 }

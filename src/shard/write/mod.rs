@@ -8,11 +8,10 @@ pub(super) mod transactions;
 use std::sync::Arc;
 
 use super::events::key_events::KeySubscriber;
-use super::{CommandBatch, Mailbox, Refusal, Shard, log_entry};
+use super::{CommandBatch, Mailbox, Refusal, Shard};
 use crate::level::Level;
 use crate::resp::Protocol;
 use crate::stats::planted::Bug;
-use crate::types::UnixMs;
 
 impl Shard {
     /// Submits a batch; its replies come through the mailbox.
@@ -65,25 +64,10 @@ impl Shard {
         receiver.await.unwrap_or(false)
     }
 
-    pub(super) async fn submit_and_wait(&self, encode: impl FnOnce(&mut log_entry::Encoder<'_>)) -> bool {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |applied| {
-            let _ = sender.send(applied);
-        });
-        self.queue.submit_records(encode, done);
-        receiver.await.unwrap_or(false)
-    }
-
     /// Waits a while until everything that was sent before is applied, where this replica leads.
     pub async fn apply_all(&self) {
         if self.is_leader() {
-            self.submit_and_wait_bounded().await;
+            self.queue.submit_and_wait_bounded().await;
         }
-    }
-
-    /// An empty sweep as the last entry: when it is applied, all before it are.
-    pub(super) async fn submit_and_wait_bounded(&self) -> bool {
-        let last = self.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0));
-        tokio::time::timeout(std::time::Duration::from_secs(5), last).await.unwrap_or(false)
     }
 }

@@ -9,7 +9,7 @@ use crate::clock;
 use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{FsyncPolicy, Leadership, ProposeError, Role};
 use crate::shard::Shard;
-use crate::shard::queue::Proposal;
+use crate::shard::queue::{Proposal, Queue};
 use crate::shard::time::TICK;
 use crate::types::{LogIndex, UnixMs};
 
@@ -25,92 +25,102 @@ const CLOCK_TIMEOUT: Duration = Duration::from_secs(4);
 pub(in crate::shard) const OUTCOME_UNKNOWN: &str =
     "ERR outcome unknown: leadership was lost while the command was in flight; it may or may not be executed";
 
-/// Turns what connections submit into log entries until the shard stops.
-pub(in crate::shard) async fn propose_forever(shard: Arc<Shard>) {
-    let mut sequence = 0u64;
-    let mut last_now = UnixMs(0);
-    // How many batches the last entry had: so many connections have just been answered, or will be.
-    let mut expected = 0;
-    // Of the kinds that are decided with nothing under way, each has its turn.
-    let mut turn = 0;
-    // The last entry has blocked clients that it may not serve, and the next may need them.
-    let mut holds_clients = false;
-    let mut leadership = shard.leadership();
-    let begun = clock::instant();
-    loop {
-        shard.queue.changed().await;
-        let_others_join(&shard).await;
-        gather(&shard, expected).await;
-        while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
-            if shard.lifecycle.is_stopped() {
-                // What was being decided when the shard stopped has come back to the queue.
-                return shard.refuse_all();
-            }
-            let Leadership { role, term, .. } = *leadership.borrow_and_update();
-            if shard.is_replicated() && role == Role::Leader && shard.group().applied_term() != term {
-                // What the leaders before this one wrote is still to be applied: their time may be ahead of the time here.
-                let _ = tokio::time::timeout(TICK, leadership.changed()).await;
-                continue;
-            }
-            if shard.is_replicated() && !clock::is_settled_on() && begun.elapsed() < CLOCK_TIMEOUT {
-                // The others' clocks are being asked for.
-                tokio::time::sleep(TICK).await;
-                continue;
-            }
-            // Should this replica begin to lead just now, the entry does not count.
-            let term = if role == Role::Leader { term } else { 0 };
-            let full_keyspaces = shard.counters.budget.full_keyspaces();
-            shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
-            sequence += 1;
-            if shard.queue.in_flight() == 0 {
-                // What was applied says how late it is; another leader may have let the time go back since.
-                last_now = UnixMs(0);
-            }
-            let machine_now = clock::now();
-            if shard.is_ahead_of_time(machine_now) {
-                if shard.queue.in_flight() > 0 {
-                    break;
+/// The task that decides what goes into the log next.
+pub(in crate::shard) struct Proposer {
+    pub(in crate::shard) shard: Arc<Shard>,
+    /// Selects the kind of waiting decision that goes first, so that the kinds take turns.
+    pub(super) turn: usize,
+    /// The last entry has blocked clients that it may not serve, and the next may need them.
+    holds_clients: bool,
+}
+
+impl Proposer {
+    pub(in crate::shard) fn new(shard: Arc<Shard>) -> Self {
+        Self { shard, turn: 0, holds_clients: false }
+    }
+
+    /// Turns what connections submit into log entries until the shard stops.
+    pub(in crate::shard) async fn run(mut self) {
+        let (shard, mut sequence, mut last_now) = (Arc::clone(&self.shard), 0u64, UnixMs(0));
+        // How many batches the last entry had: so many connections have just been answered, or will be.
+        let mut expected = 0;
+        let mut leadership = shard.leadership();
+        let begun = clock::instant();
+        loop {
+            shard.queue.changed().await;
+            let_others_join(&shard).await;
+            gather(&shard, expected).await;
+            while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
+                if shard.lifecycle.is_stopped() {
+                    // What was being decided when the shard stopped has come back to the queue.
+                    return refuse_all(&shard.queue);
                 }
-                if let Some(payload) =
-                    shard.decide_to_go_back((sequence, machine_now, clock_seed(machine_now, sequence)))
-                {
-                    last_now = machine_now;
-                    propose(&shard, sequence, payload).await;
+                let Leadership { role, term, .. } = *leadership.borrow_and_update();
+                if shard.is_replicated() && role == Role::Leader && shard.group().applied_term() != term {
+                    // What the leaders before this one wrote is still to be applied: their time may be ahead of the time here.
+                    let _ = tokio::time::timeout(TICK, leadership.changed()).await;
                     continue;
                 }
-            }
-            let choose = |sequence, last_now| {
-                shard.time.entries().choose(sequence, || shard.entry_time(clock::now()).max(last_now))
-            };
-            if shard.queue.has_deciding() {
-                // What is under way may change what they depend on.
-                if shard.queue.in_flight() > 0 {
+                if shard.is_replicated() && !clock::is_settled_on() && begun.elapsed() < CLOCK_TIMEOUT {
+                    // The others' clocks are being asked for.
+                    tokio::time::sleep(TICK).await;
+                    continue;
+                }
+                // Should this replica begin to lead just now, the entry does not count.
+                let term = if role == Role::Leader { term } else { 0 };
+                let full_keyspaces = shard.counters.budget.full_keyspaces();
+                shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
+                sequence += 1;
+                if shard.queue.in_flight() == 0 {
+                    // What was applied says how late it is; another leader may have let the time go back since.
+                    last_now = UnixMs(0);
+                }
+                let machine_now = clock::now();
+                if shard.is_ahead_of_time(machine_now) {
+                    if shard.queue.in_flight() > 0 {
+                        break;
+                    }
+                    if let Some(payload) =
+                        self.decide_to_go_back((sequence, machine_now, clock_seed(machine_now, sequence)))
+                    {
+                        last_now = machine_now;
+                        propose(&shard, sequence, payload).await;
+                        continue;
+                    }
+                }
+                let choose = |sequence, last_now| {
+                    shard.time.entries().choose(sequence, || shard.entry_time(clock::now()).max(last_now))
+                };
+                if shard.queue.has_deciding() {
+                    // What is under way may change what they depend on.
+                    if shard.queue.in_flight() > 0 {
+                        break;
+                    }
+                    self.turn += 1;
+                    let now = choose(sequence, last_now);
+                    if let Some(mut payload) = self.decide((sequence, now, clock_seed(now, sequence))) {
+                        last_now = now;
+                        self.holds_clients = self.offer_blocked_clients(&mut payload, true);
+                        propose(&shard, sequence, payload).await;
+                    } else {
+                        shard.time.entries().forget(sequence);
+                    }
+                    // Those that have to wait must not hold up all others.
+                    sequence += 1;
+                }
+                if self.holds_clients && shard.queue.in_flight() > 0 {
                     break;
                 }
-                turn += 1;
-                let now = choose(sequence, last_now);
-                if let Some(mut payload) = shard.decide((sequence, now, clock_seed(now, sequence)), turn) {
-                    last_now = now;
-                    holds_clients = shard.offer_blocked_clients(&mut payload, true);
-                    propose(&shard, sequence, payload).await;
-                } else {
-                    shard.time.entries().forget(sequence);
-                }
-                // Those that have to wait must not hold up all others.
-                sequence += 1;
+                expected = shard.queue.next_batches();
+                // Not before the commands are taken: none is executed at a time before it was sent.
+                let header = |not_before: UnixMs| {
+                    last_now = choose(sequence, last_now.max(not_before));
+                    (sequence, last_now, clock_seed(last_now, sequence))
+                };
+                let Some(mut payload) = shard.queue.take(header, term) else { break };
+                self.holds_clients = self.offer_blocked_clients(&mut payload, false);
+                propose(&shard, sequence, payload).await;
             }
-            if holds_clients && shard.queue.in_flight() > 0 {
-                break;
-            }
-            expected = shard.queue.next_batches();
-            // Not before the commands are taken: none is executed at a time before it was sent.
-            let header = |not_before: UnixMs| {
-                last_now = choose(sequence, last_now.max(not_before));
-                (sequence, last_now, clock_seed(last_now, sequence))
-            };
-            let Some(mut payload) = shard.queue.take(header, term) else { break };
-            holds_clients = shard.offer_blocked_clients(&mut payload, false);
-            propose(&shard, sequence, payload).await;
         }
     }
 }
@@ -198,6 +208,13 @@ pub(in crate::shard) fn refuse(mut proposal: Proposal, text: &str) {
     }
     for done in proposal.done {
         done(false);
+    }
+}
+
+/// Answers everybody whose commands wait for a shard that has stopped.
+pub(in crate::shard) fn refuse_all(queue: &Queue) {
+    for proposal in queue.refuse_waiting() {
+        refuse(proposal, "ERR the shard has stopped; the command was not executed. See the server's log");
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::deciding::Header;
+use super::proposer::Proposer;
 use crate::clock;
 use crate::command::{CommandOutcome, Flags, find};
 use crate::shard::events::key_events::{ChangedKeys, changed_keys, is_there};
@@ -99,20 +100,23 @@ impl Shard {
         let now = self.read_time(now);
         self.events.watches().holds(watch, term, |db, key| is_there(store, now, db, key))
     }
+}
 
+impl Proposer {
     /// Decides the transactions that wait on a condition. Answers the payload of an entry with those that are to be
     /// executed, if there are any.
     pub(super) fn decide_conditional(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
+        let shard = &*self.shard;
         let mut failed = Vec::new();
         let payload = {
             let now = header.1;
-            let store = self.store.read();
-            let databases = self.shared().databases;
+            let store = shard.store.read();
+            let databases = shard.shared().databases;
             let mut changes = Changes::Keys(HashSet::new());
             let mut decide = |transaction: &Conditional| {
                 // A watch that ends in between does not hold.
-                let keys = self.events.watches().keys(transaction.watch);
-                if !term.is_some_and(|term| self.watch_holds(transaction.watch, &store, now, term)) {
+                let keys = shard.events.watches().keys(transaction.watch);
+                if !term.is_some_and(|term| shard.watch_holds(transaction.watch, &store, now, term)) {
                     return Verdict::Fails;
                 }
                 if changes.concern(&keys) {
@@ -121,7 +125,7 @@ impl Shard {
                 changes.add(&transaction.log, databases);
                 Verdict::Holds
             };
-            self.queue.take_conditional(header, term.unwrap_or(0), &mut decide, &mut failed)
+            shard.queue.take_conditional(header, term.unwrap_or(0), &mut decide, &mut failed)
         };
         for batch in failed {
             let mut replies = batch.mailbox.take_buffer();

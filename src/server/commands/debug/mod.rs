@@ -73,7 +73,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
         ("SDSLEN", 3) => inspect::look(call, inspect::sdslen),
         ("SET-ACTIVE-EXPIRE", 3) => {
             let on = parse_i64(call.args[2]).unwrap_or(0) != 0;
-            call.server.replicas().iter().for_each(|shard| shard.set_active_expire(on));
+            call.server.replicas().iter().for_each(|shard| shard.expiry.set_enabled(on));
             call.ok()
         }
         ("SET-DISABLE-DENY-SCRIPTS", 3) => {

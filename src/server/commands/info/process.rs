@@ -95,8 +95,11 @@ pub(super) fn clients(out: &mut Writer, server: &Server) {
     out.field("watching_clients", watched.iter().filter(|keys| **keys > 0).count());
     out.zeros(&["clients_in_timeout_table"]);
     out.field("total_watched_keys", watched.iter().sum::<usize>());
-    out.field("total_blocking_keys", server.sum(|shard| shard.waited_keys() as u64));
-    out.field("total_blocking_keys_on_nokey", server.sum(|shard| shard.keys_waited_by_groups() as u64));
+    out.field("total_blocking_keys", server.sum(|shard| shard.events.blocked().waited_keys() as u64));
+    out.field(
+        "total_blocking_keys_on_nokey",
+        server.sum(|shard| shard.events.blocked().keys_waited_by_groups() as u64),
+    );
 }
 
 pub(super) fn memory(out: &mut Writer, server: &Server) {

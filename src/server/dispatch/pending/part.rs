@@ -138,7 +138,7 @@ pub(super) async fn submit(
     if batch.is_read_only() || shard.executes_alone(batch) || shard.turns_away(batch) {
         return State::Elsewhere;
     }
-    if shard.prefetches_rows() {
+    if shard.reads.prefetches_rows() {
         Box::pin(shard.prefetch_rows(batch)).await;
     }
     if shard.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {

@@ -7,21 +7,18 @@
 //! closed only when that one is applied.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::task::Waker;
 
 use super::{Stage, State};
-use crate::command::{Access, CommandOutcome, CommandSpec, Databases, Flags, Group, keys_of};
+use crate::command::{Access, CommandSpec, Databases, Flags, Group, keys_of};
 use crate::level::Level;
 use crate::limits::ENTRY_TARGET_BYTES;
-use crate::resp::ReplyBuffer;
 use crate::shard::Shard;
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber, changed_keys};
 use crate::shard::log_entry::{Header, Record, Records, WAITERS, encode_waiters, insert_settings};
-use crate::shard::queue::command_batch::{CommandBatch, Op, Push};
+use crate::shard::queue::command_batch::Op;
 use crate::shard::queue::submitted::Submitted;
 use crate::shard::queue::{Offer, Proposal};
+use crate::shard::write::proposer::Proposer;
 use crate::types::Db;
 
 /// Clients that are offered for a write whose arguments do not tell how much it adds, or where.
@@ -141,19 +138,20 @@ fn next_command<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Db {
     }
 }
 
-impl Shard {
+impl Proposer {
     /// Adds blocked clients to the entry that was closed last. Answers whether the next entry has to wait for this one.
     ///
     /// In an entry that `is_decided`, they come behind all transactions: they might change keys that a later one watches.
     pub(in crate::shard) fn offer_blocked_clients(&self, payload: &mut Vec<u8>, is_decided: bool) -> bool {
-        if !self.events.blocked.any() || self.counters.import.is_held() {
+        let shard = &*self.shard;
+        if !shard.events.blocked.any() || shard.counters.import.is_held() {
             return false;
         }
         let Some((header, records)) = Header::read(payload).ok().filter(|it| it.0.level >= Level::REDIS_8) else {
             return false;
         };
-        let (databases, mut state) = (self.shared().databases, self.events.blocked.state.lock());
-        let offered = self.queue.with_proposal(header.sequence, |proposal| {
+        let (databases, mut state) = (shard.shared().databases, shard.events.blocked.state.lock());
+        let offered = shard.queue.with_proposal(header.sequence, |proposal| {
             if !proposal.ops.iter().any(|op| matches!(op, Op::Write { spec } if may_serve(spec))) {
                 return None;
             }
@@ -161,7 +159,7 @@ impl Shard {
             if is_decided {
                 points = vec![proposal.ops.iter().filter(|op| matches!(op, Op::Write { .. })).count() as u64];
             }
-            let (mut orders, is_guess) = self.choose(&mut state, by_key.into_iter().collect());
+            let (mut orders, is_guess) = state.choose(shard, by_key.into_iter().collect());
             orders.sort_unstable();
             let mut commands = Vec::new();
             for order in orders {
@@ -178,16 +176,18 @@ impl Shard {
         insert_settings(payload, WAITERS, [&waiters[..]].into_iter());
         is_guess
     }
+}
 
+impl State {
     /// Marks the first idle clients of each key as being served. Answers them, and whether any of them is a guess.
-    fn choose(&self, state: &mut State, mut supplies: VecDeque<((Db, Vec<u8>), Supply)>) -> (Vec<u64>, bool) {
-        let State { clients, keys, busy, .. } = state;
+    fn choose(&mut self, shard: &Shard, mut supplies: VecDeque<((Db, Vec<u8>), Supply)>) -> (Vec<u64>, bool) {
+        let State { clients, keys, busy, .. } = self;
         let (mut chosen, mut bytes, mut is_guess) = (Vec::new(), 0, false);
         while let Some(((db, key), supply)) = supplies.pop_front() {
             let mut by_group: BTreeMap<Option<Vec<u8>>, usize> = BTreeMap::new();
             for order in keys.get(db, &key).into_iter().flatten() {
                 let Some(client) = clients.get_mut(order) else { continue };
-                if client.stage != Stage::Idle || self.has_own_task(client) {
+                if client.stage != Stage::Idle || client.has_own_task(shard) {
                     continue;
                 }
                 let count = by_group.entry(client.group.clone()).or_default();
@@ -207,55 +207,5 @@ impl Shard {
             }
         }
         (chosen, is_guess)
-    }
-
-    /// Lets the clients that an applied entry has not served wait on.
-    pub(in crate::shard) fn take_back_offers(&self, offers: Vec<Offer>) {
-        for Offer { order, submitted } in offers.into_iter().filter(|offer| !offer.submitted.is_answered()) {
-            let mut state = self.events.blocked.state.lock();
-            let client = state.clients.get_mut(&order).filter(|it| Arc::ptr_eq(&it.mailbox, &submitted.mailbox));
-            let Some(client) = client.filter(|client| !client.is_leaving) else {
-                drop(state);
-                submitted.deliver(ReplyBuffer::default(), CommandOutcome::Nothing).into_iter().for_each(Waker::wake);
-                continue;
-            };
-            client.stage = Stage::Idle;
-            let changed = if std::mem::take(&mut client.again) { client.keys.clone() } else { Vec::new() };
-            changed.iter().for_each(|(db, key)| state.note_change(*db, key));
-            state.busy.remove(&order);
-            submitted.dismiss();
-        }
-    }
-
-    /// Below level 5: queues the commands of those who wait for keys that a batch pushes to, right behind the batch.
-    pub(in crate::shard) fn serve_behind(&self, batch: &CommandBatch) {
-        let mut pushes: VecDeque<Push> = batch.pushes().into();
-        if pushes.is_empty() || self.counters.import.is_held() {
-            return;
-        }
-        let mut state = self.events.blocked.state.lock();
-        let State { clients, keys, busy, .. } = &mut *state;
-        while let Some(push) = pushes.pop_front() {
-            let Some(orders) = keys.get(push.db, &push.key) else { continue };
-            let mut left = push.elements_max;
-            for order in orders {
-                if left == 0 {
-                    break;
-                }
-                let Some(client) = clients.get_mut(order) else { continue };
-                if client.stage != Stage::Idle || client.kind != push.kind || self.has_own_task(client) {
-                    continue;
-                }
-                if !self.serve(client) {
-                    self.events.blocked.retry.store(true, Ordering::Relaxed);
-                    return;
-                }
-                busy.insert(*order);
-                client.is_speculative = true;
-                left -= 1;
-                // Every client is served once at the most, so circles end.
-                pushes.extend(client.batch.pushes());
-            }
-        }
     }
 }

@@ -7,7 +7,7 @@ use crate::command::ReadContext;
 use crate::command::streams::has_news;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
-use crate::shard::{Shard, serves_keys};
+use crate::shard::serves_keys;
 use crate::storage::Kind;
 use crate::types::Db;
 
@@ -58,12 +58,10 @@ impl BlockedClients {
         let clients = state.claimers.iter().filter_map(|order| state.clients.get(order));
         clients.flat_map(|client| &client.keys).collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }
-}
 
-impl Shard {
     /// Number of keys whose deletion would end a wait: those that consumer groups read.
     pub fn keys_waited_by_groups(&self) -> usize {
-        let state = self.events.blocked.state.lock();
+        let state = self.state.lock();
         let clients = state.clients.values().filter(|client| client.group.is_some());
         clients.flat_map(|client| &client.keys).collect::<BTreeSet<_>>().len()
     }

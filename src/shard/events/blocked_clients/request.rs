@@ -17,6 +17,7 @@ use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::queue::command_batch::{CommandBatch, Step};
 use crate::shard::queue::mailbox::Mailbox;
+use crate::shard::write::cross_engine::ScratchRun;
 use crate::shard::{ExecuteOptions, Executed, SentTo, Shard, wait_done};
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, Kind};
@@ -94,6 +95,14 @@ struct Place<'a> {
     has_run: AtomicBool,
 }
 
+impl Place<'_> {
+    /// Lets the command of a client that has met a lock run again; answers whether there was room for it.
+    fn serve_in_turn(&self) -> bool {
+        let mut state = self.shard.events.blocked.state.lock();
+        state.clients.get_mut(&self.order).is_some_and(|client| client.serve(self.shard))
+    }
+}
+
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         // What it was to be served, or has left, is for the next. Readers take nothing.
@@ -116,96 +125,12 @@ impl Shard {
         call_off: &CallOff,
         reply_max_bytes: usize,
     ) -> Blocked {
+        let mut request = BlockingRequest { shard: self, batch, options, deadline, order, call_off, reply_max_bytes };
         loop {
-            if let Some(blocked) = self.wait_once(batch, options, deadline, order, call_off, reply_max_bytes).await {
+            if let Some(blocked) = request.wait_once().await {
                 return blocked;
             }
         }
-    }
-
-    /// `None` when it is to be tried again from the beginning.
-    async fn wait_once(
-        self: &Arc<Self>,
-        batch: &mut CommandBatch,
-        options: ExecuteOptions,
-        deadline: Option<Instant>,
-        order: &mut Option<u64>,
-        call_off: &CallOff,
-        reply_max_bytes: usize,
-    ) -> Option<Blocked> {
-        if self.lifecycle.is_out_of_service() || !self.is_leader() || !self.read_barrier().await {
-            return Some(self.not_leader());
-        }
-        // Who comes back to its place was let in before.
-        if self.lacks_disk_for_batch(batch) && order.is_none() {
-            return Some(Blocked::Refused(crate::shard::DISK_FULL));
-        }
-        let Some(step) = batch.single() else { return Some(Blocked::Refused("ERR this command cannot wait")) };
-        let Some(waiting) = Waiting::of(step.spec, &step.borrowed()) else {
-            return Some(Blocked::Refused("ERR this command cannot wait"));
-        };
-        if waiting.kind != Kind::Stream
-            && let Some(error) = self.wrong_arguments(&step, options.protocol)
-        {
-            return Some(Blocked::Served(error));
-        }
-        let leadership = self.leadership();
-        let keys: Vec<(Db, Vec<u8>)> =
-            waiting.keys(step.spec, &step.borrowed()).into_iter().map(|key| (step.db, key.to_vec())).collect();
-        let mut arriving = None;
-        if let Some(slot) = keys.first().map(|(_, key)| slot_of(key)).filter(|&slot| !self.owns(slot)) {
-            arriving = self.events.blocked.arriving.try_read().ok();
-            self.wait_for_take(&[slot]).await;
-        }
-        let mut ticket = None;
-        if order.is_none() && self.meets_lock(batch) {
-            // Its keys may seem empty although other shards show the transaction that fills them.
-            let turn = self.wait_in_line(batch.needs().to_vec(), Mode::Shared, clock::instant() + LOCK_WAIT_MAX);
-            ticket = tokio::select! {
-                ticket = turn => ticket,
-                () = call_off.wait() => None,
-            };
-            if ticket.is_none() && !call_off.is_off() {
-                return Some(if self.is_leader() { Blocked::Refused(SLOTS_LOCKED) } else { self.not_leader() });
-            }
-        }
-        if call_off.is_off() {
-            // It went while nobody knew whether this replica leads.
-            return Some(Blocked::Unserved(Unserved::Cancelled));
-        }
-        let makes_consumer = order.is_none() && group_of(&step).is_some();
-        let (place, stage) = match self.block(batch, (step, waiting, keys), options, order, reply_max_bytes) {
-            Ok(entered) => entered,
-            Err(blocked) => return Some(blocked),
-        };
-        // Who is idle was found to have nothing when it entered. For the others, nobody has looked before the command has run.
-        if stage == Stage::New {
-            let timeout = clock::instant() + FORWARD_TIMEOUT;
-            while !self.serve_keys(&place.keys, Some(place.order)) && !call_off.is_off() && clock::instant() < timeout {
-                self.room().await;
-            }
-        }
-        self.events.blocked.settle(place.order);
-        drop((arriving, ticket));
-        let blocked = self.wait_until_served(&place, batch, options, deadline, call_off, leadership).await;
-        if makes_consumer && !place.has_run.load(Ordering::Relaxed) {
-            // With a place it would not make the consumer at its next shard or leader either.
-            *order = None;
-        }
-        blocked
-    }
-
-    /// Sends a client on to the leader, if one is known.
-    fn not_leader(&self) -> Blocked {
-        Blocked::Unserved(Unserved::NotLeader(self.leader().filter(|_| !self.is_leader())))
-    }
-
-    /// Sends a client on to the shard that got the slot of its first key.
-    fn moved_away(&self, keys: &[(Db, Vec<u8>)], has_waited: bool) -> Unserved {
-        let slot = keys.first().map(|(_, key)| slot_of(key));
-        // If this shard has that slot, the client comes back and is told what is wrong.
-        let sent_to = slot.and_then(|slot| if self.owns(slot) { Some(self.id) } else { self.sent_to(slot) });
-        Unserved::Moved { sent_to: SentTo(sent_to), has_waited }
     }
 
     /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
@@ -213,49 +138,135 @@ impl Shard {
         let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.read_time(clock::now()));
         let mut replies = ReplyBuffer::default();
         let reply = replies.reply(protocol);
-        let tried = self.run_steps(&mut nothing, now, 0, std::slice::from_ref(step), false, reply);
+        let tried = ScratchRun::new(self, &mut nothing, now).run_steps(0, std::slice::from_ref(step), false, reply);
         matches!(tried, Ok((_, CommandOutcome::Failed(_)))).then_some(replies)
+    }
+}
+
+/// The arguments of [`Shard::execute_blocking`].
+struct BlockingRequest<'a> {
+    shard: &'a Arc<Shard>,
+    batch: &'a mut CommandBatch,
+    options: ExecuteOptions,
+    deadline: Option<Instant>,
+    order: &'a mut Option<u64>,
+    call_off: &'a CallOff,
+    reply_max_bytes: usize,
+}
+
+impl<'a> BlockingRequest<'a> {
+    /// `None` when it is to be tried again from the beginning.
+    async fn wait_once(&mut self) -> Option<Blocked> {
+        let Self { shard, call_off, .. } = *self;
+        if shard.lifecycle.is_out_of_service() || !shard.is_leader() || !shard.read_barrier().await {
+            return Some(self.not_leader());
+        }
+        // Who comes back to its place was let in before.
+        if shard.lacks_disk_for_batch(self.batch) && self.order.is_none() {
+            return Some(Blocked::Refused(crate::shard::DISK_FULL));
+        }
+        let Some(step) = self.batch.single() else { return Some(Blocked::Refused("ERR this command cannot wait")) };
+        let Some(waiting) = Waiting::of(step.spec, &step.borrowed()) else {
+            return Some(Blocked::Refused("ERR this command cannot wait"));
+        };
+        if waiting.kind != Kind::Stream
+            && let Some(error) = shard.wrong_arguments(&step, self.options.protocol)
+        {
+            return Some(Blocked::Served(error));
+        }
+        let leadership = shard.leadership();
+        let keys: Vec<(Db, Vec<u8>)> =
+            waiting.keys(step.spec, &step.borrowed()).into_iter().map(|key| (step.db, key.to_vec())).collect();
+        let mut arriving = None;
+        if let Some(slot) = keys.first().map(|(_, key)| slot_of(key)).filter(|&slot| !shard.owns(slot)) {
+            arriving = shard.events.blocked.arriving.try_read().ok();
+            shard.wait_for_take(&[slot]).await;
+        }
+        let mut ticket = None;
+        if self.order.is_none() && shard.meets_lock(self.batch) {
+            // Its keys may seem empty although other shards show the transaction that fills them.
+            let turn = shard.wait_in_line(self.batch.needs().to_vec(), Mode::Shared, clock::instant() + LOCK_WAIT_MAX);
+            ticket = tokio::select! {
+                ticket = turn => ticket,
+                () = call_off.wait() => None,
+            };
+            if ticket.is_none() && !call_off.is_off() {
+                return Some(if shard.is_leader() { Blocked::Refused(SLOTS_LOCKED) } else { self.not_leader() });
+            }
+        }
+        if call_off.is_off() {
+            // It went while nobody knew whether this replica leads.
+            return Some(Blocked::Unserved(Unserved::Cancelled));
+        }
+        let makes_consumer = self.order.is_none() && group_of(&step).is_some();
+        let (place, stage) = match self.block(step, waiting, keys) {
+            Ok(entered) => entered,
+            Err(blocked) => return Some(blocked),
+        };
+        // Who is idle was found to have nothing when it entered. For the others, nobody has looked before the command has run.
+        if stage == Stage::New {
+            let until = clock::instant() + FORWARD_TIMEOUT;
+            while !shard.serve_keys(&place.keys, Some(place.order)) && !call_off.is_off() && clock::instant() < until {
+                shard.room().await;
+            }
+        }
+        shard.events.blocked.settle(place.order);
+        drop((arriving, ticket));
+        let blocked = self.wait_until_served(&place, leadership).await;
+        if makes_consumer && !place.has_run.load(Ordering::Relaxed) {
+            // With a place it would not make the consumer at its next shard or leader either.
+            *self.order = None;
+        }
+        blocked
+    }
+
+    /// Sends a client on to the leader, if one is known.
+    fn not_leader(&self) -> Blocked {
+        Blocked::Unserved(Unserved::NotLeader(self.shard.leader().filter(|_| !self.shard.is_leader())))
+    }
+
+    /// Sends a client on to the shard that got the slot of its first key.
+    fn moved_away(&self, keys: &[(Db, Vec<u8>)], has_waited: bool) -> Unserved {
+        let shard = self.shard;
+        let slot = keys.first().map(|(_, key)| slot_of(key));
+        // If this shard has that slot, the client comes back and is told what is wrong.
+        let sent_to = slot.and_then(|slot| if shard.owns(slot) { Some(shard.id) } else { shard.sent_to(slot) });
+        Unserved::Moved { sent_to: SentTo(sent_to), has_waited }
     }
 
     /// Enters a client among those who wait for its keys, if the shard owns them.
-    fn block<'a>(
-        self: &'a Arc<Self>,
-        batch: &mut CommandBatch,
-        (step, waiting, keys): (Step, Waiting, Vec<(Db, Vec<u8>)>),
-        options: ExecuteOptions,
-        order: &mut Option<u64>,
-        reply_max_bytes: usize,
-    ) -> Result<(Place<'a>, Stage), Blocked> {
+    fn block(&mut self, step: Step, waiting: Waiting, keys: Vec<(Db, Vec<u8>)>) -> Result<(Place<'a>, Stage), Blocked> {
+        let Self { shard, options, .. } = *self;
         let mailbox = Mailbox::new();
-        mailbox.set_tracker(batch.tracker);
-        mailbox.limit_replies(reply_max_bytes);
-        let is_read = batch.is_read_only();
+        mailbox.set_tracker(self.batch.tracker);
+        mailbox.limit_replies(self.reply_max_bytes);
+        let is_read = self.batch.is_read_only();
         let (wake, given) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let group = group_of(&step);
         let mut is_prepared = true;
         // No entry is applied between the look at the keys and the entering.
-        let store = self.replica();
+        let store = shard.replica();
         if !store.owns_all() {
             if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(Blocked::Unserved(self.moved_away(&keys, false)));
             }
             // Keys of several slots were let in while one shard had all. It may not wait for all of them, as BLMOVE.
-            if !batch.needs().are_owned(&store) {
+            if !self.batch.needs().are_owned(&store) {
                 return Err(Blocked::Refused(CROSS_SLOT));
             }
         }
         let (mut stage, mut first, mut later, mut reads) = (Stage::New, None, None, None);
         if waiting.kind == Kind::Stream {
-            let shared = self.shared();
-            let context = self.read_context(&store, &shared, step.db, clock::now());
+            let shared = shard.shared();
+            let context = shard.read_context(&store, &shared, step.db, clock::now());
             let wait = stream_wait(&context, &step.borrowed()).ok().flatten();
             is_prepared = wait.is_some();
             reads = Some(Step { args: wait.map_or(step.args.clone(), |wait| wait.args), ..step });
             if let Some(step) = reads.as_ref().filter(|_| is_prepared) {
-                if batch.is_read_only() {
-                    *batch = batch_of(step);
+                if self.batch.is_read_only() {
+                    *self.batch = batch_of(step);
                     stage = Stage::Idle;
-                } else if order.is_some() && !may_claim(step) {
+                } else if self.order.is_some() && !may_claim(step) {
                     (first, stage) = (Some(batch_of(step)), Stage::Idle);
                 } else {
                     // The consumer is made whether or not there is anything to read, once. So is a claimer's index,
@@ -265,7 +276,7 @@ impl Shard {
             }
         }
         let client = BlockedClient {
-            batch: first.unwrap_or_else(|| batch.clone()),
+            batch: first.unwrap_or_else(|| self.batch.clone()),
             reads,
             later,
             keys: keys.clone(),
@@ -281,23 +292,17 @@ impl Shard {
             is_leaving: false,
             group,
         };
-        let order = *order.insert(self.events.blocked.enter(client, *order));
-        Ok((
-            Place { shard: self, order, keys, mailbox, wake, given, is_prepared, has_run: AtomicBool::new(false) },
-            stage,
-        ))
+        let order = *self.order.insert(shard.events.blocked.enter(client, *self.order));
+        Ok((Place { shard, order, keys, mailbox, wake, given, is_prepared, has_run: AtomicBool::new(false) }, stage))
     }
 
     /// Waits until a client is served or stops waiting. `None` when it has to enter again.
     async fn wait_until_served(
-        self: &Arc<Self>,
+        &mut self,
         place: &Place<'_>,
-        batch: &mut CommandBatch,
-        options: ExecuteOptions,
-        deadline: Option<Instant>,
-        call_off: &CallOff,
         mut leadership: watch::Receiver<Leadership>,
     ) -> Option<Blocked> {
+        let Self { shard, options, deadline, call_off, .. } = *self;
         let options = ExecuteOptions { policy: ReadPolicy::Lease, ..options };
         let mut replies = ReplyBuffer::default();
         let mut end: Option<Unserved> = None;
@@ -306,7 +311,7 @@ impl Shard {
         // There may be something for a client that has met a lock, so its time does not run out before this.
         let mut held_until: Option<Instant> = None;
         loop {
-            if let Some(end) = end.filter(|_| ticket.is_some() || self.events.blocked.leave_at_rest(place.order)) {
+            if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_at_rest(place.order)) {
                 return Some(Blocked::Unserved(end));
             }
             let its_turn = async {
@@ -330,14 +335,14 @@ impl Shard {
             let other_leads = async {
                 let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
                 // Asked afterwards: the shard may have joined a cluster during the wait.
-                if end.is_some() || !self.is_replicated() {
+                if end.is_some() || !shard.is_replicated() {
                     std::future::pending::<()>().await;
                 }
             };
             let outcome = tokio::select! {
                 biased;
                 outcome = wait_done(&place.mailbox, &mut replies) => outcome,
-                () = place.wake.notified() => match self.execute(batch, &place.mailbox, options).await {
+                () = place.wake.notified() => match shard.execute(self.batch, &place.mailbox, options).await {
                     Executed::Done(done) => {
                         replies = done.bytes;
                         Some(done.outcome)
@@ -362,26 +367,26 @@ impl Shard {
                     continue;
                 }
                 () = other_leads => {
-                    end = Some(Unserved::NotLeader(self.leader()));
+                    end = Some(Unserved::NotLeader(shard.leader()));
                     continue;
                 }
                 () = its_turn => {
-                    if self.serve_in_turn(place.order) {
+                    if place.serve_in_turn() {
                         ticket = None;
-                    } else if self.lifecycle.is_out_of_service() {
+                    } else if shard.lifecycle.is_out_of_service() {
                         return Some(self.not_leader());
                     } else {
-                        self.room().await;
+                        shard.room().await;
                     }
                     continue;
                 }
             };
             let Some(outcome) = outcome else {
-                let is_moved = self.moved(batch).is_some();
-                if place.mailbox.take_met_lock() && !is_moved && self.is_leader() {
+                let is_moved = shard.moved(self.batch).is_some();
+                if place.mailbox.take_met_lock() && !is_moved && shard.is_leader() {
                     let until = *held_until.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
                     end = end.filter(|&end| end != Unserved::TimedOut || clock::instant() >= until);
-                    ticket = Some(self.take_ticket(batch.needs().to_vec(), Mode::Shared));
+                    ticket = Some(shard.take_ticket(self.batch.needs().to_vec(), Mode::Shared));
                     continue;
                 }
                 return Some(if is_moved {
@@ -393,7 +398,7 @@ impl Shard {
             held_until = None;
             place.has_run.store(true, Ordering::Relaxed);
             // A value of another kind is no answer then, unless it still is one when it is looked at.
-            let is_refused = self.events.blocked.was_speculative(place.order) && outcome.is_wrong_type();
+            let is_refused = shard.events.blocked.was_speculative(place.order) && outcome.is_wrong_type();
             if !is_refused && !matches!(outcome, CommandOutcome::Nothing) {
                 return Some(Blocked::Served(replies));
             }
@@ -406,8 +411,8 @@ impl Shard {
                 // What there was is gone again. What `$` stands for is still to be found out.
                 return None;
             }
-            if self.events.blocked.set_idle(place.order) || is_refused {
-                self.serve_keys(&place.keys, None);
+            if shard.events.blocked.set_idle(place.order) || is_refused {
+                shard.serve_keys(&place.keys, None);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Serves the blocked clients whose keys have something for them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,15 +10,11 @@ use crate::command::streams::has_work;
 use crate::command::{Handler, ReadContext};
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
+use crate::shard::queue::command_batch::{CommandBatch, Push};
 use crate::storage::Kind;
 use crate::types::Db;
 
 impl Shard {
-    /// Whether a client waits for a key here.
-    pub(in crate::shard) fn has_blocked_clients(&self) -> bool {
-        self.events.blocked.any()
-    }
-
     /// Serves who waits for keys that the last applied entry has changed.
     pub(in crate::shard) fn serve_changed(self: &Arc<Self>) {
         if self.events.blocked.any() {
@@ -101,7 +97,7 @@ impl Shard {
                 if let Some(group) = client.group.clone().filter(|_| is_idle) {
                     groups.insert(group);
                 }
-                if !self.serve(client) {
+                if !client.serve(self) {
                     self.events.blocked.retry.store(true, Ordering::Relaxed);
                     return false;
                 }
@@ -112,27 +108,55 @@ impl Shard {
         true
     }
 
+    /// Below level 5: queues the commands of those who wait for keys that a batch pushes to, right behind the batch.
+    pub(in crate::shard) fn serve_behind(&self, batch: &CommandBatch) {
+        let mut pushes: VecDeque<Push> = batch.pushes().into();
+        if pushes.is_empty() || self.counters.import.is_held() {
+            return;
+        }
+        let mut state = self.events.blocked.state.lock();
+        let State { clients, keys, busy, .. } = &mut *state;
+        while let Some(push) = pushes.pop_front() {
+            let Some(orders) = keys.get(push.db, &push.key) else { continue };
+            let mut left = push.elements_max;
+            for order in orders {
+                if left == 0 {
+                    break;
+                }
+                let Some(client) = clients.get_mut(order) else { continue };
+                if client.stage != Stage::Idle || client.kind != push.kind || client.has_own_task(self) {
+                    continue;
+                }
+                if !client.serve(self) {
+                    self.events.blocked.retry.store(true, Ordering::Relaxed);
+                    return;
+                }
+                busy.insert(*order);
+                client.is_speculative = true;
+                left -= 1;
+                // Every client is served once at the most, so circles end.
+                pushes.extend(client.batch.pushes());
+            }
+        }
+    }
+}
+
+impl BlockedClient {
     /// Lets a client's command run; answers whether there was room for it.
-    pub(super) fn serve(&self, client: &mut BlockedClient) -> bool {
-        let options = client.options;
-        if self.has_own_task(client) {
-            client.wake.notify_one();
-        } else if self.queue.submit(&client.batch, &client.mailbox, options.protocol, options.touch).is_err() {
+    pub(super) fn serve(&mut self, shard: &Shard) -> bool {
+        let options = self.options;
+        if self.has_own_task(shard) {
+            self.wake.notify_one();
+        } else if shard.queue.submit(&self.batch, &self.mailbox, options.protocol, options.touch).is_err() {
             return false;
         }
-        client.stage = Stage::Served;
+        self.stage = Stage::Served;
         true
     }
 
-    /// Lets the command of a client that has met a lock run again; answers whether there was room for it.
-    pub(super) fn serve_in_turn(&self, order: u64) -> bool {
-        let mut state = self.events.blocked.state.lock();
-        state.clients.get_mut(&order).is_some_and(|client| self.serve(client))
-    }
-
     /// Whether a client's own task runs its command: it is a read, or reads one engine and changes another.
-    pub(super) fn has_own_task(&self, client: &BlockedClient) -> bool {
-        client.is_read || self.executes_alone(&client.batch)
+    pub(super) fn has_own_task(&self, shard: &Shard) -> bool {
+        self.is_read || shard.executes_alone(&self.batch)
     }
 }
 
