@@ -225,11 +225,11 @@ async fn transactions_have_one_reply_and_obey_what_is_watched() {
             let mut batch = transaction(commands);
             batch.require(fails);
             assert_eq!(node.execute(&mut batch).await, "*-1\r\n", "{engine}");
-            node.shard.unwatch(holds);
-            node.shard.unwatch(fails);
+            node.shard.events.unwatch(holds);
+            node.shard.events.unwatch(fails);
         }
         let forgotten = watch("a");
-        node.shard.unwatch(forgotten);
+        node.shard.events.unwatch(forgotten);
         let mut batch = transaction(&[&["DEL", "a"]]);
         batch.require(forgotten);
         assert_eq!(node.execute(&mut batch).await, "*-1\r\n", "{engine}: what is not known does not hold");
@@ -360,7 +360,7 @@ async fn a_transaction_on_a_condition_is_not_overwritten_by_a_command_across_eng
             let mut batch = transaction(&[&["RPUSH", "from", &value.to_string()]]);
             batch.require(watch);
             done += usize::from(node.execute(&mut batch).await.starts_with("*1\r\n"));
-            node.shard.unwatch(watch);
+            node.shard.events.unwatch(watch);
         }
         done
     };
@@ -417,7 +417,7 @@ async fn time_goes_back_where_it_was_ahead_at_the_start() {
         let node = open(dir.path(), one_engine(engine)).await;
         let soon = (clock::now().0 + 60_000).to_string();
         for _ in 0..200 {
-            if node.shard.read_time(clock::now()).0 < ahead.0 - HOUR_MS / 2 {
+            if node.shard.time.of_read(clock::now()).0 < ahead.0 - HOUR_MS / 2 {
                 break;
             }
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;

@@ -9,6 +9,8 @@
 mod circles;
 #[path = "tidy/folders.rs"]
 mod folders;
+#[path = "tidy/shard_methods.rs"]
+mod shard_methods;
 
 use std::fs;
 use std::path::{Path, PathBuf};

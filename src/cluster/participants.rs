@@ -243,7 +243,7 @@ fn is_quick(shard: &Shard, call: &Call) -> bool {
         Action::Command { args, .. } => args.first().and_then(|name| find(name)).is_some_and(CommandSpec::is_short),
         Action::Fetch { .. } | Action::Put { .. } => false,
     };
-    !shard.has_row_engines() && actions.iter().all(is_short)
+    !shard.keyspaces.has_row_engines() && actions.iter().all(is_short)
 }
 
 fn respond(response: Response) -> Answer {

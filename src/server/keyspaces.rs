@@ -31,7 +31,7 @@ impl Server {
     /// Takes note of the lists of this node's shards, and of others.
     pub fn know_keyspaces(&self, others: &[Arc<KeyspaceRules>]) {
         let mut known = vec![Arc::clone(&self.rules)];
-        let of_shards: Vec<_> = self.router().shards().map(|shard| shard.keyspaces()).collect();
+        let of_shards: Vec<_> = self.router().shards().map(|shard| shard.keyspaces.lists()).collect();
         for rules in of_shards.iter().flat_map(|lists| lists.iter()).chain(others) {
             if !known.iter().any(|one| one.places_as(rules)) {
                 known.push(Arc::clone(rules));
@@ -67,6 +67,6 @@ impl Server {
     pub fn keyspace_rules(&self) -> Arc<KeyspaceRules> {
         let router = self.router();
         let shard = router.shards().next();
-        shard.and_then(|shard| shard.wanted_keyspaces()).unwrap_or_else(|| Arc::clone(&self.rules))
+        shard.and_then(|shard| shard.keyspaces.wanted()).unwrap_or_else(|| Arc::clone(&self.rules))
     }
 }

@@ -228,7 +228,7 @@ impl Server {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }
         let has_full_disk = |target: &Target| {
-            target.local().is_some_and(|shard| shard.lacks_disk_for(spec)) && target.serving().is_some()
+            target.local().is_some_and(|shard| shard.space.lacks_disk_for(spec)) && target.serving().is_some()
         };
         target.is_some_and(has_full_disk).then_some(CommandError::Static(DISK_FULL))
     }

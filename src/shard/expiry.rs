@@ -50,14 +50,15 @@ impl Shard {
         if self.expiry_is_paused() {
             return false;
         }
-        let now = self.read_time(now);
+        let now = self.time.of_read(now);
         store.has_due(now)
     }
 
     /// Removes keys whose time has come, unless a sweep is under way already or expiry is paused; returns when they
     /// are gone.
     pub async fn sweep_due(self: &Arc<Self>) {
-        if !self.takes_deletions() || self.expiry_is_paused() || self.expiry.sweeping.swap(true, Ordering::AcqRel) {
+        let is_off = !self.space.takes_deletions() || self.expiry_is_paused();
+        if is_off || self.expiry.sweeping.swap(true, Ordering::AcqRel) {
             return;
         }
         let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -83,13 +84,13 @@ pub(super) fn sweep_expired(shard: &Arc<Shard>) {
     if off || shard.expiry.sweeping.load(Ordering::Relaxed) {
         return;
     }
-    let now = shard.read_time(clock::now());
+    let now = shard.time.of_read(clock::now());
     let due = {
         // A writer is busy: the next tick will do.
         let Some(store) = shard.store.try_read() else { return };
         store.has_due(now)
     };
-    if due && shard.takes_deletions() {
+    if due && shard.space.takes_deletions() {
         propose_sweep(shard);
     }
 }

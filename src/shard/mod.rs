@@ -7,30 +7,31 @@
 //!
 //! # Parts
 //! [`Shard`] holds the store, the log, the raft group and one struct for each part. Only a part's own folder or file can
-//! access the fields of its struct.
+//! access the fields of its struct. A method that needs one part belongs to that part, as in `shard.slots.owns(slot)`. The steps
+//! of a longer job belong to the job's struct. `Shard` keeps the methods that combine several parts.
 //!
-//! | folder or file | state | purpose |
-//! |---|---|---|
-//! | `lifecycle/` | `Lifecycle` | opening, joining a cluster, the ticker, shutdown |
-//! | `queue/` | `Queue` | command batches, their mailboxes, and the entries in flight |
-//! | `write/` | | submitting, the proposer, conditional transactions, writes across engines |
-//! | [`log_entry`] | | the format of an entry |
-//! | `apply/` | | the state machine, and the guard that checks slot ownership and locks |
-//! | `applied.rs` | `Applied` | how far the log is applied |
-//! | `read/` | `Reads` | the store's lock, reads, read barriers, [`Shard::execute`] |
-//! | `time/` | `Time` | the time of entries and reads |
-//! | `expiry.rs` | `ActiveExpiry` | sweeps of expired keys |
-//! | `events/` | `Events` | WATCH, blocked clients, invalidations, notifications, feeds to Redis replicas |
-//! | `scratch.rs` | | commands on copies of values, for transactions across shards |
-//! | `scripts/` | `Scripts` | execution, limits and texts of scripts |
-//! | `snapshot/` | `SnapshotSchedule` | when snapshots are taken, their format, images for SAVE |
-//! | `space/` | `Space` | eviction and full disks |
-//! | `recovery/` | `Recovery` | divergence, panics, damaged files, the scrub |
-//! | [`slots`] | `Slots` | slot ownership and migration |
-//! | [`locks`] | `Locking` | the shard's part in transactions across shards |
-//! | `moving.rs` | `Keyspaces` | migration of keys between engines |
-//! | [`offline`], [`resolution`] | | replay outside of a server, and which shard's keys count in a restore |
-//! | `fault_injection.rs` | | the effects of [planted bugs](crate::stats::planted) |
+//! | folder or file | state | jobs | purpose |
+//! |---|---|---|---|
+//! | `lifecycle/` | `Lifecycle` | | opening, joining a cluster, the ticker, shutdown |
+//! | `queue/` | `Queue` | | command batches, their mailboxes, and the entries in flight |
+//! | `write/` | | `Proposer`, `DryRun`, `ScratchRun` | submitting, the proposer, conditional transactions, writes across engines |
+//! | [`log_entry`] | | | the format of an entry |
+//! | `apply/` | | `Machine`, `Execution` | the state machine, and the guard that checks slot ownership and locks |
+//! | `applied.rs` | `Applied` | | how far the log is applied |
+//! | `read/` | `Reads` | | the store's lock, reads, read barriers, [`Shard::execute`] |
+//! | `time/` | `Time` | | the time of entries and reads |
+//! | `expiry.rs` | `ActiveExpiry` | | sweeps of expired keys |
+//! | `events/` | `Events` | `BlockingRequest`, [`Probe`] | WATCH, blocked clients, invalidations, notifications, feeds to Redis replicas |
+//! | `scratch.rs` | | | commands on copies of values, for transactions across shards |
+//! | `scripts/` | `Scripts` | `Run`, `LoggedScript` | execution, limits and texts of scripts |
+//! | `snapshot/` | `SnapshotSchedule` | [`Frozen`], [`ShardImage`] | when snapshots are taken, their format, images for SAVE |
+//! | `space/` | `Space` | | eviction, and which writes a full disk admits |
+//! | `recovery/` | `Recovery` | `Reconciliation` | divergence, panics, damaged files, the scrub |
+//! | [`slots`] | `Slots` | `SlotCopy` | slot ownership and migration |
+//! | [`locks`] | `Locking` | `StepAdmission`, `Trial` | the shard's part in transactions across shards |
+//! | `moving.rs` | `Keyspaces` | | migration of keys between engines |
+//! | [`offline`], [`resolution`] | | | replay outside of a server, and which shard's keys count in a restore |
+//! | `fault_injection.rs` | `PlantedDefects` | | bugs that tests inject |
 //!
 //! # Invariants
 //! - Only the machine changes the store, and only while it applies a log entry or restores a
@@ -76,7 +77,7 @@ pub use events::blocked_clients::{Blocked, BlockedClients, CallOff, Unserved};
 pub use events::feed::Feed;
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
 pub use expiry::{ActiveExpiry, may_have_met_expired};
-pub use moving::Progress;
+pub use moving::{Keyspaces, Progress};
 pub(crate) use queue::command_batch::Step;
 pub use queue::command_batch::{CommandBatch, Request, is_heavy};
 pub use queue::mailbox::Mailbox;
@@ -84,15 +85,19 @@ pub use queue::replies::Replies;
 pub use read::Reads;
 pub use read::replica::{ExecuteOptions, Executed};
 pub use read::serve::Read;
+pub use recovery::Recovery;
 pub use recovery::departure::Departure;
 pub use recovery::remedy::{Remedy, ShardError};
 pub use recovery::scrub::DigestState;
 pub use scratch::Scratch;
+pub use scripts::Scripts;
 pub use slots::{Claim, Holdings};
 pub use snapshot::SnapshotSchedule;
 pub use snapshot::frozen::Frozen;
 pub use snapshot::image::{ShardImage, VisitValue};
+pub use space::Space;
 pub use space::eviction::{Candidate, Inquiry, Offer};
+pub use time::Time;
 pub use write::cross_engine::spans_engines;
 pub use write::proposer::DISK_FULL;
 pub use write::transactions::Watched;
@@ -156,9 +161,11 @@ pub struct Shard {
     id: ShardId,
     node: NodeId,
     /// Which engine keeps which key, for those without a hold of the store.
-    keyspaces: moving::Keyspaces,
-    slots: slots::Slots,
-    locks: locks::Locking,
+    pub keyspaces: moving::Keyspaces,
+    /// The slots that it owns, and their migrations.
+    pub slots: slots::Slots,
+    /// Its part in transactions across shards.
+    pub locks: locks::Locking,
     store: RwLock<Store>,
     shared: RwLock<Shared>,
     queue: queue::Queue,
@@ -167,14 +174,18 @@ pub struct Shard {
     group: OnceLock<Group>,
     log: Arc<SharedLog>,
     applied: applied::Applied,
-    time: time::Time,
+    /// The time of its entries and reads.
+    pub time: time::Time,
     /// The sweeps of its expired keys.
     pub expiry: expiry::ActiveExpiry,
     /// When it takes snapshots.
     pub snapshots: snapshot::SnapshotSchedule,
-    space: space::Space,
-    recovery: recovery::Recovery,
-    scripts: scripts::Scripts,
+    /// Its memory and disk space.
+    pub space: space::Space,
+    /// What is known of its divergence and of damage to its files.
+    pub recovery: recovery::Recovery,
+    /// The texts and notes that it keeps of scripts.
+    pub scripts: scripts::Scripts,
     /// What its readers share.
     pub reads: read::Reads,
     lifecycle: lifecycle::Lifecycle,

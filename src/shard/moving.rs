@@ -45,7 +45,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const ENTRY_OVERHEAD_BYTES: usize = 1 << 20;
 
 /// What is known of the keyspaces without a hold of the store.
-pub(super) struct Keyspaces {
+pub struct Keyspaces {
     lists: RwLock<Arc<KeyspaceLists>>,
     /// Whether these name more than one engine.
     several_engines: AtomicBool,
@@ -109,14 +109,47 @@ impl Keyspaces {
         self.settled.store(next.is_none(), Ordering::Relaxed);
         next.filter(|_| self.may_begin.load(Ordering::Relaxed))
     }
+
+    /// The lists of keyspaces that may be in force.
+    pub fn lists(&self) -> Arc<KeyspaceLists> {
+        Arc::clone(&self.lists.read())
+    }
+
+    /// Says whether a change to the wanted list may begin. A node that may have outdated metadata forbids it.
+    pub fn allow_change(&self, may_begin: bool) {
+        let _wanted = self.wanted.lock();
+        self.may_begin.store(may_begin, Ordering::Relaxed);
+    }
+
+    /// The list by which keys are to be kept, if one was asked for.
+    pub fn wanted(&self) -> Option<Arc<KeyspaceRules>> {
+        self.wanted.lock().clone()
+    }
+
+    /// How far the change of keyspaces is; `None` when keys are kept as is wanted.
+    pub fn progress(&self) -> Option<Progress> {
+        let lists = self.lists();
+        let wanted = self.wanted.lock().clone();
+        let is_done =
+            lists.iter().count() == 1 && wanted.is_none_or(|wanted| lists.iter().all(|rules| rules.places_as(&wanted)));
+        let done = share_below(self.reached.load(Ordering::Relaxed));
+        (!is_done).then(|| Progress { done, trouble: self.trouble.lock().clone() })
+    }
+
+    /// The list of keyspaces by which keys are kept, encoded; `None` while it changes or is to change.
+    pub fn settled_list(&self) -> Option<Vec<u8>> {
+        let mut list = Vec::new();
+        self.lists().iter().next().filter(|_| self.progress().is_none())?.encode(&mut list);
+        Some(list)
+    }
+
+    /// Whether keys are kept in files, so that a read may wait for a disk.
+    pub fn has_row_engines(&self) -> bool {
+        self.are_several_engines() || self.lists().iter().any(|rules| rules.default_engine() != EngineKind::Hash)
+    }
 }
 
 impl Shard {
-    /// The lists of keyspaces that may be in force.
-    pub fn keyspaces(&self) -> Arc<KeyspaceLists> {
-        Arc::clone(&self.keyspaces.lists.read())
-    }
-
     /// Has keys kept as a list says, from now on and until another is wanted. If they are kept otherwise, they move
     /// while this replica leads.
     pub fn want_keyspaces(&self, rules: &Arc<KeyspaceRules>) {
@@ -127,27 +160,6 @@ impl Shard {
             self.lifecycle.wake_ticker();
         }
     }
-
-    /// Says whether a change to the wanted list may begin. A node that may have outdated metadata forbids it.
-    pub fn allow_keyspace_change(&self, may_begin: bool) {
-        let _wanted = self.keyspaces.wanted.lock();
-        self.keyspaces.may_begin.store(may_begin, Ordering::Relaxed);
-    }
-
-    /// The list by which keys are to be kept, if one was asked for.
-    pub fn wanted_keyspaces(&self) -> Option<Arc<KeyspaceRules>> {
-        self.keyspaces.wanted.lock().clone()
-    }
-
-    /// How far the change of keyspaces is; `None` when keys are kept as is wanted.
-    pub fn keyspace_progress(&self) -> Option<Progress> {
-        let lists = self.keyspaces();
-        let wanted = self.keyspaces.wanted.lock().clone();
-        let is_done =
-            lists.iter().count() == 1 && wanted.is_none_or(|wanted| lists.iter().all(|rules| rules.places_as(&wanted)));
-        let done = share_below(self.keyspaces.reached.load(Ordering::Relaxed));
-        (!is_done).then(|| Progress { done, trouble: self.keyspaces.trouble.lock().clone() })
-    }
 }
 
 /// Begins or goes on to move keys, if there is a reason to and this replica leads.
@@ -155,7 +167,7 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
     let keyspaces = &shard.keyspaces;
     if keyspaces.settled.load(Ordering::Relaxed)
         || !shard.leads()
-        || shard.is_full()
+        || shard.space.is_full()
         || keyspaces.running.load(Ordering::Relaxed)
     {
         return;
@@ -163,7 +175,7 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
     let shard = Arc::clone(shard);
     tokio::spawn(async move {
         let Some(_turn) = Turn::take(&shard.keyspaces.running) else { return };
-        while shard.leads() && !shard.is_full() {
+        while shard.leads() && !shard.space.is_full() {
             let began = clock::instant();
             let step = step(&shard).await;
             let pause = match &step {
@@ -282,7 +294,7 @@ impl Execution<'_, '_> {
     /// Begins to carry out a list of keyspaces.
     pub(super) fn begin_change(&mut self, list: &[u8]) -> StorageResult<()> {
         let rules = KeyspaceRules::decode(list)?;
-        self.shard.end_copies(self.store, "the shard's keyspaces are changing");
+        self.shard.slots.end_copies(self.store, "the shard's keyspaces are changing");
         self.store.begin_change(Arc::new(rules))?;
         self.shard.keyspaces.follow(self.store.placement());
         tracing::info!(shard = self.shard.id.0, "applying a keyspace change");

@@ -117,7 +117,7 @@ impl OfflineShard {
     /// The shard's slots and transactions.
     pub fn standing(&self) -> Standing {
         let in_cluster = self.shard.store.read().is_in_cluster();
-        self.shard.with_locks(|locks| Standing::new(&self.shard.holdings(), locks, in_cluster))
+        self.shard.locks.with_locks(|locks| Standing::new(&self.shard.slots.holdings(), locks, in_cluster))
     }
 
     /// Writes a body from which [`open`](Self::open) makes the same shard again.

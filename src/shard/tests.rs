@@ -71,7 +71,7 @@ async fn clients_are_answered_when_the_proposer_panics() {
             }
             Err(refusal) => {
                 assert_eq!(refusal, Refusal::Stopped);
-                assert!(shard.has_failed() && shard.remedy() == Remedy::TryAgain);
+                assert!(shard.has_failed() && Remedy::of(&shard) == Remedy::TryAgain);
                 return;
             }
         }
@@ -115,7 +115,7 @@ async fn a_snapshot_of_a_time_with_row_engines_is_not_sent_without_their_rows() 
     reply(&set(&shard).unwrap()).await;
     shard.snapshot().await.expect("a snapshot");
     shard.want_keyspaces(&Arc::new(KeyspaceRules::new(EngineKind::Hash, Vec::new())));
-    while shard.keyspace_progress().is_some() {
+    while shard.keyspaces.progress().is_some() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(shard.store.read().row_engine_bits(), 0);

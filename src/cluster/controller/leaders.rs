@@ -72,7 +72,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     }
     let shards = node.shards.all();
     // Another leader would begin a copy of slots again.
-    let shards = shards.into_iter().filter(|shard| !may_lead || !shard.is_copying());
+    let shards = shards.into_iter().filter(|shard| !may_lead || !shard.slots.is_copying());
     let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
     // One at a time where nobody waits for it: each is a moment without a leader for its keys.
     for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {

@@ -106,7 +106,7 @@ async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
         // All groups of the node have stopped with it.
         Stop::Failed(Remedy::TryAgain)
     } else {
-        Stop::Failed(shard.remedy())
+        Stop::Failed(Remedy::of(&shard))
     };
     node.closed.stopped(id, why);
     const WHY: &str = "it stopped after an error (see this node's log)";

@@ -140,12 +140,13 @@ async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standing
 async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> Option<(ShardId, Standing)> {
     // The retirement must survive a power loss. Otherwise the shard could accept slots and then be deleted with them.
     let is_retired = is_to_retire
-        && (shard.holdings().is_retired() || shard.retire().await)
+        && (shard.slots.holdings().is_retired() || shard.retire().await)
         && !shard.group().archive_lacks(shard.applied_index())
         && sync_majority(node, &shard).await.is_ok();
     let is_current = shard.read_barrier().await;
-    is_current
-        .then(|| (shard.id(), Standing { is_retired, waits_for: shard.holdings().given().keys().copied().collect() }))
+    is_current.then(|| {
+        (shard.id(), Standing { is_retired, waits_for: shard.slots.holdings().given().keys().copied().collect() })
+    })
 }
 
 /// Answers the coordinator.

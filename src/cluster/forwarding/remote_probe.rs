@@ -34,7 +34,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                         probe.wait_ms = 0;
                     }
                     let probed = match shard {
-                        Some(shard) => shard.probe(&probe).await,
+                        Some(shard) => probe.answer(&shard).await,
                         None => Probed::NotLeader(None),
                     };
                     codec::encode(&probed).map(Body::from).map_err(|error| error.to_string())

@@ -32,11 +32,12 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 return Ok(wire::answer_lacks_text());
             }
             if wire::has_texts(&incoming.payload) {
-                shard.keep_sources(&batch);
+                shard.scripts.keep_sources(&batch);
             }
             let writes = !batch.is_read_only();
             // Raft's threads have no time for reads that wait for a disk, or are many.
-            let is_quick = || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.has_row_engines();
+            let is_quick =
+                || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
             let mailbox = if wire::wants_logs(&incoming.payload) { Mailbox::with_relay() } else { Mailbox::new() };
             mailbox.set_tracker(batch.tracker);
@@ -62,7 +63,7 @@ pub(super) fn refusal(node: &ClusterNode, shard: &Shard, batch: &CommandBatch) -
         return Some(STILL_MIGRATING);
     }
     let is_over =
-        (node.factory.counters.budget.is_full() && batch.takes_memory()) || shard.writes_to_full_keyspace(batch);
+        (node.factory.counters.budget.is_full() && batch.takes_memory()) || shard.space.writes_to_full_keyspace(batch);
     (is_over && shard.is_leader()).then_some(OUT_OF_MEMORY)
 }
 

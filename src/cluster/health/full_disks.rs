@@ -72,6 +72,6 @@ fn mark_shards(node: &ClusterNode, full: &[NodeId]) {
     for shard in shards {
         let voters = shard.status().voters;
         let usable = voters.iter().filter(|voter| !full.contains(voter) && !node.bus.is_out_of_reach(**voter)).count();
-        shard.set_majority_is_full(2 * usable <= voters.len() && voters.iter().any(|voter| full.contains(voter)));
+        shard.space.set_majority_is_full(2 * usable <= voters.len() && voters.iter().any(|voter| full.contains(voter)));
     }
 }

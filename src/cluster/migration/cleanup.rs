@@ -32,7 +32,7 @@ pub(super) async fn decline_forever(leader: &Leader) {
 }
 
 async fn decline(leader: &Leader, state: &ClusterState, seen: &mut Seen) -> Result<bool, MigrationError> {
-    let (holdings, before) = (leader.shard.holdings(), std::mem::take(seen));
+    let (holdings, before) = (leader.shard.slots.holdings(), std::mem::take(seen));
     let mut silent = Vec::new();
     for (source, migration, parts) in holdings.arrivals() {
         let since = before.get(&(migration.id, parts)).copied().unwrap_or_else(Instant::now);
@@ -58,7 +58,7 @@ pub(super) async fn clear_forever(leader: &Leader) {
 }
 
 async fn clear(leader: &Leader) -> Result<bool, MigrationError> {
-    let slots = leader.shard.holdings().leftover().clone();
+    let slots = leader.shard.slots.holdings().leftover().clone();
     if slots.is_empty() {
         return Ok(true);
     }

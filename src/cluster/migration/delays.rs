@@ -85,7 +85,7 @@ impl Leader {
 
     /// The slots that this shard owns and that the ring wants at a target.
     pub(super) fn wanted_at(&self, state: &ClusterState, target: ShardId) -> SlotSet {
-        self.shard.owned().iter().filter(|slot| state.ring.owner(*slot) == Some(target)).collect()
+        self.shard.slots.owned().iter().filter(|slot| state.ring.owner(*slot) == Some(target)).collect()
     }
 }
 

@@ -52,7 +52,7 @@ impl<'a> Rounds<'a> {
     /// `what` names the work in the log.
     pub(super) fn new(leader: &'a Leader, what: &'static str) -> Self {
         let metadata = leader.node.metadata().expect("the metadata have named the shard").watch();
-        Self { leader, what, metadata, holdings: leader.shard.holdings_changed(), last_trouble: None }
+        Self { leader, what, metadata, holdings: leader.shard.slots.holdings_changed(), last_trouble: None }
     }
 
     /// Begins a round, and returns the metadata for it.

@@ -99,5 +99,5 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
 }
 
 fn is_quiet(node: &ClusterNode) -> bool {
-    node.shards.all().iter().all(|shard| shard.has_first_holdings())
+    node.shards.all().iter().all(|shard| shard.slots.has_first_holdings())
 }

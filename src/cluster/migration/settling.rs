@@ -65,7 +65,7 @@ pub(super) async fn settle_with(
 async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     let id = migration.id;
     let mut step = Step::Close { target, id, is_taken: false };
-    if leader.shard.holdings().given().get(&target) == Some(migration) {
+    if leader.shard.slots.holdings().given().get(&target) == Some(migration) {
         let state = tokio::time::timeout(TIMEOUT, leader.node.current_state()).await;
         let state = state.or(Err(MigrationError::MetadataTimeout))??;
         let is_newer = |claim: Claim| claim.generation > migration.generation && claim.owner != leader.shard.id();

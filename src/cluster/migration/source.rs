@@ -56,7 +56,7 @@ impl Driver<'_> {
     async fn work(&mut self, state: &ClusterState) -> Result<bool, RoundError> {
         let Leader { node, shard, .. } = self.leader;
         let mut settled = Ok(());
-        for (&target, migration) in shard.holdings().given() {
+        for (&target, migration) in shard.slots.holdings().given() {
             let outcome = match planted::mistake(self.leader) {
                 None => settle(self.leader, target, migration).await,
                 Some(mistake) => planted::settle(mistake, self.leader, target, migration).await,
@@ -66,13 +66,13 @@ impl Driver<'_> {
             }
             settled = settled.and(outcome);
         }
-        let holdings = shard.holdings();
+        let holdings = shard.slots.holdings();
         self.leader.forget_failures(|target| {
             holdings.given().contains_key(&target)
                 || (!is_halted(state) && !self.leader.wanted_at(state, target).is_empty())
         });
         let Some((target, _)) = self.choose(state) else { return Ok(settled.map(|()| true)?) };
-        let Some(keyspaces) = shard.settled_keyspaces() else {
+        let Some(keyspaces) = shard.keyspaces.settled_list() else {
             self.last_target = target;
             self.leader.note_failure(target, &MigrationError::SourceChangesKeyspaces);
             return Ok(false);
@@ -139,7 +139,7 @@ impl Driver<'_> {
         if is_halted(state) {
             return None;
         }
-        let holdings = shard.holdings();
+        let holdings = shard.slots.holdings();
         let wanted = || holdings.owned().iter().filter_map(|slot| Some((state.ring.owner(slot)?, slot)));
         let is_free = |target: &ShardId| *target != shard.id() && !holdings.given().contains_key(target);
         let targets = wanted().map(|(target, _)| target).filter(is_free);
@@ -208,7 +208,7 @@ async fn open(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: &[u8]
     let Leader { node, shard, .. } = leader;
     // The generation in between is left to an earlier source that takes the slots back, so that its claim loses to this one.
     let skipped = u64::from(Level::INTEGRITY.is_in_force());
-    let (source, generation) = (shard.id(), shard.holdings().next_generation(&slots) + skipped);
+    let (source, generation) = (shard.id(), shard.slots.holdings().next_generation(&slots) + skipped);
     let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
     match send_to_leader(node, target, Class::Forward, &expect, Bytes::copy_from_slice(keyspaces)).await? {
         Reply::Answer(Answer::Expected(id)) => Ok(Migration { id, slots, generation }),
@@ -254,8 +254,8 @@ impl<'a> Attempt<'a> {
         keyspaces: Vec<u8>,
         reservation: &'a mut Reservation,
     ) -> Result<Self, MigrationError> {
-        let copy = block_in_place(|| leader.shard.begin_copy(&migration.slots))?;
-        let copy = copy.filter(|_| leader.shard.settled_keyspaces() == Some(keyspaces));
+        let copy = block_in_place(|| SlotCopy::begin(&leader.shard, &migration.slots))?;
+        let copy = copy.filter(|_| leader.shard.keyspaces.settled_list() == Some(keyspaces));
         let copy = copy.ok_or(MigrationError::SourceChanged)?;
         FailPoint::ImageBegun.reach();
         Ok(Self { leader, target, migration, reservation, copy, parts: 0 })
@@ -277,7 +277,7 @@ impl<'a> Attempt<'a> {
     async fn catch_up(&mut self) -> Result<(), Failure> {
         // The sync during the hand-over then has little to write.
         durable::sync_majority(&self.leader.node, &self.leader.shard).await?;
-        let mut pace = Pace::new(self.leader.shard.has_row_engines());
+        let mut pace = Pace::new(self.leader.shard.keyspaces.has_row_engines());
         loop {
             let (part, lag_bytes) = self.copy.next_of_captured(pace.part_args())?;
             let bytes = part.as_ref().map_or(0, Vec::len);
@@ -295,7 +295,7 @@ impl<'a> Attempt<'a> {
     /// Announces the hand-over, and sends the writes that were captured until then.
     async fn announce(&mut self) -> Result<(), Failure> {
         let shard = &self.leader.shard;
-        let announce = Message::Announce { id: self.migration.id, now_ms: shard.entry_time(clock::now()).0 };
+        let announce = Message::Announce { id: self.migration.id, now_ms: shard.time.of_entry(clock::now()).0 };
         if self.ask(&announce).await? != Reply::Answer(Answer::Done) {
             return Err(MigrationError::Declined.into());
         }

@@ -58,7 +58,7 @@ async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[
             if time_behind_ms(shard, now_ms) > TIME_AHEAD_MAX_MS {
                 return Err(MigrationError::TargetTimeBehind);
             }
-            Ok(Reply::Answer(shard.announce(id)))
+            Ok(Reply::Answer(shard.slots.announce(id)))
         }
         (Message::Digest { slots, now_ms }, Some(shard)) => {
             let digest = block_in_place(|| shard.digest_slots(&slots, UnixMs(now_ms)));
@@ -78,7 +78,7 @@ async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[
 }
 
 fn time_behind_ms(shard: &Shard, time_ms: i64) -> i64 {
-    time_ms.saturating_sub(shard.entry_time(clock::now()).0)
+    time_ms.saturating_sub(shard.time.of_entry(clock::now()).0)
 }
 
 async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) -> Result<Answer, MigrationError> {
@@ -95,7 +95,7 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
         return Err(MigrationError::TargetLevelTooLow);
     }
     if matches!(reached, FailPoint::Expected | FailPoint::LoadApplied)
-        && (node.factory.counters.budget.is_full() || shard.is_full())
+        && (node.factory.counters.budget.is_full() || shard.space.is_full())
     {
         return Err(MigrationError::TargetFull);
     }

@@ -31,13 +31,193 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts to commit a transaction.
 const COMMIT_RETRY: Duration = Duration::from_millis(100);
 
-fn keyspace_status(node: &ClusterNode) -> KeyspaceStatus {
-    let mut status = KeyspaceStatus::default();
-    node.factory.rules.encode(&mut status.configured);
-    for (id, shard) in node.shards.by_id().iter().filter(|(_, shard)| shard.is_leader()) {
-        if let Some(progress) = shard.keyspace_progress() {
-            status.moving.insert(id.0, (progress.done * 1000.0) as u16);
-            status.trouble = status.trouble.or(progress.trouble);
+/// What a node can be asked.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Question {
+    /// How are your replicas?
+    Replicas,
+    /// How many keys has the shard in a database? To its leader.
+    Keys {
+        /// The shard.
+        shard: u32,
+        /// The database.
+        db: u16,
+    },
+    /// What is the digest of your replica, applied up to where?
+    Digest {
+        /// The shard.
+        shard: u32,
+        /// Only if it leads, and with everything that was acknowledged.
+        of_leader: bool,
+    },
+    /// Change a setting that all replicas must change at the same entry. To the shard's leader.
+    Setting {
+        /// The shard.
+        shard: u32,
+        /// The setting.
+        name: String,
+        /// Its value.
+        value: String,
+    },
+    /// Change the metadata. To their leader.
+    Transact(Transaction),
+    /// Watch keys for a client of this node. To the shard's leader.
+    Watch {
+        /// The shard.
+        shard: u32,
+        /// The database.
+        db: u16,
+        /// The keys.
+        keys: Vec<Vec<u8>>,
+        /// The watch that they are to be added to: its origin and number.
+        to: Option<(u64, u64)>,
+    },
+    /// End a watch. To the shard's leader.
+    Unwatch {
+        /// The shard.
+        shard: u32,
+        /// Its origin and number.
+        watch: (u64, u64),
+    },
+    /// Hand the shard's leadership over to a node.
+    Transfer {
+        /// The shard.
+        shard: u32,
+        /// To whom.
+        to: u64,
+    },
+    /// What does your machine's clock say, and what do you go by?
+    TimeOfDay,
+    /// Which keyspaces are you configured with, and how far are your replicas with carrying out those of the cluster?
+    Keyspaces,
+    /// What have you promised in a raft group, and who votes there?
+    Promise {
+        /// The group.
+        group: u32,
+    },
+    /// Let no build open your data directory that does not know this feature level.
+    RequireLevel(u8),
+    /// How much memory does a key take? To the shard's leader.
+    MemoryUsage {
+        /// The shard.
+        shard: u32,
+        /// The database.
+        db: u16,
+        /// The key.
+        key: Vec<u8>,
+        /// Elements of a collection to judge by.
+        samples: u64,
+    },
+    /// What is the digest of these slots? To the shard's leader; since level 4.
+    DigestOfSlots {
+        /// The shard.
+        shard: u32,
+        /// The slots.
+        slots: SlotSet,
+    },
+}
+
+/// What it answers.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Reply {
+    /// By shard; 0 is the metadata group.
+    Replicas(BTreeMap<u32, ReplicaStatus>),
+    /// Keys, and those among them that expire.
+    Keys(u64, u64),
+    /// The last applied entry, and the digest.
+    Digest(u64, [u8; 20]),
+    /// The watch: its origin and number.
+    Watch(u64, u64),
+    /// The watch that keys should be added to is not known.
+    WatchIsGone,
+    /// It is done.
+    Done,
+    /// Ask the leader, which is this node if it is known (0 if not). Nothing was done.
+    NotLeader(u64),
+    /// The metadata were changed by somebody else before. Nothing was done.
+    Conflict,
+    /// Microseconds since 1970 by the machine's clock, and by what the node goes by, if it knows.
+    TimeOfDay(i64, Option<i64>),
+    /// The node's own list of keyspaces.
+    Keyspaces(KeyspaceStatus),
+    /// For whom this node has voted, and the voters that it knows.
+    Promise {
+        /// The vote.
+        promise: Promise,
+        /// The voters, if the group is open here.
+        voters: BTreeSet<u64>,
+    },
+    /// Bytes that a key takes, if it is there.
+    MemoryUsage(Option<u64>),
+    /// The shard does not own the slot of the key. Nothing was done.
+    Moved(SentTo),
+}
+
+/// What a node says of keyspaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct KeyspaceStatus {
+    /// The list in its configuration.
+    pub configured: Vec<u8>,
+    /// How much of the cluster's list the shards that it leads have carried out, in thousandths, if not all.
+    pub moving: BTreeMap<u32, u16>,
+    /// Why one of them does not go on.
+    pub trouble: Option<String>,
+}
+
+impl KeyspaceStatus {
+    fn of(node: &ClusterNode) -> Self {
+        let mut status = Self::default();
+        node.factory.rules.encode(&mut status.configured);
+        for (id, shard) in node.shards.by_id().iter().filter(|(_, shard)| shard.is_leader()) {
+            if let Some(progress) = shard.keyspaces.progress() {
+                status.moving.insert(id.0, (progress.done * 1000.0) as u16);
+                status.trouble = status.trouble.or(progress.trouble);
+            }
+        }
+        status
+    }
+}
+
+/// How a replica is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ReplicaStatus {
+    /// Its term.
+    pub term: u64,
+    /// Who leads, or 0.
+    pub leader: u64,
+    /// Whether it leads, and may answer reads.
+    pub leads: bool,
+    /// The last entry of its log.
+    pub last_log: u64,
+    /// The last entry it has applied.
+    pub applied: u64,
+    /// It may have lost entries and has not caught up.
+    pub untrusted: bool,
+    /// It has ended after an error, or cannot be opened.
+    pub stopped: bool,
+    /// Keys of database 0 in it.
+    pub keys: u64,
+    /// If it leads: what the others have, by node.
+    pub matched: BTreeMap<u64, u64>,
+}
+
+impl ReplicaStatus {
+    /// Whether it is open and lacks nothing that it once had.
+    pub(in crate::cluster) fn is_sound(&self) -> bool {
+        !self.stopped && !self.untrusted
+    }
+
+    fn of(status: &GroupStatus, leads: bool, keys: u64) -> Self {
+        Self {
+            term: status.term,
+            leader: status.leader.map_or(0, |node| node.0),
+            leads,
+            last_log: status.last_log_index.unwrap_or(0),
+            applied: status.applied.unwrap_or(0),
+            untrusted: status.untrusted,
+            stopped: status.state == Role::Stopped,
+            keys,
+            matched: status.matched.iter().map(|(node, index)| (node.0, index.unwrap_or(0))).collect(),
         }
     }
     status
@@ -257,7 +437,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 if !slots.is_subset(store.owned()) {
                     return Ok(Reply::Moved(SentTo(None)));
                 }
-                let digest = digest_slots(&store, &slots, shard.read_time(clock::now()));
+                let digest = digest_slots(&store, &slots, shard.time.of_read(clock::now()));
                 digest.map(|digest| Reply::Digest(shard.applied_index().0, digest))
             });
             digest.await?.map_err(NodeError::from)
@@ -281,10 +461,10 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             }
         }
         Question::Unwatch { watch: (origin, number), .. } => {
-            shard.unwatch(WatchId { origin: *origin, number: *number });
+            shard.events.unwatch(WatchId { origin: *origin, number: *number });
             Ok(Reply::Done)
         }
-        Question::Transfer { to, .. } => match shard.transfer_leader(NodeId(*to)).await {
+        Question::Transfer { to, .. } => match shard.group().transfer_leader(NodeId(*to)).await {
             Ok(()) => Ok(Reply::Done),
             Err(crate::raft::MembershipError::NotLeader { leader }) => not_leader(leader),
             Err(error) => Err(error.into()),
@@ -295,7 +475,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             }
             let at = Address::new(Db(*db), key);
             let Some(bytes) = shard.memory_usage(at, *samples as usize) else {
-                return Ok(Reply::Moved(SentTo(shard.sent_to(at.slot))));
+                return Ok(Reply::Moved(SentTo(shard.slots.sent_to(at.slot))));
             };
             Ok(Reply::MemoryUsage(bytes?))
         }

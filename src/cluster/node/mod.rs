@@ -252,7 +252,8 @@ impl ClusterNode {
 
     /// The shard that this node leads and that owns a slot or is about to, if there is one.
     pub fn leads_owner_of(&self, slot: Slot) -> Option<ShardId> {
-        let has_slot = |shard: &Shard| shard.is_leader() && (shard.owns(slot) || shard.is_about_to_take(slot));
+        let has_slot =
+            |shard: &Shard| shard.is_leader() && (shard.slots.owns(slot) || shard.slots.is_about_to_take(slot));
         self.shards.find(has_slot)
     }
 

@@ -148,7 +148,7 @@ impl Evictor {
         }
         let (mut bytes, mut candidates) = (self.bytes_without_slots(router, demand), Vec::new());
         for (position, response) in join_all(asking).await.into_iter().enumerate() {
-            let own_bytes = replicas[position].1.reported_bytes(demand.scope);
+            let own_bytes = replicas[position].1.space.reported_bytes(demand.scope);
             if let Some(Response::Offer(offer)) = response {
                 bytes += offer.bytes;
                 candidates.extend(offer.candidates.into_iter().map(|candidate| (position, candidate)));
@@ -187,7 +187,7 @@ impl Evictor {
         let Some(node) = self.cluster.as_ref() else { return 0 };
         let mut replicas = node.shards.by_id();
         router.targets().iter().for_each(|target| _ = replicas.remove(&target.id()));
-        replicas.values().map(|shard| shard.reported_bytes(demand.scope)).sum()
+        replicas.values().map(|shard| shard.space.reported_bytes(demand.scope)).sum()
     }
 
     /// The inquiry of the next round, and the most bytes that the round evicts.

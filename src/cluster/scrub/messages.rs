@@ -68,7 +68,9 @@ async fn answer(node: &ClusterNode, request: Request) -> DigestState {
         Request::Digest(shard, id) => return wait_for_digest(node, shard, id).await,
         Request::Outvoted(shard, id, reason) => {
             // A replica that was rebuilt meanwhile does not know the digest.
-            if let Some(shard) = node.shard(shard).filter(|it| matches!(it.digest_state(id), DigestState::Done(..))) {
+            if let Some(shard) =
+                node.shard(shard).filter(|it| matches!(it.recovery.digest_state(id), DigestState::Done(..)))
+            {
                 shard.report_damage(&reason);
             }
         }
@@ -86,7 +88,7 @@ async fn wait_for_digest(node: &ClusterNode, shard: ShardId, id: u64) -> DigestS
     let begun = clock::instant();
     loop {
         let state = match node.shard(shard) {
-            Some(shard) if !shard.has_failed() => shard.digest_state(id),
+            Some(shard) if !shard.has_failed() => shard.recovery.digest_state(id),
             _ => DigestState::Unavailable,
         };
         if matches!(state, DigestState::Done(..) | DigestState::Unavailable) || begun.elapsed() >= DIGEST_WAIT {

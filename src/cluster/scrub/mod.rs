@@ -130,7 +130,7 @@ impl Scrubber {
                 compared_at = clock::instant();
             } else if !interval.is_zero() {
                 for shard in self.each_replica() {
-                    if !stats.is_requested.load(SeqCst) && shard.take_unverified() {
+                    if !stats.is_requested.load(SeqCst) && shard.recovery.take_unverified() {
                         shard.verify_engines().await;
                     }
                 }
@@ -145,7 +145,7 @@ impl Scrubber {
             self.damaged_snapshots.verify(&metadata, &self.counters).await;
         }
         for shard in self.each_replica() {
-            shard.take_unverified();
+            shard.recovery.take_unverified();
             shard.verify_engines().await;
             if needs_snapshots {
                 self.damaged_snapshots.verify(&Owner::Shard(Arc::clone(&shard)), &self.counters).await;

@@ -47,7 +47,7 @@ impl Owner {
 
     fn dir(&self) -> &Path {
         match self {
-            Self::Shard(shard) => shard.dir(),
+            Self::Shard(shard) => shard.recovery.dir(),
             Self::Metadata(_, dir) => dir,
         }
     }

@@ -27,13 +27,13 @@ pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<Clust
     // Connections know of a list before any key moves.
     server.know_keyspaces(&[Arc::clone(first), Arc::clone(wanted)]);
     let shards = node.shards.all();
-    let differs = |shard: &Shard| !shard.keyspaces().iter().all(|list| list.places_as(wanted));
+    let differs = |shard: &Shard| !shard.keyspaces.lists().iter().all(|list| list.places_as(wanted));
     // After a restart or a partition, a shard's log may have a newer list than this node's metadata.
     let may_begin = shards.iter().any(|shard| shard.is_leader() && differs(shard)) && is_current(node, wanted).await;
     for shard in shards {
-        shard.allow_keyspace_change(false);
+        shard.keyspaces.allow_change(false);
         shard.want_keyspaces(wanted);
-        shard.allow_keyspace_change(may_begin && differs(&shard));
+        shard.keyspaces.allow_change(may_begin && differs(&shard));
     }
     let configured = &node.factory.rules;
     let Some(metadata) = node.metadata() else { return };

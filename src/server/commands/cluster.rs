@@ -160,7 +160,7 @@ fn keys_in_slot(
     let router = server.router();
     let target = (!router.is_empty()).then(|| router.target(router.position_of(slot)));
     // The table may be behind the replicas, or ahead of them.
-    let owner = router.shards().filter(|shard| shard.owns(slot)).map(|shard| (shard, shard.replica())).next();
+    let owner = router.shards().filter(|shard| shard.slots.owns(slot)).map(|shard| (shard, shard.replica())).next();
     let Some((shard, store)) = owner.filter(|(_, store)| store.owns(slot)) else {
         let is_expected = target.is_some_and(|target| target.local().is_some() && !target.heard().is_in_transit());
         return if is_expected { Err(CommandError::Static(STILL_MIGRATING)) } else { Ok(0) };
@@ -170,7 +170,7 @@ fn keys_in_slot(
         return Ok(0);
     }
     let db = session.db;
-    let now = shard.read_time(clock::now());
+    let now = shard.time.of_read(clock::now());
     let mut count = 0;
     for (kind, engine) in store.engines_of(db) {
         let mut cursor = kind.cursor_at(slot);

@@ -173,7 +173,7 @@ fn count(server: &Server, keyspace: &Keyspace) -> Result<Figures, CommandError> 
 /// Counts the keys of a shard: at once when the engine keeps no other keys of the database, else by a walk that
 /// lets go of the store's lock between its steps.
 fn count_in(shard: &Shard, rules: &KeyspaceRules, keyspace: &Keyspace) -> Result<Figures, CommandError> {
-    let is_settled = shard.keyspace_progress().is_none();
+    let is_settled = shard.keyspaces.progress().is_none();
     let mut all = Figures::default();
     // While keys move, those of a keyspace may be in any engine.
     for kind in EngineKind::ALL.into_iter().filter(|&kind| kind == keyspace.engine || !is_settled) {
@@ -211,7 +211,7 @@ fn count_in_engine(
             (figures.keys, figures.expires) = (engine.len(db), engine.expires(db));
             return Ok(figures);
         }
-        let now = shard.read_time(clock::now());
+        let now = shard.time.of_read(clock::now());
         let mut step: StorageResult<()> = Ok(());
         cursor = engine.scan(db, cursor, COUNT_STEP_KEYS, now, &mut |key, _kind| {
             let owner = rules.rule_for(db, key).map(|rule| rule.name.as_str());

@@ -165,7 +165,7 @@ fn count_keys(shard: &Shard, db: Db, run: &mut [Row], gone: &mut SlotSet) -> Sto
             gone.insert_all(&slots.difference(store.owned()));
             let Some((_, engine)) = store.engines_of(db).find(|&(other, _)| other == kind) else { break };
             let mut is_past = false;
-            cursor = engine.scan(db, cursor, STEP_KEYS, shard.read_time(clock::now()), &mut |key, _| {
+            cursor = engine.scan(db, cursor, STEP_KEYS, shard.time.of_read(clock::now()), &mut |key, _| {
                 let slot = slot_of(key).0;
                 if (first..=last).contains(&slot) {
                     run[usize::from(slot - first)].1[KEY_COUNT] += 1;

@@ -30,7 +30,7 @@ fn standalone(server: &Server) -> Value {
 
 fn problems(server: &Server) -> Vec<String> {
     let (counters, shards) = (&server.counters, server.replicas());
-    let is_disk_full = server.log.is_disk_full() || shards.iter().any(|shard| shard.is_full());
+    let is_disk_full = server.log.is_disk_full() || shards.iter().any(|shard| shard.space.is_full());
     let conditions = [
         (is_disk_full, "the disk is full and writes are refused; free some disk space"),
         (

@@ -62,7 +62,7 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
         running.retain(|_, task| !task.is_finished());
         let (overdue_after, were_lost) = (server.counters.cross_shard.overdue_after(), std::mem::take(&mut lost));
         for shard in server.replicas() {
-            let mut overdue = shard.open_transactions(OVERDUE_MIN);
+            let mut overdue = shard.locks.open_transactions(OVERDUE_MIN);
             overdue.retain(|it| (it.phase != Phase::Committed || it.age >= FORGET_AFTER) && shard.is_leader());
             lost.extend(overdue.iter().map(|it| it.id).filter(|&id| has_lost_driver(&server, id)));
             overdue.retain(|it| it.age >= overdue_after || (lost.contains(&it.id) && were_lost.contains(&it.id)));

@@ -405,7 +405,7 @@ impl<'s> Dispatcher<'s> {
         let context = ReadContext {
             store,
             db: session.db,
-            now: shard.read_time(self.now),
+            now: shard.time.of_read(self.now),
             level: Level::in_force(),
             shared,
             rng: Cell::new(Rng::new(self.rng.next_u64())),

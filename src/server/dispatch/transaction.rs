@@ -202,7 +202,7 @@ impl WatchList {
         for OfShard { shard, watch, .. } in shards {
             let Some(target) = server.target_of(&router, shard) else { continue };
             if let Some(shard) = target.local() {
-                shard.unwatch(watch);
+                shard.events.unwatch(watch);
             }
             if target.serving().is_none() {
                 let (server, target) = (Arc::clone(server), target.into_owned());

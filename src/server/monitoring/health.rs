@@ -133,7 +133,7 @@ fn write_process(page: &mut Exposition, server: &Server) {
 
 fn write_log(page: &mut Exposition, server: &Server) {
     let log = server.log.stats();
-    let is_full = server.log.is_disk_full() || server.replicas().iter().any(|shard| shard.is_full());
+    let is_full = server.log.is_disk_full() || server.replicas().iter().any(|shard| shard.space.is_full());
     page.single("disk_full", "1 while the log or a storage engine is out of disk space.", u8::from(is_full));
     page.single("log_bytes", "Size of the write-ahead log, in bytes.", log.bytes);
     page.single("log_fsyncs_total", "Number of fsyncs of the write-ahead log.", log.fsyncs);
@@ -179,7 +179,7 @@ impl HeldLocks {
     pub(in crate::server) fn of(server: &Server) -> Self {
         let (mut held, stuck_after) = (Self::default(), server.counters.cross_shard.stuck_after());
         for shard in server.replicas().iter().filter(|shard| shard.is_leader()) {
-            for transaction in shard.open_transactions(Duration::ZERO).iter().filter(|it| !it.slots.is_empty()) {
+            for transaction in shard.locks.open_transactions(Duration::ZERO).iter().filter(|it| !it.slots.is_empty()) {
                 held.slots += transaction.slots.len();
                 held.stuck_transactions += usize::from(transaction.age >= stuck_after);
                 held.oldest = held.oldest.max(transaction.age);

@@ -47,7 +47,7 @@ pub(in crate::server) async fn watch(server: Arc<Server>, alone: Option<Arc<Meta
     let mut last: Option<(Instant, Duration, u64)> = None;
     loop {
         tokio::time::sleep(if reserve.is_ample() { SLOW_REFRESH } else { REFRESH }).await;
-        let is_full = || reserve.is_low() || server.replicas().iter().any(|shard| shard.is_full());
+        let is_full = || reserve.is_low() || server.replicas().iter().any(|shard| shard.space.is_full());
         let was_full = is_full();
         block_in_place(|| {
             if reserve.is_tight() {

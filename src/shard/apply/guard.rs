@@ -7,13 +7,10 @@
 //! A batch that is skipped because of a lock waits at the leader and is submitted again. The shards of a standalone server
 //! own all slots, so they write guards only from their first lock on.
 
-use std::sync::Arc;
-
 use smallvec::SmallVec;
 
 use crate::codec::{Decode, Encode};
 use crate::command::{CommandError, CommandSpec, Flags, keys_of, slot_of_only_key};
-use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, TAKE_WAIT_MAX};
 use crate::script::Invocation;
 use crate::shard::log_entry::{Encoder, Guard, Records};
 use crate::shard::queue::command_batch::Op;
@@ -221,20 +218,9 @@ impl Shard {
         if batch.has_unscoped_write() && !self.knows_migrations() {
             return None;
         }
-        let lacking = batch.needs().to_set().difference(&self.owned());
-        (self.is_leader() && !lacking.is_empty())
-            .then(|| Moved { shard: self.id, slots: lacking.iter().map(|slot| (slot, self.sent_to(slot))).collect() })
-    }
-
-    /// Whether a scope has so many keys that engines on disk may only drop them together. To remove them one by one they would
-    /// hold them all in memory. The leader decides it for all replicas: one that replays cannot count.
-    pub(in crate::shard) fn is_too_large_for_keys(&self, batch: &CommandBatch, scope: &SlotSet) -> bool {
-        self.has_row_engines() && {
-            let store = self.replica();
-            let one_database = batch.single().filter(|step| step.spec.name == "FLUSHDB");
-            scope.iter().map(|slot| store.slot_usage(slot).keys).sum::<u64>() > FLUSH_BY_KEY_MAX_KEYS
-                && one_database.is_none_or(|step| store.len(step.db) > FLUSH_BY_KEY_MAX_KEYS)
-        }
+        let lacking = batch.needs().to_set().difference(&self.slots.owned());
+        let slots = lacking.iter().map(|slot| (slot, self.slots.sent_to(slot)));
+        (self.is_leader() && !lacking.is_empty()).then(|| Moved { shard: self.id, slots: slots.collect() })
     }
 
     /// Whether a batch has a command about all keys that names no slots, although some have migrated. Only a node that has not
@@ -244,18 +230,7 @@ impl Shard {
             |op: &Op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if spec.is_about_all_keys());
         batch.scope.is_none()
             && batch.ops.iter().any(is_about_all)
-            && !self.has_first_holdings()
-            && !self.owned().is_all()
-    }
-
-    /// Waits a while as long as the hand-over of one of the slots to this shard is under way. Answers whether it owns
-    /// all of them then.
-    pub(in crate::shard) async fn wait_for_take(self: &Arc<Self>, slots: &[Slot]) -> bool {
-        let mut changed = self.holdings_changed();
-        let taking =
-            async { while slots.iter().any(|&slot| self.is_about_to_take(slot)) && changed.changed().await.is_ok() {} };
-        // The source may have lost its leader before it gave them.
-        let _ = tokio::time::timeout(TAKE_WAIT_MAX, taking).await;
-        slots.iter().all(|&slot| self.owns(slot))
+            && !self.slots.has_first_holdings()
+            && !self.slots.owned().is_all()
     }
 }

@@ -53,7 +53,7 @@ impl Execution<'_, '_> {
         let seed = self.header.seed.wrapping_add(self.ordinal);
         if spec.flags.has(Flags::SCRIPT) {
             let ran = catch_unwind(AssertUnwindSafe(|| self.script(db, args, seed, reply)));
-            let result = ran.map_err(|_| self.shard.note_panic(self.index, part, Some(spec), &args[..2]))?;
+            let result = ran.map_err(|_| self.shard.recovery.note_panic(self.index, part, Some(spec), &args[..2]))?;
             return conclude(result, false, reply, start);
         }
         self.change(part, spec, db, args, seed, reply)
@@ -156,11 +156,11 @@ impl Execution<'_, '_> {
         }));
         let Ok(result) = result else {
             if !self.store.may_have_changed() {
-                self.shard.log_panic(self.index, self.ordinal, spec, args);
-                self.shard.note_departure(self.index, "a command panicked");
+                self.shard.recovery.log_panic(self.index, self.ordinal, spec, args);
+                self.shard.recovery.note_departure(self.index, "a command panicked");
                 return Ok(fail(CommandError::Static(LEFT_OUT), reply, start));
             }
-            return Err(self.shard.note_panic(self.index, part, Some(spec), args));
+            return Err(self.shard.recovery.note_panic(self.index, part, Some(spec), args));
         };
         if let Some(absent) = absent {
             announce(&mut self.undo, self.shard, self.shared.events, absent.events(&context, result.is_ok()));

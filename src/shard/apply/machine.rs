@@ -72,7 +72,7 @@ impl StateMachine for Machine {
 
     fn begin_whole_snapshot(&mut self, newest: Option<(&Path, u64)>) -> io::Result<Option<Box<dyn SnapshotJob>>> {
         self.guarded("beginning a snapshot for another replica", |shard| {
-            if shard.withholds_state() {
+            if shard.recovery.withholds_state() {
                 return Err(io::Error::other("this replica has diverged from the log and cannot send a snapshot"));
             }
             // The newest may be of a time when there were row engines.
@@ -92,7 +92,7 @@ impl StateMachine for Machine {
             shard.events.feeds().end("a snapshot has replaced a replica of this node");
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
             // The entries that it stands for may have been steps of migrations.
-            if !shard.has_first_holdings() {
+            if !shard.slots.has_first_holdings() {
                 shard.queue.set_knows_slots(true);
             }
             shard.note_service();

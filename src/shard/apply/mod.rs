@@ -201,16 +201,16 @@ fn execute(
         };
         execution.tally.flush(&shard.counters);
         execution.count_changes();
-        result.and_then(|()| shard.engine_result(execution.store.commit(index.0)))
+        result.and_then(|()| shard.space.engine_result(execution.store.commit(index.0)))
     }));
-    let result = executed.unwrap_or_else(|_| Err(shard.note_panic(index, execution.part, None, &[])));
+    let result = executed.unwrap_or_else(|_| Err(shard.recovery.note_panic(index, execution.part, None, &[])));
     let executed_calls = std::mem::take(&mut execution.executed_calls);
     if result.is_ok() {
         if shard.counters.budget.is_active() {
             shard.space.report(&store);
         }
         shard.reads.note_disk_reads(&store);
-        shard.note_time(header.now);
+        shard.time.note_applied(header.now);
         shard.note_applied(index);
         for call in executed_calls {
             call.answer(index);
@@ -229,7 +229,7 @@ fn skip(shard: &Shard, index: LogIndex, term: u64) -> io::Result<()> {
         shard.note_rows_of_lost_entries(store.ahead_until());
     }
     shard.note_applied(index);
-    shard.engine_result(store.commit(index.0)).map_err(io::Error::other)
+    shard.space.engine_result(store.commit(index.0)).map_err(io::Error::other)
 }
 
 /// One entry being executed.

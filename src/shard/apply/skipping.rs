@@ -48,9 +48,9 @@ impl<'p> Execution<'_, 'p> {
     #[cold]
     pub(super) fn before_change_of_all_keys(&mut self, spec: &CommandSpec) {
         if !spec.is_flush() || self.header.level < Level::INTEGRITY {
-            self.shard.end_copies(self.store, "a command changed the whole dataset");
+            self.shard.slots.end_copies(self.store, "a command changed the whole dataset");
         } else if self.only_whole {
-            self.shard.decline_arrivals(self.store);
+            self.shard.slots.decline_arrivals(self.store);
         }
     }
 }

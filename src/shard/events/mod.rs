@@ -16,7 +16,7 @@ use blocked_clients::BlockedClients;
 use blocked_clients::probes::Probes;
 use feed::Feeds;
 use invalidations::Invalidations;
-use watch::Watches;
+use watch::{WatchId, Watches};
 
 /// The subscribers to a shard's changes.
 pub struct Events {
@@ -65,5 +65,10 @@ impl Events {
     #[inline]
     pub(super) fn feeds(&self) -> &Feeds {
         &self.feeds
+    }
+
+    /// Ends a watch.
+    pub fn unwatch(&self, watch: WatchId) {
+        self.watches.forget(watch);
     }
 }

@@ -92,4 +92,9 @@ impl Shard {
             self.events.feeds().end("a replica of this node is out of service");
         }
     }
+
+    /// Whether this replica runs, and its state is the shard's.
+    pub fn is_sound(&self) -> bool {
+        !self.lifecycle.is_out_of_service() && !self.group().is_contradicted() && self.recovery.damage().is_none()
+    }
 }

@@ -101,6 +101,7 @@ impl Shard {
             (settings.databases, settings.bulk_max_bytes) = (databases, bulk_max_bytes);
             settings.encoding = options.encoding.clone();
         });
+        let integrity = Integrity::open(&options.dir, options.cluster.is_some());
         Ok(Arc::new(Self {
             id: options.id,
             node: options.node,
@@ -111,7 +112,7 @@ impl Shard {
                 options.dir.clone(),
             ),
             locks: Locking::default(),
-            space: Space::new(&options.counters, &mut store),
+            space: Space::new(options, &mut store),
             store: RwLock::new(store),
             shared: RwLock::new(options.shared),
             queue,
@@ -119,11 +120,11 @@ impl Shard {
             group: OnceLock::new(),
             log: Arc::clone(&options.log),
             applied: Applied::new(log_end),
-            time: Time::default(),
+            time: Time::new(Arc::clone(&options.counters)),
             expiry: ActiveExpiry::new(),
             snapshots: SnapshotSchedule::new(options.snapshot_log_bytes, options.snapshot_log_entries),
             lifecycle: Lifecycle::new(options.cluster.is_some(), history.is_foreign()),
-            recovery: Recovery::new(history, Integrity::open(&options.dir, options.cluster.is_some()), panics),
+            recovery: Recovery::new(options.id, history, integrity, panics),
             scripts: Scripts::new(slow_scripts),
             reads: Reads::default(),
             counters: Arc::clone(&options.counters),
@@ -152,7 +153,7 @@ impl Shard {
     pub async fn join(self: &Arc<Self>, cluster: &ClusterOptions, first_slots: SlotSet) -> Result<(), GroupError> {
         self.group().join(&cluster.bus)?;
         self.tell_time(self.group());
-        self.begin_with_slots(first_slots);
+        self.slots.begin_with(&mut self.lock_for_machine(), Holdings::new(self.id, first_slots));
         self.note_conversion();
         self.queue.fence_entries();
         self.lifecycle.replicated.store(true, Ordering::Release);
@@ -164,6 +165,11 @@ impl Shard {
     /// Lets the group tell other replicas what time it is for a read.
     fn tell_time(self: &Arc<Self>, group: &Group) {
         let weak = Arc::downgrade(self);
-        group.set_time(move || weak.upgrade().map_or(i64::MIN, |shard| shard.read_time(clock::now()).0));
+        group.set_time(move || weak.upgrade().map_or(i64::MIN, |shard| shard.time.of_read(clock::now()).0));
+    }
+
+    /// Notes that the next entries are those of a cluster's shard, which has other first slots. Blocking.
+    pub fn note_conversion(&self) {
+        self.recovery.note_departure(LogIndex(self.applied_index().0 + 1), "the server became a cluster");
     }
 }

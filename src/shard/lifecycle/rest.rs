@@ -62,16 +62,16 @@ fn end_of_rest() -> Instant {
 
 fn is_idle(shard: &Shard, ticked: LogIndex) -> bool {
     let is_troubled = shard.lifecycle.is_out_of_service()
-        || shard.damage().is_some()
+        || shard.recovery.damage().is_some()
         || shard.space.is_engine_full()
         || shard.log.is_stalled().is_some();
     let is_awaited = !shard.queue.is_idle()
         || shard.events.blocked().any()
-        || (shard.queue.knows_locks() && shard.locked_slots() > 0);
+        || (shard.queue.knows_locks() && shard.locks.locked_slots() > 0);
     if is_troubled || is_awaited {
         return false;
     }
-    let horizon = UnixMs(shard.read_time(clock::now()).0.saturating_add(EXPIRY_HORIZON_MS));
+    let horizon = UnixMs(shard.time.of_read(clock::now()).0.saturating_add(EXPIRY_HORIZON_MS));
     let Some(store) = shard.store.try_read() else { return false };
     shard.applied_index() == ticked && !store.has_due(horizon) && !store.has_garbage() && !store.lacks_checksums()
 }

@@ -53,7 +53,7 @@ impl Shard {
         let empty = Store::scratch(self.store.read().encoding());
         let store = {
             let mut store = self.store.write();
-            self.drop_trials();
+            self.locks.drop_trials();
             // Who is writing a snapshot or a file of it goes on with what was there.
             store.hash_engine_mut().clear();
             self.space.report(&store);

@@ -53,7 +53,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         shard.events.watches().forget_overdue(leadership.borrow().term);
         shard.serve_again();
         shard.maintain_locks();
-        if shard.queue.has_deciding() || (shard.is_ahead_of_time(clock::now()) && shard.is_leader()) {
+        if shard.queue.has_deciding() || (shard.time.is_ahead_of(clock::now()) && shard.is_leader()) {
             // What waits may have waited for the first entry of a term.
             shard.queue.wake_proposer();
         }
@@ -115,7 +115,7 @@ pub(in crate::shard) fn sweep_garbage(shard: &Shard) {
         }
         let swept = store.sweep(GARBAGE_STEP_ROWS);
         drop(store);
-        if let Err(error) = shard.engine_result(swept) {
+        if let Err(error) = shard.space.engine_result(swept) {
             shard.fail("removing old rows failed", &error);
             return;
         }

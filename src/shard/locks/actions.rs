@@ -58,7 +58,7 @@ impl Setting<'_> {
             }
             Action::Fetch { .. } | Action::Put { .. } => false,
         };
-        actions.len() > QUICK_ACTIONS_MAX || self.shard.has_row_engines() || !actions.iter().all(is_short)
+        actions.len() > QUICK_ACTIONS_MAX || self.shard.keyspaces.has_row_engines() || !actions.iter().all(is_short)
     }
 }
 

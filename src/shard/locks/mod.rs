@@ -60,7 +60,7 @@ use trials::Trials;
 
 /// What a replica keeps for transactions across shards.
 #[derive(Default)]
-pub(super) struct Locking {
+pub struct Locking {
     /// Only the machine changes it, with the store's write lock.
     known: RwLock<Known>,
     line: Arc<Line>,
@@ -97,6 +97,58 @@ impl Locking {
         let known = self.known.read();
         (known.locks != Locks::default()).then(|| crate::codec::encode(&known.locks)).transpose()
     }
+
+    /// The transactions that have not advanced on this replica for at least so long.
+    pub fn open_transactions(&self, age_min: Duration) -> Vec<OpenTransaction> {
+        let (known, now) = (self.known.read(), clock::instant());
+        let ages = known.advanced_at.iter().map(|(&id, &at)| (id, now.saturating_duration_since(at)));
+        let open = ages.filter(|&(_, age)| age >= age_min).filter_map(|(id, age)| {
+            let Transaction { phase, shards, time, slots, .. } = known.locks.get(id)?;
+            Some(OpenTransaction { id, phase: *phase, shards: shards.clone(), time: *time, slots: slots.clone(), age })
+        });
+        open.collect()
+    }
+
+    /// Number of locked slots, as far as this replica has applied its log.
+    pub fn locked_slots(&self) -> usize {
+        self.known.read().locks.locked_slots().len()
+    }
+
+    /// The lock epoch, as far as this replica has applied its log.
+    pub fn epoch(&self) -> u64 {
+        self.known.read().locks.epoch()
+    }
+
+    /// Looks at the transactions, as far as this replica has applied its log.
+    pub(super) fn with_locks<T>(&self, look: impl FnOnce(&Locks) -> T) -> T {
+        look(&self.known.read().locks)
+    }
+
+    /// Whether there is any transaction, even a committed one.
+    pub(super) fn has_transactions(&self) -> bool {
+        !self.known.read().locks.is_empty()
+    }
+
+    /// The time of the oldest lock.
+    pub(super) fn oldest_lock(&self) -> Option<UnixMs> {
+        self.known.read().locks.oldest()
+    }
+
+    /// Ends all trials, because the engines' files are replaced. To be called with the store's write lock.
+    pub(super) fn drop_trials(&self) {
+        self.trials.clear();
+    }
+
+    /// Whether any slot is locked, as far as this replica has applied its log.
+    #[inline]
+    pub(super) fn has_locks(&self) -> bool {
+        self.line.has_locks()
+    }
+
+    /// Enters the line.
+    pub(super) fn take_ticket(&self, slots: Vec<Slot>, mode: Mode) -> Ticket {
+        self.line.enter(slots, mode)
+    }
 }
 
 impl Shard {
@@ -127,42 +179,6 @@ impl Shard {
             self.queue.submit_forget(id, is_by_leader);
         }
         is_leader
-    }
-
-    /// The transactions that have not advanced on this replica for at least so long.
-    pub fn open_transactions(&self, age_min: Duration) -> Vec<OpenTransaction> {
-        let (known, now) = (self.locks.known.read(), clock::instant());
-        let ages = known.advanced_at.iter().map(|(&id, &at)| (id, now.saturating_duration_since(at)));
-        let open = ages.filter(|&(_, age)| age >= age_min).filter_map(|(id, age)| {
-            let Transaction { phase, shards, time, slots, .. } = known.locks.get(id)?;
-            Some(OpenTransaction { id, phase: *phase, shards: shards.clone(), time: *time, slots: slots.clone(), age })
-        });
-        open.collect()
-    }
-
-    /// Number of locked slots, as far as this replica has applied its log.
-    pub fn locked_slots(&self) -> usize {
-        self.locks.known.read().locks.locked_slots().len()
-    }
-
-    /// The lock epoch, as far as this replica has applied its log.
-    pub fn lock_epoch(&self) -> u64 {
-        self.locks.known.read().locks.epoch()
-    }
-
-    /// Looks at the transactions, as far as this replica has applied its log.
-    pub(super) fn with_locks<T>(&self, look: impl FnOnce(&Locks) -> T) -> T {
-        look(&self.locks.known.read().locks)
-    }
-
-    /// Whether there is any transaction, even a committed one.
-    pub(super) fn has_transactions(&self) -> bool {
-        !self.locks.known.read().locks.is_empty()
-    }
-
-    /// The time of the oldest lock.
-    pub(super) fn oldest_lock(&self) -> Option<UnixMs> {
-        self.locks.known.read().locks.oldest()
     }
 
     /// Takes a step in an entry of the time `now`. A `Commit` also yields its work, with the transaction's time.
@@ -209,17 +225,12 @@ impl Shard {
         self.locks.line.set_locked(taken, freed, store.has_locks());
     }
 
-    /// Ends all trials, because the engines' files are replaced. To be called with the store's write lock.
-    pub(super) fn drop_trials(&self) {
-        self.locks.trials.clear();
-    }
-
     /// The ticker's work: notes overdue locks, ends abandoned trials, and sends off `Forget` steps.
     pub(super) fn maintain_locks(&self) {
         let overdue_after = self.counters.cross_shard.overdue_after();
         self.locks.trials.remove_idle(overdue_after);
         if self.queue.knows_locks() {
-            let overdue = self.open_transactions(overdue_after);
+            let overdue = self.locks.open_transactions(overdue_after);
             self.locks.line.set_overdue(overdue.into_iter().flat_map(|transaction| transaction.slots));
             self.queue.flush_forgets();
         }
@@ -238,6 +249,6 @@ impl Shard {
 
     /// The response to a call for slots that the shard does not own.
     fn moved_slots(&self, lacking: impl IntoIterator<Item = Slot>) -> Response {
-        Response::Moved(lacking.into_iter().map(|slot| (slot, self.sent_to(slot))).collect())
+        Response::Moved(lacking.into_iter().map(|slot| (slot, self.slots.sent_to(slot))).collect())
     }
 }

@@ -77,7 +77,7 @@ impl Shard {
                     return Response::NotLeader(None);
                 }
                 if slots.iter().all(|&slot| store.serves(slot)) {
-                    let time = self.read_time(asked_at);
+                    let time = self.time.of_read(asked_at);
                     let setting = Setting { shard: self, store: &store, shared, time, client, max_bytes };
                     return setting.read_and_watch((watch, term), &keys, actions);
                 }
@@ -109,11 +109,11 @@ impl Shard {
         let is_unlocked = !store.has_locks()
             || self.counters.planted.has(Bug::ValidateIgnoresLocks)
             || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot));
-        let time = self.read_time(asked_at).max(time);
+        let time = self.time.of_read(asked_at).max(time);
         let is_valid =
             is_unlocked && self.events.watches().holds(watch, term, |db, key| is_there(&store, time, db, key));
         drop(store);
-        self.unwatch(watch);
+        self.events.unwatch(watch);
         Response::Validated(is_valid)
     }
 }

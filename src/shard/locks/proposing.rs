@@ -133,7 +133,7 @@ impl StepAdmission<'_> {
         if (adds_data && budget.is_full()) || (demand.adds_to_full_keyspace && !is_admitted) {
             return Err(Response::refused(OUT_OF_MEMORY));
         }
-        if budget.holds_writers() && !shard.is_full() {
+        if budget.holds_writers() && !shard.space.is_full() {
             // Keys in locked slots cannot be evicted, so a transaction waits before it takes its locks and not under them.
             let is_direct = steps.iter().any(|step| matches!(step, Step::Prepare { basis, .. } if !basis.is_locked));
             if steps.iter().any(|step| matches!(step, Step::Lock { .. })) {
@@ -145,7 +145,7 @@ impl StepAdmission<'_> {
         while work_bytes > 0 && shard.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
             shard.room().await;
         }
-        let has_room = shard.admit_steps_to_disk(encoded.len(), adds_data);
+        let has_room = shard.space.admit_steps_to_disk(encoded.len(), adds_data);
         if has_room { Ok(encoded) } else { Err(Response::refused(DISK_FULL)) }
     }
 
@@ -199,13 +199,13 @@ impl StepAdmission<'_> {
         if wanted.is_empty() {
             return Ok(None);
         }
-        let lacking = || wanted.iter().copied().filter(|&slot| !shard.owns(slot)).collect::<Vec<Slot>>();
+        let lacking = || wanted.iter().copied().filter(|&slot| !shard.slots.owns(slot)).collect::<Vec<Slot>>();
         let arriving = lacking();
-        if !arriving.is_empty() && !shard.wait_for_take(&arriving).await {
+        if !arriving.is_empty() && !shard.slots.wait_for_take(&arriving).await {
             return Err(shard.moved_slots(arriving));
         }
         // The shard's time can go back only while nothing is locked.
-        while shard.is_ahead_of_time(clock::now()) {
+        while shard.time.is_ahead_of(clock::now()) {
             if clock::instant() >= until || !shard.is_leader() {
                 return Err(self.busy());
             }
@@ -236,7 +236,7 @@ impl StepAdmission<'_> {
         if !self.shard.is_leader() {
             return self.shard.not_leading();
         }
-        let answers = vec![Answer::Busy { epoch: self.shard.lock_epoch() }; self.steps.len()];
+        let answers = vec![Answer::Busy { epoch: self.shard.locks.epoch() }; self.steps.len()];
         Response::Stepped { answers, index: self.shard.applied_index(), replies: Vec::new() }
     }
 }

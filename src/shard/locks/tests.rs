@@ -162,7 +162,7 @@ async fn a_prepared_transaction_survives_a_restart_and_a_snapshot() {
         }
         close(shard).await;
         let shard = open_with_slots(dir.path(), engine, SlotSet::all()).await;
-        assert_eq!(shard.open_transactions(Duration::ZERO)[0].phase, Phase::Prepared, "{engine}");
+        assert_eq!(shard.locks.open_transactions(Duration::ZERO)[0].phase, Phase::Prepared, "{engine}");
         let (mut batch, mailbox) = (CommandBatch::default(), Mailbox::new());
         push(&mut batch, "SET k 10");
         shard.submit(&batch, &mailbox, Protocol::Resp2, true).expect("there is room");
@@ -177,7 +177,7 @@ async fn a_prepared_transaction_survives_a_restart_and_a_snapshot() {
         assert_eq!(run(&shard, &[b"INCR", b"k"]).await, ":3\r\n", "{engine}");
         // The reply may come before its entry is applied to the end.
         drop(shard.store.read());
-        assert!(shard.open_transactions(Duration::ZERO).is_empty(), "the next entry has carried it");
+        assert!(shard.locks.open_transactions(Duration::ZERO).is_empty(), "the next entry has carried it");
         close(shard).await;
     }
 }

@@ -11,16 +11,10 @@ use crate::stats::planted::Bug;
 use crate::types::Slot;
 
 impl Shard {
-    /// Whether any slot is locked, as far as this replica has applied its log.
-    #[inline]
-    pub(in crate::shard) fn has_locks(&self) -> bool {
-        self.locks.line.has_locks()
-    }
-
     /// Whether this replica leads and a slot of the batch is locked.
     #[inline]
     pub(in crate::shard) fn meets_lock(&self, batch: &CommandBatch) -> bool {
-        self.has_locks() && self.locks.line.is_any_locked(&batch.needs().to_vec()) && self.is_leader()
+        self.locks.has_locks() && self.locks.line.is_any_locked(&batch.needs().to_vec()) && self.is_leader()
     }
 
     /// The slots that a conditional transaction needs for its watch.
@@ -32,14 +26,9 @@ impl Shard {
         }
     }
 
-    /// Enters the line.
-    pub(in crate::shard) fn take_ticket(&self, slots: Vec<Slot>, mode: Mode) -> Ticket {
-        self.locks.line.enter(slots, mode)
-    }
-
     /// Enters the line and waits for its turn. `None` if that has not come in time, or this replica does not lead.
     pub(in crate::shard) async fn wait_in_line(&self, slots: Vec<Slot>, mode: Mode, until: Instant) -> Option<Ticket> {
-        let ticket = self.take_ticket(slots, mode);
+        let ticket = self.locks.take_ticket(slots, mode);
         if ticket.is_granted() {
             return Some(ticket);
         }

@@ -15,8 +15,8 @@ use super::store_lock::READ_TIMEOUT;
 use crate::clock;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandOutcome, CommandSpec};
-use crate::limits::{LOCK_WAIT_MAX, OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
-use crate::raft::{Leadership, MembershipError, ReadError, Role};
+use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, LOCK_WAIT_MAX, OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
+use crate::raft::{Leadership, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
 use crate::shard::expiry::may_have_met_expired;
@@ -30,7 +30,7 @@ use crate::stats::counters::{ReplicaUsage, Tally};
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
 use crate::storage::{Address, EngineKind, StorageError, StorageResult, digest};
-use crate::types::{Db, LogIndex, NodeId, ReadPolicy, UnixMs};
+use crate::types::{Db, LogIndex, NodeId, ReadPolicy, SlotSet, UnixMs};
 
 /// How long a batch of reads holds the store at a time.
 const READ_TURN_MAX: Duration = Duration::from_nanos(TURN_MAX_NS);
@@ -91,17 +91,9 @@ impl Shard {
         self.group().leadership().borrow().role == Role::Leader
     }
 
-    /// Hands leadership to another replica.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
-        self.group().transfer_leader(to).await
-    }
-
     /// Accepts that acknowledged entries are lost; see [`crate::raft::Group::trust_log`].
     pub fn trust_log(&self) {
-        self.accept_loss();
+        self.recovery.accept_loss();
         self.group().trust_log();
     }
 
@@ -134,7 +126,7 @@ impl Shard {
     /// its slot.
     pub fn memory_usage(&self, at: Address<'_>, samples: usize) -> Option<StorageResult<Option<u64>>> {
         let store = Some(self.replica()).filter(|store| store.owns(at.slot))?;
-        let bytes = store.engine(at.db, at.key).memory_usage(at, samples, self.read_time(clock::now()));
+        let bytes = store.engine(at.db, at.key).memory_usage(at, samples, self.time.of_read(clock::now()));
         Some(bytes.map(|bytes| bytes.map(|bytes| bytes as u64)))
     }
 
@@ -183,7 +175,7 @@ impl Shard {
     pub fn replica_digest(&self, now: Option<UnixMs>) -> (LogIndex, Result<[u8; 20], StorageError>) {
         let store = self.store.read();
         let applied_at = || self.time.applied();
-        (self.applied_index(), digest::digest_store(&store, now.map_or_else(applied_at, |now| self.read_time(now))))
+        (self.applied_index(), digest::digest_store(&store, now.map_or_else(applied_at, |now| self.time.of_read(now))))
     }
 
     /// Waits until this replica, if it leads, has everything that was acknowledged before; answers whether it
@@ -265,7 +257,7 @@ impl Shard {
             }
             let Executed::Moved(moved) = &executed else { return executed };
             let slots: Vec<_> = moved.slots.iter().map(|&(slot, _)| slot).collect();
-            if slots.is_empty() || !Box::pin(self.wait_for_take(&slots)).await {
+            if slots.is_empty() || !Box::pin(self.slots.wait_for_take(&slots)).await {
                 return executed;
             }
             // Clients that have come with the slots take their places first.
@@ -316,7 +308,7 @@ impl Shard {
         if self.turns_away(batch) {
             return Executed::Moved(Moved { shard: self.id, slots: Vec::new() });
         }
-        if self.must_wait_for_eviction(batch) && !Box::pin(self.counters.budget.room()).await {
+        if self.space.must_wait_for_eviction(batch) && !Box::pin(self.counters.budget.room()).await {
             return Executed::Refused(OUT_OF_MEMORY);
         }
         if self.keyspaces.are_several_engines() && batch.alone().is_none() && self.spans(&batch.in_transactions()) {
@@ -337,7 +329,7 @@ impl Shard {
         batch.want_ends();
         batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
         loop {
-            let submitted = if self.lacks_disk_for_batch(batch) {
+            let submitted = if self.space.lacks_disk_for_batch(batch) {
                 Err(Refusal::DiskFull)
             } else if let Some(steps) = &mut steps {
                 self.queue.submit_cross_engine(batch, steps, mailbox, options.protocol)
@@ -394,7 +386,7 @@ impl Shard {
             waited[Wait::Lock] = contended_at.map(|at| at.elapsed()).unwrap_or_default();
             tally.note_waits(&self.counters, waited);
             // By the time of the state that is read: the next entry may let the time go back.
-            let now = told.unwrap_or_else(|| self.read_time(asked_at));
+            let now = told.unwrap_or_else(|| self.time.of_read(asked_at));
             if self.lifecycle.is_out_of_service() {
                 return Executed::NotLeader(None);
             }
@@ -441,7 +433,7 @@ impl Shard {
                     }
                 }
                 let mut context = self.read_context(&store, &shared, db, now);
-                (context.touch, context.now, context.scope) = (options.touch, self.not_before_applied(now), scope);
+                (context.touch, context.now, context.scope) = (options.touch, self.time.not_before_applied(now), scope);
                 let read = Read { spec, args: &args, begun, is_counted: options.count };
                 let reply = &mut replies.reply(options.protocol);
                 let (executed, ended, _) = self.serve_read(&read, &context, reply, &mut tally, mailbox);
@@ -479,7 +471,7 @@ impl Shard {
 
     /// Whether a command reads one engine and changes another.
     pub fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
-        cross_engine::spans_engines(&self.keyspaces(), self.shared().databases, spec, db, args)
+        cross_engine::spans_engines(&self.keyspaces.lists(), self.shared().databases, spec, db, args)
     }
 
     /// The digest of all data (`DEBUG DIGEST`).
@@ -488,6 +480,25 @@ impl Shard {
     /// When an engine cannot be read.
     pub fn digest(&self, now: UnixMs) -> Result<[u8; 20], StorageError> {
         let store = self.store.read();
-        digest::digest_store(&store, self.read_time(now))
+        digest::digest_store(&store, self.time.of_read(now))
+    }
+
+    /// The digest of the keys of slots that are live at a time, hidden or not. Reads all of them.
+    ///
+    /// # Errors
+    /// When an engine cannot be read.
+    pub fn digest_slots(&self, slots: &SlotSet, now: UnixMs) -> StorageResult<digest::Digest> {
+        digest::digest_slots(&self.store.read(), slots, now)
+    }
+
+    /// Whether a scope has so many keys that engines on disk may only drop them together. To remove them one by one they would
+    /// hold them all in memory. The leader decides it for all replicas: one that replays cannot count.
+    fn is_too_large_for_keys(&self, batch: &CommandBatch, scope: &SlotSet) -> bool {
+        self.keyspaces.has_row_engines() && {
+            let store = self.replica();
+            let one_database = batch.single().filter(|step| step.spec.name == "FLUSHDB");
+            scope.iter().map(|slot| store.slot_usage(slot).keys).sum::<u64>() > FLUSH_BY_KEY_MAX_KEYS
+                && one_database.is_none_or(|step| store.len(step.db) > FLUSH_BY_KEY_MAX_KEYS)
+        }
     }
 }

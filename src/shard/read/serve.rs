@@ -42,7 +42,7 @@ impl Shard {
         ReadContext {
             store,
             db,
-            now: self.read_time(now),
+            now: self.time.of_read(now),
             level: Level::in_force(),
             shared,
             rng: Cell::new(Rng::new(self.counters.next_read_seed())),
@@ -153,7 +153,7 @@ impl Shard {
         match result {
             Ok(result) => conclude(result, context.found_nothing.get(), reply, start),
             Err(_) => {
-                self.log_panic(self.applied_index(), 0, spec, args);
+                self.recovery.log_panic(self.applied_index(), 0, spec, args);
                 Ok(fail(CommandError::Static(LEFT_OUT), reply, start))
             }
         }

@@ -19,7 +19,6 @@ use crate::shard::queue::Proposal;
 use crate::shard::queue::command_batch::Op;
 use crate::stats::counters::Tally;
 use crate::stats::waits::{Wait, Waited};
-use crate::storage::EngineKind;
 use crate::storage::store::Store;
 
 /// Arguments of LPOP and its like that pop one element.
@@ -35,7 +34,7 @@ const BUSY_LOOK: Duration = Duration::from_millis(50);
 /// disk.
 pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Option<&Proposal>) -> bool {
     // An entry with a commit is synced, and does not show its work.
-    if shard.has_row_engines() || must_sync(payload) {
+    if shard.keyspaces.has_row_engines() || must_sync(payload) {
         return true;
     }
     if let Some(proposal) = proposal {
@@ -72,12 +71,6 @@ pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Opti
 }
 
 impl Shard {
-    /// Whether keys are kept in files, so that a read may wait for a disk.
-    pub fn has_row_engines(&self) -> bool {
-        self.keyspaces.are_several_engines()
-            || self.keyspaces().iter().any(|rules| rules.default_engine() != EngineKind::Hash)
-    }
-
     /// The store for the machine, however long that takes.
     pub(in crate::shard) fn lock_for_machine(&self) -> RwLockWriteGuard<'_, Store> {
         self.store.try_write_for(MACHINE_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.write()))

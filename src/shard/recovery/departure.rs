@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
+use super::Recovery;
 use super::panics::replace_file;
-use crate::shard::Shard;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::LogIndex;
 
@@ -56,23 +56,18 @@ impl LastDeparture {
     }
 }
 
-impl Shard {
+impl Recovery {
     /// The last departure that this replica knows of.
     pub fn last_departure(&self) -> Option<Departure> {
-        self.recovery.history.departure.last.lock().clone()
+        self.history.departure.last.lock().clone()
     }
 
     /// Notes that a replay up to an entry does not give this replica's state.
     #[cold]
     pub(in crate::shard) fn note_departure(&self, index: LogIndex, reason: &str) {
-        if let Err(error) = self.recovery.history.departure.note(index, reason) {
-            tracing::error!(shard = self.id.0, %error, "cannot record that a backup needs a new image");
+        if let Err(error) = self.history.departure.note(index, reason) {
+            tracing::error!(shard = self.shard.0, %error, "cannot record that a backup needs a new image");
         }
-    }
-
-    /// Notes that the next entries are those of a cluster's shard, which has other first slots. Blocking.
-    pub fn note_conversion(&self) {
-        self.note_departure(LogIndex(self.applied_index().0 + 1), "the server became a cluster");
     }
 }
 

@@ -34,6 +34,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::Recovery;
 use super::departure::LastDeparture;
 use crate::clock;
 use crate::level::Level;
@@ -117,12 +118,6 @@ impl Shard {
         self.recovery.history.is_foreign.load(Ordering::Acquire) && !self.is_leader() && other_leads()
     }
 
-    /// Whether nobody must get a copy of the state: it is of another history than the log, and nobody has accepted it instead.
-    pub(in crate::shard) fn withholds_state(&self) -> bool {
-        self.recovery.history.is_foreign.load(Ordering::Acquire)
-            && (!self.recovery.history.accepts_loss() || self.damage().is_some())
-    }
-
     /// Notes whether the state is of another history than the log.
     pub(in crate::shard) fn set_rows_are_foreign(&self, are_foreign: bool) {
         if self.is_replicated() && self.recovery.history.is_foreign.swap(are_foreign, Ordering::AcqRel) != are_foreign {
@@ -143,13 +138,13 @@ impl Shard {
     /// The files of an engine hold entries up to `ahead_until` that are not those of the log.
     #[cold]
     pub(in crate::shard) fn note_rows_of_lost_entries(&self, ahead_until: u64) {
-        self.note_departure(LogIndex(ahead_until), "an engine's files hold writes that the log has lost");
+        self.recovery.note_departure(LogIndex(ahead_until), "an engine's files hold writes that the log has lost");
         self.set_rows_are_foreign(true);
     }
 
     /// An entry says whose rows are the shard's.
     pub(in crate::shard) fn note_rows_of(&self, node: NodeId, index: LogIndex) {
-        self.note_departure(index, "the replicas adopted a state that does not follow from their log");
+        self.recovery.note_departure(index, "the replicas adopted a state that does not follow from their log");
         self.recovery.history.owner.store(node.0, Ordering::Relaxed);
         // What was decided is done.
         *self.recovery.history.loss_accepted_until.lock() = None;
@@ -160,19 +155,9 @@ impl Shard {
     /// A part of an entry was left out here, see `panics` and `slow_scripts`.
     #[cold]
     pub(in crate::shard) fn note_left_out(&self, index: LogIndex) {
-        self.note_departure(index, "a command was left out or a script was cut off");
-        self.withhold_up_to(index);
+        self.recovery.note_departure(index, "a command was left out or a script was cut off");
+        self.recovery.withhold_up_to(index);
         self.set_rows_are_foreign(true);
-    }
-
-    /// When this replica leads, one that lacks an entry gets a snapshot instead.
-    pub(in crate::shard) fn withhold_up_to(&self, index: LogIndex) {
-        self.recovery.history.withheld.fetch_max(index.0, Ordering::Relaxed);
-    }
-
-    /// An operator accepts for a while that this replica's state counts, if no other that can be reached has a better one.
-    pub(in crate::shard) fn accept_loss(&self) {
-        *self.recovery.history.loss_accepted_until.lock() = Some(clock::instant() + LOSS_ACCEPTED_FOR);
     }
 
     /// As the leader, sees to it that one replica's state is the shard's, and that the others get it.
@@ -243,6 +228,23 @@ impl Shard {
     }
 }
 
+impl Recovery {
+    /// Whether nobody must get a copy of the state: it is of another history than the log, and nobody has accepted it instead.
+    pub(in crate::shard) fn withholds_state(&self) -> bool {
+        self.history.is_foreign.load(Ordering::Acquire) && (!self.history.accepts_loss() || self.damage().is_some())
+    }
+
+    /// When this replica leads, one that lacks an entry gets a snapshot instead.
+    pub(in crate::shard) fn withhold_up_to(&self, index: LogIndex) {
+        self.history.withheld.fetch_max(index.0, Ordering::Relaxed);
+    }
+
+    /// An operator accepts for a while that this replica's state counts, if no other that can be reached has a better one.
+    pub(in crate::shard) fn accept_loss(&self) {
+        *self.history.loss_accepted_until.lock() = Some(clock::instant() + LOSS_ACCEPTED_FOR);
+    }
+}
+
 /// One attempt of the leader to have all replicas agree on a state.
 struct Reconciliation<'a> {
     shard: &'a Arc<Shard>,
@@ -255,7 +257,7 @@ impl Reconciliation<'_> {
         if history.is_foreign.load(Ordering::Acquire) {
             let owner = history.owner.load(Ordering::Relaxed);
             if owner != 0 && owner != shard.node.0 {
-                match shard.transfer_leader(NodeId(owner)).await {
+                match shard.group().transfer_leader(NodeId(owner)).await {
                     Ok(()) => return Ok(()),
                     Err(MembershipError::Unwilling { is_unfit: true, .. }) if history.accepts_loss() => {}
                     Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
@@ -267,7 +269,7 @@ impl Reconciliation<'_> {
                 Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
                 _ => {}
             }
-            if shard.damage().is_some() {
+            if shard.recovery.damage().is_some() {
                 return Err("this replica is damaged, and no intact replica has taken over".to_owned());
             }
             self.claim_rows().await?;
@@ -280,7 +282,7 @@ impl Reconciliation<'_> {
     async fn found_better(&self) -> Result<bool, MembershipError> {
         let mut problem: Option<MembershipError> = None;
         for voter in self.shard.status().voters.into_iter().filter(|voter| *voter != self.shard.node) {
-            match self.shard.transfer_leader(voter).await {
+            match self.shard.group().transfer_leader(voter).await {
                 Ok(()) => return Ok(true),
                 Err(MembershipError::Unwilling { is_unfit: true, .. }) => {}
                 Err(error) if problem.as_ref().is_none_or(|before| !is_there(before)) => problem = Some(error),

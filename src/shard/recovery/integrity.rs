@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::Recovery;
 use super::scrub::Digests;
 use crate::clock;
 use crate::level::Level;
@@ -61,25 +62,15 @@ impl Integrity {
 }
 
 impl Shard {
-    /// Why this replica is damaged, if it is.
-    pub fn damage(&self) -> Option<&str> {
-        self.recovery.integrity.damage.get().map(String::as_str)
-    }
-
     /// The damage and the next step, for an operator.
     pub fn damage_problem(&self) -> Option<String> {
-        let reason = self.damage()?;
+        let reason = self.recovery.damage()?;
         let next = if self.has_other_voters() {
             "it is out of service, and will be rebuilt as soon as an intact replica leads"
         } else {
             "there is no other replica: restore the data directory from a backup"
         };
         Some(format!("the replica of shard {} is damaged ({reason}); {next}", self.id.0))
-    }
-
-    /// Whether some rows of its B+ tree have no checksum yet.
-    pub fn lacks_checksums(&self) -> bool {
-        self.recovery.integrity.lacks_checksums.load(Relaxed)
     }
 
     /// Marks this replica as damaged.
@@ -98,17 +89,17 @@ impl Shard {
 
     /// Acts on damage that reads have found, and adds checksums. Called by the ticker.
     pub(in crate::shard) fn maintain_integrity(&self) {
-        let mut is_conversion_due = false;
+        let (integrity, mut is_conversion_due) = (&self.recovery.integrity, false);
         // A writer is busy: the next tick will do.
         if let Some(store) = self.store.try_read() {
-            store.damage().filter(|_| self.damage().is_none()).into_iter().for_each(|it| self.report_damage(it));
-            self.recovery.integrity.lacks_checksums.store(store.lacks_checksums(), Relaxed);
-            is_conversion_due =
-                store.lacks_checksums() && clock::instant() >= *self.recovery.integrity.convert_at.lock();
+            let found = store.damage().filter(|_| self.recovery.damage().is_none());
+            found.into_iter().for_each(|it| self.report_damage(it));
+            integrity.lacks_checksums.store(store.lacks_checksums(), Relaxed);
+            is_conversion_due = store.lacks_checksums() && clock::instant() >= *integrity.convert_at.lock();
         }
-        match self.damage() {
+        match self.recovery.damage() {
             Some(reason) => self.withdraw(reason),
-            None if is_conversion_due && !self.is_full() && Level::INTEGRITY.is_in_force() => {
+            None if is_conversion_due && !self.space.is_full() && Level::INTEGRITY.is_in_force() => {
                 block_in_place(|| self.add_checksums())
             }
             None => {}
@@ -145,5 +136,17 @@ impl Shard {
             Err(error) => self.fail("adding checksums to the B+ tree failed", &error),
         }
         *self.recovery.integrity.convert_at.lock() = clock::instant() + pause;
+    }
+}
+
+impl Recovery {
+    /// Why this replica is damaged, if it is.
+    pub fn damage(&self) -> Option<&str> {
+        self.integrity.damage.get().map(String::as_str)
+    }
+
+    /// Whether some rows of its B+ tree have no checksum yet.
+    pub fn lacks_checksums(&self) -> bool {
+        self.integrity.lacks_checksums.load(Relaxed)
     }
 }

@@ -7,20 +7,22 @@ pub(super) mod panics;
 pub(super) mod remedy;
 pub(super) mod scrub;
 
+use crate::types::ShardId;
 use history::History;
 use integrity::Integrity;
 use panics::Panics;
 
 /// What a replica knows about its divergence, its damaged files and the commands that panicked.
-pub(super) struct Recovery {
+pub struct Recovery {
+    shard: ShardId,
     history: History,
     integrity: Integrity,
     panics: Panics,
 }
 
 impl Recovery {
-    pub(super) fn new(history: History, integrity: Integrity, panics: Panics) -> Self {
-        Self { history, integrity, panics }
+    pub(super) fn new(shard: ShardId, history: History, integrity: Integrity, panics: Panics) -> Self {
+        Self { shard, history, integrity, panics }
     }
 
     /// Whether the replica's state has diverged from the log.

@@ -48,8 +48,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
+use super::Recovery;
 use crate::command::CommandSpec;
-use crate::shard::Shard;
 use crate::storage::StorageError;
 use crate::types::LogIndex;
 
@@ -188,13 +188,13 @@ impl Panics {
     }
 }
 
-impl Shard {
+impl Recovery {
     /// Tells the log of a command that panicked.
     #[cold]
     pub(in crate::shard) fn log_panic(&self, index: LogIndex, ordinal: u64, spec: &CommandSpec, args: &[&[u8]]) {
         let key = args.get(1).map_or(&[][..], |key| &key[..key.len().min(SHOWN_BYTES)]).escape_ascii();
         tracing::error!(
-            shard = self.id.0,
+            shard = self.shard.0,
             entry = index.0,
             ordinal,
             command = spec.name,
@@ -217,7 +217,7 @@ impl Shard {
             let ordinal = if let Part::Command(ordinal) = part { ordinal } else { 0 };
             self.log_panic(index, ordinal, spec, args);
         }
-        let fate = self.recovery.panics.note(index, part, spec);
+        let fate = self.panics.note(index, part, spec);
         let name = spec.map_or("a log entry", |spec| spec.name);
         let detail = format!(
             "executing {name} panicked, and may have left it partly modified; it is reloaded at the next start{fate}"

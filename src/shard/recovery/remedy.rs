@@ -40,15 +40,15 @@ impl ShardError {
     }
 }
 
-impl Shard {
+impl Remedy {
     /// What helps a shard that has stopped by itself. To be asked once it is closed: it stops before it tells why.
-    pub fn remedy(&self) -> Remedy {
-        let is_damage = self.group().machine_failure(is_damage_of_machine);
+    pub fn of(shard: &Shard) -> Self {
+        let is_damage = shard.group().machine_failure(is_damage_of_machine);
         // A panic of raft's own has no error: a copy may help against what it met.
-        if is_damage.unwrap_or_else(|| !self.lifecycle.has_stopped_in_passing()) {
-            Remedy::Rebuild
+        if is_damage.unwrap_or_else(|| !shard.lifecycle.has_stopped_in_passing()) {
+            Self::Rebuild
         } else {
-            Remedy::TryAgain
+            Self::TryAgain
         }
     }
 }

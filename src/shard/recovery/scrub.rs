@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 
+use super::Recovery;
 use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
@@ -60,19 +61,13 @@ fn cancelled() -> StorageError {
 impl Shard {
     /// As the leader, asks all replicas for the digest of a range of slots. Returns its id once the entry is applied here.
     pub async fn request_digest(&self, first: Slot, last: Slot) -> Option<u64> {
-        if !Level::INTEGRITY.is_in_force() || !self.leads() || self.is_full() {
+        if !Level::INTEGRITY.is_in_force() || !self.leads() || self.space.is_full() {
             return None;
         }
         let id = clock::entropy();
         let value = [&id.to_le_bytes()[..], &first.0.to_le_bytes(), &last.0.to_le_bytes()].concat();
         let ask = move |_: &_, _, encoder: &mut Encoder<'_>| encoder.setting(SETTING, &value);
         self.queue.write_decided(ask).await.then_some(id)
-    }
-
-    /// How far this replica is with a digest.
-    pub fn digest_state(&self, id: u64) -> DigestState {
-        let (latest, state) = *self.recovery.integrity.digests.0.lock();
-        if latest == id { state } else { DigestState::Unknown }
     }
 
     /// Begins the digest that an entry asks for. To be called by the state machine, right after that entry.
@@ -101,24 +96,18 @@ impl Shard {
         let spawned = begun.and_then(|begun| {
             let work = move || {
                 let state = catch_unwind(AssertUnwindSafe(|| shard.finish_digest(id, begun)));
-                shard.set_digest_state(id, state.unwrap_or(DigestState::Unavailable));
+                shard.recovery.set_digest_state(id, state.unwrap_or(DigestState::Unavailable));
             };
             thread.spawn(work).ok()
         });
         if spawned.is_none() {
-            self.set_digest_state(id, DigestState::Unavailable);
-        }
-    }
-
-    fn set_digest_state(&self, id: u64, state: DigestState) {
-        let mut latest = self.recovery.integrity.digests.0.lock();
-        if latest.0 == id {
-            latest.1 = state;
+            self.recovery.set_digest_state(id, DigestState::Unavailable);
         }
     }
 
     fn finish_digest(&self, id: u64, begun: SlotDigest) -> DigestState {
-        let is_cancelled = || self.lifecycle.is_out_of_service() || self.digest_state(id) != DigestState::Running;
+        let is_cancelled =
+            || self.lifecycle.is_out_of_service() || self.recovery.digest_state(id) != DigestState::Running;
         let (mut total, mut unpaid) = (0, 0);
         let digest = begun.finish(&|read| read(&self.store.read()), &mut |bytes, is_urgent| {
             total += bytes as u64;
@@ -140,16 +129,11 @@ impl Shard {
         }
     }
 
-    /// Whether the scrub has not looked at the files since they were opened. Returns true once.
-    pub fn take_unverified(&self) -> bool {
-        self.recovery.integrity.is_unverified.swap(false, Relaxed)
-    }
-
     /// Reads all rows in the engines' files at the scrub's rate, and reports damage.
     pub async fn verify_engines(self: &Arc<Self>) {
         for kind in [EngineKind::Lsm, EngineKind::BTree] {
             let mut next = Some(Vec::new());
-            while let Some(start) = next.filter(|_| self.damage().is_none()) {
+            while let Some(start) = next.filter(|_| self.recovery.damage().is_none()) {
                 let shard = Arc::clone(self);
                 let step = move || shard.verify_step(kind, &start).inspect_err(|error| shard.scrub_failed(error));
                 next = tokio::task::spawn_blocking(step).await.ok().and_then(Result::ok).flatten();
@@ -177,9 +161,29 @@ impl Shard {
             tracing::warn!(shard = self.id.0, %error, "the scrub cannot read this replica; the next pass tries again");
         }
     }
+}
+
+impl Recovery {
+    /// How far this replica is with a digest.
+    pub fn digest_state(&self, id: u64) -> DigestState {
+        let (latest, state) = *self.integrity.digests.0.lock();
+        if latest == id { state } else { DigestState::Unknown }
+    }
+
+    fn set_digest_state(&self, id: u64, state: DigestState) {
+        let mut latest = self.integrity.digests.0.lock();
+        if latest.0 == id {
+            latest.1 = state;
+        }
+    }
+
+    /// Whether the scrub has not looked at the files since they were opened. Returns true once.
+    pub fn take_unverified(&self) -> bool {
+        self.integrity.is_unverified.swap(false, Relaxed)
+    }
 
     /// The directory of this replica's files.
     pub fn dir(&self) -> &std::path::Path {
-        &self.recovery.integrity.dir
+        &self.integrity.dir
     }
 }

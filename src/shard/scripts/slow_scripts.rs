@@ -154,7 +154,7 @@ impl LoggedScript<'_> {
         }
         if ran.took >= ESCAPE_MIN {
             // A slower replica that is made anew would cut it off again.
-            shard.withhold_up_to(place.0);
+            shard.recovery.withhold_up_to(place.0);
         }
         if occasion != Occasion::Repetition
             && let Err(error) = shard.scripts.slow.note(|notes| notes.finished = place)

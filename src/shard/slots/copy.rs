@@ -14,9 +14,9 @@ use crate::limits::MIGRATION_PART_ARGS;
 use crate::shard::log_entry::{Record, Records};
 use crate::shard::write::cross_engine::may_span_engines;
 use crate::shard::{CommandBatch, Shard};
+use crate::storage::StorageResult;
 use crate::storage::hash::ClockCursor;
 use crate::storage::store::{SlotImage, Store};
-use crate::storage::{StorageResult, digest};
 use crate::types::{SlotSet, UnixMs};
 
 /// For so long an image is read ahead before each part.
@@ -34,38 +34,11 @@ pub struct SlotCopy {
 }
 
 impl Shard {
-    /// Begins a copy of slots; `None` if the shard does not own them, or has another copy. Waits for the store.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be written or read.
-    pub fn begin_copy(self: &Arc<Self>, slots: &SlotSet) -> StorageResult<Option<SlotCopy>> {
-        let mut store = self.store.write();
-        let mut capture = self.slots.capture.lock();
-        if capture.is_some() || !slots.is_subset(store.owned()) || self.lifecycle.is_out_of_service() {
-            return Ok(None);
-        }
-        let image = store.slot_image(slots)?;
-        *capture = Some(Capture::new(slots.clone(), self.time.applied()));
-        self.slots.is_copying.store(true, Relaxed);
-        drop((capture, store));
-        let spool = image.pins_pages().then(|| Spool::create_in(&self.slots.dir)).transpose().unwrap_or_else(|error| {
-            tracing::warn!(shard = self.id.0, %error, "cannot read the slots ahead; the B+ tree's file may grow while they migrate");
-            None
-        });
-        let clocks = Level::INTEGRITY.is_in_force().then(|| (slots.clone(), ClockCursor::default()));
-        Ok(Some(SlotCopy { shard: Arc::clone(self), image: Some(image), spool, clocks }))
-    }
-
-    /// Whether this replica is copying slots. Another leader would have to begin again.
-    pub fn is_copying(&self) -> bool {
-        self.slots.is_copying.load(Relaxed)
-    }
-
     /// Whether a batch has a write with keys both inside and outside the slots that are being copied. Its values would be captured
     /// whole, so it is better executed as a transaction, whose writes have one key each.
     #[inline]
     pub fn turns_away(&self, batch: &CommandBatch) -> bool {
-        self.is_copying() && self.straddles_copy(batch)
+        self.slots.is_copying() && self.straddles_copy(batch)
     }
 
     #[cold]
@@ -85,24 +58,31 @@ impl Shard {
         }
         false
     }
-
-    /// The list of keyspaces by which keys are kept, encoded; `None` while it changes or is to change.
-    pub fn settled_keyspaces(&self) -> Option<Vec<u8>> {
-        let mut list = Vec::new();
-        self.keyspaces().iter().next().filter(|_| self.keyspace_progress().is_none())?.encode(&mut list);
-        Some(list)
-    }
-
-    /// The digest of the keys of slots that are live at a time, hidden or not. Reads all of them.
-    ///
-    /// # Errors
-    /// When an engine cannot be read.
-    pub fn digest_slots(&self, slots: &SlotSet, now: UnixMs) -> StorageResult<digest::Digest> {
-        digest::digest_slots(&self.store.read(), slots, now)
-    }
 }
 
 impl SlotCopy {
+    /// Begins a copy of slots; `None` if the shard does not own them, or has another copy. Waits for the store.
+    ///
+    /// # Errors
+    /// When an engine's files cannot be written or read.
+    pub fn begin(shard: &Arc<Shard>, slots: &SlotSet) -> StorageResult<Option<Self>> {
+        let mut store = shard.store.write();
+        let mut capture = shard.slots.capture.lock();
+        if capture.is_some() || !slots.is_subset(store.owned()) || shard.lifecycle.is_out_of_service() {
+            return Ok(None);
+        }
+        let image = store.slot_image(slots)?;
+        *capture = Some(Capture::new(slots.clone(), shard.time.applied()));
+        shard.slots.is_copying.store(true, Relaxed);
+        drop((capture, store));
+        let spool = image.pins_pages().then(|| Spool::create_in(&shard.slots.dir)).transpose().unwrap_or_else(|error| {
+            tracing::warn!(shard = shard.id.0, %error, "cannot read the slots ahead; the B+ tree's file may grow while they migrate");
+            None
+        });
+        let clocks = Level::INTEGRITY.is_in_force().then(|| (slots.clone(), ClockCursor::default()));
+        Ok(Some(Self { shard: Arc::clone(shard), image: Some(image), spool, clocks }))
+    }
+
     /// The data of the next part of the image; `None` behind the last. May wait for a disk.
     ///
     /// # Errors

@@ -67,22 +67,6 @@ impl Shard {
         let term = self.leadership().borrow().term;
         self.take_step(term, &Step::Retire, &[]).await == Some(Answer::Done)
     }
-
-    /// Ends the migrations that have not handed over, because something happens to all keys.
-    #[cold]
-    pub(in crate::shard) fn end_copies(&self, store: &mut Store, why: &'static str) {
-        self.slots.with_capture(|capture| capture.overtake(why));
-        self.decline_arrivals(store);
-    }
-
-    /// Ends the migrations to this shard that have not handed over.
-    #[cold]
-    pub(in crate::shard) fn decline_arrivals(&self, store: &mut Store) {
-        if self.slots.holdings.read().arrivals().next().is_some() {
-            self.slots.holdings.write().decline_all();
-            self.show_holdings(store);
-        }
-    }
 }
 
 impl Execution<'_, '_> {
@@ -125,7 +109,7 @@ impl Execution<'_, '_> {
             _ => {}
         }
         let lost = self.store.owned().difference(shard.slots.holdings.read().owned());
-        shard.show_holdings(self.store);
+        shard.slots.show_holdings(self.store);
         if !lost.is_empty() {
             shard.slots.with_capture(|capture| capture.note_loss(&lost, matches!(step, Step::Give { .. })));
             shard.events.tell(KeyEvent::Given(&lost));
@@ -137,7 +121,7 @@ impl Execution<'_, '_> {
     fn suits_locks(&self, step: &Step) -> bool {
         match step {
             Step::Give { migration, .. } => !self.store.has_locks() || migration.slots.is_subset(self.store.served()),
-            Step::Retire => !self.shard.has_transactions(),
+            Step::Retire => !self.shard.locks.has_transactions(),
             _ => true,
         }
     }
@@ -174,7 +158,7 @@ impl Execution<'_, '_> {
         tracing::error!(shard = shard.id.0, source = source.0, %why, "cannot apply a migration chunk");
         let mut spoilt = shard.slots.spoilt.lock();
         if !spoilt.contains(&id) {
-            shard.note_departure(LogIndex(place.1), "a chunk of a migration could not be applied");
+            shard.recovery.note_departure(LogIndex(place.1), "a chunk of a migration could not be applied");
             // The hash engine has no files that could be ahead.
             if store.row_engine_bits() != 0 {
                 shard.slots.failed_parts.lock().note(source, place)?;

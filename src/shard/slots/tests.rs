@@ -8,6 +8,7 @@ use super::*;
 use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, MIGRATION_PART_BYTES, MIGRATION_SMALL_PART_ARGS};
 use crate::raft::StateMachine;
 use crate::resp::Protocol;
+use crate::shard::Shard;
 use crate::shard::apply::Machine;
 use crate::shard::tests::{open_with_slots, run};
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Executed, Mailbox, Unserved};
@@ -41,7 +42,7 @@ async fn step(shard: &Shard, step: Step, data: &[u8]) -> Option<Answer> {
 async fn copy(dir: &Path, engine: EngineKind) -> (Vec<Vec<u8>>, crate::storage::digest::Digest) {
     let source = open_with_slots(&dir.join("source"), engine, SlotSet::all()).await;
     assert_eq!(run(&source, &[b"RPUSH", b"{t}list", b"old"]).await, ":1\r\n");
-    let mut copy = source.begin_copy(&slots()).unwrap().unwrap();
+    let mut copy = SlotCopy::begin(&source, &slots()).unwrap().unwrap();
     let mut parts: Vec<_> = std::iter::from_fn(|| copy.next_of_image().unwrap()).collect();
     assert_eq!(run(&source, &[b"LSET", b"{t}list", b"0", b"new"]).await, "+OK\r\n");
     parts.extend(copy.take_captured().unwrap());
@@ -54,7 +55,7 @@ async fn copy(dir: &Path, engine: EngineKind) -> (Vec<Vec<u8>>, crate::storage::
 /// Begins an arrival and sends parts. Answers the step that takes it, and the answer to the last part.
 async fn send(target: &Shard, parts: &[Vec<u8>]) -> (Step, Option<Answer>) {
     let expect = Step::Expect { source: SOURCE, slots: slots(), generation: 1 };
-    let expected = step(target, expect, &target.settled_keyspaces().unwrap()).await;
+    let expected = step(target, expect, &target.keyspaces.settled_list().unwrap()).await;
     let Some(Answer::Expected(id)) = expected else { panic!("{expected:?}") };
     let mut answer = None;
     for (number, data) in (0..).zip(parts) {
@@ -114,7 +115,7 @@ async fn captured_writes_are_joined_into_parts_of_any_size() {
     for engine in EngineKind::ALL {
         let dir = tempfile::tempdir().unwrap();
         let source = open_with_slots(&dir.path().join("source"), engine, SlotSet::all()).await;
-        let mut copy = source.begin_copy(&slots()).unwrap().unwrap();
+        let mut copy = SlotCopy::begin(&source, &slots()).unwrap().unwrap();
         let mut parts: Vec<_> = std::iter::from_fn(|| copy.next_of_image().unwrap()).collect();
         // One entry has all writes, so parts begin in the middle of it.
         let (mut batch, write_args) = (CommandBatch::default(), 3);
@@ -146,7 +147,7 @@ async fn the_image_of_a_b_tree_is_read_ahead_while_the_disk_has_room() {
     for number in 0..count {
         assert_eq!(run(&source, &[b"SET", format!("{{t}}{number}").as_bytes(), &value]).await, "+OK\r\n");
     }
-    let mut copy = source.begin_copy(&slots()).unwrap().unwrap();
+    let mut copy = SlotCopy::begin(&source, &slots()).unwrap().unwrap();
     let mut parts = Vec::new();
     let (has_room, is_full) = (0, u64::MAX);
     for reserved_bytes in [is_full; 3].into_iter().chain([has_room, is_full, is_full]).chain([has_room; 4]) {
@@ -196,7 +197,7 @@ async fn a_flush_beside_a_hand_over_needs_a_scope_and_few_keys() {
     let (target, id) = (ShardId(3), MigrationId(5, 6));
     let migration = Migration { id, slots: SlotSet::range(Slot(0), Slot(0)), generation: 1 };
     assert_eq!(step(&shard, Step::Give { target, migration }, &[]).await, Some(Answer::Done));
-    let scope = shard.owned();
+    let scope = shard.slots.owned();
     assert!(!flushes(&shard, None).await);
     assert!(flushes(&shard, Some(&scope)).await);
 
@@ -233,7 +234,7 @@ async fn a_reader_whose_consumer_was_not_made_comes_to_the_target_as_a_new_one()
     for attempt in 1..100 {
         run(&shard, &[b"XGROUP", b"DELCONSUMER", b"{t}stream", b"group", b"me"]).await;
         let (id, mut order) = (MigrationId(5, attempt), None);
-        let migration = Migration { id, slots: slots(), generation: shard.holdings().next_generation(&slots()) };
+        let migration = Migration { id, slots: slots(), generation: shard.slots.holdings().next_generation(&slots()) };
         let reading = async {
             for _ in 0..attempt % 4 {
                 tokio::task::yield_now().await;
@@ -281,7 +282,7 @@ async fn snapshots_with_holdings_are_readable() {
             step(&target, Step::Learn { slots: arriving.clone(), claim }, &[]).await;
             step(&target, Step::Cleared { slots: arriving.clone() }, &[]).await;
             let expect = Step::Expect { source: SOURCE, slots: arriving.clone(), generation: 5 };
-            let expected = step(&target, expect, &target.settled_keyspaces().unwrap()).await;
+            let expected = step(&target, expect, &target.keyspaces.settled_list().unwrap()).await;
             let Some(Answer::Expected(id)) = expected else { panic!("{expected:?}") };
             step(&target, Step::Part { source: SOURCE, id, number: 0 }, b"damaged").await;
             let job = machine.begin_whole_snapshot(None).unwrap().unwrap_or_else(|| machine.begin_snapshot().unwrap());
@@ -292,7 +293,7 @@ async fn snapshots_with_holdings_are_readable() {
         assert_eq!(std::fs::read(&fixture).unwrap()[0], version);
         target.lifecycle.end_tasks().await;
         machine.restore(LogIndex(100), 1, &fixture, 0).unwrap();
-        let holdings = target.holdings();
+        let holdings = target.slots.holdings();
         assert_eq!(*holdings.owned(), SlotSet::range(Slot(2), Slot(16_383)));
         assert_eq!(holdings.claim(slot_of(b"t")), Some(Claim { generation: 1, owner: target.id() }));
         assert_eq!(*holdings.given(), [(ShardId(3), migration)].into());

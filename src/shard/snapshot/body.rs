@@ -310,7 +310,7 @@ pub(in crate::shard) fn restore(
     *shard.queue.texts() = texts;
     let now_ms = i64::from_le_bytes(header[1..9].try_into().expect("eight bytes"));
     let mut store = shard.store.write();
-    shard.drop_trials();
+    shard.locks.drop_trials();
     if let Some(placement) = placement {
         store.adopt_placement(placement).map_err(io::Error::other)?;
         shard.keyspaces.follow(store.placement());
@@ -329,14 +329,14 @@ pub(in crate::shard) fn restore(
     let has_new_rows = whole && restore_rows(&mut store, &mut input, (index, term))?;
     // Rows may be of later entries than the rest: their sender had them in its files when it started.
     store.note_files();
-    shard.restore_holdings(&mut store, holdings);
+    shard.slots.restore(&mut store, holdings, &shard.events);
     shard.restore_locks(&mut store, locks);
     // Once the shard is open, its snapshots come from the leader.
     let is_all_new = has_new_rows || (header[9] == 0 && shard.group.get().is_some());
     if is_all_new {
         shard.set_rows_are_foreign(false);
     }
-    shard.note_time(crate::types::UnixMs(now_ms));
+    shard.time.note_applied(crate::types::UnixMs(now_ms));
     shard.stats.set_snapshot_bytes(bytes);
     shard.space.report(&store);
     shard.counters.budget.note_loaded();

@@ -19,6 +19,24 @@ pub struct Frozen {
 }
 
 impl Frozen {
+    /// Freezes the state of this replica, which leads.
+    ///
+    /// # Errors
+    /// When the replica is out of service, or an engine's files cannot be written or read.
+    pub async fn of(shard: &Arc<Shard>) -> io::Result<Self> {
+        let departed = shard.recovery.last_departure().map_or(0, |departure| departure.index.0);
+        let missing = departed.saturating_sub(shard.applied_index().0);
+        if missing > 0 {
+            // An idle shard would never get there. A failure shows below.
+            shard.write_nothing(missing).await;
+        }
+        let own = Arc::clone(shard);
+        let frozen = shard.group().between_entries(move || Self::begin(&own)).await;
+        let (last, frozen) = frozen.map_err(io::Error::other)?;
+        let (origin, job) = frozen?;
+        Ok(Self { last: last.ok_or_else(|| io::Error::other("no entry is applied yet"))?, origin, job })
+    }
+
     /// Writes the body of a snapshot with all rows. Until it returns, writes keep what they change in memory. Blocking.
     ///
     /// # Errors
@@ -26,47 +44,22 @@ impl Frozen {
     pub fn write(self, out: &mut dyn io::Write) -> io::Result<()> {
         self.job.write(out)
     }
-}
 
-impl Shard {
-    /// Whether this replica runs, and its state is the shard's.
-    pub fn is_sound(&self) -> bool {
-        !self.lifecycle.is_out_of_service() && !self.group().is_contradicted() && self.damage().is_none()
-    }
-
-    /// Freezes the state of this replica, which leads.
-    ///
-    /// # Errors
-    /// When the replica is out of service, or an engine's files cannot be written or read.
-    pub async fn freeze(self: &Arc<Self>) -> io::Result<Frozen> {
-        let departed = self.last_departure().map_or(0, |departure| departure.index.0);
-        let missing = departed.saturating_sub(self.applied_index().0);
-        if missing > 0 {
-            // An idle shard would never get there. A failure shows below.
-            self.write_nothing(missing).await;
-        }
-        let shard = Arc::clone(self);
-        let frozen = self.group().between_entries(move || shard.freeze_now()).await;
-        let (last, frozen) = frozen.map_err(io::Error::other)?;
-        let (origin, job) = frozen?;
-        Ok(Frozen { last: last.ok_or_else(|| io::Error::other("no entry is applied yet"))?, origin, job })
-    }
-
-    fn freeze_now(self: &Arc<Self>) -> io::Result<(Origin, Box<Job>)> {
-        if !self.is_sound() {
+    fn begin(shard: &Arc<Shard>) -> io::Result<(Origin, Box<Job>)> {
+        if !shard.is_sound() {
             return Err(io::Error::other("this replica is out of service"));
         }
-        let (applied, shared) = (self.applied_index(), self.shared());
+        let (applied, shared) = (shard.applied_index(), shard.shared());
         let (ahead_until, in_cluster) = {
-            let store = self.store.read();
+            let store = shard.store.read();
             (store.ahead_until(), store.is_in_cluster())
         };
         // After a restart, an engine's files hold entries that the rest of the state does not have yet.
-        if ahead_until > applied.0 || self.last_departure().is_some_and(|departure| departure.index > applied) {
+        if ahead_until > applied.0 || shard.recovery.last_departure().is_some_and(|last| last.index > applied) {
             return Err(io::Error::other("this replica has not finished replaying its log"));
         }
-        let (first_slots, one_shard, databases) = (self.first_slots(), shared.one_shard, shared.databases);
-        let job = body::begin_whole(self).map_err(io::Error::other)?;
-        Ok((Origin { id: self.id, first_slots, one_shard, in_cluster, databases }, Box::new(job)))
+        let (first_slots, one_shard, databases) = (shard.slots.first_slots(), shared.one_shard, shared.databases);
+        let job = body::begin_whole(shard).map_err(io::Error::other)?;
+        Ok((Origin { id: shard.id, first_slots, one_shard, in_cluster, databases }, Box::new(job)))
     }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use smallvec::{SmallVec, smallvec};
 
+use super::Space;
 use crate::clock;
 use crate::command::events::EventClass;
 use crate::command::find;
@@ -114,36 +115,8 @@ impl Shard {
         }
     }
 
-    /// The bytes of this replica in a scope, as they were reported last.
-    pub fn reported_bytes(&self, scope: usize) -> u64 {
-        let (usage, _) = &*self.space.reported.usage.lock();
-        if scope < usage.len() { bytes_in(usage, scope) } else { 0 }
-    }
-
-    /// Is true if a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
-    #[inline]
-    pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
-        self.counters.budget.holds_writers() && (batch.takes_memory() || !batch.sources.is_empty()) && !self.is_full()
-    }
-
-    /// Is true if a command of the batch may need memory in a keyspace that is full.
-    pub fn writes_to_full_keyspace(&self, batch: &CommandBatch) -> bool {
-        let budget = &self.counters.budget;
-        let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
-        while budget.has_full_keyspace()
-            && let Ok(Some(record)) = records.next(&mut args)
-        {
-            if let log_entry::Record::Command { db } = record
-                && args.first().and_then(|name| find(name)).is_some_and(|spec| budget.refuses(spec, db, &args))
-            {
-                return true;
-            }
-        }
-        false
-    }
-
     fn may_evict(&self) -> bool {
-        self.leads() && self.takes_deletions() && !self.expiry_is_paused() && !self.counters.import.is_held()
+        self.leads() && self.space.takes_deletions() && !self.expiry_is_paused() && !self.counters.import.is_held()
     }
 
     /// Offers keys for eviction. Answers `None` if this replica cannot evict now.
@@ -163,7 +136,7 @@ impl Shard {
         };
         let store = self.wait_for_read().await;
         self.space.report(&store);
-        let (now, rng) = (self.read_time(clock::now()), Rng::new(self.counters.next_read_seed()));
+        let (now, rng) = (self.time.of_read(clock::now()), Rng::new(self.counters.next_read_seed()));
         let mut samples = store.hash_engine().sample(is_wanted, (order, stride), now, rng);
         samples.retain(|sample| configured.engine_for(sample.db, sample.key) == EngineKind::Hash);
         if store.has_locks() {
@@ -187,7 +160,7 @@ impl Shard {
                 break;
             }
         }
-        Some(Offer { bytes: self.reported_bytes(scope), candidates })
+        Some(Offer { bytes: self.space.reported_bytes(scope), candidates })
     }
 
     /// Logs the eviction of keys that were offered. Answers whether the entry was applied.
@@ -206,6 +179,37 @@ impl Shard {
             }
         };
         self.may_evict() && self.queue.submit_and_wait(encode).await
+    }
+}
+
+impl Space {
+    /// The bytes of this replica in a scope, as they were reported last.
+    pub fn reported_bytes(&self, scope: usize) -> u64 {
+        let (usage, _) = &*self.reported.usage.lock();
+        if scope < usage.len() { bytes_in(usage, scope) } else { 0 }
+    }
+
+    /// Is true if a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
+    #[inline]
+    pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
+        let budget = &self.reported.counters.budget;
+        budget.holds_writers() && (batch.takes_memory() || !batch.sources.is_empty()) && !self.is_full()
+    }
+
+    /// Is true if a command of the batch may need memory in a keyspace that is full.
+    pub fn writes_to_full_keyspace(&self, batch: &CommandBatch) -> bool {
+        let budget = &self.reported.counters.budget;
+        let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
+        while budget.has_full_keyspace()
+            && let Ok(Some(record)) = records.next(&mut args)
+        {
+            if let log_entry::Record::Command { db } = record
+                && args.first().and_then(|name| find(name)).is_some_and(|spec| budget.refuses(spec, db, &args))
+            {
+                return true;
+            }
+        }
+        false
     }
 }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::Space;
 use crate::command::{CommandSpec, Flags};
 use crate::shard::queue::command_batch::Op;
 use crate::shard::{CommandBatch, Shard};
@@ -14,55 +15,6 @@ use crate::storage::store::{Footprint, Store};
 const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
 
 impl Shard {
-    /// Whether a write is refused for lack of disk space. As with `maxmemory`, commands that add no data are let through.
-    #[inline]
-    pub fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
-        self.refuses_growth() && !self.takes_from_reserve(spec)
-    }
-
-    /// The same for a batch.
-    pub(in crate::shard) fn lacks_disk_for_batch(&self, batch: &CommandBatch) -> bool {
-        self.refuses_growth() && !self.takes_batch_from_reserve(batch)
-    }
-
-    /// Counts a batch against the free space; answers whether it may be logged.
-    #[inline]
-    pub(in crate::shard) fn admit_to_disk(&self, batch: &CommandBatch) -> bool {
-        (!self.refuses_growth() && self.log.admit(batch.log.len())) || self.takes_batch_from_reserve(batch)
-    }
-
-    /// The same for the locks or the work of a transaction. What adds no data is let through like a deletion.
-    pub(in crate::shard) fn admit_steps_to_disk(&self, bytes: usize, adds_data: bool) -> bool {
-        (!self.refuses_growth() && self.log.admit(bytes)) || (!adds_data && self.takes_deletions())
-    }
-
-    /// Whether deletions can be logged: those of clients, expiry and eviction.
-    pub(in crate::shard) fn takes_deletions(&self) -> bool {
-        self.log.is_stalled().is_none() && self.log.reserve().covers_deletions()
-    }
-
-    /// Notes that no majority of the voters has disk space. Ordinary writes would then use up the reserve of a replica without which
-    /// no deletion can commit.
-    pub fn set_majority_is_full(&self, is_full: bool) {
-        self.space.majority_is_full.store(is_full, Relaxed);
-    }
-
-    #[inline]
-    fn refuses_growth(&self) -> bool {
-        self.is_full() || self.space.majority_is_full.load(Relaxed)
-    }
-
-    fn takes_batch_from_reserve(&self, batch: &CommandBatch) -> bool {
-        batch.ops.iter().all(|op| !matches!(op, Op::Write { spec } if !self.takes_from_reserve(spec)))
-    }
-
-    fn takes_from_reserve(&self, spec: &CommandSpec) -> bool {
-        if spec.flags.has(Flags::DENYOOM) || spec.flags.has(Flags::SCRIPT) {
-            return false;
-        }
-        if spec.is_flush() { self.log.is_stalled().is_none() } else { self.takes_deletions() }
-    }
-
     /// What the replica's data means for the disk. Blocking.
     pub fn footprint(&self) -> Footprint {
         self.store.read().footprint()
@@ -87,7 +39,7 @@ impl Shard {
             return;
         }
         // Their forks have the files open.
-        self.drop_trials();
+        self.locks.drop_trials();
         if let Err(error) = shrink(&mut store) {
             // An engine may be closed now: nobody must get to the store.
             self.stop();
@@ -113,7 +65,7 @@ impl Shard {
         }
         let result = store.advance_batches();
         drop(store);
-        if let Err(error) = self.engine_result(result) {
+        if let Err(error) = self.space.engine_result(result) {
             self.fail("writing an engine's files failed", &error);
         }
     }
@@ -156,5 +108,56 @@ impl Shard {
         if let Err(error) = job.and_then(|job| job.map_or(Ok(()), |job| job())) {
             tracing::warn!(shard = self.id.0, %error, "cannot reclaim the space of deleted values now");
         }
+    }
+}
+
+impl Space {
+    /// Whether a write is refused for lack of disk space. As with `maxmemory`, commands that add no data are let through.
+    #[inline]
+    pub fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
+        self.refuses_growth() && !self.takes_from_reserve(spec)
+    }
+
+    /// The same for a batch.
+    pub(in crate::shard) fn lacks_disk_for_batch(&self, batch: &CommandBatch) -> bool {
+        self.refuses_growth() && !self.takes_batch_from_reserve(batch)
+    }
+
+    /// Counts a batch against the free space; answers whether it may be logged.
+    #[inline]
+    pub(in crate::shard) fn admit_to_disk(&self, batch: &CommandBatch) -> bool {
+        (!self.refuses_growth() && self.log.admit(batch.log.len())) || self.takes_batch_from_reserve(batch)
+    }
+
+    /// The same for the locks or the work of a transaction. What adds no data is let through like a deletion.
+    pub(in crate::shard) fn admit_steps_to_disk(&self, bytes: usize, adds_data: bool) -> bool {
+        (!self.refuses_growth() && self.log.admit(bytes)) || (!adds_data && self.takes_deletions())
+    }
+
+    /// Whether deletions can be logged: those of clients, expiry and eviction.
+    pub(in crate::shard) fn takes_deletions(&self) -> bool {
+        self.log.is_stalled().is_none() && self.log.reserve().covers_deletions()
+    }
+
+    /// Notes that no majority of the voters has disk space. Ordinary writes would then use up the reserve of a replica without which
+    /// no deletion can commit.
+    pub fn set_majority_is_full(&self, is_full: bool) {
+        self.majority_is_full.store(is_full, Relaxed);
+    }
+
+    #[inline]
+    fn refuses_growth(&self) -> bool {
+        self.is_full() || self.majority_is_full.load(Relaxed)
+    }
+
+    fn takes_batch_from_reserve(&self, batch: &CommandBatch) -> bool {
+        batch.ops.iter().all(|op| !matches!(op, Op::Write { spec } if !self.takes_from_reserve(spec)))
+    }
+
+    fn takes_from_reserve(&self, spec: &CommandSpec) -> bool {
+        if spec.flags.has(Flags::DENYOOM) || spec.flags.has(Flags::SCRIPT) {
+            return false;
+        }
+        if spec.is_flush() { self.log.is_stalled().is_none() } else { self.takes_deletions() }
     }
 }

@@ -6,25 +6,30 @@ mod full_disk;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::Shard;
-use crate::stats::Counters;
+use super::{Shard, ShardOptions};
+use crate::raft::SharedLog;
 use crate::storage::StorageError;
 use crate::storage::store::Store;
+use crate::types::ShardId;
 use eviction::Reported;
 
 /// The memory that a shard has reported, and whether it has disk space.
-pub(super) struct Space {
+pub struct Space {
+    shard: ShardId,
+    log: Arc<SharedLog>,
     reported: Reported,
     /// The files of a row engine cannot grow: the disk is full. The ticker retries.
     engine_full: AtomicBool,
-    /// See [`Shard::set_majority_is_full`].
+    /// See [`Space::set_majority_is_full`].
     majority_is_full: AtomicBool,
 }
 
 impl Space {
-    pub(super) fn new(counters: &Arc<Counters>, store: &mut Store) -> Self {
+    pub(super) fn new(options: &ShardOptions, store: &mut Store) -> Self {
         Self {
-            reported: Reported::new(counters, store),
+            shard: options.id,
+            log: Arc::clone(&options.log),
+            reported: Reported::new(&options.counters, store),
             engine_full: AtomicBool::new(false),
             majority_is_full: AtomicBool::new(false),
         }
@@ -40,21 +45,19 @@ impl Space {
     pub(super) fn is_engine_full(&self) -> bool {
         self.engine_full.load(Ordering::Relaxed)
     }
-}
 
-impl Shard {
     /// Whether ordinary writes are refused because the disk is full.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.log.is_disk_full() || self.space.is_engine_full()
+        self.log.is_disk_full() || self.is_engine_full()
     }
 
     /// Notes that a row engine could not write its files for lack of room; passes on any other error.
     pub(super) fn engine_result(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
         match result {
             Err(error) if error.is_storage_full() => {
-                if !self.space.engine_full.swap(true, Ordering::Relaxed) {
-                    tracing::error!(shard = self.id.0, %error, "an engine's files cannot grow; writes are refused");
+                if !self.engine_full.swap(true, Ordering::Relaxed) {
+                    tracing::error!(shard = self.shard.0, %error, "an engine's files cannot grow; writes are refused");
                 }
                 Ok(())
             }

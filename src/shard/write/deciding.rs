@@ -36,7 +36,7 @@ impl Proposer {
         let shard = &*self.shard;
         let leadership = *shard.leadership().borrow();
         let may_write = leadership.role == Role::Leader && shard.group().applied_term() == leadership.term;
-        if !may_write || shard.expiry_is_paused() || shard.oldest_lock().is_some() {
+        if !may_write || shard.expiry_is_paused() || shard.locks.oldest_lock().is_some() {
             return None;
         }
         let from = shard.time.applied();

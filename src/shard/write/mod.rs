@@ -28,7 +28,7 @@ impl Shard {
         if self.lifecycle.is_out_of_service() {
             return Err(Refusal::Stopped);
         }
-        if !self.admit_to_disk(batch) {
+        if !self.space.admit_to_disk(batch) {
             return Err(Refusal::DiskFull);
         }
         if self.counters.planted.has(Bug::AcknowledgeBeforeCommit)
@@ -69,5 +69,10 @@ impl Shard {
         if self.is_leader() {
             self.queue.submit_and_wait_bounded().await;
         }
+    }
+
+    /// Whether this replica has seen in its log that slots may migrate.
+    pub fn knows_migrations(&self) -> bool {
+        self.queue.knows_slots()
     }
 }

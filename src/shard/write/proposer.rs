@@ -76,7 +76,7 @@ impl Proposer {
                     last_now = UnixMs(0);
                 }
                 let machine_now = clock::now();
-                if shard.is_ahead_of_time(machine_now) {
+                if shard.time.is_ahead_of(machine_now) {
                     if shard.queue.in_flight() > 0 {
                         break;
                     }
@@ -89,7 +89,7 @@ impl Proposer {
                     }
                 }
                 let choose = |sequence, last_now| {
-                    shard.time.entries().choose(sequence, || shard.entry_time(clock::now()).max(last_now))
+                    shard.time.entries().choose(sequence, || shard.time.of_entry(clock::now()).max(last_now))
                 };
                 if shard.queue.has_deciding() {
                     // What is under way may change what they depend on.

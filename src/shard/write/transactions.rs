@@ -52,7 +52,7 @@ impl Shard {
     /// Watches keys, or adds them to a watch.
     pub async fn watch(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Watched {
         // The commit would count as a change, although the client may have seen it on another shard already.
-        let is_locked = self.has_locks() && has_locked_key(&self.replica(), keys);
+        let is_locked = self.locks.has_locks() && has_locked_key(&self.replica(), keys);
         let _ticket = if is_locked {
             let slots = keys.iter().map(|key| slot_of(key)).collect();
             self.wait_in_line(slots, Mode::Shared, clock::instant() + WATCH_WAIT_MAX).await
@@ -76,12 +76,12 @@ impl Shard {
         to: Option<WatchId>,
         lasts: Option<Duration>,
     ) -> Watched {
-        let now = self.read_time(clock::now());
+        let now = self.time.of_read(clock::now());
         if !store.owns_all()
             && let Some(at) = keys.iter().position(|key| !store.owns(slot_of(key)))
         {
             // Keys of several slots were let in while one shard had all.
-            return if at == 0 { Watched::Moved(SentTo(self.sent_to(slot_of(keys[0])))) } else { Watched::Gone };
+            return if at == 0 { Watched::Moved(SentTo(self.slots.sent_to(slot_of(keys[0])))) } else { Watched::Gone };
         }
         if !self.events.watches().has_room(to, keys) {
             return Watched::TooMany;
@@ -90,14 +90,9 @@ impl Shard {
         self.events.watches().watch(to, term, lasts, keys).map_or(Watched::Gone, Watched::Yes)
     }
 
-    /// Ends a watch.
-    pub fn unwatch(&self, watch: WatchId) {
-        self.events.watches().forget(watch);
-    }
-
     /// Whether nothing that is watched has changed, by what is applied.
     pub(in crate::shard) fn watch_holds(&self, watch: WatchId, store: &Store, now: UnixMs, term: u64) -> bool {
-        let now = self.read_time(now);
+        let now = self.time.of_read(now);
         self.events.watches().holds(watch, term, |db, key| is_there(store, now, db, key))
     }
 }

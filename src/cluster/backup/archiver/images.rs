@@ -41,7 +41,7 @@ impl Archiver {
             return Ok(());
         }
         let job = backups.running_full().filter(|job| job.chain == self.chain);
-        let frozen = self.shard.freeze().await.map_err(|error| self.failed(&error))?;
+        let frozen = Frozen::of(&self.shard).await.map_err(|error| self.failed(&error))?;
         let last = entry_id(frozen.last);
         self.sync().await?;
         let bytes = self.transfer(frozen).await?;

@@ -158,7 +158,7 @@ async fn give_up_on_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &
         return since.clear();
     };
     let going = replicas.iter().filter(|shard| state.sharding.going.contains(&shard.id()) && shard.is_leader());
-    let waiting = going.filter(|it| it.holdings().is_retired() && it.group().archive_lacks(it.applied_index()));
+    let waiting = going.filter(|it| it.slots.holdings().is_retired() && it.group().archive_lacks(it.applied_index()));
     *since = waiting.map(|shard| (shard.id(), since.get(&shard.id()).copied().unwrap_or_else(Instant::now))).collect();
     if let Some((shard, _)) = since.iter().find(|(_, since)| since.elapsed() >= RETIRED_WAIT) {
         record_gap(backups, chain, *shard, "it was retired before its log could be archived").await;
@@ -285,7 +285,7 @@ fn check_continuity(backups: &Backups, shard: &Shard, end: LogIndex) -> Result<(
     if backups.log.policy() == FsyncPolicy::Memory {
         return Err(Setback::Broken("the log is not written to disk (appendonly no)".to_owned()));
     }
-    match shard.last_departure().filter(|departure| departure.index > end) {
+    match shard.recovery.last_departure().filter(|departure| departure.index > end) {
         Some(departure) => Err(Setback::Broken(departure.reason)),
         None => Ok(()),
     }

@@ -229,7 +229,7 @@ async fn create(node: &ClusterNode, list: &PeerList, peers: Vec<Standing>) -> Re
 
 /// Succeeds if the leader of each group with a replica here counts that replica as healthy.
 async fn check_caught_up(node: &ClusterNode) -> Result<(), Waiting> {
-    if node.log.is_disk_full() || node.shards.all().iter().any(|shard| shard.is_full()) {
+    if node.log.is_disk_full() || node.shards.all().iter().any(|shard| shard.space.is_full()) {
         return Err(Waiting::DiskFull);
     }
     node.state().ok_or(Waiting::Metadata)?;

@@ -38,8 +38,8 @@ pub(super) async fn migrate(
         if mistake == Bug::TakeEarly { take_early(&mut attempt).await } else { attempt.hand_over().await }
     };
     let Err(failure) = attempt.await else { return Ok(finish(leader, target, &migration).await?) };
-    let is_given = leader.shard.holdings().given().get(&target) == Some(&migration);
-    if is_given && mistake == Bug::TakeBackOnNo {
+    let is_given = leader.shard.slots.holdings().given().get(&target) == Some(&migration);
+    if is_given && mistake == Mistake::TakesBackOnNo {
         leader.take_step(Step::Close { target, id: migration.id, is_taken: false }).await?;
     } else {
         log_unsettled(leader, settle(mistake, leader, target, &migration).await);

@@ -56,7 +56,7 @@ pub(in crate::cluster) struct StuckLocks {
 impl StuckLocks {
     fn of(node: &ClusterNode, shard: &Shard) -> Option<Self> {
         let (mut stuck, age_min) = (Self::default(), node.factory.counters.cross_shard.stuck_after());
-        for transaction in shard.open_transactions(age_min).into_iter().filter(|it| !it.slots.is_empty()) {
+        for transaction in shard.locks.open_transactions(age_min).into_iter().filter(|it| !it.slots.is_empty()) {
             stuck.transactions += 1;
             stuck.slots.extend(transaction.slots);
             stuck.waits_for.extend(transaction.shards.iter().map(|(id, _)| *id).filter(|id| *id != shard.id()));
@@ -69,7 +69,7 @@ impl StuckLocks {
 impl Slots {
     fn of(node: &ClusterNode, shard: &Shard) -> Self {
         let stuck = StuckLocks::of(node, shard);
-        let holdings = shard.holdings();
+        let holdings = shard.slots.holdings();
         let given = holdings.given().iter().map(|(target, migration)| (*target, migration.id));
         Self { owned: holdings.owned().len(), given: given.collect(), stuck }
     }
@@ -180,7 +180,7 @@ impl ReplicaHealth {
             lsm_bytes,
             btree_bytes,
             compression_saved_bytes,
-            refusal: shard.is_full().then_some(cause),
+            refusal: shard.space.is_full().then_some(cause),
         }
     }
 }

@@ -81,7 +81,7 @@ impl Keys {
         if !store.owns(at.slot) {
             return Err(CommandError::Static(STILL_MIGRATING));
         }
-        look(store.engine(at.db, at.key), at, shard.read_time(clock::now()))
+        look(store.engine(at.db, at.key), at, shard.time.of_read(clock::now()))
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) fn holdings(call: &mut Call<'_>) -> Executed {
     let shards = node.shards.all();
     let mut text = String::new();
     for shard in shards {
-        let (leads, holdings) = (u8::from(shard.leads()), shard.holdings());
+        let (leads, holdings) = (u8::from(shard.leads()), shard.slots.holdings());
         let given: SlotSet = holdings.given().values().flat_map(|migration| migration.slots.iter()).collect();
         let arriving: SlotSet = holdings.arrivals().flat_map(|(_, migration, _)| migration.slots.iter()).collect();
         let (id, owned, leftover) = (shard.id().0, holdings.owned(), holdings.leftover());

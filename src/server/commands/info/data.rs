@@ -232,7 +232,7 @@ pub(super) fn engines(out: &mut Writer, server: &Server) {
     // While a changed list of keyspaces is carried out: of the shard that has got least far.
     let router = server.router();
     let leading = router.shards().filter(|shard| shard.leads());
-    let progress = leading.filter_map(|shard| shard.keyspace_progress()).min_by(|a, b| a.done.total_cmp(&b.done));
+    let progress = leading.filter_map(|shard| shard.keyspaces.progress()).min_by(|a, b| a.done.total_cmp(&b.done));
     out.field("keyspaces_moving", u8::from(progress.is_some()));
     if let Some(progress) = progress {
         out.field("keyspaces_moved_perc", format_args!("{:.2}", progress.done * 100.0));

@@ -52,7 +52,7 @@ fn walk(shard: &Shard, kind: EngineKind, db: Db, histograms: &mut [Histogram]) -
         let Some((_, engine)) = store.engines().find(|&(other, engine)| other == kind && engine.len(db) > 0) else {
             return Ok(());
         };
-        let (now, mut keys) = (shard.read_time(clock::now()), Vec::new());
+        let (now, mut keys) = (shard.time.of_read(clock::now()), Vec::new());
         cursor = engine.scan(db, cursor, STEP_KEYS, now, &mut |key, kind| {
             keys.push((key.to_vec(), kind));
             true

@@ -15,8 +15,11 @@ pub(super) fn scrub(out: &mut Writer, server: &Server) {
     out.field("scrub_comparisons", stats.comparisons.load(Relaxed));
     out.field("scrub_incomplete_comparisons", stats.incomplete_comparisons.load(Relaxed));
     out.field("scrub_findings", stats.findings.load(Relaxed));
-    let damaged = replicas.iter().filter(|shard| shard.damage().is_some()).count();
+    let damaged = replicas.iter().filter(|shard| shard.recovery.damage().is_some()).count();
     out.field("scrub_open_problems", damaged + stats.problems().len());
     out.field("scrub_last_finding", stats.last_finding().replace(char::is_control, " "));
-    out.field("scrub_replicas_without_checksums", replicas.iter().filter(|shard| shard.lacks_checksums()).count());
+    out.field(
+        "scrub_replicas_without_checksums",
+        replicas.iter().filter(|shard| shard.recovery.lacks_checksums()).count(),
+    );
 }

@@ -100,7 +100,7 @@ impl Attempt {
             return Basis { epoch: held.epoch, is_locked: true };
         }
         let told = self.routes.server.driver.epochs.lock().get(&shard).copied();
-        let applied = self.routes.participants().local(shard).map(|replica| replica.lock_epoch());
+        let applied = self.routes.participants().local(shard).map(|replica| replica.locks.epoch());
         Basis { epoch: told.max(applied).unwrap_or(0), is_locked: false }
     }
 

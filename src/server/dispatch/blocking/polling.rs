@@ -30,7 +30,7 @@ pub(super) async fn probe_owner(server: &Server, slot: Slot, probe: &Probe) -> R
         let router = server.router();
         let target = &*server.likely_owner(&router, &hints, slot);
         let probed = match (target.local().filter(|shard| shard.is_leader()), server.cluster.as_ref()) {
-            (Some(shard), _) => shard.probe(probe).await,
+            (Some(shard), _) => probe.answer(shard).await,
             (None, Some(node)) => remote_probe::ask(node, target, probe).await?,
             (None, None) => return Err(CANNOT_SERVE_TEXT),
         };

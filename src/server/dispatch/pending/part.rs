@@ -141,7 +141,7 @@ pub(super) async fn submit(
     if shard.reads.prefetches_rows() {
         Box::pin(shard.prefetch_rows(batch)).await;
     }
-    if shard.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {
+    if shard.space.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {
         return State::Refused(OUT_OF_MEMORY);
     }
     if want_ends {

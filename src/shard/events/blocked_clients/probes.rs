@@ -147,38 +147,38 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
     Some((step, key, waiting.kind))
 }
 
-impl Shard {
-    /// Answers a probe. The future may be dropped at any time.
-    pub async fn probe(self: &Arc<Self>, probe: &Probe) -> Probed {
-        let Some((step, key, kind)) = parse(probe) else { return Probed::Found(Finding::Error) };
-        if probe.is_first && kind != Kind::Stream && self.wrong_arguments(&step, Protocol::Resp2).is_some() {
+impl Probe {
+    /// Answers the probe at a replica of its shard. The future may be dropped at any time.
+    pub async fn answer(&self, shard: &Shard) -> Probed {
+        let Some((step, key, kind)) = parse(self) else { return Probed::Found(Finding::Error) };
+        if self.is_first && kind != Kind::Stream && shard.wrong_arguments(&step, Protocol::Resp2).is_some() {
             return Probed::Found(Finding::Error);
         }
-        let until = clock::instant() + Duration::from_millis(probe.wait_ms).min(PROBE_WAIT_MAX);
-        let (slot, changed, mut leadership) = (slot_of(&key), Arc::new(Notify::new()), self.leadership());
+        let until = clock::instant() + Duration::from_millis(self.wait_ms).min(PROBE_WAIT_MAX);
+        let (slot, changed, mut leadership) = (slot_of(&key), Arc::new(Notify::new()), shard.leadership());
         // It begins before the store is read, so no change is missed.
-        let _subscription = (probe.wait_ms > 0).then(|| self.events.probes.subscribe(step.db, &key, &changed));
+        let _subscription = (self.wait_ms > 0).then(|| shard.events.probes.subscribe(step.db, &key, &changed));
         let mut ticket = None;
         loop {
-            if !self.is_leader() || !self.read_barrier().await {
-                return Probed::NotLeader(self.leader().filter(|_| !self.is_leader()));
+            if !shard.is_leader() || !shard.read_barrier().await {
+                return Probed::NotLeader(shard.leader().filter(|_| !shard.is_leader()));
             }
             let (is_owned, finding) = {
-                let store = self.wait_for_read().await;
-                if self.lifecycle.is_out_of_service() {
+                let store = shard.wait_for_read().await;
+                if shard.lifecycle.is_out_of_service() {
                     return Probed::NotLeader(None);
                 }
-                let finding = store.serves(slot).then(|| self.examine(&store, &step, (&key, kind), probe.is_first));
+                let finding = store.serves(slot).then(|| self.examine(shard, &store, &step, (&key, kind)));
                 (store.owns(slot), finding)
             };
             drop(ticket.take());
             if !is_owned {
-                return Probed::Moved(SentTo(self.sent_to(slot)));
+                return Probed::Moved(SentTo(shard.slots.sent_to(slot)));
             }
             let Some(finding) = finding else {
                 // The key may seem empty although other shards show the transaction that fills it.
-                ticket = self.wait_in_line(vec![slot], Mode::Shared, clock::instant() + LOCK_WAIT_MAX).await;
-                if ticket.is_none() && self.is_leader() {
+                ticket = shard.wait_in_line(vec![slot], Mode::Shared, clock::instant() + LOCK_WAIT_MAX).await;
+                if ticket.is_none() && shard.is_leader() {
                     return Probed::Locked;
                 }
                 continue;
@@ -187,7 +187,7 @@ impl Shard {
             if finding != Finding::Nothing || now >= until {
                 return Probed::Found(finding);
             }
-            let needs_no_change = may_claim(&step) || self.counters.import.is_held();
+            let needs_no_change = may_claim(&step) || shard.counters.import.is_held();
             let next = if needs_no_change { until.min(now + RECHECK) } else { until };
             let other_leads = async {
                 let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
@@ -201,22 +201,22 @@ impl Shard {
     }
 
     /// What a key has for a command. It counts no hit and no miss.
-    fn examine(&self, store: &Store, step: &Step, (key, kind): (&[u8], Kind), is_first: bool) -> Finding {
-        if !is_first && step.spec.is_write() && self.counters.import.is_held() {
+    fn examine(&self, shard: &Shard, store: &Store, step: &Step, (key, kind): (&[u8], Kind)) -> Finding {
+        if !self.is_first && step.spec.is_write() && shard.counters.import.is_held() {
             // A pop would take an element that the source still has.
             return Finding::Nothing;
         }
-        let (shared, args) = (self.shared(), step.borrowed());
-        let mut context = self.read_context(store, &shared, step.db, clock::now());
+        let (shared, args) = (shard.shared(), step.borrowed());
+        let mut context = shard.read_context(store, &shared, step.db, clock::now());
         context.touch = false;
         if kind != Kind::Stream {
             return match available(&context, key) {
                 (Some(found), count) if found == kind && count > 0 => Finding::Elements(count),
-                (Some(found), _) if found != kind && is_first => Finding::Error,
+                (Some(found), _) if found != kind && self.is_first => Finding::Error,
                 _ => Finding::Nothing,
             };
         }
-        if is_first {
+        if self.is_first {
             let id = stream_wait(&context, &args).ok().flatten().and_then(|mut wait| wait.args.pop());
             id.map_or(Finding::Elements(usize::MAX), Finding::NothingAfter)
         } else if has_work(&context, &args) {

@@ -135,7 +135,7 @@ impl Shard {
 
     /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
     pub(super) fn wrong_arguments(&self, step: &Step, protocol: Protocol) -> Option<ReplyBuffer> {
-        let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.read_time(clock::now()));
+        let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.time.of_read(clock::now()));
         let mut replies = ReplyBuffer::default();
         let reply = replies.reply(protocol);
         let tried = ScratchRun::new(self, &mut nothing, now).run_steps(0, std::slice::from_ref(step), false, reply);
@@ -162,7 +162,7 @@ impl<'a> BlockingRequest<'a> {
             return Some(self.not_leader());
         }
         // Who comes back to its place was let in before.
-        if shard.lacks_disk_for_batch(self.batch) && self.order.is_none() {
+        if shard.space.lacks_disk_for_batch(self.batch) && self.order.is_none() {
             return Some(Blocked::Refused(crate::shard::DISK_FULL));
         }
         let Some(step) = self.batch.single() else { return Some(Blocked::Refused("ERR this command cannot wait")) };
@@ -178,9 +178,9 @@ impl<'a> BlockingRequest<'a> {
         let keys: Vec<(Db, Vec<u8>)> =
             waiting.keys(step.spec, &step.borrowed()).into_iter().map(|key| (step.db, key.to_vec())).collect();
         let mut arriving = None;
-        if let Some(slot) = keys.first().map(|(_, key)| slot_of(key)).filter(|&slot| !shard.owns(slot)) {
+        if let Some(slot) = keys.first().map(|(_, key)| slot_of(key)).filter(|&slot| !shard.slots.owns(slot)) {
             arriving = shard.events.blocked.arriving.try_read().ok();
-            shard.wait_for_take(&[slot]).await;
+            shard.slots.wait_for_take(&[slot]).await;
         }
         let mut ticket = None;
         if self.order.is_none() && shard.meets_lock(self.batch) {
@@ -227,10 +227,10 @@ impl<'a> BlockingRequest<'a> {
 
     /// Sends a client on to the shard that got the slot of its first key.
     fn moved_away(&self, keys: &[(Db, Vec<u8>)], has_waited: bool) -> Unserved {
-        let shard = self.shard;
+        let (id, slots) = (self.shard.id, &self.shard.slots);
         let slot = keys.first().map(|(_, key)| slot_of(key));
         // If this shard has that slot, the client comes back and is told what is wrong.
-        let sent_to = slot.and_then(|slot| if shard.owns(slot) { Some(shard.id) } else { shard.sent_to(slot) });
+        let sent_to = slot.and_then(|slot| if slots.owns(slot) { Some(id) } else { slots.sent_to(slot) });
         Unserved::Moved { sent_to: SentTo(sent_to), has_waited }
     }
 
@@ -386,7 +386,7 @@ impl<'a> BlockingRequest<'a> {
                 if place.mailbox.take_met_lock() && !is_moved && shard.is_leader() {
                     let until = *held_until.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
                     end = end.filter(|&end| end != Unserved::TimedOut || clock::instant() >= until);
-                    ticket = Some(shard.take_ticket(self.batch.needs().to_vec(), Mode::Shared));
+                    ticket = Some(shard.locks.take_ticket(self.batch.needs().to_vec(), Mode::Shared));
                     continue;
                 }
                 return Some(if is_moved {

@@ -43,7 +43,7 @@ impl Shard {
         }
         let shared = self.shared();
         let store = self.replica();
-        let now = self.read_time(clock::now());
+        let now = self.time.of_read(clock::now());
         let mut state = self.events.blocked.state.lock();
         let State { clients, keys: waiting, busy, readers, .. } = &mut *state;
         // Whether there is something for a reader of streams. That is a look at all its keys, and it may wait for each of these.
